@@ -57,7 +57,7 @@ def test_a_pair_is_made_moved_and_removed(life: Life, host: Namespace, container
         (made,) = ports.endpoints
         assert (made.addresses, made.container, made.engine_network) == ((ADDRESS,), NOBODY, "f" * 64)
         box = replace(await find_container(f"/run/netns/{container.name}"), id="")
-        await ports.moved(made, box)
+        await ports.moved(made.port, box)
         host.ip(f"link set {INNER} netns {container.name}")
         assert await ports.in_containers() == {PORT}
 
@@ -67,7 +67,8 @@ def test_a_pair_is_made_moved_and_removed(life: Life, host: Namespace, container
         container.ip(f"link set {INNER} up")
         await ports.send_inside(found, lambda index: on_link_route(index, MULTICAST, yielding=True))
         assert "224.0.0.0/4" in [route["dst"] for route in shown(container, "route")]
-        changed = await ports.change_mac(found, "02:00:00:00:00:12")
+        await ports.change_mac(found, "02:00:00:00:00:12")
+        changed = ports.endpoints.at(found.port)
         assert link(container, INNER)["address"] == changed.mac
         await ports.remove(changed)
         assert list(ports.endpoints) == []

@@ -9,6 +9,7 @@ import pytest
 from lab.namespace import Namespace
 from netns.support import Run
 from tulle.host.netlink.host_addresses import OwnAddresses, own_addresses
+from tulle.host.tasks import Tasks
 from tulle.node.reach import Interface, Reach
 
 LOOPBACK = IPv4Interface("127.0.0.1/8")
@@ -83,9 +84,7 @@ def test_tunnels_and_the_container_network_are_told_apart(
     async def read() -> None:
         async def nothing() -> None: ...
 
-        watcher = OwnAddresses(told.append, "tulle", nothing)
-        await watcher.start()
-        await watcher.stop()
+        await OwnAddresses(told.append, "tulle", nothing).read()
 
     run(read())
     assert [one[address] is Reach.TUNNEL for one in told] == [tunnel]
@@ -102,8 +101,8 @@ def test_changes_are_told_and_nothing_else_is(cables: Namespace, run: Run) -> No
             nonlocal looks
             looks += 1
 
-        watcher = OwnAddresses(lambda found: told.put_nowait(list(found)), "tulle", look_there)
-        await watcher.start()
+        watcher = Tasks()
+        watcher.spawn(OwnAddresses(lambda found: told.put_nowait(list(found)), "tulle", look_there).run())
         heard = [await told.get()]
         change = (f"address del {HOME} dev outer", f"address add {moved} dev outer")
         await asyncio.to_thread(cables.ip, *change)

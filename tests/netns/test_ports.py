@@ -117,7 +117,8 @@ def test_what_we_take_away_is_not_reported(life: Life, container: Space) -> None
     async def work(ports: Ports) -> None:
         target = await find_container(container.reference)
         made = await ports.connect(target, [ONE, TWO])
-        left = await ports.remove_addresses(made, [ONE])
+        await ports.remove_addresses(made, [ONE])
+        left = ports.endpoints.at(made.port)
         assert list(ports.endpoints) == [left] == [replace(made, addresses=(TWO,))]
         await ports.remove(left)
         assert list(ports.endpoints) == []

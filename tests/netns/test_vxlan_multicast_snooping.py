@@ -17,6 +17,7 @@ from tulle.host.containers.bridge import add_port
 from tulle.host.containers.naming import find_container
 from tulle.host.containers.veth import VethConfig, attach
 from tulle.host.netlink.notifications import MEMBERSHIPS, ROUTING, Notifications
+from tulle.host.tasks import Tasks
 from tulle.host.vxlan.multicast_snooping import GroupWatch, Joined, concerns_groups, read_groups
 
 CARRIER = "tulle-vx"
@@ -72,8 +73,8 @@ def test_joining_and_leaving_are_told(run: Run, wiring: VethConfig, box: Contain
 
     async def work() -> None:
         heard = Heard()
-        watch = GroupWatch(wiring.bridge, CARRIER, heard)
-        watch.start()
+        watch = Tasks()
+        watch.spawn(GroupWatch(wiring.bridge, CARRIER, heard).run())
         try:
             await heard.until(lambda joined: not prunable_groups(joined.groups))
             with box.join("239.1.2.3", 5000), box.join("ff05::123", 5000):
@@ -118,8 +119,8 @@ def test_other_hosts_listeners_do_not_count(
 ) -> None:
     async def work() -> None:
         heard = Heard()
-        watch = GroupWatch(wiring.bridge, CARRIER, heard)
-        watch.start()
+        watch = Tasks()
+        watch.spawn(GroupWatch(wiring.bridge, CARRIER, heard).run())
         try:
             with carrier.join("239.9.9.9", 5000):
                 wait_until(lambda: "239.9.9.9" in host.run("bridge", "mdb", "show").stdout)
@@ -159,8 +160,8 @@ def test_a_bridge_that_was_flooded_with_groups_snoops_again(
 
     async def work() -> None:
         heard = Heard()
-        watch = GroupWatch(wiring.bridge, CARRIER, heard)
-        watch.start()
+        watch = Tasks()
+        watch.spawn(GroupWatch(wiring.bridge, CARRIER, heard).run())
         try:
             with box.join("239.1.2.3", 5000):
                 flooding = await asyncio.to_thread(join_many, box, 4300)

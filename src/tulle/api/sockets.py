@@ -15,8 +15,8 @@ from pathlib import Path
 
 from tulle.api.listen import ListenAddress, TcpAddress
 from tulle.errors import UserError
+from tulle.host.checks import Check
 from tulle.host.socket_addresses import bound_socket
-from tulle.host.tasks import next_round
 
 BACKLOG = 128
 PAUSE = 1.0
@@ -114,29 +114,17 @@ async def keep_socket_file(
 
     ``listen_again`` does that, and returns the new inode. It raises UserError or OSError.
     """
-    logged = ""
-    while True:
-        await until_removed(path, listener_inode)
-        try:
+
+    async def restore() -> None:
+        nonlocal listener_inode
+        if inode_of(path) != listener_inode:  # for example by a cleaner of temporary files
             listener_inode = await listen_again()
-        except (UserError, OSError) as error:
-            if str(error) != logged:
-                log.error("%s was removed and cannot be created again: %s", path, error)
-            logged = str(error)
-        else:
-            logged = ""
             log.warning("%s was removed; created it again", path)
 
-
-async def until_removed(path: str, listener_inode: int) -> None:
-    """Return when the socket file was removed or replaced, for example by a cleaner of temporary files."""
-    while True:
-        await asyncio.sleep(next_round(CHECK_INTERVAL))
-        if _inode(path) != listener_inode:
-            return
+    await Check(f"the socket {path}", restore, CHECK_INTERVAL).run(at_once=False)
 
 
-def _inode(path: str) -> int:
+def inode_of(path: str) -> int:
     """The inode number of the file, 0 if there is none."""
     try:
         return os.lstat(path).st_ino

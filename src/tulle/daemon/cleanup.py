@@ -1,11 +1,14 @@
 """Removes what a daemon left on this machine, while none is running."""
 
 import asyncio
+import logging
+import shutil
 import socket
+from contextlib import suppress
 from pathlib import Path
 
 from tulle.daemon.options import LaunchOptions
-from tulle.daemon.startup import STATE_FILE, remove_state
+from tulle.engines.plugins import installed_files
 from tulle.host.containers.bridge import remove_bridge
 from tulle.host.containers.existing_ports import list_endpoints
 from tulle.host.containers.ports import Ports
@@ -13,18 +16,33 @@ from tulle.host.containers.veth import VethConfig
 from tulle.host.dns import redirects
 from tulle.host.firewall.rules import FirewallConfig
 from tulle.host.firewall.table import Firewall
-from tulle.host.store import Store
+from tulle.host.host_key_file import FILE as HOST_KEY_FILE
+from tulle.host.store import STATE_FILE, Store
 from tulle.host.vxlan.device import remove_device
 from tulle.host.wireguard.device import remove_wireguard
 from tulle.services import published_ports
 from tulle.services.container_files import ContainerFiles
 from tulle.services.kernel import remove_ways
+from tulle.services.members import FILE as PASSWORD_FILE
+
+log = logging.getLogger(__name__)
 
 
 async def remove_everything(options: LaunchOptions) -> None:
     """Remove interfaces, firewall table and saved state. Raises UserError if a daemon uses the state."""
     await _remove_network(options)
     remove_state(options)
+
+
+def remove_state(options: LaunchOptions) -> None:
+    """Delete the saved state, and the files that are mounted into containers. No daemon may use them."""
+    with suppress(FileNotFoundError):
+        shutil.rmtree(options.wait_directory)
+    for file in (*(STATE_FILE + suffix for suffix in ("", "-wal", "-shm")), HOST_KEY_FILE, PASSWORD_FILE):
+        Path(options.state_dir, file).unlink(missing_ok=True)
+    if (files := installed_files(options.plugin_name, options.socket)) is not None:
+        files.remove()
+    log.info("left the network; nothing of it remains on this machine")
 
 
 async def remove_unused(options: LaunchOptions) -> int:

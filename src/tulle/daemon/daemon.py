@@ -4,7 +4,6 @@ import asyncio
 import logging
 from collections.abc import Coroutine, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from typing import Any, TypeVar
 
@@ -92,11 +91,7 @@ class Daemon:
         self.gateways = services.ways.gateways
         self.clients = services.ways.clients
         self.members = Members(services.runner, options.state_dir)
-        connecting = Connecting(
-            services.containers,
-            services.exposures,
-            partial(services.kernel.route, user="plugins"),
-        )
+        connecting = Connecting(services.containers, services.exposures)
         self.plugins = Plugins(
             options.plugin_name, options.socket, options.cni, connecting, self.network_create
         )

@@ -3,15 +3,14 @@
 import logging
 import secrets
 from contextlib import AsyncExitStack
-from functools import partial
 from ipaddress import IPv4Address
 from pathlib import Path
 from random import Random
 
-from tulle.daemon.applied_settings import DNS, AppliedSettings
 from tulle.daemon.kernel_plan import own_resolver
 from tulle.daemon.options import DEFAULT_RESOLV_CONF, LaunchOptions
-from tulle.host.containers.bridge import RESOLVER_6
+from tulle.host.containers.applied_settings import AppliedSettings
+from tulle.host.containers.bridge import DEFAULT_RESOLVER, RESOLVER_6
 from tulle.host.dns.reachability import Reachability
 from tulle.host.dns.redirected_queries import RedirectedQueries
 from tulle.host.dns.redirects import Redirects
@@ -20,7 +19,7 @@ from tulle.host.dns.search_domains import SearchDomains
 from tulle.host.dns.server import DnsServer, PortInUse
 from tulle.host.firewall.rules import REDIRECTED_DNS
 from tulle.host.netlink.interfaces import has_ipv6, uses_ipv6
-from tulle.host.tasks import Tasks, keep_running
+from tulle.host.tasks import Tasks
 from tulle.names.network_answers import NetworkAnswers
 from tulle.node.node import Node
 from tulle.services.dns_views import DnsViews
@@ -63,7 +62,7 @@ def missing_servers(options: LaunchOptions) -> list[str]:
     ]
 
 
-async def start_dns(options: LaunchOptions, node: Node, views: DnsViews) -> DnsServer | None:
+async def start_dns(options: LaunchOptions, node: Node, views: DnsViews, kernel: Kernel) -> DnsServer | None:
     """Start the DNS server for containers; None if it is off."""
     dns = dns_service(options)
     if dns is None or node.names is None:
@@ -83,6 +82,9 @@ async def start_dns(options: LaunchOptions, node: Node, views: DnsViews) -> DnsS
         if options.dns_listen_address is not None:
             raise
         log.info("another DNS server has port 53 of this host; containers use port %d", REDIRECTED_DNS)
+    if server.is_open:
+        address = DEFAULT_RESOLVER if dns.address.is_unspecified else dns.address
+        kernel.client_tunnels.dns = str(address), dns.port
     return server
 
 
@@ -101,7 +103,7 @@ async def redirect_dns(
         return
     rng = Random(secrets.randbits(64))
     answers = views.answering(NetworkAnswers(node.names, options.dns_ttl, rng, first=True))
-    redirects = Redirects(options.bridge, address, port_53_open=server.is_open)
+    redirects = Redirects(options.bridge, address, server.is_open, applied)
     server.name_of = redirects.name_of
     server.search = SearchDomains(redirects.locate)
     for resolver in (address, RESOLVER_6) if has_ipv6(options.mtu) else (address,):
@@ -110,13 +112,11 @@ async def redirect_dns(
         cleanup.push_async_callback(queries.stop)
     kernel.ports.prepare_with(redirects.prepare)
     kernel.ports.listeners.append(redirects.changed)
-    redirects.on_installed = partial(applied.put, DNS)
-    await redirects.start(installed=applied.get(DNS) == redirects.fingerprint)
+    await redirects.start()
     cleanup.push_async_callback(redirects.stop)
-    cleanup.callback(applied.put, DNS, "")  # before they are removed
     ports = [*([53] if options.dns_listen_address is None and server.is_open else []), REDIRECTED_DNS]
     reachability = Reachability(address, ports, node.names.domain, options.bridge, redirects.containers)
     kernel.reconciler.add(reachability)
     tasks = Tasks()
     cleanup.push_async_callback(tasks.stop)
-    tasks.spawn(keep_running("the check of DNS in containers", reachability.run))
+    tasks.spawn(reachability.run())

@@ -88,6 +88,7 @@ class Docker:
         route: Callable[[Routed], Awaitable[None]],
     ) -> None:
         """Add what the options ask for. ``route`` makes this host the gateway of networks."""
+        containers.addresses.release_handlers.append(self.reconciler.release_if_unused)
         if options.plugin_v2:
             from tulle.docker.plugin.managed_plugin import ManagedPlugin
 
@@ -111,6 +112,7 @@ class Docker:
                 lambda: daemon.remove_everything,
             )
             self.add(self.plugin)
+            containers.addresses.release_handlers.append(self.plugin.release_if_unused)
         if not options.no_proxy:
             search = resolv_conf.read(Path(options.resolv_conf)).search
             joining = JoinOptions(options, options.wait_directory, daemon.dns, search)

@@ -15,7 +15,6 @@ from tulle.host.firewall.host_access import HostAccess
 from tulle.host.firewall.rules import REDIRECTED_DNS
 from tulle.host.reconcile.objects import restore
 from tulle.host.reconcile.reconciler import KernelObjects, Reconciler
-from tulle.host.tasks import keep_running
 from tulle.services.host_access import ReachableContainers
 
 log = logging.getLogger(__name__)
@@ -43,7 +42,7 @@ async def start_host_access(options: LaunchOptions, services: Services, server: 
     containers.changed(networks.hosts.blocks())
     runner.on_addresses.append(containers.changed)
     services.host_routes.on_routes = containers.routes_seen
-    runner.spawn(keep_running("the containers that this host reaches", containers.run))
+    runner.spawn(containers.check.run())
     host_names = HostNames(options, server)
     await host_names.start(kernel.reconciler)
     server.for_host = host_names.describe

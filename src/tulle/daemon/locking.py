@@ -24,6 +24,7 @@ from tulle.datapath.carrier import CarrierState
 from tulle.datapath.sleeve.carrier import SleeveCarrier
 from tulle.errors import BadMessage, StorageError, UserError
 from tulle.events import Save
+from tulle.host.checks import Check
 from tulle.host.store import Record
 from tulle.host_keys.channel import ThisHost
 from tulle.host_keys.closing import Closing, close, join
@@ -120,7 +121,12 @@ class Locking:
         """Whether this network has no password."""
         return self._runner.node.members is None
 
-    async def watch(self) -> None:
+    def start(self) -> None:
+        """Follow the other hosts from now on."""
+        self._runner.spawn(Check("the end of an open network", self._watch).finish())
+        self._runner.spawn(Check("the list of keys of other hosts", self._follow).finish())
+
+    async def _watch(self) -> None:
         """Agree if another host closes the network, and follow if that has happened already."""
         while True:
             message = await self._channel.messages.get()
@@ -135,14 +141,13 @@ class Locking:
             elif message.kind == BEGIN and message.number == self._accepted[0]:
                 self._switch()
 
-    async def follow(self) -> None:
+    async def _follow(self) -> None:
         """Join the others if they have closed the network while this host was away."""
         if self.is_open:
             changes = await self._hosts.watch()
             log.info("the network was closed while this host was away; it follows with its key")
             self._accepted = 0, changes
             self._switch()
-        await asyncio.Event().wait()  # until the daemon ends
 
     async def lock(self, terms: LockTerms) -> Locked:
         """Close the network, or only say what that would do. Raises UserError."""

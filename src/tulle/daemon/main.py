@@ -17,10 +17,10 @@ from tulle.daemon.log_limit import LogLimit
 from tulle.daemon.notify import notify_failure, report_life
 from tulle.daemon.options import LaunchOptions, parse_options
 from tulle.errors import StorageError, UserError, shortage
+from tulle.host.checks import Check
 from tulle.host.client_limit import raise_file_limit
 from tulle.host.process_priority import take_precedence
 from tulle.host.sleeve.event_loop import DirectLoop
-from tulle.host.tasks import keep_running
 from tulle.host.threads import Workers
 
 LOG_BYTES, LOG_FILES = 10_000_000, 3
@@ -98,7 +98,7 @@ async def _run(options: LaunchOptions, background: bool) -> None:
     gc.enable()
     ready = asyncio.Event()
     life = asyncio.ensure_future(
-        keep_running("the report to systemd", partial(report_life, ready, workers.works))
+        Check("the report to systemd", partial(report_life, ready, workers.works)).finish()
     )
     daemon = asyncio.ensure_future(run_daemon(options, ready))
     waiting = asyncio.ensure_future(ready.wait())

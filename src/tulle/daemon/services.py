@@ -1,6 +1,7 @@
 """The parts of the daemon that connect a node to this machine."""
 
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 from tulle.daemon.dns import dns_service
@@ -10,8 +11,13 @@ from tulle.daemon.questions import Questions
 from tulle.daemon.shared_range import SharedRange
 from tulle.daemon.ways import Ways
 from tulle.daemon.weave_leftovers import WeaveLeftovers
+from tulle.engines.killed_containers import KilledContainers
 from tulle.engines.publish_label import PublishLabel
+from tulle.events import Save
+from tulle.host.checks import Check
+from tulle.host.containers.applied_settings import AppliedSettings
 from tulle.host.dns import resolv_conf
+from tulle.host.reconcile.reconciler import KernelObjects
 from tulle.host.store import Record
 from tulle.networks.endpoints import Endpoint
 from tulle.services.access_rules import AccessRules
@@ -20,17 +26,21 @@ from tulle.services.advertiser import Advertiser
 from tulle.services.container_files import ContainerFiles
 from tulle.services.containers import Containers, takeover
 from tulle.services.containers.attachments import Attachments
+from tulle.services.containers.way_out import WayOut
 from tulle.services.disk_writer import DiskWriter
 from tulle.services.dns_views import DnsViews
 from tulle.services.exposed_host import Exposures
 from tulle.services.host_routes import HostRoutes
 from tulle.services.isolated_networks import IsolatedNetworks
 from tulle.services.kernel import Kernel
-from tulle.services.names import Names
+from tulle.services.names import Names, names_record, names_were_off
 from tulle.services.node_runner import NodeRunner
 from tulle.services.published_ports import PublishedPorts
 from tulle.services.publishing import OpenPorts, Publishing
 from tulle.services.stored_rules import StoredRules
+
+INTERVAL = 60.0
+"""Seconds between two comparisons of everything about containers."""
 
 
 class Services:
@@ -87,14 +97,24 @@ class Services:
         files = ContainerFiles(dns_service(options), options.resolv_conf)
         published = PublishedPorts(kernel.ports, records, runner.node.keep)
         attachments = Attachments(records, runner.node.keep, runner.saved)
+        self._way_out = WayOut(
+            kernel.ports, self.addresses, self.networks, partial(kernel.route, user="plugins")
+        )
         self.containers = Containers(
-            self.addresses, self.names, files, kernel.ports, self.networks, attachments, published
+            self.addresses,
+            self.names,
+            files,
+            kernel.ports,
+            self.networks,
+            attachments,
+            published,
+            self._way_out.present,
         )
         self.containers.with_rules = self.rules.requested
         self.networks.listeners.append(lambda: runner.spawn(takeover.networks_changed(self.containers)))
         kernel.ports.listeners.append(PublishLabel(self.containers, runner.spawn).changed)
         self.shared_range = SharedRange(runner, kernel.bridge.name, lost)
-        kernel.ports.listeners.append(self.shared_range.changed)
+        kernel.ports.listeners.append(self.shared_range.check.request)
         self.weave = WeaveLeftovers(self.addresses, kernel.bridge.name)
         self.addresses.release_handlers.append(self.weave.release_if_unused)
         self.needed_addresses = lambda: [
@@ -102,6 +122,45 @@ class Services:
             *resolv_conf.read(Path(options.resolv_conf)).servers,
         ]
         self.exposures = Exposures(self.addresses, self.names, kernel.exposure, self.needed_addresses)
+
+    async def take_over(self, records: Sequence[Record], applied: AppliedSettings, no_dns: bool) -> None:
+        """Continue with the containers and host addresses that an earlier daemon connected."""
+        containers, kernel = self.containers, self.kernel
+        await self.weave.update()
+        names_lost = self.disk.store.lost or self.shared_range.lost
+        await takeover.take_over(containers, applied, names_lost, not no_dns and names_were_off(records))
+        self.runner.node.keep(Save(*names_record(off=no_dns)))
+        self.rules.forget_ended({one.container.id for one in containers.attachments})
+        self.advertiser.start()
+        await self._way_out.take_over(kernel.was_gateway)
+        for part in (containers, containers.published, KernelObjects(self._way_out.describe)):
+            kernel.reconciler.add(part)
+        if not kernel.ports.up_to_date:
+            self.runner.spawn(self._apply_settings())
+        await self.exposures.adopt()
+
+    async def _apply_settings(self) -> None:
+        await self.kernel.rejoin()
+        await self._way_out.take_over(was_gateway=False)  # containers of earlier versions get a route
+
+    def start_checks(self) -> None:
+        """Start what is repeated until the daemon stops."""
+        later = [
+            Check("the list of containers", partial(takeover.compare_again, self.containers), INTERVAL),
+            Check("the list of addresses in use", self._renew_addresses, INTERVAL),
+            Check("the list of Weave Net's containers", self.weave.update, INTERVAL),
+            KilledContainers(self.kernel.ports.endpoints, self.names).check,
+            self.disk.check,
+        ]
+        ports = Check("the list of protected ports", self.networks.guard.forget_ports, INTERVAL)
+        for check in (*later, ports, self.shared_range.check, self.rules.check):
+            self.runner.spawn(check.run(at_once=check not in later))
+        self.runner.spawn(self.publishing.run())
+        self.runner.spawn(self.host_routes.watch())
+
+    def _renew_addresses(self) -> None:
+        if (networks := self.runner.node.networks) is not None:
+            self.networks.guard.renew_addresses(networks.hosts.blocks())
 
     def _guard(self, endpoint: Endpoint) -> None:
         self.networks.guard.protect(endpoint)

@@ -4,20 +4,18 @@ A host that has lost its state would otherwise divide the range a second time. T
 addresses would be used twice. The bridge exists as long as the machine runs, or until ``tulle reset``.
 """
 
-import asyncio
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import replace
 from ipaddress import IPv4Network
 
 from tulle.daemon.options import LaunchOptions
+from tulle.host.checks import Check
 from tulle.host.netlink import interfaces
 from tulle.host.netlink.aliases import alias_of, set_alias
 from tulle.host.store import Record
 from tulle.ipam.allocator import Allocator
 from tulle.ipam.config import Consensus, Observer
 from tulle.ipam.stored_addresses import RING
-from tulle.networks.endpoints import Change
 from tulle.node.node import Node
 from tulle.services.node_runner import NodeRunner
 
@@ -49,24 +47,16 @@ class SharedRange:
         self.lost = lost
         self._marked: int | None = None
         """The index of the bridge that has the mark."""
-        self._changed = asyncio.Event()
+        self.check = Check("the mark on the bridge", self._mark)
+        """Also due for each new container, whose address the next daemon could give away again."""
 
-    def changed(self, _change: Change) -> None:
-        """Check now: a new container may have an address that the next daemon could give away again."""
-        self._changed.set()
-
-    async def keep(self) -> None:
-        """Mark the bridge once others know of the range, and again when somebody has replaced it; forever."""
-        while True:
-            index = interfaces.index_of(self._bridge)
-            ipam = self._runner.node.ipam
-            if index != self._marked and ipam is not None and _is_shared(self._runner.node, ipam):
-                await set_alias(self._bridge, bridge_mark(ipam.config.allocation_range))
-                self._marked = index
-            with suppress(TimeoutError):
-                async with asyncio.timeout(CHECK_INTERVAL if self._marked is None else REPAIR_INTERVAL):
-                    await self._changed.wait()
-            self._changed.clear()
+    async def _mark(self) -> float:
+        """Mark the bridge once others know of the range, and again when somebody has replaced it."""
+        index, ipam = interfaces.index_of(self._bridge), self._runner.node.ipam
+        if index != self._marked and ipam is not None and _is_shared(self._runner.node, ipam):
+            await set_alias(self._bridge, bridge_mark(ipam.config.allocation_range))
+            self._marked = index
+        return CHECK_INTERVAL if self._marked is None else REPAIR_INTERVAL
 
     def warnings(self) -> list[str]:
         """What to do while no other host has told who has which addresses."""

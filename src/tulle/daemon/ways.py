@@ -3,15 +3,13 @@
 While a user has set any, everything is compared each second. Otherwise nothing runs.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from contextlib import suppress
 from ipaddress import IPv4Network
 
 from tulle.daemon.options import LaunchOptions
 from tulle.daemon.questions import Questions
+from tulle.host.checks import Check
 from tulle.host.firewall.gateway import Routed
-from tulle.host.tasks import keep_running
 from tulle.host.vxlan.device import KernelPath
 from tulle.host.vxlan.gateways import Destination
 from tulle.mesh.peername import PeerName
@@ -67,7 +65,7 @@ class Ways:
         )
         self._presence = ClientPresence(runner.node, self._hosts, self._reports, kernel.client_tunnels)
         self._generation = self._node.settings.generation
-        self._changes: list[asyncio.Event] = []
+        self._repeated: list[Check] = []
         networks.listeners.append(self._wake)  # a gateway can wait for a network with its name
         expected = Routed.of(self.gateways.own_subnets(), [])
         kernel.expect_routed(expected, _USER)
@@ -81,8 +79,8 @@ class Ways:
             self._wake()
 
     def _wake(self) -> None:
-        for one in self._changes:
-            one.set()
+        for one in self._repeated:
+            one.request()
 
     async def choose_gateways(self) -> None:
         """Also before the first container starts, which would otherwise leave through this host."""
@@ -99,19 +97,13 @@ class Ways:
         )
 
     def _repeat(self, what: str, work: Callable[[], Awaitable[None]]) -> None:
-        changed = asyncio.Event()
-        self._changes.append(changed)
+        async def look() -> float | None:
+            await work()
+            self._runner.pump()
+            return INTERVAL if self._are_used() else None
 
-        async def run() -> None:
-            while True:
-                changed.clear()
-                await work()
-                self._runner.pump()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(INTERVAL if self._are_used() else None):
-                        await changed.wait()
-
-        self._runner.spawn(keep_running(what, run))
+        self._repeated.append(Check(what, look))
+        self._runner.spawn(self._repeated[-1].run())
 
     def _are_used(self) -> bool:
         return bool(self.gateways.all() or self._node.settings.of_kind(Client))

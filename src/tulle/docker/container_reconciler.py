@@ -28,7 +28,6 @@ from tulle.docker.rechecks import INTERVAL, Rechecks
 from tulle.errors import UserError
 from tulle.host.containers import naming
 from tulle.names.hostname import is_of_port
-from tulle.names.visible import UNHEALTHY
 from tulle.networks.container_reference import ContainerRef, is_engine_id
 from tulle.networks.endpoints import DOCKER, Container
 from tulle.networks.network import SHARED
@@ -131,22 +130,16 @@ class ContainerReconciler:
 
     async def _publish(self, found: Inspected) -> None:
         """Let the names that publish the ports of a container follow its label, name and health."""
-        names, mark = self._containers.names, "" if found.ready else f"{UNHEALTHY}."
+        names = self._containers.names
         try:
             labelled = await published_names(self._engine, found) if names.domain else []
         except EngineUnreachable as error:
             log.warning("the ports of the container %s stay as they are for now: %s", found.name, error)
             return
         record = self._containers.attachments.get(found.id, SHARED)
-        if record is None or not labelled:
-            return
-        wanted = [mark + names.queued(f"{name}.{names.domain}").lower() for name in labelled]
-        for name in wanted:
-            names.put(found.id, name, [one.ip for one in record.addresses])
-        there = names.records_of(found.id)
-        names.keep_only(
-            found.id, [one for one in there if one[0].lower() in wanted or not is_of_port(one[0])]
-        )
+        if record is not None and labelled:
+            complete = [f"{name}.{names.domain}" for name in labelled]
+            names.publish(found.id, complete, [one.ip for one in record.addresses], found.ready)
 
     # -- checks ----------------------------------------------------------------------------------------------
 

@@ -12,7 +12,7 @@ from typing import Protocol
 
 from tulle.docker.engine import DockerClient, EngineRefused, EngineUnreachable, Event, Summary
 from tulle.errors import Kind, UserError
-from tulle.host.tasks import Tasks, log_error, next_round
+from tulle.host.tasks import Tasks, log_error
 
 log = logging.getLogger(__name__)
 
@@ -70,7 +70,7 @@ class Watch:
         while True:
             if self._failure is None or self._is_there():
                 await self._try_to_follow()
-            await asyncio.sleep(next_round(self._pause))
+            await asyncio.sleep(self._pause)
             self._pause = min(self._pause * 2, LONGEST_PAUSE)
 
     async def _try_to_follow(self) -> None:
@@ -104,7 +104,7 @@ class Watch:
     async def _check_answers(self) -> None:
         """Notice an engine that hangs. Its events will continue if it recovers, so they are still awaited."""
         while True:
-            await asyncio.sleep(next_round(CHECK_INTERVAL))
+            await asyncio.sleep(CHECK_INTERVAL)
             if not self.connected:
                 continue
             try:

@@ -21,8 +21,9 @@ from typing import Any, NamedTuple
 
 from tulle.api.sockets import accept_connections
 from tulle.errors import StorageError, UserError
+from tulle.host.checks import Check
 from tulle.host.programs import compiled
-from tulle.host.tasks import Tasks, keep_running, next_round
+from tulle.host.tasks import Tasks
 
 log = logging.getLogger(__name__)
 
@@ -56,6 +57,7 @@ class StartGate:
 
     def __init__(self, directory: Path, attach: Attach) -> None:
         self.directory = directory
+        self._files = [str(directory / name) for name in (GATE, HELPER)]
         self._attach = attach
         self._expected: dict[str, list[Waiting]] = {}
         self._attaching: dict[str, asyncio.Task[None]] = {}
@@ -67,7 +69,7 @@ class StartGate:
     async def start(self) -> None:
         """Install the helper and open the socket. Raises OSError or UserError."""
         self._open()
-        self._tasks.spawn(keep_running("the gate for new containers", self._keep_open))
+        self._tasks.spawn(Check("the gate for new containers", self._restore, _CHECK_INTERVAL).run())
 
     def _open(self) -> None:
         self.directory.mkdir(mode=0o755, parents=True, exist_ok=True)
@@ -81,18 +83,11 @@ class StartGate:
         accepting = accept_connections(self._listener, self._accept, "containers that start")
         self._accepting = self._tasks.spawn(accepting)
 
-    async def _keep_open(self) -> None:
+    def _restore(self) -> None:
         """Restore deleted files: containers of the proxy cannot start without them."""
-        while True:
-            await asyncio.sleep(next_round(_CHECK_INTERVAL))
-            if (self.directory / GATE).exists() and (self.directory / HELPER).exists():
-                continue
-            try:
-                self._open()
-            except (OSError, UserError) as error:
-                log.error("containers cannot be started through the proxy: %s", error)
-            else:
-                log.warning("files in %s were deleted, and are restored", self.directory)
+        if not all(map(os.path.exists, self._files)):
+            self._open()
+            log.warning("files in %s were deleted, and are restored", self.directory)
 
     async def stop(self) -> None:
         """Close the socket. Waiting containers connect to the next daemon."""

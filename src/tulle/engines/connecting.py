@@ -1,10 +1,9 @@
 """Connects containers for engines that run a plugin as a program. Each protocol is translated into this."""
 
 import asyncio
-import logging
 import re
 import socket
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Address, IPv4Interface
 
@@ -12,22 +11,14 @@ from tulle.engines.allow_label import AllowLabel
 from tulle.errors import Kind, UserError
 from tulle.host.containers import naming
 from tulle.host.containers.bridge import DEFAULT_RESOLVER, RESOLVER_6
-from tulle.host.firewall.gateway import Routed
-from tulle.host.firewall.published_ports import loopback_access
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Rtnl
-from tulle.host.reconcile.objects import KernelObject, restore
-from tulle.host.reconcile.reconciler import KernelObjects, Part
-from tulle.host.tasks import uncancelled
 from tulle.networks.container_reference import parse_container
 from tulle.networks.endpoints import Endpoint, Engine, id_in
 from tulle.networks.network import SHARED, Network
 from tulle.services.containers import Containers
 from tulle.services.exposed_host import Exposures
-from tulle.services.isolated_networks import IsolatedNetworks
 from tulle.services.requests import AttachRequest, ExposeRequest, RequestCancelled
-
-log = logging.getLogger(__name__)
 
 LONGEST_WAIT = 20.0
 """Seconds for an address. Podman starts no other container meanwhile."""
@@ -46,28 +37,13 @@ class ConnectRequest(AttachRequest):
 
 
 class Connecting:
-    """Connects and disconnects containers of these engines.
+    """Connects and disconnects containers of these engines."""
 
-    ``route`` makes the host the gateway of networks.
-    """
-
-    def __init__(
-        self,
-        containers: Containers,
-        exposures: Exposures,
-        route: Callable[[Routed], Awaitable[None]],
-    ) -> None:
+    def __init__(self, containers: Containers, exposures: Exposures) -> None:
         self._containers = containers
-        self._addresses, self._names = containers.addresses, containers.names
         self._exposures = exposures
-        self._route = route
-        self._routed = Routed()
         self.allow_label = AllowLabel(containers.endpoints)
-
-    @property
-    def networks(self) -> IsolatedNetworks:
-        """The isolated networks."""
-        return self._containers.networks
+        self.networks = containers.networks
 
     def gateways(self, network: Network = SHARED) -> dict[int, str]:
         """The gateways of a network, by IP version: mostly addresses of this host."""
@@ -80,12 +56,10 @@ class Connecting:
         container_id, network = request.container.id, self._containers.network(request.network)
         if not _INTERFACE.match(request.interface or ""):
             raise UserError(f"{(request.interface or '')[:40]!r} cannot be the name of an interface")
-        await uncancelled(self._route_networks())  # the firewall would count a half of it as done
         if network.internal:
             request = replace(request, publishes=False, published=())
         if request.allow is None:
             request = replace(request, allow=await self.allow_label.read(id_in(request.attachment)))
-        await asyncio.to_thread(restore, loopback_access(self._containers.ports.bridge))
         try:
             async with asyncio.timeout(LONGEST_WAIT):
                 await self._containers.attach(request)
@@ -111,7 +85,9 @@ class Connecting:
         for one in request.addresses if error.status == 409 and error.kind is Kind.OTHER else ():
             address, _, _ = str(one).partition("/")
             zone = self.networks.zone(network)
-            if ":" not in address and (holder := self._names.last_holder(IPv4Address(address), zone)):
+            if ":" not in address and (
+                holder := self._containers.names.last_holder(IPv4Address(address), zone)
+            ):
                 return UserError(f"{address} belongs to {' on '.join(holder)}", 409)
         return error
 
@@ -157,42 +133,3 @@ class Connecting:
                 return {netlink.address_of(one) for one in inside.dump(netlink.list_addresses(index))}
 
         return await naming.run_inside(endpoint.container, work)
-
-    # -- the way to other networks -------------------------------------------------------------------------
-
-    async def start(self) -> None:
-        """Remain the gateway of containers that an earlier daemon connected."""
-        ports = self._containers.ports
-        there = [one for one in self._containers.endpoints if one.engine.routed]
-        ports.make_gateway = self._make_gateway
-        if there or ports.needs_gateway:
-            await self._route_networks()
-
-    @property
-    def parts(self) -> list[Part]:
-        """What the reconciler restores for these containers."""
-        return [KernelObjects(self._describe)]
-
-    def _describe(self) -> list[KernelObject]:
-        there = any(one.engine.routed for one in self._containers.endpoints)
-        return loopback_access(self._containers.ports.bridge) if there else []
-
-    def all_networks(self) -> list[Network]:
-        """All isolated networks; none if address allocation is off."""
-        return self.networks.all() if self._addresses.default_subnet is not None else []
-
-    async def _make_gateway(self) -> None:
-        """An attached container has a default route for IPv6."""
-        try:
-            await self._route_networks()
-        except (UserError, OSError) as error:
-            log.warning("attached containers reach other networks over IPv4 only: %s", error)
-
-    async def _route_networks(self) -> None:
-        shared, every = self._addresses.default_subnet, self.all_networks()
-        open_ones = [one.range for one in every if one.routed]
-        closed = [one.range for one in every if not one.routed]
-        routed = Routed.of([*open_ones, *filter(None, [shared])], closed)
-        if routed != self._routed:
-            await self._route(routed)
-            self._routed = routed

@@ -1,8 +1,8 @@
 """The part of the daemon behind the plugins of container engines."""
 
-import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from functools import partial
 
 from tulle.api.unix_http import DEFAULT_SOCKET
 from tulle.engines.cni import Cni
@@ -11,11 +11,11 @@ from tulle.engines.installed_files import InstalledFiles
 from tulle.engines.netavark import Netavark
 from tulle.engines.podman_names import PodmanNames
 from tulle.errors import UserError
-from tulle.host.tasks import next_round
+from tulle.host.checks import Check
 from tulle.services.requests import NetworkRequest
 
-_INTERVAL = 2.0
-"""Seconds between two looks at the engines' networks."""
+_INTERVAL, _NEW_ENGINES = 2.0, 60.0
+"""Seconds between two looks at the engines' networks, and for engines that were installed."""
 
 log = logging.getLogger(__name__)
 
@@ -42,8 +42,10 @@ class Plugins:
         self.cni = Cni(connecting, name).call
         self._podman_names = PodmanNames()
         self._netavark = Netavark(connecting, name, create).call
-        self.parts = connecting.parts
         self.identify = connecting.identify
+        self._handled: object = None
+        self._seen: object = None
+        """The state of the engines' files at the last ``update``, and at the last look."""
 
     @property
     def installed(self) -> list[str]:
@@ -71,25 +73,23 @@ class Plugins:
             self.update()  # the user may have removed a network of this name just now
         return await self._netavark(arguments, text)
 
-    async def start(self) -> None:
-        """Take over the containers that an earlier daemon connected, and install the plugins."""
-        await self._connecting.start()
-        self._connecting.networks.listeners.append(self.update)
-        self.update()
-
-    async def watch_networks(self) -> None:
-        """Follow what users do with the networks of the engines, once they have finished, and with names."""
+    def start(self, spawn: Callable[[Coroutine[object, object, None]], object]) -> None:
+        """Install the plugins. From now on, follow what users do with networks and names in the engines."""
         if self._files is None:
             return
-        handled = before = self._files.changes()
-        while True:
-            await asyncio.sleep(next_round(_INTERVAL))
-            await self._connecting.rename(self._podman_names.read())
-            now = self._files.changes()
-            if now == before != handled:
-                self.update()
-                handled = now = self._files.changes()
-            before = now
+        self._connecting.networks.listeners.append(self.update)
+        self.update()
+        self._handled = self._seen = self._files.changes()
+        spawn(Check("the list of networks in engines", partial(self._look, self._files), _INTERVAL).run())
+        spawn(Check("the plugin of engines", self.update, _NEW_ENGINES).run(at_once=False))
+
+    async def _look(self, files: InstalledFiles) -> None:
+        """Changes of networks count once users have finished them."""
+        await self._connecting.rename(self._podman_names.read())
+        before, self._seen = self._seen, files.changes()
+        if before == self._seen != self._handled:
+            self.update()
+            self._handled = self._seen = files.changes()
 
     def update(self) -> None:
         """Install what is missing: an engine may be new, or a network.
@@ -99,10 +99,10 @@ class Plugins:
         """
         if self._files is None:
             return
-        there = self._connecting.all_networks()
+        there = self._connecting.networks.all()
         for network in [one for one in self._files.removed_by_user() if one in there]:
             try:
                 self._connecting.networks.remove(network, pruned=True)
             except UserError as error:
                 log.info("Podman here has removed the network %s, but it comes back: %s", network.name, error)
-        self._files.update(self._connecting.all_networks())
+        self._files.update(self._connecting.networks.all())

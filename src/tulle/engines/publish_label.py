@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine, Sequence
 
 from tulle.engines.podman_labels import read_labels
 from tulle.errors import UserError
-from tulle.names.published_ports import LABEL, is_service
+from tulle.names.published_ports import LABEL
 from tulle.networks.endpoints import Change
 from tulle.services.containers import Containers
 
@@ -42,10 +42,9 @@ class PublishLabel:
         """One way into a container is enough: its first network in the alphabet, as on all other hosts."""
         names, networks = self._containers.names, self._containers.networks
         ways = [one for one in self._containers.endpoints.of(ident) if not one.network.internal]
-        wanted = [one for one in names.records_of(ident) if not is_service(one[0])]
-        for way in sorted(ways, key=lambda one: one.network.name)[:1]:
-            zone, address = networks.zone(way.network) or f".{names.domain}", way.addresses[0].ip
-            for name in (names.queued(f"{one}{zone.rstrip('.')}.") for one in published):
-                names.put(ident, name, [address])
-                wanted.append((name, address))
-        names.keep_only(ident, wanted)
+        if not ways:
+            names.publish(ident, (), ())
+            return
+        way = min(ways, key=lambda one: one.network.name)
+        zone = (networks.zone(way.network) or f".{names.domain}").rstrip(".")
+        names.publish(ident, [f"{one}{zone}." for one in published], [way.addresses[0].ip])

@@ -28,6 +28,7 @@ from tulle.errors import StorageError, UserError, shortage
 
 log = logging.getLogger(__name__)
 
+STATE_FILE = "tulle.db"
 FORMAT = 1
 _APPLICATION_ID = 0x74756C65  # "tule", in the header of the file
 _COMPANIONS = ("", "-wal", "-shm")

@@ -1,16 +1,14 @@
-"""Groups of asyncio tasks, and background work that no error ends."""
+"""Groups of asyncio tasks."""
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Coroutine
 from typing import Any, TypeVar
 
 from tulle.errors import StorageError, UserError
 
 log = logging.getLogger(__name__)
 Result = TypeVar("Result")
-
-RETRY_INTERVAL = 2.0
 
 
 class Tasks:
@@ -64,32 +62,6 @@ async def uncancelled(work: Coroutine[Any, Any, Result]) -> Result:
         task.add_done_callback(log_failure)
         await asyncio.wait({task})
         raise
-
-
-def next_round(interval: float) -> float:
-    """Seconds until work that is repeated at this interval is due: a little fewer, to a whole second.
-
-    Then it runs together with all other such work and the tests of paths. Waking up costs an idle daemon more
-    than the work.
-    """
-    return interval - (asyncio.get_running_loop().time() + interval) % 1 if interval >= 2 else interval
-
-
-async def keep_running(what: str, work: Callable[[], Awaitable[None]]) -> None:
-    """Run ``work``, which lasts as long as the daemon, and start it again whenever an error ends it.
-
-    ``what`` is the subject of the log line, for example "the list of routes". The same error is logged once.
-    """
-    logged = ""
-    while True:
-        try:
-            await work()
-            return
-        except Exception as error:
-            if repr(error) != logged:
-                log_error(f"{what} is not kept up to date for now, and this is tried again", error)
-            logged = repr(error)
-        await asyncio.sleep(RETRY_INTERVAL)
 
 
 def log_error(what: str, error: BaseException) -> None:

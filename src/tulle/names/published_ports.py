@@ -99,11 +99,6 @@ class _Claim(NamedTuple):
     target: int
 
 
-def is_service(name: str) -> bool:
-    """Whether a DNS name is one of those."""
-    return _SERVICE.match(name) is not None
-
-
 def queued(name: str, directory: Directory, domain: str, settings: Iterable[PublishedPort]) -> str:
     """One of those names, with the domain, at its place in the queue for its port."""
     wanted = _claim(name, domain)

@@ -88,7 +88,8 @@ class Endpoint:
     that; 0 if somebody has removed the interface. ``interface`` and ``mac`` belong to the container's end;
     ``interface`` is empty if the engine names it. ``addresses`` are those that were allocated to it.
     ``engine_network``: the id of the network in Docker, or of the container in CNI and Podman. ``ipv6``: it
-    also has the IPv6 addresses that follow from ``addresses``.
+    also has the IPv6 addresses that follow from ``addresses``. ``leads_out``: its default route for IPv6
+    leads to this host, or will; that is not stored.
     """
 
     container: Container
@@ -101,6 +102,7 @@ class Endpoint:
     engine: Engine = NAMESPACE
     engine_network: str = ""
     ipv6: bool = False
+    leads_out: bool = False
 
     @property
     def ipv6_addresses(self) -> tuple[IPv6Interface, ...]:

@@ -5,7 +5,6 @@ addresses of a name in them have changed. A new endpoint that may get rules acce
 (``hold``), and one whose rules are not known stays as it is in the kernel.
 """
 
-import asyncio
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence, Set
@@ -15,6 +14,7 @@ from functools import partial
 from msgspec import structs
 
 from tulle.errors import UserError
+from tulle.host.checks import Check
 from tulle.host.userspace.path import DataPath
 from tulle.host.vxlan.anti_spoofing import RuleState
 from tulle.host.vxlan.device import KernelPath
@@ -60,7 +60,7 @@ class AccessRules:
         """The ports whose rules have each name."""
         self._again: dict[str, float] = {}
         """When to look again at ports that are not as they should be."""
-        self._wake = asyncio.Event()
+        self.check = Check("the list of rules", self._look, settle=CHECK)
         self.faults: dict[str, str] = {}
         """What is wrong with the rules at each port, and what to do."""
 
@@ -230,20 +230,16 @@ class AccessRules:
         """Names may belong to another network now."""
         self._apply_at(self._ruled)
 
-    async def run(self) -> None:
-        """Do what no event causes, until this is cancelled."""
-        while True:
-            if isinstance(path := self._path(), KernelPath):
-                if not self._ruled:
-                    self.senders.stop(path.rules)
-                else:
-                    self.names_changed()
-                    self._apply_at(port for port, due in self._again.items() if due <= time.monotonic())
-                    self.senders.settle(path.rules)
+    def _look(self) -> float | None:
+        """Do what no event causes."""
+        if isinstance(path := self._path(), KernelPath):
             if not self._ruled:
-                self._wake.clear()
-                await self._wake.wait()
-            await asyncio.sleep(CHECK)
+                self.senders.stop(path.rules)
+            else:
+                self.names_changed()
+                self._apply_at(port for port, due in self._again.items() if due <= time.monotonic())
+                self.senders.settle(path.rules)
+        return CHECK if self._ruled else None
 
     # -- the kernel ------------------------------------------------------------------------------------------
 
@@ -300,7 +296,7 @@ class AccessRules:
                 del self._by_name[name]
         if rules is not None:
             self._ruled[port] = rules
-            self._wake.set()
+            self.check.request()
         for name in self._names_in(rules or ()):
             self._by_name[name].add(port)
 

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
 from tulle.errors import StorageError
+from tulle.host.checks import Check
 from tulle.host.store import Change, Store
-from tulle.host.tasks import next_round
 from tulle.host.threads import Workers
 from tulle.node.write_ahead import Written
 
@@ -26,6 +26,7 @@ class DiskWriter:
         self.problem = ""
         """Why the state cannot be written now; "" if it can."""
         self.on_written: Callable[[], None] = lambda: None
+        self.check = Check("the state directory", self._check_files, CHECK_INTERVAL)
 
     def write(self, records: Sequence[Change], written: Written) -> None:
         """See ``node.write_ahead.Write``."""
@@ -47,19 +48,17 @@ class DiskWriter:
         """Raise StorageError unless the disk has room for a long series of commits."""
         await self._thread.run(self.store.check_room)
 
-    async def check_files(self) -> None:
-        """Check forever whether somebody deleted the state file or made it read-only."""
-        while True:
-            await asyncio.sleep(next_round(CHECK_INTERVAL))
-            try:
-                for repaired in await self._thread.run(self.store.check_files):
-                    log.error("%s", repaired)
-            except StorageError as error:
-                if str(error) != self.problem:
-                    log.error("%s", error)
-                self.problem = str(error)
-            else:
-                self.problem = ""
+    async def _check_files(self) -> None:
+        """Find out whether somebody deleted the state file or made it read-only."""
+        try:
+            for repaired in await self._thread.run(self.store.check_files):
+                log.error("%s", repaired)
+        except StorageError as error:
+            if str(error) != self.problem:
+                log.error("%s", error)
+            self.problem = str(error)
+        else:
+            self.problem = ""
 
     async def next(self) -> None:
         """Wait until the next batch of ``write`` is finished."""

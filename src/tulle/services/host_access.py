@@ -1,9 +1,9 @@
 """Lets programs of this host reach the containers of the shared network, on all hosts."""
 
-import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network
 
+from tulle.host.checks import Check
 from tulle.host.firewall.host_access import HostAccess
 from tulle.host.route_conflicts import HostRoute
 from tulle.mesh.peer_addresses import parse_ip_address
@@ -31,32 +31,27 @@ class ReachableContainers:
         self._used: dict[int, int] = {}
         """A bit for each address of a container, by the first address of its block."""
         self._outdated: set[int] = set()
-        self._changed = asyncio.Event()
+        self.check = Check("the list of containers that this host reaches", self._update, pace=PAUSE)
 
     def changed(self, blocks: Mapping[int, AddressBlock]) -> None:
         """Containers have other addresses in these blocks."""
         self._used.update((first, int.from_bytes(block.bits, "little")) for first, block in blocks.items())
         self._outdated.update(blocks)
-        self._changed.set()
+        self.check.request()
 
     def routes_seen(self, routes: Iterable[HostRoute]) -> None:
         """These are the routes of this host, except those to the bridge. Everything is compared again."""
         self._hidden = [route.network for route in routes if route.hides_part_of(self._whole)]
         self._used = {first: bits for first, bits in self._used.items() if bits}
         self._outdated.update(self._used, (one - one % _BLOCK for one in self._table.addresses))
-        self._changed.set()
+        self.check.request()
 
-    async def run(self) -> None:
-        """Keep the kernel up to date, until this is cancelled. Raises OSError."""
-        while True:
-            await self._changed.wait()
-            self._changed.clear()
-            if self._hidden is not None:
-                blocks, self._outdated = self._outdated, set()
-                compared = {one for first in blocks for one in range(first, first + _BLOCK)}
-                wanted = set(self._reachable(compared, self._hidden))
-                await self._table.change(wanted, compared - wanted)
-            await asyncio.sleep(PAUSE)
+    async def _update(self) -> None:
+        if self._hidden is not None:
+            blocks, self._outdated = self._outdated, set()
+            compared = {one for first in blocks for one in range(first, first + _BLOCK)}
+            wanted = set(self._reachable(compared, self._hidden))
+            await self._table.change(wanted, compared - wanted)
 
     def _reachable(self, addresses: Iterable[int], hidden: Sequence[IPv4Network]) -> Iterator[int]:
         needed = set(map(parse_ip_address, self._needed()))

@@ -7,11 +7,12 @@ chooses none of them.
 import asyncio
 import logging
 from collections.abc import Callable
-from contextlib import suppress
+from functools import partial
 from ipaddress import IPv4Network
 
 from tulle.errors import UserError
 from tulle.host import route_conflicts
+from tulle.host.checks import Check
 from tulle.host.containers.bridge import bridge_index
 from tulle.host.netlink.notifications import ROUTES, ROUTING, Notifications
 from tulle.host.netlink.requests import KernelRefused
@@ -52,22 +53,17 @@ class HostRoutes:
 
         At once after each change: Docker may choose a subnet on any host at any moment.
         """
-        changed = asyncio.Event()
-        notifications = Notifications(
-            ROUTING,
-            ROUTES,
-            lambda data: changed.set() if route_conflicts.changes_subnet(data) else None,
-            changed.set,
-        )
-        try:
-            while self._node.ipam is not None:
-                await self._update(self._node.ipam.config.allocation_range)
-                await asyncio.sleep(PAUSE)
-                with suppress(TimeoutError):
-                    await asyncio.wait_for(changed.wait(), INTERVAL)
-                changed.clear()
-        finally:
-            notifications.close()
+        if self._node.ipam is None:
+            return
+        update = partial(self._update, self._node.ipam.config.allocation_range)
+        check = Check("the list of this host's routes", update, INTERVAL, pace=PAUSE)
+
+        def notified(data: bytes) -> None:
+            if route_conflicts.changes_subnet(data):
+                check.request()
+
+        with Notifications(ROUTING, ROUTES, notified, check.request):
+            await check.run()
 
     async def _update(self, whole: IPv4Network) -> None:
         routes = await asyncio.to_thread(route_conflicts.host_routes)

@@ -71,8 +71,8 @@ class IsolatedNetworks:
     # -- networks
 
     def all(self) -> list[Network]:
-        """Every network, by name."""
-        return sorted(self.channel.live.values(), key=lambda network: (network.name, network.id))
+        """Every network, by name; none if address allocation is off."""
+        return _by_name(self.channel) if self._runner.node.networks is not None else []
 
     def get(self, name: str) -> Network:
         """The network of this name or id. Raises UserError."""
@@ -132,8 +132,8 @@ class IsolatedNetworks:
         )
 
     def reports(self) -> list[NetworkReport]:
-        """All networks by name, for the HTTP API."""
-        return [self.report(network) for network in self.all()]
+        """All networks by name, for the HTTP API. Raises UserError."""
+        return [self.report(network) for network in _by_name(self.channel)]
 
     def report(self, network: Network, ids: Mapping[str, str] | None = None) -> NetworkReport:
         """One network, for the HTTP API. ``ids`` are those of containers in their engines, by MAC address."""
@@ -274,3 +274,7 @@ class IsolatedNetworks:
     def _tell_listeners(self) -> None:
         for listener in self.listeners:
             listener()
+
+
+def _by_name(channel: NetworkChannel) -> list[Network]:
+    return sorted(channel.live.values(), key=lambda network: (network.name, network.id))

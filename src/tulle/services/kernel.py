@@ -14,6 +14,7 @@ from tulle.datapath.tables import CarrierKind, Tables
 from tulle.datapath.wireguard import WireguardPeer, is_inside
 from tulle.errors import UserError
 from tulle.host.bpf.libbpf import BpfUnavailable
+from tulle.host.checks import Check
 from tulle.host.containers.bridge import Bridge, BridgeConfig, ensure_bridge, remove_bridge
 from tulle.host.containers.bridge import describe as describe_bridge
 from tulle.host.containers.expose import Exposure
@@ -33,7 +34,7 @@ from tulle.host.reconcile.objects import KernelObject, restore
 from tulle.host.reconcile.reconciler import Difference, KernelObjects, Reconciler
 from tulle.host.sleeve.pm_qos import PmQos
 from tulle.host.sleeve.sleeve import Sleeve
-from tulle.host.tasks import Tasks, keep_running, next_round
+from tulle.host.tasks import Tasks
 from tulle.host.userspace.path import DataPath, UserSpacePath
 from tulle.host.vxlan.device import KernelPath, mark_device, mark_of_device, remove_device
 from tulle.host.vxlan.multicast_snooping import GroupWatch, Joined
@@ -101,13 +102,14 @@ class Kernel:
         self.ephemeral = not bridge.adopted
         """Whether ``end`` removes everything. While the daemon starts, unless an earlier one left a
         bridge."""
+        self.was_gateway = firewall.is_gateway
+        """Whether an earlier daemon had made this host the gateway of containers."""
         self.reannouncer = Reannouncer(bridge.name)
         self._plan = plan
         self._firewall = firewall
         self.published = PublishedPorts(firewall, bridge.name)
         self.client_tunnels = ClientTunnels(firewall, bridge.name)
         self._on_frame: Callable[[bytes], None] | None = None
-        self._watch: GroupWatch | None = None
         self.reconciler = Reconciler(
             [self, KernelObjects(self.describe), firewall, self.published, self.client_tunnels, NoRouter()]
         )
@@ -122,10 +124,11 @@ class Kernel:
         self._wanted_peers: frozenset[str] | None = None
         self._members: frozenset[str] | None = None
         """The addresses of members inside WireGuard; None if not known yet."""
-        self._peers_changed = asyncio.Event()
+        self._peers = Check("the firewall for peers", self._set_peers)
         self._tasks = Tasks()
-        self._tasks.spawn(keep_running("the firewall for peers", self._keep_peers))
-        self._tasks.spawn(keep_running("the choice of data paths", self._follow_traffic))
+        self._tasks.spawn(self._peers.run(at_once=False))
+        traffic = Check("the choice of data paths", self._follow_traffic, CHECK_INTERVAL)
+        self._tasks.spawn(traffic.run(at_once=False))
 
     @classmethod
     async def open(cls, plan: "Plan", missing: tuple[str, ...] = ()) -> "Kernel":
@@ -156,7 +159,6 @@ class Kernel:
             sleeve = Sleeve(plan.port, plan.host, pm_qos=PmQos() if plan.pm_qos else None)
             undo.pop_all()
         ports = Ports(plan.veth, path.names.vxlan)
-        ports.needs_gateway = firewall.is_gateway
         kernel = cls(plan, bridge, path, firewall, ports, exposure, sleeve, wireguard, wireguard_use)
         kernel.reannouncer.device = path.names.vxlan
         kernel.reannouncer.sources += [ports.announcements, exposure.announcements]
@@ -211,8 +213,7 @@ class Kernel:
 
     def watch_groups(self, on_change: Callable[[Joined], None]) -> None:
         """Call ``on_change`` from now on with the multicast groups that have members on this host."""
-        self._watch = GroupWatch(self.bridge.name, self.path.names.vxlan, on_change)
-        self._watch.start()
+        self._tasks.spawn(GroupWatch(self.bridge.name, self.path.names.vxlan, on_change).run())
 
     def use_wireguard(self, peers: frozenset[WireguardPeer], members: frozenset[str]) -> None:
         """Set the WireGuard peers. ``members``: the addresses of all hosts that may be one."""
@@ -220,7 +221,7 @@ class Kernel:
             return
         if members != self._members:
             self._members = members
-            self._peers_changed.set()
+            self._peers.request()
         try:
             self.wireguard.use(peers)  # as fast as passing it to a thread
         except OSError as error:
@@ -266,7 +267,7 @@ class Kernel:
         self._senders = {address: until for address, until in self._senders.items() if until > now}
         if self._senders.keys() != self._wanted_peers:
             self._wanted_peers = frozenset(self._senders)
-            self._peers_changed.set()
+            self._peers.request()
 
     def describe(self) -> list[KernelObject]:
         """All kernel objects that tulle owns, except the firewall's, in their desired state."""
@@ -335,53 +336,33 @@ class Kernel:
         await self._firewall.remove()
         await remove_ways()
 
-    async def _keep_peers(self) -> None:
-        """Update the firewall and WireGuard when the peers change; always to the newest state."""
-        while True:
-            await self._peers_changed.wait()
-            self._peers_changed.clear()
-            try:
-                wanted = self._wanted_peers or frozenset()
-                peers = {
-                    address
-                    for address in wanted
-                    if not is_inside(address) or self._members is None or address in self._members
-                }
-                await self._firewall.set_peers(peers)
-                if self.wireguard is not None:
-                    await asyncio.to_thread(self.wireguard.forget_others, peers)
-            except Exception:
-                self._peers_changed.set()  # ``keep_running`` tries again
-                raise
+    async def _set_peers(self) -> None:
+        """Update the firewall and WireGuard to the newest peers."""
+        peers = {
+            address
+            for address in self._wanted_peers or ()
+            if not is_inside(address) or self._members is None or address in self._members
+        }
+        await self._firewall.set_peers(peers)
+        if self.wireguard is not None:
+            await asyncio.to_thread(self.wireguard.forget_others, peers)
 
     async def _follow_traffic(self) -> None:
-        """Adapt the data path to the traffic with each neighbour, forever."""
-        problem = ""
-        while True:
-            await asyncio.sleep(next_round(CHECK_INTERVAL))
-            try:
-                self.path.refresh()
-            except OSError as error:
-                if str(error) != problem:
-                    log.error("the kernel rejects a change to the data path: %s", error)
-                problem = str(error)
-            else:
-                problem = ""
-            if self.wireguard is not None:
-                is_there = interfaces.index_of(self.wireguard.name) is not None
-                missing = "" if is_there else await asyncio.to_thread(self.wireguard.missing)
-                if missing != self._wireguard_missing:
-                    self._wireguard_missing = missing
-                    self.on_wireguard_device(missing)
-            self._expire_senders()
-            self.full_tables.check(asyncio.get_running_loop().time())
-            await self.ports.set_gso_size(SLEEVE_GSO_SIZE if self._uses_sleeve else MAX_GSO_SIZE)
+        """Adapt the data path to the traffic with each neighbour."""
+        if self.wireguard is not None:
+            is_there = interfaces.index_of(self.wireguard.name) is not None
+            missing = "" if is_there else await asyncio.to_thread(self.wireguard.missing)
+            if missing != self._wireguard_missing:
+                self._wireguard_missing = missing
+                self.on_wireguard_device(missing)
+        self._expire_senders()
+        self.full_tables.check(asyncio.get_running_loop().time())
+        await self.ports.set_gso_size(SLEEVE_GSO_SIZE if self._uses_sleeve else MAX_GSO_SIZE)
+        self.path.refresh()  # last, because the kernel may reject it
 
     async def _stop_tasks(self) -> None:
         await self.reconciler.stop()
         await self.reannouncer.stop()
-        if self._watch is not None:
-            await self._watch.stop()
         await self._tasks.stop()
 
 

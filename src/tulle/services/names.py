@@ -6,7 +6,7 @@ from ipaddress import IPv4Address
 
 from tulle.errors import StorageError, UserError
 from tulle.host.store import Record
-from tulle.names.hostname import of_container
+from tulle.names.hostname import is_of_port, of_container
 from tulle.names.nameserver import Nameserver
 from tulle.names.published_ports import queued
 from tulle.names.short_names import short_name
@@ -169,6 +169,21 @@ class Names:
             if (name, address) not in records:
                 self.nameserver.remove(container, name, address, now())
         self._runner.pump()
+
+    def publish(
+        self, container: str, names: Iterable[str], addresses: Sequence[IPv4Address], ready: bool = True
+    ) -> None:
+        """Let a container publish ports with these complete names, and with no others. Raises UserError."""
+        wanted = [("" if ready else f"{UNHEALTHY}.") + self.queued(name).lower() for name in names]
+        for name in wanted:
+            self.put(container, name, addresses)
+        there = self.records_of(container)
+        kept = [
+            (name, ip)
+            for name, ip in there
+            if not is_of_port(name) or (name.lower() in wanted and ip in addresses)
+        ]
+        self.keep_only(container, kept)
 
     def container_gone(self, container: str) -> None:
         """Remove every name of a container."""

@@ -8,7 +8,6 @@ import asyncio
 import errno
 import secrets
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cache
 from ipaddress import IPv4Address, IPv6Address
@@ -16,6 +15,7 @@ from ipaddress import IPv4Address, IPv6Address
 import msgspec
 
 from tulle.errors import UserError
+from tulle.host.checks import Check
 from tulle.host.containers.ports import Ports
 from tulle.host.firewall import marks
 from tulle.host.firewall.published_ports import PublishedPorts
@@ -96,7 +96,7 @@ class Publishing:
         self._published = published
         self._open = open_ports
         self._shares_gateways = shares_gateways
-        self._changed = asyncio.Event()
+        self._check = Check("the list of published ports", self._look, settle=PAUSE)
         self._able: dict[PeerName, bool] = {}
         """The hosts whose containers can answer clients of others, also while they have no daemon."""
         self._served: set[IPv4Address] = set()
@@ -233,20 +233,18 @@ class Publishing:
 
     def changed(self) -> None:
         """Names or settings may have changed."""
-        self._changed.set()
+        self._check.request()
 
     async def run(self) -> None:
         """Keep the ports of this host up to date, until this is cancelled."""
-        await self._published.start()
-        while True:
-            self._changed.clear()
-            names = self._node.names
-            if names is None or not names.is_learning or not self._published.adopted:
-                await self.update()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(CHECK if self.status or self._published.adopted else None):
-                    await self._changed.wait()
-            await asyncio.sleep(PAUSE)
+        await Check("the list of published ports", self._published.start).finish()
+        await self._check.run()
+
+    async def _look(self) -> float | None:
+        names = self._node.names
+        if names is None or not names.is_learning or not self._published.adopted:
+            await self.update()
+        return CHECK if self.status or self._published.adopted else None
 
     async def update(self) -> None:
         """Publish what should be. Raises OSError and UserError."""

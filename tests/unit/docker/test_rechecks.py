@@ -5,10 +5,10 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from tulle.docker import rechecks as module
 from tulle.docker.engine import EngineUnreachable
 from tulle.docker.rechecks import Rechecks
 from tulle.errors import UserError
+from tulle.host import checks as module
 
 
 class Check:

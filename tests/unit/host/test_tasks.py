@@ -2,13 +2,11 @@
 
 import asyncio
 import gc
-import logging
 
 import pytest
 
 from tulle.errors import UserError
-from tulle.host import tasks as background
-from tulle.host.tasks import Tasks, keep_running, uncancelled
+from tulle.host.tasks import Tasks, uncancelled
 
 
 async def test_a_task_that_is_over_counts_no_more() -> None:
@@ -46,27 +44,6 @@ async def test_an_error_of_a_task_is_one_line_in_the_log(caplog: pytest.LogCaptu
     await asyncio.sleep(0)
     assert [record.getMessage().count("Too many open files") for record in caplog.records] == [1]
     assert not caplog.records[0].exc_info
-
-
-async def test_work_that_lasts_begins_again_after_errors(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    """The same error is logged once, with a traceback only if it is a fault in the code."""
-    monkeypatch.setattr(background, "RETRY_INTERVAL", 0)
-    errors = [OSError(24, "no files"), OSError(24, "no files"), ZeroDivisionError("ours")]
-    began = 0
-
-    async def work() -> None:
-        nonlocal began
-        began += 1
-        if errors:
-            raise errors.pop(0)
-
-    with caplog.at_level(logging.ERROR):
-        await keep_running("the list of routes", work)
-    assert began == 4
-    assert [bool(record.exc_info) for record in caplog.records] == [False, True]
-    assert "the list of routes" in caplog.records[0].getMessage()
 
 
 async def test_a_cancelled_caller_continues_only_when_its_work_is_complete() -> None:

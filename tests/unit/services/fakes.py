@@ -14,6 +14,7 @@ from tulle.networks.address_arguments import AddressSpec, AutoAddress, ManualAdd
 from tulle.networks.container_reference import is_engine_id
 from tulle.networks.endpoints import DOCKER, Change, Container, Endpoint, Endpoints
 from tulle.networks.network import SHARED
+from tulle.services.names import Names
 from tulle.services.requests import AttachRequest, Published
 
 DEFAULT = IPv4Network("10.40.0.0/16")
@@ -90,6 +91,7 @@ class FakeNames:
     """Names by container."""
 
     domain = "tulle.internal."
+    publish = Names.publish
 
     def __init__(self) -> None:
         self.known: dict[str, set[tuple[str, IPv4Address]]] = defaultdict(set)
@@ -152,7 +154,7 @@ class FakePorts:
     def there(self) -> dict[str, Endpoint]:
         return {one.container.id: one for one in self.endpoints}
 
-    async def start(self, _find_network: object) -> None:
+    async def start(self, _find_network: object, _applied: object) -> None:
         pass
 
     @asynccontextmanager

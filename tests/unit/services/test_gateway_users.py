@@ -17,6 +17,8 @@ ONE, OTHER = IPv4Network("10.32.0.0/16"), IPv4Network("10.40.0.0/16")
 class Firewall:
     """Each change takes a moment."""
 
+    is_gateway = False
+
     def __init__(self) -> None:
         self.routed = Routed()
 

@@ -100,7 +100,7 @@ class Daemon(FakePorts):
             there = {key: value for key, value in records.items() if value is not None}
             self.machine.disk = {"held": held, "names": names, "records": there}
 
-    async def start(self, _find_network: object) -> None:
+    async def start(self, _find_network: object, _applied: object) -> None:
         for one in self.machine.kernel.values():
             self.endpoints.put(one)
 

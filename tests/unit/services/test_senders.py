@@ -8,7 +8,7 @@ import pytest
 
 from tulle.datapath.tables import Hop, ShortId, Tables, sleeve_hop
 from tulle.errors import UserError
-from tulle.host import tasks
+from tulle.host import checks
 from tulle.services import kernel as module
 from tulle.services.kernel import Kernel
 
@@ -30,6 +30,7 @@ class Path:
 class Firewall:
     allowed: list[frozenset[str]] = field(default_factory=list)
     errors: list[Exception] = field(default_factory=list)
+    is_gateway = False
 
     async def set_peers(self, addresses: Any) -> None:
         if self.errors:
@@ -103,7 +104,7 @@ async def test_one_that_returns_stays(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def test_a_change_that_the_firewall_refuses_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tasks, "RETRY_INTERVAL", 0.0)
+    monkeypatch.setattr(checks, "SOON", 0.0)
     kernel, firewall = await open_kernel(monkeypatch)
     firewall.errors = [OSError("busy"), UserError("busy")]
     kernel.use_tables(tables("10.99.0.2"))

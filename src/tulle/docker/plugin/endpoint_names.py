@@ -24,8 +24,8 @@ from tulle.docker.engine import (
 from tulle.docker.plugin.ipam_driver import HOLDER, Ipam
 from tulle.docker.plugin.network_driver import port_of
 from tulle.docker.publish_label import published_names
-from tulle.errors import StorageError, UserError
-from tulle.host.tasks import Tasks
+from tulle.docker.rechecks import Rechecks
+from tulle.errors import UserError
 from tulle.names.hostname import complete, is_under
 from tulle.names.visible import UNHEALTHY
 from tulle.networks.endpoints import Endpoint
@@ -39,9 +39,6 @@ _SHORT_ID = re.compile(r"[0-9a-f]{12}\Z")
 
 PARALLEL = 8
 """Requests at the same time: the engine does not answer for a container while it starts that one."""
-
-SECOND_CHECK = 1.0
-"""Seconds until a request that timed out is repeated."""
 
 
 class EndpointNames:
@@ -60,9 +57,8 @@ class EndpointNames:
         self._zone_of = zone_of
         self._engine = engine
         self._ipam = ipam
-        self._waiting: set[str] = set()
-        self._busy: set[str] = set()
-        self._workers = Tasks()
+        self._limit = asyncio.Semaphore(PARALLEL)
+        self._rechecks = Rechecks("the list of names of")
         self.containers: dict[str, str] = {}
         """Container ids by the ident of their address, also for idents without an address."""
 
@@ -105,34 +101,20 @@ class EndpointNames:
 
     async def stop(self) -> None:
         """Stop all requests."""
-        await self._workers.stop()
+        await self._rechecks.stop()
 
     def _update(self, containers: Iterable[str]) -> None:
-        self._waiting.update(filter(None, containers))
-        for _ in range(min(len(self._waiting), PARALLEL - len(self._workers))):
-            self._workers.spawn(self._work())
-
-    async def _work(self) -> None:
-        """Update one container after the other; those that change meanwhile are updated again."""
-        while container := next(iter(self._waiting - self._busy), None):
-            self._waiting.discard(container)
-            self._busy.add(container)
-            try:
-                await self._register(container)
-            except EngineUnreachable as error:
-                log.debug("names of %s: %s", container[:12], error)
-                await asyncio.sleep(SECOND_CHECK)
-                self._waiting.add(container)
-            except EngineRefused as error:
-                log.debug("names of %s: %s", container[:12], error)
-            except (UserError, StorageError) as error:
-                log.warning("the names of %s could not be registered: %s", container[:12], error)
-            finally:
-                self._busy.discard(container)
+        for container in filter(None, containers):
+            self._rechecks.request(self._register, container)
 
     async def _register(self, container: str) -> None:
-        found = await self._engine.inspect(container)
-        published = await published_names(self._engine, found)
+        try:
+            async with self._limit:
+                found = await self._engine.inspect(container)
+                published = await published_names(self._engine, found)
+        except EngineRefused as error:
+            log.debug("names of %s: %s", container[:12], error)
+            return
         for place in (found.network_settings.networks or {}).values():
             await renumber(self._containers, filter(None, [self._endpoint(place)]))
             known = self._endpoint(place)

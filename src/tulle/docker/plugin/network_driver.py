@@ -8,7 +8,7 @@ import asyncio
 import logging
 import re
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
@@ -101,7 +101,8 @@ class Driver:
 
     async def start(self) -> None:
         """Apply the current settings to the endpoints that an earlier daemon created."""
-        self.containers.ports.leads_out = self._leads_out
+        for endpoint in self.endpoints():
+            self._note_gateway(endpoint)
         if not self.containers.ports.up_to_date:
             for endpoint in self.endpoints():
                 network = self.networks.find(endpoint.engine_network)
@@ -110,10 +111,12 @@ class Driver:
                 self._background.spawn(self.containers.ports.complete(endpoint.port))
         await self.route()
 
-    def _leads_out(self, endpoint: Endpoint) -> bool:
-        """Whether the host is the gateway of the network of an endpoint."""
-        network = self.networks.find(endpoint.engine_network)
-        return self._route is not None and network is not None and network.routed
+    def _note_gateway(self, endpoint: Endpoint | None) -> None:
+        """Write down whether the host is the gateway of an endpoint, before its interface is completed."""
+        if endpoint is not None:
+            network = self.networks.find(endpoint.engine_network)
+            leads_out = self._route is not None and network is not None and network.routed
+            self.containers.ports.put(replace(endpoint, leads_out=leads_out))
 
     async def route(self) -> None:
         """Make the host the gateway of all networks that need one."""
@@ -244,7 +247,8 @@ class Driver:
         _check_apart(endpoint, others)
         if self._routing is not None:
             await asyncio.shield(self._routing)
-        await self.containers.ports.moved(endpoint, container)
+        self._note_gateway(self.containers.endpoints.at(endpoint.port))
+        await self.containers.ports.moved(endpoint.port, container)
         routes = [] if others else self._routes(record)
         prefix = self._wire.prefix
         if len(others) < len(there):  # `tulle attach` has connected it, too
@@ -284,7 +288,7 @@ class Driver:
         endpoint = self.containers.endpoints.at(port_of(request.endpoint_id))
         if endpoint is not None:
             await self._keep_multicast(endpoint)
-            await self.containers.ports.moved(endpoint, NOBODY)
+            await self.containers.ports.moved(endpoint.port, NOBODY)
         return {}
 
     async def _keep_multicast(self, leaving: Endpoint) -> None:

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
-from tulle.api.sockets import until_removed
+from tulle.api.sockets import CHECK_INTERVAL, inode_of
 from tulle.docker.engine import DockerClient, EngineRefused, Event, Summary
 from tulle.docker.plugin import refusal_file
 from tulle.docker.plugin.container_repair import ContainerRepair
@@ -30,8 +30,9 @@ from tulle.docker.plugin.leftovers import Leftovers
 from tulle.docker.plugin.network_driver import Driver, InterfaceOptions
 from tulle.docker.plugin.network_records import NetworkRecords, RecordStore
 from tulle.docker.plugin.socket_lease import Lease, borrow
-from tulle.docker.rechecks import SOON, Rechecks
+from tulle.docker.rechecks import Rechecks
 from tulle.errors import UserError
+from tulle.host.checks import SOON
 from tulle.host.firewall.gateway import Routed
 from tulle.host.store import Record
 from tulle.networks.endpoints import DOCKER_NETWORK, Change, Endpoint
@@ -172,15 +173,17 @@ class Plugin:
         self.problem = ""
         refusal_file.write(self._options.name)
         await self._server.listen(self._lease.listener)
-        self._rechecks.request(self._replace_socket, self._lease)
+        self._rechecks.request(self._replace_socket, self._lease, inode_of(str(self.path)))
 
-    async def _replace_socket(self, lease: Lease) -> None:
-        """Open the socket again when its file was removed."""
-        await until_removed(str(self.path), self.path.lstat().st_ino if self.path.exists() else -1)
+    async def _replace_socket(self, lease: Lease, inode: int) -> float | None:
+        """Open the socket again if its file was removed."""
+        if inode and inode_of(str(self.path)) == inode:
+            return CHECK_INTERVAL
         log.warning("%s was removed, and is restored", self.path)
         lease.give_back(end=False)
         self._lease = None
         self._rechecks.request(self._settle)
+        return None
 
     def _networks_changed(self) -> None:
         """The isolated networks of all hosts have changed."""

@@ -15,6 +15,7 @@ from ipaddress import IPv4Interface
 from tulle.errors import UserError
 from tulle.host.containers import alias, ipv6_addresses, naming, veth
 from tulle.host.containers.alias import FindNetwork
+from tulle.host.containers.applied_settings import INTERFACES, AppliedSettings
 from tulle.host.containers.bridge import bridge_index
 from tulle.host.containers.existing_ports import list_endpoints, removed_links, take_over
 from tulle.host.containers.reannounce import Announcement
@@ -50,16 +51,8 @@ class Ports:
         an ``index``, until ``forget``."""
         self.up_to_date = False
         """Whether all containers had the current settings at the start, so that nothing changes in them."""
-        self.on_set_up: Callable[[str], None] = lambda fingerprint: None
-        """Called with the text for ``recognize`` when all containers have the current settings."""
-        self.leads_out: Callable[[Endpoint], bool] = lambda endpoint: False
-        """Whether the host is the gateway of this endpoint, whose interface an engine moves."""
-        self.needs_gateway = False
-        """Whether an attached container may have a default route for IPv6, which leads to the host. Before
-        ``start``: whether the host was the gateway of containers until now."""
-        self.make_gateway: Callable[[], Awaitable[None]] | None = None
-        """Makes the host the gateway of containers; then called for each container that was attached."""
-        self._config = replace(config, on_way_out=self._on_way_out)
+        self._config = config
+        self._applied = AppliedSettings()
         self._carrier = carrier
         self._announcer: Announcer | None = None
         self.locks = KeyedLock()
@@ -104,16 +97,6 @@ class Ports:
             else:
                 await do(port)
 
-    def recognize(self, fingerprint: str) -> None:
-        """Continue with the settings that all containers have, if only the GSO size differs.
-
-        ``fingerprint`` is that of an earlier daemon.
-        """
-        for size in (veth.MAX_GSO_SIZE, veth.SLEEVE_GSO_SIZE):
-            config = replace(self._config, gso_size=size)
-            if veth.fingerprint(config) == fingerprint:
-                self._config, self.up_to_date = config, True
-
     def guard_with(self, guard: Guard) -> None:
         """See ``VethConfig.guard``."""
         self._config = replace(self._config, guard=guard)
@@ -124,14 +107,19 @@ class Ports:
 
     # -- start and end -------------------------------------------------------------------------------------
 
-    async def start(self, find_network: FindNetwork = alias.shared) -> None:
+    async def start(
+        self, find_network: FindNetwork = alias.shared, applied: AppliedSettings | None = None
+    ) -> None:
         """Start to watch, and take over the endpoints that an earlier daemon created."""
+        self._applied = applied or self._applied
+        for size in (veth.MAX_GSO_SIZE, veth.SLEEVE_GSO_SIZE):  # this one follows the data path later
+            config = replace(self._config, gso_size=size)
+            if veth.fingerprint(config) == self._applied.get(INTERFACES):
+                self._config, self.up_to_date = config, True
         self._notifications = Notifications(ROUTING, LINKS, self._notified, self.check)
         found = await asyncio.to_thread(take_over, self.bridge, find_network)
         for endpoint in await self._with_ipv6(found.connected):  # so that the listeners hear of each once
             self.put(endpoint)
-        attached = [one for one in self.endpoints if one.ipv6 and not one.engine.moves_interface]
-        self.needs_gateway = self.needs_gateway and bool(attached)
         self._announcer = Announcer(self.bridge, self._carrier)
         for endpoint in found.unbridged:
             await self._connect_again(endpoint)
@@ -170,30 +158,21 @@ class Ports:
         """
         return await uncancelled(self._connect(container, addresses, wiring, known))
 
-    async def moved(self, endpoint: Endpoint, container: Container) -> Endpoint:
+    async def moved(self, port: str, container: Container) -> None:
         """An engine moves the interface into this container, or takes it back. Raises OSError, UserError."""
-        async with self.locked(endpoint.port) as there:
-            before = there or endpoint
-            same = container.reference == before.container.reference
-            changed = replace(before, container=container, ipv6=before.ipv6 and same)
+        async with self.locked(port) as there:
             if there is not None:
-                await self.describe(changed)
-            return changed
+                same = container.reference == there.container.reference
+                await self.describe(replace(there, container=container, ipv6=there.ipv6 and same))
 
     async def describe(self, endpoint: Endpoint) -> None:
         """Replace what is known of an endpoint, also at its port. Raises OSError and UserError."""
         self.put(endpoint)
         await veth.describe(endpoint, self.bridge)
 
-    async def remove_addresses(self, endpoint: Endpoint, leaving: Sequence[IPv4Interface]) -> Endpoint:
+    async def remove_addresses(self, endpoint: Endpoint, leaving: Sequence[IPv4Interface]) -> None:
         """Remove some addresses of a container, but not its interface. Raises UserError."""
-
-        async def work() -> Endpoint:
-            changed = await veth.remove_addresses(endpoint, leaving, self.bridge)
-            self.put(changed)
-            return changed
-
-        return await uncancelled(work())
+        await uncancelled(self._put_after(veth.remove_addresses(endpoint, leaving, self.bridge)))
 
     async def remove(self, endpoint: Endpoint) -> None:
         """Remove an endpoint with its interface. Raises OSError.
@@ -218,15 +197,12 @@ class Ports:
         """Wait until everything is removed."""
         await self._tasks.finish()
 
-    async def change_mac(self, endpoint: Endpoint, mac: str) -> Endpoint:
+    async def change_mac(self, endpoint: Endpoint, mac: str) -> None:
         """Give a container another MAC address while it runs. Raises OSError and UserError."""
+        await uncancelled(self._put_after(veth.change_mac(endpoint, mac, self.bridge)))
 
-        async def work() -> Endpoint:
-            changed = await veth.change_mac(endpoint, mac, self.bridge)
-            self.put(changed)
-            return changed
-
-        return await uncancelled(work())
+    async def _put_after(self, change: Awaitable[Endpoint]) -> None:
+        self.put(await change)
 
     def put(self, endpoint: Endpoint) -> None:
         """Add an endpoint to the list, or replace what is known of it. Its interface stays as it is."""
@@ -273,7 +249,7 @@ class Ports:
 
         await self.each([one.port for one in self.endpoints], connect)
         if not failed:
-            self.on_set_up(veth.fingerprint(self._config))
+            self._applied.put(INTERFACES, veth.fingerprint(self._config))
         return failed
 
     async def in_containers(self) -> set[str]:
@@ -314,14 +290,9 @@ class Ports:
                 self.put(replace(known, addresses=possible))
             raise
         self.put(made)
-        if self.needs_gateway and self.make_gateway is not None:
-            await self.make_gateway()
         if not interfaces.is_there(made.port, made.index):  # before it was in the list
             asyncio.get_running_loop().call_soon(self._gone, made.index)
         return made
-
-    def _on_way_out(self) -> None:
-        self.needs_gateway = True
 
     async def _connect_again(self, endpoint: Endpoint) -> None:
         """Connect an existing endpoint to the bridge, with its current settings. Raises UserError,
@@ -390,7 +361,7 @@ class Ports:
                 if index is None or endpoint is None or not endpoint.container.reference:
                     return
                 if index:
-                    completed = await veth.complete(endpoint, index, self._config, self.leads_out(endpoint))
+                    completed = await veth.complete(endpoint, index, self._config)
                     if self.endpoints.at(port) == endpoint:
                         self.put(completed)
                         asyncio.get_running_loop().call_later(
@@ -409,7 +380,7 @@ class Ports:
         try:
             found = await naming.find_container(endpoint.container.reference)
             if self.endpoints.at(port) == endpoint:
-                await self.moved(endpoint, replace(endpoint.container, namespace=found.namespace))
+                await self.moved(port, replace(endpoint.container, namespace=found.namespace))
         except (UserError, OSError) as error:
             log.debug("the namespace of %s is not known: %s", port, error)
 

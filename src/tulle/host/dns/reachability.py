@@ -4,7 +4,6 @@ Other programs can prevent that in many ways, for example with a firewall rule f
 sent from inside containers, as their programs do.
 """
 
-import asyncio
 import itertools
 import secrets
 import socket
@@ -14,9 +13,9 @@ from collections.abc import Callable, Sequence
 from ipaddress import IPv4Address
 
 from tulle.errors import UserError, shortage
+from tulle.host.checks import Check
 from tulle.host.containers import naming
 from tulle.host.reconcile.reconciler import Difference
-from tulle.host.tasks import next_round
 from tulle.names.hostname import wire_form
 from tulle.networks.endpoints import Container
 
@@ -65,9 +64,7 @@ class Reachability:
 
     async def run(self) -> None:
         """Check forever."""
-        while True:
-            await asyncio.sleep(next_round(INTERVAL))
-            await self.check()
+        await Check("the check of DNS in containers", self.check, INTERVAL).run(at_once=False)
 
     async def check(self) -> None:
         """Check each port once."""

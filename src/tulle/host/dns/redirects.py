@@ -8,10 +8,14 @@ before its first process runs.
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import partial
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 
-from tulle.errors import UserError
+from tulle.errors import StorageError, UserError
+from tulle.host.checks import Check
 from tulle.host.containers import naming
+from tulle.host.containers.applied_settings import DNS, AppliedSettings
 from tulle.host.containers.bridge import mac_of_bridge
 from tulle.host.containers.existing_ports import list_endpoints
 from tulle.host.dns import redirect_setup
@@ -23,7 +27,7 @@ from tulle.host.firewall import nft
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.reconcile.routing_rules import RoutingRules, Rule
-from tulle.host.tasks import Tasks, next_round
+from tulle.host.tasks import Tasks
 from tulle.networks.endpoints import Change, Container, Endpoint
 from tulle.networks.ipv6 import link_local_address
 
@@ -42,7 +46,13 @@ Locate = Callable[[IPv4Address | IPv6Address], Endpoint | None]
 class Redirects:
     """The redirection in every container on ``bridge`` to the host's DNS server, ``resolver``."""
 
-    def __init__(self, bridge: str, resolver: IPv4Address, port_53_open: bool = True) -> None:
+    def __init__(
+        self,
+        bridge: str,
+        resolver: IPv4Address,
+        port_53_open: bool = True,
+        applied: AppliedSettings | None = None,
+    ) -> None:
         """``port_53_open``: see ``redirect_rules.rules``."""
         self._port_53_open = port_53_open
         self._bridge = bridge
@@ -52,8 +62,8 @@ class Redirects:
         """The endpoints whose interface is in a container, by port."""
         self._ready: dict[str, str] = {}
         """The references of containers with rules, by port."""
-        self.on_installed: Callable[[str], None] = lambda fingerprint: None
-        """Called with ``fingerprint`` when all containers have the rules."""
+        self._applied = applied or AppliedSettings()
+        self._fingerprint = redirect_setup.fingerprint(resolver, port_53_open)
         self._by_address: dict[IPv4Address | IPv6Address, Endpoint] = {}
         self._probed: set[str] = set()
         """The ports of containers that were probed for missing rules and have not answered."""
@@ -64,28 +74,24 @@ class Redirects:
         self._lease: Lease | None = None
         self._missing_rules: MissingRules | None = None
 
-    @property
-    def fingerprint(self) -> str:
-        """A text that changes with the rules in containers."""
-        return redirect_setup.fingerprint(self._resolver, self._port_53_open)
-
-    async def start(self, installed: bool = False) -> None:
+    async def start(self) -> None:
         """Renew the redirection that an earlier daemon left, and add what is missing.
 
-        ``installed``: that one was killed after it had installed the same rules in all containers. So only
-        those are installed again that turn out to be missing (``MissingRules``).
+        If that one was killed after it had installed the same rules in all containers, only those are
+        installed again that turn out to be missing (``MissingRules``).
         """
         await asyncio.to_thread(_remove_former, self._bridge)
         self._bridge_mac = await mac_of_bridge(self._bridge) or _NO_MAC
         self._lease = lease = Lease(self._resolver, self._bridge_mac)
         self._missing_rules = MissingRules(self._resolver, self._restore)
         lease.renew()
-        self._tasks.spawn(self._renew(lease))
+        renewal = Check("the redirection of DNS in containers", partial(self._renew, lease), RENEWAL_INTERVAL)
+        self._tasks.spawn(renewal.run(at_once=False))
         # Listed now: the rules must go also if the container is detached before they were looked at.
         found = [one for one in await list_endpoints(self._bridge) if one.container.reference]
         for endpoint in found:
             self._put(endpoint)
-        if installed:
+        if self._applied.get(DNS) == self._fingerprint:
             self._ready = {one.port: one.container.reference for one in found}
         self._tasks.spawn(self._install_all(found))
 
@@ -95,6 +101,8 @@ class Redirects:
         if self._missing_rules is not None:
             self._missing_rules.close()
         await self._tasks.stop()
+        with suppress(StorageError):  # the next daemon finds out that they are missing
+            self._applied.put(DNS, "")
         if lease is not None:
             lease.end()
             lease.close()
@@ -102,7 +110,7 @@ class Redirects:
 
     async def _install_all(self, found: Iterable[Endpoint]) -> None:
         await asyncio.gather(*map(self._add, found))
-        self.on_installed(self.fingerprint)
+        self._applied.put(DNS, self._fingerprint)
 
     def locate(self, address: IPv4Address | IPv6Address) -> Endpoint | None:
         return self._by_address.get(address)
@@ -224,16 +232,12 @@ class Redirects:
         redirect_setup.allow()
 
     async def _renew(self, lease: Lease) -> None:
-        while True:
-            await asyncio.sleep(next_round(RENEWAL_INTERVAL))
-            try:
-                await asyncio.to_thread(lease.renew)
-            except OSError as error:  # the next renewal comes before the lease ends
-                log.warning("containers may not resolve names of other hosts for some seconds: %s", error)
-            for port, endpoint in self._members.items():
-                if endpoint.addresses and port not in self._refused:
-                    self._probed.add(port)
-                    lease.probe(port, endpoint.mac, endpoint.addresses[0].ip)
+        """After an error, the next attempt comes before the lease ends."""
+        await asyncio.to_thread(lease.renew)
+        for port, endpoint in self._members.items():
+            if endpoint.addresses and port not in self._refused:
+                self._probed.add(port)
+                lease.probe(port, endpoint.mac, endpoint.addresses[0].ip)
 
 
 async def remove_all(bridge: str) -> None:

@@ -6,12 +6,12 @@ from collections.abc import Awaitable, Callable, Mapping
 from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Interface
 from typing import Any, NamedTuple
 
+from tulle.host.checks import Check
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.link_reach import reach_of_links
 from tulle.host.netlink.links import list_links
 from tulle.host.netlink.notifications import ADDRESSES, IPV6_ADDRESSES, ROUTING, Notifications
 from tulle.host.netlink.requests import Request, Rtnl
-from tulle.host.tasks import keep_running
 from tulle.host.wireguard.device import device_name
 from tulle.node.reach import Interface, Reach
 
@@ -35,39 +35,20 @@ class OwnAddresses:
         self._without = without
         self._excluded_changed = look_there
         self._known: _Found | None = None
-        self._changed = asyncio.Event()
-        self._notifications: Notifications | None = None
-        self._task: asyncio.Task[None] | None = None
 
-    async def start(self) -> None:
-        """Report the current addresses, and every change from now on."""
-        self._notifications = Notifications(
-            ROUTING, (ADDRESSES, IPV6_ADDRESSES), lambda _: self._changed.set(), self._changed.set
-        )
-        await self._read()
-        self._task = asyncio.create_task(keep_running("the list of this host's addresses", self._watch))
+    async def run(self) -> None:
+        """Report every change, until this is cancelled."""
+        check = Check("the list of this host's addresses", self._update, settle=SETTLE)
+        with Notifications(ROUTING, (ADDRESSES, IPV6_ADDRESSES), check.request, check.request):
+            check.request()  # they may have changed since ``read``
+            await check.run(at_once=False)
 
-    async def stop(self) -> None:
-        """Stop reporting."""
-        if self._notifications is not None:
-            self._notifications.close()
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+    async def _update(self) -> None:
+        await self.read()
+        await self._excluded_changed()
 
-    async def _watch(self) -> None:
-        while True:
-            await self._changed.wait()
-            await asyncio.sleep(SETTLE)
-            self._changed.clear()
-            try:
-                await self._read()
-                await self._excluded_changed()
-            except Exception:
-                self._changed.set()  # read them again
-                raise
-
-    async def _read(self) -> None:
+    async def read(self) -> None:
+        """Report the current addresses, if they are new."""
         found = await asyncio.to_thread(_read_addresses)
         if found != self._known:
             in_order = await asyncio.to_thread(_in_order, found, self._without)

@@ -47,6 +47,12 @@ class Notifications:
         self._loop = asyncio.get_running_loop()
         self._loop.add_reader(self._socket, self._read)
 
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, *_error: object) -> None:
+        self.close()
+
     def close(self) -> None:
         """Stop receiving. May be called twice, and after the end of the loop."""
         if self._socket.fileno() >= 0:

@@ -1,12 +1,11 @@
 """Restores everything on this machine that differs from its desired state.
 
-One loop compares the desired with the actual state. It runs after notifications of the kernel, and every few
+One check compares the desired with the actual state. It runs after notifications of the kernel, and every few
 seconds, because the kernel does not report every change. If another program changes something again and
 again, it is left alone for a while, and ``problems`` reports it.
 """
 
 import asyncio
-import contextlib
 import itertools
 import logging
 import os
@@ -18,6 +17,7 @@ from pathlib import Path
 from typing import Protocol
 
 from tulle.errors import UserError
+from tulle.host.checks import Check
 from tulle.host.netlink.notifications import (
     ADDRESSES,
     IPV6_ADDRESSES,
@@ -37,7 +37,7 @@ from tulle.host.netlink.notifications import (
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.reconcile.objects import KernelObject, differences
 from tulle.host.reconcile.repair_limit import RepairLimit
-from tulle.host.tasks import log_error, next_round
+from tulle.host.tasks import Tasks
 
 log = logging.getLogger(__name__)
 
@@ -134,15 +134,16 @@ class Reconciler:
         """The process that changed objects of a kind since the last comparison."""
         self._last_changed_by: dict[str, str] = {}
         """The process that last changed a certain object."""
-        self._changed = asyncio.Event()
+        self._check = Check("the state of this machine", self._look, INTERVAL, settle=SETTLE, pace=PACE)
+        self._looks = itertools.count()
         self._lock = asyncio.Lock()
         self._notifications: list[Notifications] = []
-        self._task: asyncio.Task[None] | None = None
+        self._tasks = Tasks()
 
     def add(self, part: Part) -> None:
         """Also restore this part from now on."""
         self._parts.append(part)
-        self._changed.set()
+        self._check.request()
 
     def remove(self, part: Part) -> None:
         """Stop restoring this part."""
@@ -152,18 +153,16 @@ class Reconciler:
         """Start in the running event loop."""
         groups = (LINKS, PROGRAMS, ADDRESSES, IPV6_ADDRESSES, RULES, IPV6_RULES, SETTINGS)
         self._notifications = [
-            Notifications(ROUTING, groups, self._kernel_changed, self._changed.set),
-            Notifications(NETFILTER, NFTABLES, self._firewall_changed, self._changed.set),
+            Notifications(ROUTING, groups, self._kernel_changed, self._check.request),
+            Notifications(NETFILTER, NFTABLES, self._firewall_changed, self._check.request),
         ]
-        self._task = asyncio.create_task(self._run())
+        self._tasks.spawn(self._check.run())
 
     async def stop(self) -> None:
         """Stop, and leave everything as it is. May be called twice."""
         for one in self._notifications:
             one.close()
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await self._tasks.stop()
 
     def problems(self) -> list[str]:
         """The differences that are not restored at the moment, one line each."""
@@ -247,23 +246,13 @@ class Reconciler:
         what = ", ".join(f"{one.what} ({one.wrong})" for one in restored)
         log.warning("restored what %s had changed: %s", who, what)
 
-    async def _run(self) -> None:
-        for number in itertools.count():
-            complete = self._changed.is_set() or bool(self._problems) or number % COMPLETE_INTERVAL == 0
-            self._changed.clear()
-            try:
-                await self.check(complete=complete)
-            except Exception as error:
-                log_error("the state of this machine was not compared", error)
-            self._changed_by.clear()
-            next_at = asyncio.get_running_loop().time() + PACE
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(next_round(INTERVAL)):
-                    await self._changed.wait()
-                await asyncio.sleep(max(SETTLE, next_at - asyncio.get_running_loop().time()))
+    async def _look(self) -> None:
+        is_turn = next(self._looks) % COMPLETE_INTERVAL == 0
+        await self.check(complete=is_turn or self._check.was_requested or bool(self._problems))
+        self._changed_by.clear()
 
     def _kernel_changed(self, data: bytes) -> None:
-        self._changed.set()
+        self._check.request()
         kind = next((_KINDS.get(kind & ~3) for kind, _ in messages(data)), None)
         if kind is not None and (name := _process(sender(data))):
             self._changed_by[kind] = name
@@ -274,7 +263,7 @@ class Reconciler:
                 name = dict(attributes(body[4:])).get(_PROCESS_NAME, b"")
                 if name != _OWN_NAME:
                     self._changed_by["firewall"] = name.rstrip(b"\0").decode(errors="replace")
-                    self._changed.set()
+                    self._check.request()
 
 
 def _compare(description: Iterable[KernelObject]) -> list[tuple[KernelObject, str]]:

@@ -12,8 +12,10 @@ import struct
 import threading
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 
 from tulle.host.bpf.filters import Direction, attach
+from tulle.host.checks import Check
 from tulle.host.containers.bridge import OPEN_PORT, bridge_index, ports_of
 from tulle.host.containers.existing_ports import is_container_port, removed_links
 from tulle.host.netlink import interfaces
@@ -21,7 +23,6 @@ from tulle.host.netlink.encoding import ATTRIBUTES
 from tulle.host.netlink.notifications import LINKS, PROGRAMS, ROUTING, Notifications, attributes, messages
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.reconcile.objects import KernelObject, Link, TcProgram
-from tulle.host.tasks import keep_running
 
 SETTLE = 1.0
 """Seconds from a new port to the installation of its programs, so that it does not delay the start of
@@ -56,7 +57,7 @@ class Bypass:
         self._not_forwarding: dict[int, Link] = {}
         """Ports to which the bridge does not forward all frames."""
         self._without_program: set[int] = set()
-        self._wake = asyncio.Event()
+        self._check = Check("the isolation of new containers", self._install_due, settle=SETTLE)
         self._notifications_lost = False
         self._notifications: Notifications | None = None
         self._task: asyncio.Task[None] | None = None
@@ -64,7 +65,7 @@ class Bypass:
     def start(self) -> None:
         """Start to watch for new ports, in the running event loop."""
         self._notifications = Notifications(ROUTING, (LINKS, PROGRAMS), self._notified, self._missed)
-        self._task = asyncio.create_task(keep_running("the isolation of new containers", self._run))
+        self._task = asyncio.create_task(self._check.run(at_once=False))
         self._missed()
 
     def describe(self) -> list[KernelObject]:
@@ -151,27 +152,20 @@ class Bypass:
             else:
                 self._misconfigured[port.index] = self._port(port.index, port.name)
         if self._new:
-            self._wake.set()
+            self._check.request()
 
     def _missed(self) -> None:
         self._notifications_lost = True
-        self._wake.set()
+        self._check.request()
 
-    async def _run(self) -> None:
-        while True:
-            await self._wake.wait()
-            await asyncio.sleep(SETTLE)
-            self._wake.clear()
-            all_ports, self._notifications_lost = self._notifications_lost, False
-            new, self._new = self._new, set()
-            try:
-                if all_ports:
-                    await asyncio.to_thread(self.install_on_all)
-                else:
-                    await asyncio.to_thread(self.install_on_new, new)
-            except OSError:
-                self._missed()  # a port without its programs is not isolated
-                raise
+    async def _install_due(self) -> None:
+        all_ports, self._notifications_lost = self._notifications_lost, False
+        new, self._new = self._new, set()
+        try:
+            await asyncio.to_thread(self.install_on_all if all_ports else partial(self.install_on_new, new))
+        except OSError:
+            self._notifications_lost = True  # a port without its programs is not isolated
+            raise
 
 
 @dataclass(frozen=True, slots=True)

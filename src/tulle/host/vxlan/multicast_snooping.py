@@ -15,13 +15,13 @@ from typing import Any
 
 from tulle.datapath.multicast.record import Group, parse_group, prunable_groups
 from tulle.errors import BadMessage, UserError
+from tulle.host.checks import Check
 from tulle.host.containers.bridge import bridge_index, restart_snooping
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.netlink_socket import DUMP, NetlinkSocket
 from tulle.host.netlink.notifications import MEMBERSHIPS, ROUTING, Notifications, attributes, messages
 from tulle.host.netlink.requests import Rtnl
-from tulle.host.tasks import keep_running
 
 _log = logging.getLogger(__name__)
 
@@ -71,43 +71,18 @@ class GroupWatch:
         self._carrier = carrier
         self._on_change = on_change
         self._known: Joined | None = None
-        self._wake = asyncio.Event()
-        self._notifications: Notifications | None = None
-        self._task: asyncio.Task[None] | None = None
+        self._check = Check("the list of multicast groups", self._update, INTERVAL, settle=SETTLE, pace=PACE)
 
-    def start(self) -> None:
-        """Start in the running event loop."""
-        self._notifications = Notifications(ROUTING, MEMBERSHIPS, self._notified, self._wake.set)
-        self._task = asyncio.create_task(keep_running("the list of multicast groups", self._watch))
-
-    async def stop(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-            self._task = None
-        if self._notifications is not None:
-            self._notifications.close()
-            self._notifications = None
+    async def run(self) -> None:
+        """Watch until this is cancelled."""
+        with Notifications(ROUTING, MEMBERSHIPS, self._notified, self._check.request):
+            await self._check.run()
 
     def _notified(self, data: bytes) -> None:
         if concerns_groups(data):
-            self._wake.set()
-
-    async def _watch(self) -> None:
-        while True:
-            await self._update()
-            if self._known is not None and self._known.everything == _STOPPED:
-                await self._restart_snooping()
-            await asyncio.sleep(PACE)
-            try:
-                async with asyncio.timeout(INTERVAL):
-                    await self._wake.wait()
-            except TimeoutError:
-                continue
-            await asyncio.sleep(SETTLE)
+            self._check.request()
 
     async def _update(self) -> None:
-        self._wake.clear()
         try:
             joined = await asyncio.to_thread(read_groups, self._bridge, self._carrier)
         except OSError as error:
@@ -115,6 +90,8 @@ class GroupWatch:
         if joined is not None and joined != self._known:
             self._known = joined
             self._on_change(joined)
+        if self._known is not None and self._known.everything == _STOPPED:
+            await self._restart_snooping()
 
     async def _restart_snooping(self) -> None:
         """Restart snooping if the bridge has room for all groups now. Until then it floods all multicast."""
@@ -127,7 +104,7 @@ class GroupWatch:
             return
         _log.warning("multicast snooping on the bridge %s had stopped; it was restarted", self._bridge)
         await asyncio.sleep(ANSWERS)
-        self._wake.set()
+        self._check.request()
 
 
 def read_groups(bridge: str, carrier: str) -> Joined | None:

@@ -10,7 +10,7 @@ disk. What was read before does not count. An address is released when no interf
 """
 
 import logging
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from ipaddress import IPv4Interface
@@ -38,6 +38,10 @@ LOOK = 2.0
 """Seconds to wait until it is known whether containers without their interface still run."""
 
 
+async def _stay_inside(endpoint: Endpoint) -> None:
+    """This host is no gateway."""
+
+
 class Settler:
     """The records of containers, and all that follows them. Whoever changes a container has its lock."""
 
@@ -50,7 +54,10 @@ class Settler:
         networks: IsolatedNetworks,
         attachments: Attachments | None = None,
         published: PublishedPorts | None = None,
+        lead_out: Callable[[Endpoint], Awaitable[None]] = _stay_inside,
     ) -> None:
+        """``lead_out``: see ``WayOut.present``."""
+        self._lead_out = lead_out
         self.networks = networks
         self.endpoints = ports.endpoints
         self.addresses = addresses
@@ -110,6 +117,7 @@ class Settler:
         wiring = record.wiring(network, mac)
         made = await self.ports.connect(record.container, record.addresses, wiring, known)
         self.attachments.put(structs.replace(record, container=made.container))
+        await self._lead_out(made)
         return made
 
     def find(self, container_id: str, network: Network = SHARED) -> Endpoint | None:

@@ -9,6 +9,7 @@ from msgspec import structs
 
 from tulle.errors import UserError
 from tulle.host.containers import naming
+from tulle.host.containers.applied_settings import AppliedSettings
 from tulle.networks.container_reference import parse_container
 from tulle.networks.endpoints import Endpoint
 from tulle.services.containers.attachments import Attachment
@@ -18,13 +19,18 @@ from tulle.services.containers.settle import Settler
 log = logging.getLogger(__name__)
 
 
-async def take_over(containers: Settler, names_lost: bool = False, names_were_off: bool = False) -> None:
+async def take_over(
+    containers: Settler,
+    applied: AppliedSettings | None = None,
+    names_lost: bool = False,
+    names_were_off: bool = False,
+) -> None:
     """Continue with the containers that an earlier daemon connected.
 
     ``names_lost``: the saved names could not be read, so containers that use our DNS server get their
     default names again. ``names_were_off``: all containers without a name get their default one.
     """
-    await containers.ports.start(containers.networks.network_behind)
+    await containers.ports.start(containers.networks.network_behind, applied)
     for endpoint in containers.endpoints:
         if not endpoint.engine.moves_interface:
             _compare(containers, endpoint, names_lost, names_were_off)
@@ -39,6 +45,14 @@ async def take_over(containers: Settler, names_lost: bool = False, names_were_of
     await containers.published.take_over(published)
     await compare_addresses(containers)
     await renumber(containers, containers.endpoints)
+
+
+async def compare_again(containers: Settler) -> None:
+    """Compare what can change unnoticed, because notifications of the kernel can be lost."""
+    containers.ports.check()
+    await containers.ports.check_ipv6()
+    await compare_addresses(containers)
+    await renumber(containers, containers.endpoints)  # in case the kernel refused it before
 
 
 def _compare(containers: Settler, endpoint: Endpoint, names_lost: bool, names_were_off: bool) -> None:

@@ -117,9 +117,8 @@ class Ports(FakePorts):
         self.mtus[wiring.port] = wiring.mtu
         return await super().connect(container, addresses, wiring, known)
 
-    async def moved(self, endpoint: Endpoint, container: Container) -> Endpoint:
-        self.endpoints.put(replace(endpoint, container=container))
-        return endpoint
+    async def moved(self, port: str, container: Container) -> None:
+        self.endpoints.put(replace(self.endpoints.at(port), container=container))
 
     async def remove(self, endpoint: Endpoint) -> None:
         self.removed.append(endpoint.port)

@@ -25,6 +25,7 @@ from tulle.docker.engine import (
 )
 from tulle.docker.plugin import endpoint_names as names
 from tulle.docker.plugin.endpoint_names import EndpointNames
+from tulle.host import checks
 from tulle.names.hostname import complete
 from tulle.services.requests import NameRequest
 
@@ -106,7 +107,7 @@ def daemon() -> FakeNames:
 
 @pytest.fixture
 def watched(engine: Any, daemon: Any, monkeypatch: pytest.MonkeyPatch) -> EndpointNames:
-    monkeypatch.setattr(names, "SECOND_CHECK", 0)
+    monkeypatch.setattr(checks, "SOON", 0)
     containers: Any = SimpleNamespace(names=daemon, ports=AsyncMock())
     return EndpointNames(engine, containers, daemon)
 
@@ -116,7 +117,7 @@ def look_at(watched: EndpointNames, *containers: str) -> None:
 
 
 async def settled(watched: EndpointNames) -> None:
-    await until(lambda: not watched._workers)
+    await until(lambda: not watched._rechecks._tasks)
 
 
 async def until(holds: Callable[[], object]) -> None:

@@ -13,7 +13,11 @@ INTERFACES, DNS = "interfaces", "dns"
 class AppliedSettings:
     """A fingerprint for each group of settings. ``commit`` stores records, possibly later."""
 
-    def __init__(self, records: Iterable[Record], commit: Callable[[Sequence[Change]], None]) -> None:
+    def __init__(
+        self,
+        records: Iterable[Record] = (),
+        commit: Callable[[Sequence[Change]], None] = lambda changes: None,
+    ) -> None:
         self._commit = commit
         self._known = {key: value.decode() for kind, key, value in records if kind == _KIND}
 

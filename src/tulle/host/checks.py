@@ -1,0 +1,96 @@
+"""Schedules all work that compares what should be with what is, and corrects the differences.
+
+Events only say that a check is due. So lost, late and repeated ones do no harm.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+
+from tulle.host.tasks import log_error
+
+log = logging.getLogger(__name__)
+
+SOON = 2.0
+"""Seconds until what has failed or is unfinished is checked again."""
+
+Work = Callable[[], Awaitable[float | None] | float | None]
+"""May return the seconds until it is to be called again."""
+
+
+class Check:
+    """Calls ``work`` after requests, ``every`` so many seconds, when it asks for that, and after errors.
+
+    ``what`` is its subject in the log, where the same error appears once; ``expected`` ones only for
+    debugging. All requests during a call lead to one more. That comes ``settle`` seconds after the request,
+    as changes often follow each other, and at least ``pace`` seconds after the last call. The pause after
+    errors doubles up to ``longest``.
+    """
+
+    def __init__(
+        self,
+        what: str,
+        work: Work,
+        every: float | None = None,
+        *,
+        settle: float = 0.0,
+        pace: float = 0.0,
+        longest: float = SOON,
+        expected: tuple[type[Exception], ...] = (),
+    ) -> None:
+        self._what, self._work, self._expected = what, work, expected
+        self._every, self._settle, self._pace, self._longest = every, settle, pace, longest
+        self._due = asyncio.Event()
+        self._requested = False
+        self.was_requested = False
+        """Whether a request has caused the present call, and not only a timer."""
+
+    def request(self, *_cause: object) -> None:
+        """Something may have changed."""
+        self._requested = True
+        self._due.set()
+
+    async def run(self, at_once: bool = True) -> None:
+        """Check until this is cancelled."""
+        if at_once:
+            await self.finish()
+        while True:
+            await self._wait(self._every)
+            await self.finish()
+
+    async def finish(self) -> None:
+        """Check now, and again until that has succeeded and nothing more is due."""
+        failure, retry = "", SOON
+        while True:
+            self.was_requested, self._requested = self._requested, False
+            self._due.clear()
+            try:
+                result = self._work()
+                pause = await result if isinstance(result, Awaitable) else result
+                failure, retry = "", SOON
+            except Exception as error:
+                if repr(error) != failure:
+                    self._log(error)
+                failure, pause, retry = repr(error), retry, min(2 * retry, self._longest)
+            if pause is None and not self._requested:
+                return
+            await self._wait(pause)
+
+    async def _wait(self, seconds: float | None) -> None:
+        """``call_later`` lets an idle daemon wake up once for all checks: see ``DirectLoop``."""
+        loop = asyncio.get_running_loop()
+        earliest = loop.time() + self._pace
+        timer = None if seconds is None else loop.call_later(seconds, self._due.set)
+        try:
+            await self._due.wait()
+        finally:
+            if timer is not None:
+                timer.cancel()
+        if self._requested:
+            await asyncio.sleep(max(self._settle, earliest - loop.time()))
+
+    def _log(self, error: Exception) -> None:
+        if isinstance(error, self._expected):
+            log.debug("%s is not up to date: %s", self._what, error)
+        else:
+            log_error(f"{self._what} is not up to date; trying again", error)

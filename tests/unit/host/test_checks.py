@@ -1,0 +1,105 @@
+"""When checks run. The clock is virtual: it jumps to the next timer."""
+
+import asyncio
+import selectors
+from collections.abc import Callable, Coroutine, Sequence
+
+import pytest
+
+from tulle.host.checks import SOON, Check
+
+
+class _Jumping(selectors.DefaultSelector):
+    now = 0.0
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        self.now += timeout or 0
+        return []
+
+
+class _Loop(asyncio.SelectorEventLoop):
+    def __init__(self) -> None:
+        self.clock = _Jumping()
+        super().__init__(self.clock)
+
+    def time(self) -> float:
+        return self.clock.now
+
+
+class Work:
+    """Records when it is called. Each call takes one of the ``results``, and raises it if it is an error."""
+
+    def __init__(self, *results: float | Exception, takes: float = 0.0) -> None:
+        self.results, self.takes = list(results), takes
+        self.calls: list[float] = []
+
+    async def __call__(self) -> float | None:
+        self.calls.append(round(asyncio.get_running_loop().time(), 3))
+        await asyncio.sleep(self.takes)
+        result = self.results.pop(0) if self.results else None
+        if isinstance(result, Exception):
+            raise result
+        return result
+
+
+def play(
+    check: Check,
+    until: float,
+    requests: Sequence[float] = (),
+    run: Callable[[Check], Coroutine[object, object, None]] = Check.run,
+) -> None:
+    async def main() -> None:
+        running = asyncio.create_task(run(check))
+        for at in requests:
+            asyncio.get_running_loop().call_at(at, check.request)
+        await asyncio.sleep(until)
+        running.cancel()
+
+    with asyncio.Runner(loop_factory=_Loop) as runner:
+        runner.run(main())
+
+
+def test_a_check_runs_at_once_after_requests_and_at_its_interval() -> None:
+    work = Work()
+    play(Check("it", work, 10), 30, requests=[13])
+    assert work.calls == [0, 10, 13, 23]
+
+
+def test_the_first_call_can_wait() -> None:
+    work = Work()
+    play(Check("it", work, 10), 15, run=lambda check: check.run(at_once=False))
+    assert work.calls == [10]
+
+
+def test_work_that_asks_for_a_time_gets_that_instead_of_the_interval() -> None:
+    work = Work(1, 30)
+    play(Check("it", work, 10), 45)
+    assert work.calls == [0, 1, 31, 41]
+
+
+def test_all_requests_during_a_call_lead_to_one_more() -> None:
+    work = Work(takes=5)
+    play(Check("it", work), 100, requests=[1, 2, 3])
+    assert work.calls == [0, 5]
+
+
+def test_requests_wait_for_further_changes_and_keep_their_distance() -> None:
+    work = Work()
+    play(Check("it", work, settle=0.2, pace=1), 100, requests=[0.1, 0.5, 7, 7.1])
+    assert work.calls == [0, 1, 7.2]
+
+
+def test_work_knows_whether_only_time_has_passed() -> None:
+    seen = []
+    check = Check("it", lambda: seen.append(check.was_requested), 10)
+    play(check, 25, requests=[12])
+    assert seen == [False, False, True, False]
+
+
+def test_errors_end_nothing_and_each_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    """With a traceback only if it is a fault in the code."""
+    work = Work(OSError(24, "no files"), OSError(24, "no files"), KeyError(), ZeroDivisionError("ours"))
+    play(Check("the list of routes", work, longest=3 * SOON, expected=(KeyError,)), 100)
+    assert work.calls == [0, SOON, 3 * SOON, 6 * SOON, 9 * SOON]
+    assert [bool(record.exc_info) for record in caplog.records] == [False, True]
+    assert all("the list of routes" in record.getMessage() for record in caplog.records)
