@@ -1,7 +1,8 @@
 """What is kept of hosts without a daemon."""
 
 import math
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from tulle.datapath.outages import Outage, Outages
 from tulle.datapath.tables import Hop, ShortId, Tables, Tree

@@ -1,8 +1,9 @@
 """Parses listening addresses: ``ip:port``, ``:port`` or the path of a unix socket."""
 
 import os
-from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address
+
+import msgspec
 
 from tulle.errors import UserError
 from tulle.mesh.peer_addresses import format_address, parse_ip_address, split_port
@@ -10,8 +11,7 @@ from tulle.mesh.peer_addresses import format_address, parse_ip_address, split_po
 MAX_SOCKET_PATH = 107
 
 
-@dataclass(frozen=True, slots=True)
-class TcpAddress:
+class TcpAddress(msgspec.Struct, frozen=True):
     """A TCP port of this host. ``host`` 0.0.0.0: on all IPv4 addresses; ``::``: on all addresses."""
 
     host: IPv4Address | IPv6Address
@@ -26,8 +26,7 @@ class TcpAddress:
         return self.host.is_loopback
 
 
-@dataclass(frozen=True, slots=True)
-class UnixAddress:
+class UnixAddress(msgspec.Struct, frozen=True):
     """The path of a unix socket. ``group``: the id of a group whose members may also use it."""
 
     path: str

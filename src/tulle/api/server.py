@@ -6,9 +6,9 @@ only the routes that read, ``metrics`` only the metrics.
 
 import os
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import partial
 
+import msgspec
 from aiohttp import web
 
 from tulle.api.address_routes import AddressRoutes
@@ -66,8 +66,7 @@ def make_app(routes: Sequence[web.RouteDef]) -> web.Application:
     return app
 
 
-@dataclass(slots=True)
-class _Site:
+class _Site(msgspec.Struct):
     address: ListenAddress
     inode: int
     http: HttpListener

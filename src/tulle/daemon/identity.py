@@ -2,9 +2,10 @@
 
 import random
 from collections.abc import Iterable
-from dataclasses import dataclass
 from hashlib import blake2b
 from pathlib import Path
+
+import msgspec
 
 from tulle.host.store import Record
 from tulle.host_keys.channel import MembersChannel
@@ -17,8 +18,7 @@ _MACHINE_FILES = (Path("/etc/machine-id"), Path("/sys/class/dmi/id/product_uuid"
 _LOCALLY_ADMINISTERED, _GROUP = 0x02 << 40, 0x01 << 40
 
 
-@dataclass(frozen=True, slots=True)
-class Identity:
+class Identity(msgspec.Struct, frozen=True):
     """Who this host is in its network. ``members`` is None in a network without a password."""
 
     name: PeerName

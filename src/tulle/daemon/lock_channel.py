@@ -4,7 +4,6 @@ These change what hosts do, unlike questions (``daemon.questions``).
 """
 
 import asyncio
-from dataclasses import dataclass
 from typing import Any
 
 import msgspec
@@ -28,8 +27,7 @@ class _Message(msgspec.Struct, frozen=True, array_like=True):
     body: Any = None
 
 
-@dataclass(frozen=True, slots=True)
-class Received:
+class Received(msgspec.Struct, frozen=True):
     """A message of the host ``peer``."""
 
     peer: PeerName

@@ -4,7 +4,8 @@ import logging
 import re
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+
+import msgspec
 
 WINDOW = 60.0
 """Seconds in which messages are counted."""
@@ -19,8 +20,7 @@ _NUMBERS = re.compile(r"[0-9a-f]*\d[0-9a-f]*")
 _MAX_COUNTED = 1000
 
 
-@dataclass(slots=True)
-class _Count:
+class _Count(msgspec.Struct):
     until: float
     seen: int = 0
     left_out: int = 0

@@ -7,7 +7,8 @@ receive one: if it was suspended or had no processor time, its deadlines pass wi
 
 import math
 import struct
-from dataclasses import dataclass
+
+import msgspec
 
 from tulle.datapath.carrier import TIMER_SLACK
 from tulle.datapath.tap_frame import ETHERNET_HEADER
@@ -54,8 +55,7 @@ _ECHO = struct.Struct(">IBBHQQ")
 SMALL = ETHERNET_HEADER + _ECHO.size
 
 
-@dataclass(frozen=True, slots=True)
-class Echo:
+class Echo(msgspec.Struct, frozen=True):
     """The payload of an echo frame. ``size`` is that of the whole frame; ``uid`` identifies the path."""
 
     uid: int
@@ -80,8 +80,7 @@ def decode_answer(payload: bytes) -> Echo:
     return Echo(uid, sequence, size)
 
 
-@dataclass(slots=True)
-class _Probe:
+class _Probe(msgspec.Struct):
     full: bool
     sent: float
     expires_at: float

@@ -2,7 +2,8 @@
 
 import math
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+
+import msgspec
 
 from tulle.datapath.tables import Hop, ShortId, Tables, Tree
 from tulle.mesh.peer_addresses import Address
@@ -12,8 +13,7 @@ from tulle.outages import RESTART, SILENCE
 _MAX_PEERS = 4096
 
 
-@dataclass(slots=True)
-class Outage:
+class Outage(msgspec.Struct):
     """The last known state of a host without a daemon.
 
     ``name`` is None if the host is only known from an earlier daemon's tables. ``neighbours`` were connected

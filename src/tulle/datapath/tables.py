@@ -9,6 +9,8 @@ from enum import IntEnum
 from ipaddress import IPv4Address
 from typing import NewType
 
+import msgspec
+
 ShortId = NewType("ShortId", int)
 
 SHORT_IDS = 4096
@@ -39,8 +41,7 @@ HopId = str | ShortId
 """Identifies a neighbour as the sender of a frame: its address by VXLAN, its short id by the sleeve."""
 
 
-@dataclass(frozen=True, slots=True)
-class Hop:
+class Hop(msgspec.Struct, frozen=True):
     """A neighbour as the next hop of frames.
 
     VXLAN uses the addresses of both ends. The sleeve uses ``peer``, the neighbour's short id, because several
@@ -138,8 +139,7 @@ class Tables:
         return self.translated(lambda hop: hop if hop.may_pass(allowed) else None)
 
 
-@dataclass(frozen=True, slots=True)
-class Change:
+class Change(msgspec.Struct, frozen=True):
     """The steps from one state to another, in the order in which to do them.
 
     First new entries are set, routes before trees, so that no frame is lost that could pass before. Then our
@@ -147,9 +147,9 @@ class Change:
     in each state, and relays decrease a hop count.
     """
 
-    set_direct: Mapping[ShortId, Hop] = field(default_factory=dict)
-    set_routes: Mapping[ShortId, Hop] = field(default_factory=dict)
-    set_trees: Mapping[ShortId, Tree] = field(default_factory=dict)
+    set_direct: Mapping[ShortId, Hop] = msgspec.field(default_factory=dict)
+    set_routes: Mapping[ShortId, Hop] = msgspec.field(default_factory=dict)
+    set_trees: Mapping[ShortId, Tree] = msgspec.field(default_factory=dict)
     self_id: ShortId | None = None
     drop_trees: tuple[ShortId, ...] = ()
     drop_routes: tuple[ShortId, ...] = ()

@@ -5,9 +5,10 @@ sleeve have such a header, with the first byte ``DATA``, before the whole frame.
 """
 
 import struct
-from dataclasses import dataclass
 from enum import IntEnum
 from ipaddress import IPv4Address
+
+import msgspec
 
 from tulle.datapath.tables import ShortId
 from tulle.errors import BadMessage
@@ -31,8 +32,7 @@ class Delivery(IntEnum):
 _HEADER = struct.Struct(">BBHH4s2xH")
 
 
-@dataclass(frozen=True, slots=True)
-class ControlFrame:
+class ControlFrame(msgspec.Struct, frozen=True):
     """A control frame. ``remote_ip`` is set only on arrival; ``payload`` is what follows the ethertype."""
 
     dst: ShortId

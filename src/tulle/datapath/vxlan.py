@@ -7,7 +7,9 @@ daemon. Heartbeats then only help to find the reason. The kernel transports the 
 
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
+
+import msgspec
 
 from tulle.datapath import heartbeat
 from tulle.datapath.carrier import (
@@ -52,8 +54,7 @@ WATCH_INTERVAL = 2.0
 """Seconds between echoes to peers without a link."""
 
 
-@dataclass(slots=True)
-class _Path:
+class _Path(msgspec.Struct):
     neighbour: Neighbour
     heartbeats: Heartbeats
     echoes: EchoMonitor
@@ -77,11 +78,10 @@ class _Path:
         return self.heartbeats.next_send
 
 
-@dataclass(slots=True)
-class _Watch:
+class _Watch(msgspec.Struct):
     """Peers without a link whose kernels get echoes: short id, and whether over relays."""
 
-    targets: Mapping[ShortId, bool] = field(default_factory=dict)
+    targets: Mapping[ShortId, bool] = msgspec.field(default_factory=dict)
     next_probe: float = float("inf")
     sequence: int = 0
 

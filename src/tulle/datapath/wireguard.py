@@ -9,9 +9,11 @@ port must be open, and the endpoints that the sleeve finds for peers behind NAT 
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from hashlib import sha256
 from ipaddress import IPv4Address, IPv4Network
+
+import msgspec
 
 from tulle.datapath.carrier import CarrierState, CarrierStatus, Neighbour
 from tulle.datapath.due_times import DueTimes
@@ -51,8 +53,7 @@ def is_inside(address: str) -> bool:
     return ":" not in address and IPv4Address(address) in INSIDE
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class WireguardPeer:
+class WireguardPeer(msgspec.Struct, frozen=True, order=True):
     """The configuration of a WireGuard peer. ``endpoint`` None: it is behind NAT, and must send first.
 
     With another ``attempt`` than before, it is removed and created again.
@@ -64,8 +65,7 @@ class WireguardPeer:
     attempt: int = 0
 
 
-@dataclass(slots=True)
-class _Known:
+class _Known(msgspec.Struct):
     """The peer of a link. ``identity`` is its public key, or the reason why it has none.
 
     ``neighbour`` has its address outside WireGuard, ``endpoint`` the one that the kernel is told first.

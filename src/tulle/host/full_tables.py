@@ -4,8 +4,9 @@ The neighbour tables are shared by all containers of a machine, so many containe
 """
 
 import logging
-from dataclasses import dataclass
 from pathlib import Path
+
+import msgspec
 
 log = logging.getLogger(__name__)
 
@@ -13,8 +14,7 @@ SHOWN_FOR = 60.0
 """Seconds that a problem is reported after the last lost packet."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Table:
+class _Table(msgspec.Struct, frozen=True):
     """``statistics``: a file in /proc/net/stat; ``column``: its counter of lost packets."""
 
     name: str

@@ -9,7 +9,8 @@ import os
 import platform
 import struct
 from collections.abc import Callable
-from dataclasses import dataclass
+
+import msgspec
 
 from tulle.errors import UserError
 from tulle.host.containers import namespace
@@ -19,8 +20,7 @@ from tulle.host.netlink.requests import Rtnl
 from tulle.host.threads import run_in_new_thread
 
 
-@dataclass(frozen=True, slots=True)
-class MissingFeature:
+class MissingFeature(msgspec.Struct, frozen=True):
     """A feature that this machine lacks, and what to do about it.
 
     ``needed``: the daemon cannot run without it. Otherwise it has a slower alternative.

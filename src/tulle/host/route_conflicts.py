@@ -6,9 +6,10 @@ An overlap would make containers or the other network unreachable, so it is chec
 import asyncio
 import socket
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from typing import Any
+
+import msgspec
 
 from tulle.errors import UserError
 from tulle.host.netlink import requests as netlink
@@ -23,8 +24,7 @@ _SCOPE = 6
 """Its position in a message about a route."""
 
 
-@dataclass(frozen=True, slots=True)
-class HostRoute:
+class HostRoute(msgspec.Struct, frozen=True):
     """A network that the host reaches through ``device``. The host's own addresses are routes too.
 
     ``by_router``: not directly, but through a router.

@@ -6,8 +6,9 @@ same members (``members``). Peers that do not know this channel forward it unrea
 
 import math
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass
 from random import Random
+
+import msgspec
 
 from tulle.errors import UserError
 from tulle.host_keys.admission_chain import chain
@@ -64,8 +65,7 @@ NOT_JOINED = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class ThisHost:
+class ThisHost(msgspec.Struct, frozen=True):
     """``password``: the one at launch; None: the host joined with an invitation.
 
     ``joins``: it was launched to connect to others, which were there before.

@@ -1,20 +1,18 @@
 """The events that ``MembersChannel.collect`` returns."""
 
-from dataclasses import dataclass
+import msgspec
 
 from tulle.events import Log, Save
 from tulle.mesh.peername import PeerName
 
 
-@dataclass(frozen=True, slots=True)
-class FormerMembers:
+class FormerMembers(msgspec.Struct, frozen=True):
     """These hosts are no longer members: close connections with them, and drop their frames."""
 
     names: frozenset[PeerName]
 
 
-@dataclass(frozen=True, slots=True)
-class PasswordChanged:
+class PasswordChanged(msgspec.Struct, frozen=True):
     """There is a new password. Hosts without a key must prove it."""
 
 

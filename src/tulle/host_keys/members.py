@@ -6,7 +6,6 @@ revocations are valid.
 """
 
 from collections.abc import Iterable, Mapping, Sequence, Set
-from dataclasses import dataclass
 from hashlib import blake2b
 from typing import NamedTuple, TypeVar
 
@@ -73,16 +72,14 @@ class MemberSets(NamedTuple):
         return all(one.id in knew or mark(one.key) in knew for one in self.in_force)
 
 
-@dataclass(frozen=True, slots=True)
-class KnownHost:
+class KnownHost(msgspec.Struct, frozen=True):
     """The name and nickname of a host, from its own description, or else from its admission or revocation."""
 
     name: PeerName
     nickname: str
 
 
-@dataclass(frozen=True, slots=True)
-class View:
+class View(msgspec.Struct, frozen=True):
     """The result of all statements. Hosts are identified by their keys.
 
     ``hosts`` are all known hosts, ``descriptions`` has their own descriptions. ``present`` are the members

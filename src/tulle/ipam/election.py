@@ -19,8 +19,9 @@ works.
 """
 
 from collections.abc import Mapping, Set
-from dataclasses import dataclass
 from random import Random
+
+import msgspec
 
 from tulle.instant import Instant
 from tulle.ipam.config import Consensus, IpamConfig, Observer
@@ -38,8 +39,7 @@ PATIENCE = 30.0
 longer to connect than others to vote."""
 
 
-@dataclass(frozen=True, slots=True)
-class Step:
+class Step(msgspec.Struct, frozen=True):
     """What to do after an event.
 
     ``vote``: our acceptor's state changed; store and send it. ``ask``: ask others for a ring.

@@ -8,7 +8,8 @@ afterwards.
 
 import math
 from collections.abc import Callable
-from dataclasses import dataclass
+
+import msgspec
 
 from tulle.instant import Instant
 from tulle.ipam.directory import Directory
@@ -24,8 +25,7 @@ MAX_ASKED = 64
 """Peers that are asked for a confirmation."""
 
 
-@dataclass(frozen=True, slots=True)
-class HandoverResult:
+class HandoverResult(msgspec.Struct, frozen=True):
     """Result of leaving. ``recipient`` got the ranges; None if no peer is reachable, and they keep our name.
 
     ``confirmed``: the recipient knows of them, or there was nothing to give.

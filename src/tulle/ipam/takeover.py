@@ -22,6 +22,8 @@ every peer computes alike from the owners that answered.
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
+import msgspec
+
 from tulle.errors import UserError
 from tulle.instant import Instant
 from tulle.ipam.journal import Journal
@@ -36,8 +38,7 @@ OWNERS_TIMEOUT = 5.0
 """Seconds that owners have to answer."""
 
 
-@dataclass(frozen=True, slots=True)
-class TakenOver:
+class TakenOver(msgspec.Struct, frozen=True):
     """Result of a takeover. ``unasked``: owners that could not be asked."""
 
     peer: PeerName

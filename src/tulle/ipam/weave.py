@@ -6,9 +6,10 @@ peers. Functions that decode raise BadMessage and nothing else.
 
 import struct
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, TypeVar
+
+import msgspec
 
 from tulle.errors import BadMessage
 from tulle.ipam.paxos import MAX_ELECTORS, MAX_ROUND, Claims, NodeId, Proposal
@@ -53,49 +54,43 @@ _STATE = gob.Struct(
 _RANGE = gob.Struct("Range", (("Start", gob.UINT), ("End", gob.UINT)))
 
 
-@dataclass(frozen=True, slots=True)
-class State:
+class State(msgspec.Struct, frozen=True):
     """The state of a peer.
 
     ``claims`` is None for peers that take no part in the election (observers, and those with a ring), and
     empty for electors that know of no claims yet. ``ring`` None: there is none yet.
     """
 
-    nicknames: Mapping[PeerName, str] = field(default_factory=dict)
+    nicknames: Mapping[PeerName, str] = msgspec.field(default_factory=dict)
     claims: Mapping[NodeId, Claims] | None = None
     ring: Ring | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class SpaceRequest:
+class SpaceRequest(msgspec.Struct, frozen=True):
     """Requests some free addresses of this range."""
 
     wanted: Range
 
 
-@dataclass(frozen=True, slots=True)
-class RingUpdate:
+class RingUpdate(msgspec.Struct, frozen=True):
     """The sender's state, as an answer."""
 
     state: State
 
 
-@dataclass(frozen=True, slots=True)
-class SpaceDenied:
+class SpaceDenied(msgspec.Struct, frozen=True):
     """The sender has no free address in this range."""
 
     wanted: Range
 
 
-@dataclass(frozen=True, slots=True)
-class InUse:
+class InUse(msgspec.Struct, frozen=True):
     """Containers of the sender have these addresses, which another peer owns."""
 
     addresses: tuple[int, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class UnknownKind:
+class UnknownKind(msgspec.Struct, frozen=True):
     """A message of a later version, which is ignored."""
 
     kind: int

@@ -6,8 +6,9 @@ address.
 """
 
 import re
-from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address
+
+import msgspec
 
 from tulle.errors import UserError
 
@@ -22,8 +23,7 @@ _LIKE_A_PORT = re.compile(r"[^\[].*[^:]:6783\Z")
 """An IPv6 address whose end looks like the port of peers."""
 
 
-@dataclass(frozen=True, slots=True)
-class Target:
+class Target(msgspec.Struct, frozen=True):
     """A peer address as an operator writes it. ``port`` is None if it was not given."""
 
     text: str

@@ -5,9 +5,10 @@ higher version. The larger of two entries always wins, so peers agree even if ch
 twice or late. Only the peer that created an entry (its origin) may change it.
 """
 
-from dataclasses import dataclass
 from ipaddress import IPv4Address
 from typing import NamedTuple
+
+import msgspec
 
 from tulle.mesh.peername import PeerName
 
@@ -26,8 +27,7 @@ class Key(NamedTuple):
         return IPv4Address(self.address)
 
 
-@dataclass(frozen=True, slots=True)
-class Entry:
+class Entry(msgspec.Struct, frozen=True):
     """The state of a key.
 
     ``version`` counts the changes by the origin. ``tombstone`` is zero for a live name, otherwise the Unix

@@ -8,9 +8,10 @@ this name. Peers that do not know this rule find it by a second record, see ``st
 
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network
+
+import msgspec
 
 from tulle.mesh.peername import PeerName
 from tulle.names.directory import Directory
@@ -20,8 +21,7 @@ UNHEALTHY = "_unhealthy"
 """The first label of names of containers that are not ready."""
 
 
-@dataclass(frozen=True, slots=True)
-class Zone:
+class Zone(msgspec.Struct, frozen=True):
     """The names of one isolated network: ``label`` under the domain, addresses in ``subnet``.
 
     ``strangers`` are hosts whose addresses in this subnet belong to another network.
@@ -32,8 +32,7 @@ class Zone:
     strangers: frozenset[PeerName] = frozenset()
 
 
-@dataclass(frozen=True, slots=True)
-class View:
+class View(msgspec.Struct, frozen=True):
     """The names for a container on these isolated networks and, if ``shared``, on the shared one.
 
     ``closed``: all of them are internal.

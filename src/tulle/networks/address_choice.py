@@ -11,8 +11,9 @@ which the network was created, which allocates the lowest addresses first, and f
 """
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+
+import msgspec
 
 from tulle.ipam.ring import Range
 from tulle.networks.network import Network, number_of
@@ -30,8 +31,7 @@ def reserve_of(allocation_range: IPv4Network) -> IPv4Network:
     return IPv4Network((int(allocation_range.broadcast_address) + 1 - (1 << bits), 32 - bits))
 
 
-@dataclass(frozen=True, slots=True)
-class Window:
+class Window(msgspec.Struct, frozen=True):
     """The part ``ring`` of the shared range represents the addresses of a network, beginning with
     ``first``."""
 
@@ -69,8 +69,7 @@ class Window:
         return IPv4Interface((self.first + offset, self.network.range.prefixlen))
 
 
-@dataclass(frozen=True, slots=True)
-class Shares:
+class Shares(msgspec.Struct, frozen=True):
     """The second quarter of a subnet. Each of its addresses is represented by a *piece* of the reserve.
 
     The pieces have the same size and cover the whole reserve. A host that owns a whole piece may allocate the

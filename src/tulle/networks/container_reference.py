@@ -2,7 +2,8 @@
 
 import posixpath
 import re
-from dataclasses import dataclass
+
+import msgspec
 
 from tulle.errors import UserError
 
@@ -20,8 +21,7 @@ CLIENT = "tulle:client:"
 """The beginning of the ids of laptops and phones."""
 
 
-@dataclass(frozen=True, slots=True)
-class ContainerRef:
+class ContainerRef(msgspec.Struct, frozen=True):
     """A container as the user specified it.
 
     ``id``: the key for its addresses and names, the same for all forms. ``netns_path``: the path of its

@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Interface
 
+import msgspec
+
 from tulle.networks.ipv6 import interface_with_prefix
 from tulle.networks.mac_address import SHARED as SHARED_NUMBER
 from tulle.networks.mac_address import network_of
@@ -136,8 +138,7 @@ class Endpoint:
         return not self.network.isolated and bool(self.mac) and network_of(self.mac) != SHARED_NUMBER
 
 
-@dataclass(frozen=True, slots=True)
-class Change:
+class Change(msgspec.Struct, frozen=True):
     """An endpoint ``before`` and ``after`` a change; None: it did not exist, or no longer does."""
 
     before: Endpoint | None

@@ -6,7 +6,9 @@ is established while there is one. Every change is reported with its reason.
 
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
+
+import msgspec
 
 from tulle.datapath.carrier import (
     Answered,
@@ -33,8 +35,7 @@ from tulle.node.carrier_choice import CarrierChoice
 from tulle.node.wireguard_shortcuts import is_shortcut
 
 
-@dataclass(frozen=True, slots=True)
-class CarrierChanged:
+class CarrierChanged(msgspec.Struct, frozen=True):
     """Frames of this link are transported by another carrier, or by none (None).
 
     ``before``: the last one that transported them, also if none did for some time; None: there was none yet.
@@ -47,15 +48,13 @@ class CarrierChanged:
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class PathMtuIncreased:
+class PathMtuIncreased(msgspec.Struct, frozen=True):
     """The path MTU of this link has increased, but the kernel still remembers the old one."""
 
     link: LinkId
 
 
-@dataclass(frozen=True, slots=True)
-class NoCarrierYet:
+class NoCarrierYet(msgspec.Struct, frozen=True):
     """This link is new, and no carrier works yet: the peer may have gone."""
 
     link: LinkId

@@ -1,7 +1,8 @@
 """When hosts were out of reach, so that they can be told what they have missed."""
 
 from collections.abc import Set
-from dataclasses import dataclass, field
+
+import msgspec
 
 from tulle.mesh.peername import PeerName
 from tulle.outages import SILENCE
@@ -9,8 +10,7 @@ from tulle.outages import SILENCE
 _MAX_PEERS = 4096
 
 
-@dataclass(slots=True)
-class MissedTime:
+class MissedTime(msgspec.Struct):
     """Since when hosts that are back may have missed moved addresses. ``started_at``: that of this daemon.
 
     An outage may have begun up to ``SILENCE`` before it was detected.
@@ -19,8 +19,8 @@ class MissedTime:
     started_at: float | None
     """None after the first peer was reached, which may know this host from an earlier run."""
     _reachable: Set[PeerName] = frozenset()
-    _unreachable_since: dict[PeerName, float] = field(default_factory=dict)
-    _without_frames: dict[PeerName, float] = field(default_factory=dict)
+    _unreachable_since: dict[PeerName, float] = msgspec.field(default_factory=dict)
+    _without_frames: dict[PeerName, float] = msgspec.field(default_factory=dict)
 
     def frames_pass(self, peer: PeerName) -> float | None:
         """Frames pass to a neighbour (again). Returns since when it may have missed something, or None."""

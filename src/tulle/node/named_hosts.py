@@ -1,15 +1,15 @@
 """Counts the hosts that were named at launch, which vote on the first division of the address range."""
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+
+import msgspec
 
 from tulle.mesh.peer_addresses import is_ipv6
 from tulle.mesh.peername import PeerName
 from tulle.mesh.views import TargetView
 
 
-@dataclass(frozen=True, slots=True)
-class NamedHosts:
+class NamedHosts(msgspec.Struct, frozen=True):
     """See ``Election.expect_voters``."""
 
     count: int

@@ -1,6 +1,6 @@
 """The parts of which a node is made."""
 
-from dataclasses import dataclass, field
+import msgspec
 
 from tulle.datapath.sleeve.carrier import SleeveCarrier
 from tulle.datapath.vxlan import VxlanCarrier
@@ -21,8 +21,7 @@ from tulle.node.versions import PeerVersions
 from tulle.node.wireguard_keys import WireguardKeys
 
 
-@dataclass(frozen=True, slots=True)
-class Parts:
+class Parts(msgspec.Struct, frozen=True):
     """The parts of a node. Those that are None are turned off.
 
     Without ``ipam`` or ``names``, the mesh still forwards their channels. Without ``shortcuts``, peers
@@ -46,7 +45,7 @@ class Parts:
     wireguard: WireguardCarrier | None = None
     wireguard_keys: WireguardKeys | None = None
     members: MembersChannel | None = None
-    settings: SettingsChannel = field(default_factory=SettingsChannel)
+    settings: SettingsChannel = msgspec.field(default_factory=SettingsChannel)
     no_tunnels: str = "turned off here"
     no_wireguard: str = ""
 

@@ -6,7 +6,6 @@ error says why. Hosts may not change anything because of a question.
 """
 
 import re
-from dataclasses import dataclass
 from typing import Any
 
 import msgspec
@@ -48,8 +47,7 @@ class _Message(msgspec.Struct, frozen=True, array_like=True):
     body: Any
 
 
-@dataclass(frozen=True, slots=True)
-class Question:
+class Question(msgspec.Struct, frozen=True):
     """A host asks this. Call ``QuestionChannel.answer`` or ``refuse`` with it."""
 
     peer: PeerName
@@ -58,8 +56,7 @@ class Question:
     body: Any
 
 
-@dataclass(frozen=True, slots=True)
-class _Request:
+class _Request(msgspec.Struct, frozen=True):
     peer: PeerName
     label: str
     due: float

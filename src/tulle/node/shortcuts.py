@@ -5,9 +5,10 @@ with the mesh. Frames to a peer use its shortcut while it works, and relays othe
 """
 
 from collections.abc import Mapping, Set
-from dataclasses import dataclass
 from ipaddress import IPv4Network
 from random import Random
+
+import msgspec
 
 from tulle.datapath.carrier import CarrierStatus, ShortcutDown, ShortcutUp
 from tulle.datapath.sleeve.carrier import SleeveCarrier
@@ -25,8 +26,7 @@ from tulle.node.reach import Interface, Reach
 from tulle.node.wireguard_shortcuts import WireguardShortcuts
 
 
-@dataclass(slots=True)
-class _Shortcut:
+class _Shortcut(msgspec.Struct):
     """A path in the sleeve. ``endpoint`` is the peer's; None until the path has worked.
 
     ``short_id`` is the last one of the peer that the mesh knew.
@@ -38,8 +38,7 @@ class _Shortcut:
     endpoint: UdpAddress | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class ShortcutView:
+class ShortcutView(msgspec.Struct, frozen=True):
     """The status of a peer without a link. ``endpoint`` and the rest are set if there is a shortcut."""
 
     encounter: EncounterView

@@ -6,8 +6,9 @@ the peer has a link, even if the sleeve's path is lost.
 """
 
 from collections.abc import Container, Iterable
-from dataclasses import dataclass
 from random import Random
+
+import msgspec
 
 from tulle.datapath.carrier import CarrierState, CarrierStatus, Neighbour
 from tulle.datapath.sleeve.commands import UdpAddress
@@ -21,8 +22,7 @@ INHERITED_LIFETIME = 30.0
 """Seconds for which a path of an earlier daemon is kept until the sleeve has found the peer again."""
 
 
-@dataclass(slots=True)
-class _Path:
+class _Path(msgspec.Struct):
     """``found``: the sleeve reaches the peer. If not, the path is kept at least until ``kept_until``."""
 
     short_id: ShortId

@@ -8,7 +8,6 @@ said who owns which addresses. If no host answers in time, everything is as befo
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from dataclasses import dataclass, field
 from functools import partial
 
 import msgspec
@@ -66,11 +65,10 @@ class Destination(msgspec.Struct, frozen=True):
     invitation: str | None = None
 
 
-@dataclass(slots=True)
-class Move:
+class Move(msgspec.Struct):
     """The last move of this host, which the command waits for. It outlives the daemon's restarts."""
 
-    report: MoveReport = field(default_factory=MoveReport)
+    report: MoveReport = msgspec.field(default_factory=MoveReport)
     next: Callable[[Sequence[Record]], list[Save]] | None = None
     """How to change the state when the daemon has ended. Then it starts again."""
 

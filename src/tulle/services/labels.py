@@ -6,7 +6,8 @@ not open a port with it.
 
 import logging
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+
+import msgspec
 
 from tulle.errors import UserError
 from tulle.names.published_ports import LABEL, names_for
@@ -18,14 +19,13 @@ _SERVICES = {"com.docker.compose.": "service", "com.docker.swarm.": "service.nam
 _PROJECT = "com.docker.compose.project"
 
 
-@dataclass(frozen=True, slots=True)
-class Labels:
+class Labels(msgspec.Struct, frozen=True):
     """``every``: the labels that the engine shows. ``own``: those of them that were asked for by their
     prefix, if whoever started the container has set them. With these come ``service``, the name that all
     replicas of the container have, and its ``project``; "" if it has none."""
 
-    every: Mapping[str, str] = field(default_factory=dict)
-    own: Mapping[str, str] = field(default_factory=dict)
+    every: Mapping[str, str] = msgspec.field(default_factory=dict)
+    own: Mapping[str, str] = msgspec.field(default_factory=dict)
     service: str = ""
     project: str = ""
 

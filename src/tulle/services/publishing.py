@@ -45,8 +45,7 @@ CHECK = 2.0
 """Seconds between two looks at the programs of this host."""
 
 
-@dataclass(frozen=True, slots=True)
-class OpenPorts:
+class OpenPorts(msgspec.Struct, frozen=True):
     """The ports that others may publish on this host: ``allowed`` ranges, without ``own`` ones of tulle."""
 
     allowed: Sequence[range]

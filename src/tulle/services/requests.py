@@ -70,8 +70,7 @@ class DetachRequest:
     network: str | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class ExposeRequest:
+class ExposeRequest(msgspec.Struct, frozen=True):
     """Connect the host itself. Without ``addresses``, it gets one of the default subnet."""
 
     addresses: tuple[AddressSpec, ...] = ()
@@ -79,8 +78,7 @@ class ExposeRequest:
     without_masquerade: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class NameRequest:
+class NameRequest(msgspec.Struct, frozen=True):
     """DNS records to add or to remove.
 
     ``container`` is an id returned by ``DaemonApi.identify``; EXTERNAL: the addresses of no container. To
@@ -126,8 +124,7 @@ class NetworkReport(msgspec.Struct, frozen=True, kw_only=True):
     containers: dict[str, str]
 
 
-@dataclass(frozen=True, slots=True)
-class DnsService:
+class DnsService(msgspec.Struct, frozen=True):
     """The DNS server of this host, with its address for containers. ``domain`` ends with a dot."""
 
     domain: str
@@ -135,8 +132,7 @@ class DnsService:
     port: int
 
 
-@dataclass(frozen=True, slots=True)
-class Takeover:
+class Takeover(msgspec.Struct, frozen=True):
     """Result of rmpeer: how many addresses this host took over, and peers that were not reachable.
 
     The ``unasked`` peers may know more about the removed one.

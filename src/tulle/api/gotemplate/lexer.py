@@ -2,8 +2,9 @@
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import NamedTuple
+
+import msgspec
 
 from tulle.api.gotemplate.errors import TemplateError
 
@@ -37,15 +38,13 @@ class Token(NamedTuple):
     spaced: bool
 
 
-@dataclass(frozen=True, slots=True)
-class Text:
+class Text(msgspec.Struct, frozen=True):
     """Text outside of actions."""
 
     text: str
 
 
-@dataclass(frozen=True, slots=True)
-class Action:
+class Action(msgspec.Struct, frozen=True):
     """The tokens between ``{{`` and ``}}``."""
 
     tokens: tuple[Token, ...]

@@ -8,10 +8,11 @@ groups are unknown (Weave Net peers, new hosts, hosts whose daemon is dead).
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
 from functools import lru_cache
 from hashlib import blake2b
 from typing import NamedTuple, NewType
+
+import msgspec
 
 from tulle.datapath.multicast.record import Group, Interest
 from tulle.datapath.outages import Outage
@@ -36,11 +37,10 @@ class TreeChild(NamedTuple):
     child: ShortId
 
 
-@dataclass(frozen=True, slots=True)
-class GroupTables:
+class GroupTables(msgspec.Struct, frozen=True):
     """The complete state: the branch of each child that is pruned, and the groups of each branch."""
 
-    branches: Mapping[TreeChild, Branch] = field(default_factory=dict)
+    branches: Mapping[TreeChild, Branch] = msgspec.field(default_factory=dict)
     listening: frozenset[tuple[Branch, Group]] = frozenset()
 
 

@@ -4,7 +4,8 @@ It keeps the paths. What happens on each path is decided by its monitor, see ``p
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+
+import msgspec
 
 from tulle.datapath.carrier import (
     TIMER_SLACK,
@@ -46,8 +47,7 @@ from tulle.mesh.mesh_events import LinkId
 from tulle.mesh.peername import PeerName
 
 
-@dataclass(slots=True)
-class _Path:
+class _Path(msgspec.Struct):
     id: PathId
     peer: PeerName
     link: LinkId | None

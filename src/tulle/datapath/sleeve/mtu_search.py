@@ -7,7 +7,8 @@ datagrams until it is measured again. Larger sizes are tried from time to time, 
 """
 
 import math
-from dataclasses import dataclass
+
+import msgspec
 
 from tulle.datapath.carrier import TIMER_SLACK
 
@@ -33,8 +34,7 @@ _MAX_TIMEOUT = 3.0
 _MAX_EXPIRED = 64
 
 
-@dataclass(slots=True)
-class _Probe:
+class _Probe(msgspec.Struct):
     size: int
     ends: float
     confirms: bool

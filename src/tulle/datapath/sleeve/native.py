@@ -8,7 +8,8 @@ other end follows, so that they do not switch back and forth.
 
 import math
 from collections.abc import Iterable
-from dataclasses import dataclass
+
+import msgspec
 
 from tulle.datapath.carrier import TIMER_SLACK, CarrierState, CarrierStatus
 from tulle.datapath.echo import INTERVAL, OVERLOADED, EchoMonitor
@@ -49,8 +50,7 @@ _ANSWERS_PER_SECOND = 200.0
 _MAX_WAITING = 256
 
 
-@dataclass(frozen=True, slots=True)
-class _Asked:
+class _Asked(msgspec.Struct, frozen=True):
     """An open probe: its destination, and the parts that wait for its answer."""
 
     endpoint: UdpAddress

@@ -5,9 +5,10 @@ be used for amplification.
 """
 
 import struct
-from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import IPv6Address
+
+import msgspec
 
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.errors import BadMessage
@@ -18,8 +19,7 @@ _QUESTION = struct.Struct(">BBI34x")
 assert _QUESTION.size == _REPLY.size
 
 
-@dataclass(frozen=True, slots=True)
-class Ask:
+class Ask(msgspec.Struct, frozen=True):
     """A request. ``here``: the sender also sends its frames from this source address."""
 
     number: int
@@ -30,8 +30,7 @@ class Ask:
         return _QUESTION.pack(_ASK, self.here, self.number)
 
 
-@dataclass(frozen=True, slots=True)
-class Answer:
+class Answer(msgspec.Struct, frozen=True):
     """The answer to the request with this number, which came from the address ``seen``.
 
     ``expected`` datagrams were sent by the requesting end since the path was opened, and ``received``

@@ -8,7 +8,7 @@ import asyncio
 import logging
 import re
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
@@ -48,8 +48,7 @@ CONNECTED = 1
 """The type of routes directly to an interface, in Docker's protocol."""
 
 
-@dataclass(frozen=True, slots=True)
-class InterfaceOptions:
+class InterfaceOptions(msgspec.Struct, frozen=True):
     """How containers are connected to the bridge.
 
     ``prefix`` is the name of their interfaces without its number, ``resolver`` the address of this host's DNS

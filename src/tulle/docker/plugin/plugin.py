@@ -13,9 +13,10 @@ import logging
 import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
+
+import msgspec
 
 from tulle.api.sockets import CHECK_INTERVAL, inode_of
 from tulle.docker.engine import DockerClient, EngineRefused, Event, Summary
@@ -48,8 +49,7 @@ NETWORK_TIMEOUT = 1.0
 daemon."""
 
 
-@dataclass(frozen=True, slots=True)
-class PluginOptions:
+class PluginOptions(msgspec.Struct, frozen=True):
     """``name`` is the name of the driver and of its default network; ``whole`` is the cluster's range.
 
     ``lease`` is the path of the responder's socket.

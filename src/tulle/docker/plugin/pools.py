@@ -1,8 +1,9 @@
 """Converts between Docker's address pools and subnets."""
 
 import re
-from dataclasses import dataclass
 from ipaddress import IPv4Network
+
+import msgspec
 
 from tulle.docker.plugin import plugin_messages
 from tulle.docker.plugin.plugin_messages import PoolRequest
@@ -15,8 +16,7 @@ SPACE = "TulleLocal"
 """The address space of our pools. Networks with Docker's own IPAM driver have another."""
 
 
-@dataclass(frozen=True, slots=True)
-class Pool:
+class Pool(msgspec.Struct, frozen=True):
     """A subnet and the ``part`` of it for automatic addresses.
 
     ``isolated`` is the id of the isolated network; empty for a part of the shared network.

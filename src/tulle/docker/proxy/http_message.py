@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 from urllib.parse import parse_qs
 
 import h11
+import msgspec
 
 from tulle.docker.proxy.stream import Stream
 from tulle.errors import UserError
@@ -67,8 +68,7 @@ class Request:
         return await _body(self.parser, client, "request")
 
 
-@dataclass(frozen=True, slots=True)
-class Answer:
+class Answer(msgspec.Struct, frozen=True):
     """An answer with its body."""
 
     status: int

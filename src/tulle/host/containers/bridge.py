@@ -10,9 +10,10 @@ An existing bridge is taken over and corrected, so that containers stay connecte
 
 import asyncio
 import socket
-from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Interface, ip_interface, ip_network
 from typing import Any
+
+import msgspec
 
 from tulle.errors import UserError
 from tulle.host.firewall import marks, missing_routes
@@ -49,8 +50,7 @@ _SECOND = 100
 """The timers of the bridge count hundredths of a second."""
 
 
-@dataclass(frozen=True, slots=True)
-class BridgeConfig:
+class BridgeConfig(msgspec.Struct, frozen=True):
     """The settings of the bridge. ``mac`` is fixed, because the kernel would derive it from the ports.
 
     ``resolver``: the address of the DNS server; None: there is none.
@@ -62,8 +62,7 @@ class BridgeConfig:
     resolver: IPv4Address | None = DEFAULT_RESOLVER
 
 
-@dataclass(frozen=True, slots=True)
-class Bridge:
+class Bridge(msgspec.Struct, frozen=True):
     """An existing bridge. ``adopted``: an earlier daemon created it."""
 
     name: str

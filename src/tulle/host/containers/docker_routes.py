@@ -11,9 +11,10 @@ import os
 import re
 import socket
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Any, TypeVar
+
+import msgspec
 
 from tulle.host.containers.namespace import enter, identity_here
 from tulle.host.containers.veth import OWN_ADDRESSES
@@ -30,8 +31,7 @@ Result = TypeVar("Result")
 log = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class Sandbox:
+class Sandbox(msgspec.Struct, frozen=True):
     """The network namespace of a container that Docker starts. ``namespace``: its id; empty if it cannot be
     entered."""
 
@@ -39,8 +39,7 @@ class Sandbox:
     has_default_route: bool
 
 
-@dataclass(frozen=True, slots=True)
-class RemovedRoutes:
+class RemovedRoutes(msgspec.Struct, frozen=True):
     """Routes that were removed from a container, and the indexes of its attached ``interfaces``."""
 
     sandbox: str

@@ -4,7 +4,9 @@ import asyncio
 import re
 import socket
 import struct
-from dataclasses import dataclass, replace
+from dataclasses import replace
+
+import msgspec
 
 from tulle.host.containers import alias
 from tulle.host.containers.alias import FindNetwork
@@ -32,8 +34,7 @@ def removed_links(data: bytes) -> list[tuple[int, str]]:
     return removed
 
 
-@dataclass(frozen=True, slots=True)
-class Found:
+class Found(msgspec.Struct, frozen=True):
     """The endpoints that an earlier daemon left. The port of the ``unbridged`` ones is on no bridge."""
 
     connected: tuple[Endpoint, ...]

@@ -1,8 +1,9 @@
 """Finds containers that Weave Net connected to its bridge."""
 
 import asyncio
-from dataclasses import dataclass
 from ipaddress import IPv4Interface
+
+import msgspec
 
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.links import list_links
@@ -12,8 +13,7 @@ _PREFIX = "vethwepl"
 """The beginning of the names of Weave Net's host ends."""
 
 
-@dataclass(frozen=True, slots=True)
-class WeavePort:
+class WeavePort(msgspec.Struct, frozen=True):
     """The host end of a container's veth pair, its bridge, and the container's addresses."""
 
     name: str

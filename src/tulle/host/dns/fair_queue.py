@@ -9,11 +9,11 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
 
 import dns.rcode
+import msgspec
 
 from tulle.host.dns.udp import Send
 from tulle.host.tasks import Tasks
@@ -27,8 +27,7 @@ _STARTS = 4
 """Queries to start before the event loop looks for other events."""
 
 
-@dataclass(eq=False, slots=True)
-class _Query:
+class _Query(msgspec.Struct, eq=False):
     query: bytes
     send: Send
     forward: Callable[[], Coroutine[Any, Any, None]]

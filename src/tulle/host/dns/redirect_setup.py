@@ -9,9 +9,10 @@ import hashlib
 import logging
 import os
 import socket
-from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from pathlib import Path
+
+import msgspec
 
 from tulle.host.containers.bridge import RESOLVER_6
 from tulle.host.dns import redirect_rules
@@ -47,8 +48,7 @@ _LOCALNET_BEFORE = "tulle-dns-localnet"
 """A table that marks containers in which ``route_localnet`` was on before, and has to stay on."""
 
 
-@dataclass(frozen=True, slots=True)
-class Interface:
+class Interface(msgspec.Struct, frozen=True):
     """A container's interface on the network.
 
     ``bridge_mac`` is the MAC address of the host's bridge. ``resolv_conf`` is the container's file, if it is

@@ -10,9 +10,10 @@ import re
 import socket
 import tempfile
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
 from ipaddress import IPv6Address
 from pathlib import Path
+
+import msgspec
 
 from tulle.errors import UserError
 
@@ -29,8 +30,7 @@ _MOST_SERVERS = 3
 _LONGEST_TIMEOUT, _MOST_ATTEMPTS, _MOST_DOTS = 30, 5, 15
 
 
-@dataclass(frozen=True, slots=True)
-class ResolvConf:
+class ResolvConf(msgspec.Struct, frozen=True):
     """The content of such a file: addresses of DNS servers, search domains, options of the C library."""
 
     servers: tuple[str, ...] = (THIS_MACHINE,)

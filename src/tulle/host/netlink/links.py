@@ -1,14 +1,14 @@
 """Links as the kernel lists them, with what tulle needs of them."""
 
-from dataclasses import dataclass
 from typing import Any
+
+import msgspec
 
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Rtnl
 
 
-@dataclass(frozen=True, slots=True)
-class Link:
+class Link(msgspec.Struct, frozen=True):
     """A link. ``master`` is its bridge, 0 without one. ``peer`` is the index of the other end of a veth pair,
     and ``peer_namespace`` the kernel's id for the namespace of that: -1 if it is being removed, None if it is
     this one."""

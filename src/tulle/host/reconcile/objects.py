@@ -5,9 +5,10 @@ of them are in the order of their dependencies: a route after its link.
 """
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
 from ipaddress import IPv4Network, IPv6Interface, IPv6Network, ip_network
 from typing import Any, ClassVar, Protocol
+
+import msgspec
 
 from tulle.host.bpf import filters
 from tulle.host.bpf.filters import Direction
@@ -47,8 +48,7 @@ def restore(description: Iterable[KernelObject]) -> None:
                 one.restore(rtnl)
 
 
-@dataclass(frozen=True, slots=True)
-class Link:
+class Link(msgspec.Struct, frozen=True):
     """A network device that is up. ``index`` identifies it even if it was renamed; 0: the one with this name.
 
     Values that are None are not compared. ``options``: those of a bridge; ``port``: those of a port of the
@@ -60,8 +60,8 @@ class Link:
     mtu: int | None = None
     mac: str | None = None
     master: str | None = None
-    options: Mapping[str, int] = field(default_factory=dict)
-    port: Mapping[str, int] = field(default_factory=dict)
+    options: Mapping[str, int] = msgspec.field(default_factory=dict)
+    port: Mapping[str, int] = msgspec.field(default_factory=dict)
     kind: ClassVar[str] = "link"
 
     def __str__(self) -> str:
@@ -125,8 +125,7 @@ def _changed(wanted: Mapping[str, int], info: Any, part: str) -> dict[str, int]:
     return {key: value for key, value in wanted.items() if found.get_attr(key) not in (None, value)}
 
 
-@dataclass(frozen=True, slots=True)
-class OwnEntry:
+class OwnEntry(msgspec.Struct, frozen=True):
     """The entry with which a bridge recognizes frames for itself, in its forwarding table.
 
     `bridge fdb flush` removes it, too. The bridge is then unreachable, although its address is unchanged.
@@ -147,8 +146,7 @@ class OwnEntry:
         rtnl.send([netlink.own_bridge_entry(_index(self.bridge), self.mac)])
 
 
-@dataclass(frozen=True, slots=True)
-class Address:
+class Address(msgspec.Struct, frozen=True):
     """An address of a link."""
 
     link: str
@@ -177,8 +175,7 @@ class Address:
         rtnl.send([netlink.add_address(index, self.address, scope=self.scope, label=self.label)])
 
 
-@dataclass(frozen=True, slots=True)
-class Route:
+class Route(msgspec.Struct, frozen=True):
     """A route to a directly connected network."""
 
     link: str
@@ -204,8 +201,7 @@ class Route:
         rtnl.send([netlink.on_link_route(_index(self.link), self.network, table=self.table)])
 
 
-@dataclass(frozen=True, slots=True)
-class Sysctl:
+class Sysctl(msgspec.Struct, frozen=True):
     """A kernel setting below ``net``. Ignored if this kernel does not have it."""
 
     name: str
@@ -223,8 +219,7 @@ class Sysctl:
         sysctl.write({self.name: self.value})
 
 
-@dataclass(frozen=True, slots=True)
-class TcProgram:
+class TcProgram(msgspec.Struct, frozen=True):
     """An eBPF program that tc runs on the link with this index. ``program`` is an open descriptor."""
 
     link: int

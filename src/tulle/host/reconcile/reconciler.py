@@ -11,10 +11,11 @@ import logging
 import os
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Protocol
+
+import msgspec
 
 from tulle.errors import UserError
 from tulle.host.checks import Check
@@ -69,8 +70,7 @@ _REMEDIES = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class Difference:
+class Difference(msgspec.Struct, frozen=True):
     """A difference from the desired state: ``what`` is the object, ``wrong`` a clause after it ("was
     removed")."""
 

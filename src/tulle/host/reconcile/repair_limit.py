@@ -1,6 +1,6 @@
 """Decides when to stop restoring an object that another program changes again and again."""
 
-from dataclasses import dataclass, field
+import msgspec
 
 PERIOD = 60.0
 LIMIT = 8
@@ -10,10 +10,9 @@ LIMIT_AFTER_PAUSE = 2
 LONGEST_PAUSE = 960.0
 
 
-@dataclass(slots=True)
-class _History:
+class _History(msgspec.Struct):
     last: float = 0.0
-    recent: list[float] = field(default_factory=list)
+    recent: list[float] = msgspec.field(default_factory=list)
     pause: float = 0.0
     until: float = 0.0
 

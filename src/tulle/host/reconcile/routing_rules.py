@@ -6,9 +6,10 @@ images for the addresses of containers. If these came first, replies to containe
 
 import errno
 import socket
-from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address
 from typing import Any, ClassVar
+
+import msgspec
 
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Request, Rtnl
@@ -36,8 +37,7 @@ _SELECTORS = (
 _COPIED = (*_SELECTORS, "FRA_TABLE", "FRA_GOTO", "FRA_PRIORITY")
 
 
-@dataclass(frozen=True, slots=True)
-class Rule:
+class Rule(msgspec.Struct, frozen=True):
     """Selects ``table`` by addresses, UDP ports, incoming link, or the bits of the mark that are in ``mask``.
 
     ``table`` None: the packets skip our other rules, and are routed like those of the host. ``refused``:
@@ -99,8 +99,7 @@ class Rule:
         return {key: value for key, value in attributes.items() if value is not None}
 
 
-@dataclass(frozen=True, slots=True)
-class RoutingRules:
+class RoutingRules(msgspec.Struct, frozen=True):
     """All our rules, in this order: a ``KernelObject``. Every rule with one of their tables or marks is ours.
 
     ``priority`` is that of the last one, unless it has to be lower for them to be ``first``.

@@ -17,8 +17,9 @@ returns with the same key, so there are few to remember.
 import secrets
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Protocol, TypeVar
+
+import msgspec
 
 from tulle.datapath.sleeve.commands import EncryptEndToEnd, Keys, NativePath, PathId, UdpAddress, UsePath
 from tulle.datapath.sleeve.key_derivation import session_secret
@@ -62,8 +63,7 @@ class EndToEndOutputs(Protocol):
         """Pass frames for this host, sent by ``peer``, to the kernel."""
 
 
-@dataclass(slots=True)
-class _Sender:
+class _Sender(msgspec.Struct):
     """Our session with a peer. ``common``: the secret that both ends share."""
 
     common: bytes

@@ -4,7 +4,7 @@ The number and size of incomplete units are limited, because anybody who sees a 
 without end. The oldest unit is dropped first.
 """
 
-from dataclasses import dataclass, field
+import msgspec
 
 MAX_UNITS = 32
 """Limit for the incomplete units of one path."""
@@ -17,12 +17,11 @@ TIMEOUT = 1.0
 """Seconds within which all datagrams of a unit must arrive."""
 
 
-@dataclass(slots=True)
-class _Unit:
+class _Unit(msgspec.Struct):
     """``blocks`` has the received parts by position; ``received`` has a bit for each received datagram."""
 
     started: float
-    blocks: dict[int, bytes] = field(default_factory=dict)
+    blocks: dict[int, bytes] = msgspec.field(default_factory=dict)
     received: int = 0
     size: int = 0
 

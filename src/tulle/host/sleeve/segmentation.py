@@ -6,7 +6,8 @@ gets a copy of the headers with its own lengths, sequence number, flags and chec
 
 import struct
 from collections.abc import Iterator
-from dataclasses import dataclass
+
+import msgspec
 
 from tulle.datapath.checksum import checksum, ones_sum
 from tulle.host.sleeve import vnet_header
@@ -25,8 +26,7 @@ _TCP = 6
 _FIN_AND_PSH, _CWR = 0x09, 0x80
 
 
-@dataclass(frozen=True, slots=True)
-class Superframe:
+class Superframe(msgspec.Struct, frozen=True):
     """The headers of a superframe, and the offsets of its parts from the start of the vnet header."""
 
     headers: bytes

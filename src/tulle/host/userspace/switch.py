@@ -9,8 +9,9 @@ Frames begin with the vnet header and the tap header (see ``sleeve.vnet_header``
 import time
 from collections import Counter as Counts
 from collections.abc import Callable, Collection, Iterator
-from dataclasses import dataclass
 from typing import NamedTuple
+
+import msgspec
 
 from tulle.datapath.tables import CarrierKind, Hop, ShortId, Tables
 from tulle.datapath.tap_frame import DATA
@@ -47,8 +48,7 @@ class _MacEntry(NamedTuple):
     seen: float
 
 
-@dataclass(slots=True)
-class _Arrival:
+class _Arrival(msgspec.Struct):
     hops_left: int
     dst: ShortId
     src: ShortId

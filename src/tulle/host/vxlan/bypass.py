@@ -11,8 +11,9 @@ import socket
 import struct
 import threading
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from functools import partial
+
+import msgspec
 
 from tulle.host.bpf.filters import Direction, attach
 from tulle.host.checks import Check
@@ -168,8 +169,7 @@ class Bypass:
             raise
 
 
-@dataclass(frozen=True, slots=True)
-class Port:
+class Port(msgspec.Struct, frozen=True):
     """The state of a container port; ``master`` is 0 if it is not on a bridge."""
 
     index: int

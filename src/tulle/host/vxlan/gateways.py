@@ -3,9 +3,10 @@
 import errno
 import socket
 from collections.abc import Callable, Container, Mapping
-from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
 from typing import Any, ClassVar, Generic, NamedTuple
+
+import msgspec
 
 from tulle.datapath.tables import SHORT_IDS, ShortId
 from tulle.host.bpf.map import Codec, K, Layout, Map, V, number
@@ -102,8 +103,7 @@ class WayMaps:
         self.served: Entries[Destination, int] = Entries(open_map(SERVED))
 
 
-@dataclass(frozen=True, slots=True)
-class GatewayEntry:
+class GatewayEntry(msgspec.Struct, frozen=True):
     """The entry with which a bridge passes packets for the gateway only to the programs of the VXLAN device.
 
     Without it, all containers get a copy, which their ports drop.

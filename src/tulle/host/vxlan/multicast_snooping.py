@@ -10,8 +10,9 @@ import logging
 import socket
 import struct
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from typing import Any
+
+import msgspec
 
 from tulle.datapath.multicast.record import Group, parse_group, prunable_groups
 from tulle.errors import BadMessage, UserError
@@ -52,8 +53,7 @@ _LENGTHS = {b"\x08\x00": 4, b"\x86\xdd": 16}
 """The length of a group address by its Ethernet type. Other entries are MAC addresses."""
 
 
-@dataclass(frozen=True, slots=True)
-class Joined:
+class Joined(msgspec.Struct, frozen=True):
     """The groups with members on this host. ``everything``: the reason why it needs all groups, or ""."""
 
     groups: frozenset[Group] = frozenset()

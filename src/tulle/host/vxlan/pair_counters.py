@@ -1,8 +1,9 @@
 """Reads who talks to whom: the counters of ``pairs.h``."""
 
 import struct
-from dataclasses import dataclass
 from typing import NamedTuple
+
+import msgspec
 
 from tulle.host.bpf.map import Codec, Layout, Map, PerCpuMap, number
 
@@ -59,8 +60,7 @@ class _Count(NamedTuple):
 _NOTHING = _Count(0, 0, bytes(4))
 
 
-@dataclass(frozen=True, slots=True)
-class _Reading:
+class _Reading(msgspec.Struct, frozen=True):
     """The values in ``pairs``, and the sums of those in the processors' flow caches."""
 
     saved: dict[bytes, bytes]

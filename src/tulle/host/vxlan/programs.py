@@ -10,9 +10,10 @@ import ctypes
 import errno
 import os
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from importlib.resources import files
 from types import TracebackType
+
+import msgspec
 
 from tulle.host.bpf.libbpf import BpfUnavailable, MapInfo, ProgramInfo, TestRun, libbpf
 from tulle.host.bpf.map import K, Layout, Map, PerCpuMap, RawMap, V
@@ -23,8 +24,7 @@ _NOT_COPIED = frozenset({5, 6, 10, 9})
 """Types of maps that are not copied: per-processor counters, and learned MAC addresses (an LRU hash)."""
 
 
-@dataclass(frozen=True, slots=True)
-class MapShape:
+class MapShape(msgspec.Struct, frozen=True):
     """The properties that must be equal before a map can be shared."""
 
     kind: int
@@ -34,8 +34,7 @@ class MapShape:
     flags: int
 
 
-@dataclass(frozen=True, slots=True)
-class FoundMap:
+class FoundMap(msgspec.Struct, frozen=True):
     """A map that a running program uses. The caller owns the descriptor."""
 
     fd: int

@@ -15,6 +15,8 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Interface
 from typing import Any, ClassVar
 
+import msgspec
+
 from tulle.datapath.vxlan import OVERHEAD
 from tulle.datapath.wireguard import INSIDE, PORT_OFFSET, WireguardPeer, inside_address
 from tulle.errors import UserError
@@ -176,8 +178,7 @@ class WireguardLink:
         return [peer for key, peer in self.peers().items() if not _is_same(found.peers.get(key), peer)]
 
 
-@dataclass(frozen=True, slots=True)
-class UnreachableInside:
+class UnreachableInside(msgspec.Struct, frozen=True):
     """The route that drops packets to addresses inside WireGuard while there is no device."""
 
     kind: ClassVar[str] = "route"

@@ -7,7 +7,8 @@ the first that sent one.
 """
 
 from collections.abc import Container
-from dataclasses import dataclass
+
+import msgspec
 
 from tulle.mesh.peername import PeerName
 
@@ -15,8 +16,7 @@ HOLD_SECONDS = 1.0
 """How long copies from other neighbours may still arrive after the last one that was forwarded."""
 
 
-@dataclass(slots=True)
-class _Accepted:
+class _Accepted(msgspec.Struct):
     neighbour: PeerName
     until: float
 

@@ -7,8 +7,9 @@ deleted, and may then be forwarded twice, or not at all to a slow neighbour.
 
 from collections import OrderedDict
 from collections.abc import Hashable
-from dataclasses import dataclass
 from hashlib import blake2b
+
+import msgspec
 
 from tulle.instant import Instant
 from tulle.mesh.channel import NO_KEYS, Keys, Merged, Outgoing
@@ -19,8 +20,7 @@ MAX_BYTES = 4 * 1024 * 1024
 MAX_PAYLOADS = 4096
 
 
-@dataclass(frozen=True, slots=True)
-class _Payload:
+class _Payload(msgspec.Struct, frozen=True):
     dialect: str
     payload: bytes
     at: float

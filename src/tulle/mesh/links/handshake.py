@@ -2,7 +2,8 @@
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+
+import msgspec
 
 from tulle.errors import BadMessage
 from tulle.mesh.config import MeshConfig
@@ -45,8 +46,7 @@ PREFERENCE = "Preference"
 _MAX_PREFERENCE = 1 << 32
 
 
-@dataclass(frozen=True, slots=True)
-class PeerHello:
+class PeerHello(msgspec.Struct, frozen=True):
     """The features of the other end. ``trusted``: it trusts the address of this host.
 
     ``seeks``: the peer to which it wants to connect; None: any. ``own_ip`` and ``seen_ip``: its own address

@@ -5,13 +5,13 @@ any value.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+
+import msgspec
 
 from tulle.mesh.links.handshake import Unacceptable, shown
 
 
-@dataclass(frozen=True, slots=True)
-class RequiredSetting:
+class RequiredSetting(msgspec.Struct, frozen=True):
     """A setting: if the other end sends ``feature``, it must have this ``value``.
 
     ``complaint`` is the error message, which says what to do. ``{theirs}`` in it is replaced by the other

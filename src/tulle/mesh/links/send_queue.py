@@ -8,7 +8,8 @@ Priority: handshake bytes, single messages, complete states, gossip, broadcasts.
 
 from collections import deque
 from collections.abc import Hashable
-from dataclasses import dataclass
+
+import msgspec
 
 from tulle.mesh.channel import Keys
 from tulle.mesh.peername import PeerName
@@ -23,8 +24,7 @@ MAX_CONTROLS = 1024
 _MESSAGE_OVERHEAD = 64
 
 
-@dataclass(frozen=True, slots=True)
-class StatePart:
+class StatePart(msgspec.Struct, frozen=True):
     """State of ``channel`` that is encoded when it is sent: these keys, or everything if ``keys`` is None.
 
     With ``source`` it is part of that peer's broadcast, otherwise it is gossip.

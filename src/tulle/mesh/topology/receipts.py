@@ -1,8 +1,9 @@
 """Remembers which neighbours have the current description of each peer, and who sent it to us."""
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
 from itertools import takewhile
+
+import msgspec
 
 from tulle.mesh.peername import PeerName
 
@@ -67,8 +68,7 @@ class Receipts:
         return 0 if slot is None else 1 << slot
 
 
-@dataclass(frozen=True, slots=True)
-class _Source:
+class _Source(msgspec.Struct, frozen=True):
     sender: PeerName | None
     at: float
 

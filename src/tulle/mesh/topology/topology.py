@@ -12,8 +12,10 @@ Unreachable peers are removed (``collect_garbage``).
 """
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from types import MappingProxyType
+
+import msgspec
 
 from tulle.mesh.gossip.numbers import HIGHEST_VERSION, is_version, next_version
 from tulle.mesh.peer_summary import ConnectionSummary, PeerSummary
@@ -28,8 +30,7 @@ MAX_CONNECTIONS = 250_000
 """The highest number of connections of all peers together: a full mesh of 500."""
 
 
-@dataclass(frozen=True, slots=True)
-class Merge:
+class Merge(msgspec.Struct, frozen=True):
     """The result of merging an update.
 
     - ``fresh``: peers with a new description.

@@ -6,9 +6,9 @@ from the host keys, or the network's password if there is one. So a relay that f
 neither compute the secret nor impersonate an end.
 """
 
-from dataclasses import dataclass
 from hashlib import sha256
 
+import msgspec
 from nacl.bindings import crypto_scalarmult, crypto_scalarmult_base
 from nacl.exceptions import CryptoError
 
@@ -21,8 +21,7 @@ from tulle.mesh.peername import PeerName, name_bytes
 _SHORTCUT = b"tulle shortcut 1"
 
 
-@dataclass(frozen=True, slots=True)
-class End:
+class End(msgspec.Struct, frozen=True):
     """The name and public key (32 bytes) of one end."""
 
     name: PeerName

@@ -13,8 +13,9 @@ which frames are sent replace idle ones.
 
 import math
 from collections.abc import Mapping, Set
-from dataclasses import dataclass
 from random import Random
+
+import msgspec
 
 from tulle.datapath.sleeve.commands import NativePath, UdpAddress
 from tulle.host_keys.channel import MembersChannel
@@ -75,8 +76,7 @@ KEEP_LOST_SECONDS = 60.0
 _BURST, _PER_SECOND = 20, 10
 
 
-@dataclass(frozen=True, slots=True)
-class OpenDirectPath:
+class OpenDirectPath(msgspec.Struct, frozen=True):
     """Open a path to this peer, trying all these endpoints. It replaces any earlier path."""
 
     peer: PeerName
@@ -84,8 +84,7 @@ class OpenDirectPath:
     endpoints: tuple[UdpAddress, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class CloseDirectPath:
+class CloseDirectPath(msgspec.Struct, frozen=True):
     """Close the path to this peer."""
 
     peer: PeerName
