@@ -27,7 +27,7 @@ from tulle.host.firewall.rules import FirewallConfig
 from tulle.host.firewall.table import Firewall
 from tulle.host.reconcile.reconciler import Reconciler
 from tulle.names.published_ports import Port, Target
-from tulle.services.published_ports import tables
+from tulle.services.published_ports import commands
 from tulle.services.requests import Published
 
 RANGE, FRONT, BACK, INNER = map(IPv4Network, ("10.32.0.0/12", "10.32.0.0/16", "10.40.1.0/24", "10.40.2.0/24"))
@@ -342,7 +342,8 @@ def test_a_port_at_a_loopback_address_is_closed_for_neighbours(
     host: Namespace, run: Run, boxes: Boxes
 ) -> None:
     serve(run)
-    run(nft.apply(tables("tl1", {4: IPv4Address("10.40.1.1")}, [Published(80, 8080, "127.0.0.2", "udp")])))
+    table = commands("tl1", 4, {4: IPv4Address("10.40.1.1")}, [Published(80, 8080, "127.0.0.2", "udp")])
+    host.inside(lambda: nft.apply_here(table))
     boxes["outside"].run("sysctl", "-qw", "net.ipv4.conf.all.route_localnet=1")
     boxes["outside"].ip("route flush table local dev lo", "route add 127.0.0.2 via 192.168.7.1")
     with boxes["back"].socket() as inside:

@@ -13,7 +13,7 @@ from netns.support import MAC
 from tulle.host.containers.bridge import DEFAULT_RESOLVER
 from tulle.host.firewall import missing_routes, nft
 from tulle.host.firewall.gateway import ROUTED, UNROUTED, Gateway, Routed
-from tulle.host.firewall.nfnetlink import FAMILIES, NftSocket
+from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.firewall.published_ports import ANY, Forward, table
 from tulle.host.firewall.rules import Exposed, FirewallConfig, OtherHosts, Wanted, whole_table
 from tulle.names.published_ports import Port, Target
@@ -51,7 +51,7 @@ def test_the_rules_are_those_that_nft_makes(
     commands = [
         *whole_table(config, PEERS, wanted),
         *missing_routes.commands("tulle"),
-        *published_ports.tables("tl1", ADDRESSES, PORTS),
+        *(one for version in ADDRESSES for one in published_ports.commands("tl1", version, ADDRESSES, PORTS)),
         *table([Forward(Port("tcp", 443), REPLICAS, at) for at in ANY.values()], spares_programs=True),
     ]
     other = make_container()
@@ -81,10 +81,9 @@ def test_networks_are_read_as_they_were_written(host: Namespace, networks: Route
     others = OtherHosts(frozenset(MANY_HOSTS), OTHERS.ports)
 
     def write_and_read() -> Routed:
-        nft.apply_here(whole_table(GATEWAY, MANY_HOSTS, Wanted(routed=networks, others=others)))
-        with NftSocket() as kernel:
-            found = kernel.read_table(FAMILIES["inet"], "tulle")
-        assert found is not None
-        return Routed(*(nft.parse_networks(found.elements[name]) for name in (ROUTED, UNROUTED)))
+        own = OwnedTable("tulle")
+        own.write(whole_table(GATEWAY, MANY_HOSTS, Wanted(routed=networks, others=others)))
+        assert own.difference() == ""
+        return Routed(*(nft.parse_networks(own.members(name)) for name in (ROUTED, UNROUTED)))
 
     assert host.inside(write_and_read) == networks

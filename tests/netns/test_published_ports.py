@@ -55,6 +55,23 @@ def test_ports_are_published_where_answers_find_back(
     assert host.run("nft", "list", "tables").stdout == ""
 
 
+@pytest.mark.parametrize("restart", [False, True])
+def test_a_flushed_table_of_a_container_is_restored(host: Namespace, run: Run, restart: bool) -> None:
+    ports = Ports(VethConfig("tulle", "tulle0", resolver=DEFAULT_RESOLVER))
+    ports.endpoints.put(WEB)
+    published = PublishedPorts(ports)
+    run(published.present(WEB, [Published(80, 8080)]))
+    if restart:
+        published = PublishedPorts(ports)
+        run(published.take_over({WEB.port: [Published(80, 8080)]}))
+    assert run(published.differences(True)) == []
+    host.nft("flush chain ip6 tulle-ports-tl1 ports")
+    assert run(published.differences(False)) == []
+    (difference,) = run(published.differences(True))
+    run(difference.restore())
+    assert "dport 8080" in host.run("nft", "list", "table", "ip6", "tulle-ports-tl1").stdout
+
+
 def test_no_ports_are_published_for_a_container_that_has_ended(host: Namespace, run: Run) -> None:
     """Its address may belong to another one soon, and clients of the ports would reach that."""
     ports = Ports(VethConfig("tulle", "tulle0"))

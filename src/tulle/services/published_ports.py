@@ -15,6 +15,7 @@ from tulle.errors import UserError
 from tulle.events import Save
 from tulle.host.containers.ports import Ports
 from tulle.host.firewall import nft
+from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.firewall.published_ports import ANY, FAMILIES, Forward, move_udp_clients, table
 from tulle.host.netlink import sysctl
 from tulle.host.reconcile.reconciler import Difference
@@ -42,7 +43,7 @@ _FILTERS_BRIDGED = "bridge/bridge-nf-call-ip6tables"
 class PublishedPorts:
     """The step of ``Containers`` that publishes ports.
 
-    If another program removes the tables, such as a firewall that starts again, or a container gets another
+    If another program changes the tables, such as a firewall that starts again, or a container gets another
     address, they are created again (``reconciler.Part``).
     """
 
@@ -59,6 +60,8 @@ class PublishedPorts:
         """What an earlier version has stored, by the port of the container on the bridge."""
         self._there: dict[str, tuple[Addresses, Sequence[Published]]] = {}
         """What is published, by the same."""
+        self._tables: dict[str, dict[int, OwnedTable]] = {}
+        """By the same, and by IP version."""
         self._changing = asyncio.Lock()
 
     async def take_over(self, published: Mapping[str, Sequence[Published]]) -> None:
@@ -66,9 +69,9 @@ class PublishedPorts:
         for port, ports in published.items():
             if (endpoint := self._ports.endpoints.at(port)) is not None:
                 self._there[port] = self._reachable(endpoint), ports
-        for name in {name for _, name in await asyncio.to_thread(_present)}:
-            if (port := name.removeprefix(TABLE)) not in self._there:
-                await self._remove(port)
+                for version, one in self._tables_of(port).items():
+                    one.expect(commands(port, version, *self._there[port]))
+        await remove_tables(but=self._there)
         for port in self.former:
             self._keep(Save(FORMER, port, None))
         self.former.clear()
@@ -91,13 +94,15 @@ class PublishedPorts:
         """Withdraw the ports of a container. Raises OSError."""
         if port in self._there:
             async with self._changing:
-                await self._remove(port)
-                del self._there[port]
+                for one in self._tables_of(port).values():
+                    await asyncio.to_thread(one.remove)
+                del self._there[port], self._tables[port]
 
     async def _apply(self, port: str) -> None:
         addresses, ports = self._there[port]
         try:
-            await nft.apply(tables(port, addresses, ports))
+            for version, one in self._tables_of(port).items():
+                await asyncio.to_thread(one.write, commands(port, version, addresses, ports))
         except OSError as error:
             reason = f"the kernel says {error.strerror}"
             raise UserError(f"the ports cannot be published: {reason}", 500) from error
@@ -111,27 +116,25 @@ class PublishedPorts:
             }
         )
 
-    async def _remove(self, port: str) -> None:
-        for family in FAMILIES.values():
-            if await asyncio.to_thread(nft.exists, TABLE + port, family):
-                await nft.apply(nft.removal(TABLE + port, family))
+    def _tables_of(self, port: str) -> dict[int, OwnedTable]:
+        new = {version: OwnedTable(TABLE + port, family) for version, family in FAMILIES.items()}
+        return self._tables.setdefault(port, new)
 
     def _reachable(self, endpoint: Endpoint) -> Addresses:
         """The addresses at which this host can reach a container. Over IPv6, answers need the gateway."""
         versions = (4, 6) if endpoint.ipv6 and self._ports.has_gateway else (4,)
         return {version: one.ip for one in endpoint.addresses[:1] for version in versions}
 
-    async def differences(self, _complete: bool) -> list[Difference]:
+    async def differences(self, complete: bool) -> list[Difference]:
         """See ``reconciler.Part``."""
-        there = await asyncio.to_thread(_present) if self._there else set()
+        tables = [(port, one) for port, both in self._tables.items() for one in both.values() if complete]
+        changed = await asyncio.to_thread(_changed, tables) if tables else set()
         found = []
         for port, (addresses, _) in self._there.items():
             endpoint = self._ports.endpoints.at(port)
             if endpoint is None or endpoint.lacks_interface:
                 continue
-            wrong = (
-                "were removed" if any((FAMILIES[one], TABLE + port) not in there for one in addresses) else ""
-            )
+            wrong = "were changed" if port in changed else ""
             if self._reachable(endpoint) != addresses:
                 wrong = "led to a former address"
             if wrong:
@@ -147,25 +150,26 @@ class PublishedPorts:
                 await self._apply(port)
 
 
-async def remove_tables() -> None:
-    """Remove the tables of all containers. Raises OSError."""
-    for family, name in await asyncio.to_thread(_present):
-        await nft.apply(nft.removal(name, family))
+def _changed(tables: Iterable[tuple[str, OwnedTable]]) -> set[str]:
+    return {port for port, one in tables if one.difference()}
 
 
-def _present() -> set[tuple[str, str]]:
-    """The tables with published ports, by family and name. Blocking."""
-    tables = ((family, name) for family in FAMILIES.values() for name in nft.table_names(family))
-    return {(family, name) for family, name in tables if name.startswith(TABLE)}
+async def remove_tables(but: Container[str] = ()) -> None:
+    """Remove the tables of all containers, except those at these ports of the bridge. Raises OSError."""
+    for family in FAMILIES.values():
+        for name in await asyncio.to_thread(nft.table_names, family):
+            if name.startswith(TABLE) and name.removeprefix(TABLE) not in but:
+                await asyncio.to_thread(OwnedTable(name, family).remove)
 
 
-def tables(container: str, addresses: Addresses, ports: Sequence[Published]) -> list[nft.Command]:
-    """The commands that replace the tables of the container at this port of the bridge."""
-    commands: list[nft.Command] = []
-    for version, address in addresses.items():
-        forwards = [found for one in ports for found in _forwards(one, address, version)]
-        commands += table(forwards, TABLE + container, FAMILIES[version], _PRIORITY)
-    return commands
+def commands(
+    container: str, version: int, addresses: Addresses, ports: Sequence[Published]
+) -> list[nft.Command]:
+    """What replaces a table of the container at this port of the bridge; nothing if it needs none."""
+    if version not in addresses:
+        return []
+    forwards = [found for one in ports for found in _forwards(one, addresses[version], version)]
+    return table(forwards, TABLE + container, FAMILIES[version], _PRIORITY)
 
 
 def _check(port: Published, versions: Container[int]) -> None:

@@ -10,7 +10,6 @@ from tulle.host.firewall.rules import (
     OtherHosts,
     Wanted,
     all_rules,
-    split_peers,
     whole_table,
 )
 
@@ -37,8 +36,6 @@ def test_peers_go_into_the_set_of_their_kind() -> None:
         "peers6": ["fd00::1"],
     }
     assert added(whole_table(CONFIG, [], Wanted()), "element") == []
-    assert split_peers(["fd00::1", "10.0.0.1"]) == {"peers4": ["10.0.0.1"], "peers6": ["fd00::1"]}
-    assert split_peers([]) == {}
 
 
 def test_every_rule_is_told_from_the_others_by_its_chain_and_comment() -> None:

@@ -27,7 +27,7 @@ from tulle.host.firewall.expressions import (
     transport,
 )
 from tulle.host.firewall.nfnetlink import Message
-from tulle.host.firewall.nft import Command
+from tulle.host.firewall.nft import Chain, Rule
 from tulle.host.firewall.rules import REDIRECTED_DNS
 
 TABLE = "tulle-dns"
@@ -45,24 +45,21 @@ RENEWED, ENDED = 9, 10
 _OWN_ADDRESS = IPv6Address("fe80::6f77:6e20:6164:6472")
 """Stands for the IPv6 address of a container in rules that are encoded once for all."""
 
-_PLACE = {"family": "inet", "table": TABLE}
 _LOOPBACK = 1
 _TIMER = "alive"
 """A set with one element, whose value has no meaning. It expires with the lease."""
 _ELEMENT = "ip"
 _RUNS = match(_ELEMENT, f"@{_TIMER}")
 _CHAINS = (
-    ("lease", "filter", "prerouting", -301),  # before connection tracking
-    ("redirect", "nat", "output", -101),  # Docker's own redirection has -100
-    ("source", "nat", "postrouting", 99),
+    Chain("lease", "prerouting", "filter", -301),  # before connection tracking
+    Chain("redirect", "output", "nat", -101),  # Docker's own redirection has -100
+    Chain("source", "postrouting", "nat", 99),
 )
 _REFUSES_TCP = (
     match(field("tcp", "sport"), REDIRECTED_DNS),
     match(field("tcp", "sequence"), 0),  # the answer to the first packet
     match(field("tcp", "flags"), 0x14),
 )
-
-Rule = tuple[str, Sequence[Expression]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,20 +111,14 @@ def rules(
 def _encoded(resolver: IPv4Address, ipv6: bool, port_53_open: bool) -> Sequence[Message]:
     """The same for all containers: with ``ipv6``, the last rule has ``_OWN_ADDRESS``."""
     protocols = [_Protocol("ip", "ipv4", "icmp", resolver, 16, 20), *([_ipv6()] if ipv6 else [])]
-    timer = _PLACE | {"name": _TIMER, "type": "ether_type", "flags": ["timeout", "dynamic"], "timeout": LEASE}
-    commands: list[Command] = [
-        {"add": {"set": timer | {"size": 4}}},
-        {"add": {"element": _PLACE | {"name": _TIMER, "elem": [_ELEMENT]}}},
-    ]
-    for name, kind, hook, priority in _CHAINS:
-        chain = {"name": name, "type": kind, "hook": hook, "prio": priority}
-        commands.append({"add": {"chain": _PLACE | chain}})
+    expires = {"flags": ["timeout", "dynamic"], "timeout": LEASE, "size": 4}
+    timer = nft.Set(_TIMER, "ether_type", [_ELEMENT], expires)
     found = [*_lease(protocols), *_redirection(protocols, port_53_open)]
-    found.append(("source", [protocols[0].is_("daddr"), MASQUERADE]))
+    found.append(("source", "", [protocols[0].is_("daddr"), MASQUERADE]))
     if ipv6:
         own_address = {"snat": {"family": "ip6", "addr": str(_OWN_ADDRESS)}}
-        found.append(("source", [protocols[1].is_("daddr"), own_address]))
-    return nft.encode([*commands, *(_rule(*one) for one in found)])
+        found.append(("source", "", [protocols[1].is_("daddr"), own_address]))
+    return nft.encode(nft.contents(TABLE, _CHAINS, found, [timer]))
 
 
 def _ipv6() -> _Protocol:
@@ -140,34 +131,30 @@ def _lease(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
     The redirection needs ``route_localnet``, so packets from outside to loopback addresses are dropped here.
     """
     outside = match(meta("iif"), _LOOPBACK, "!=")
-    yield "lease", [outside, match(field("ip", "daddr"), prefix(IPv4Network("127.0.0.0/8"))), DROP]
+    yield "lease", "", [outside, match(field("ip", "daddr"), prefix(IPv4Network("127.0.0.0/8"))), DROP]
     for port, change in ((RENEWED, _timer("update")), (ENDED, _timer("delete"))):
         ports = match(field("udp", "sport"), REDIRECTED_DNS), match(field("udp", "dport"), port)
-        yield "lease", [outside, protocols[0].is_("saddr"), *ports, change, DROP]
+        yield "lease", "", [outside, protocols[0].is_("saddr"), *ports, change, DROP]
     for protocol in protocols:
         for refusal in (protocol.refuses_udp(), _REFUSES_TCP):
-            yield "lease", [protocol.is_("saddr"), *refusal, _timer("delete")]
+            yield "lease", "", [protocol.is_("saddr"), *refusal, _timer("delete")]
 
 
 def _redirection(protocols: Sequence[_Protocol], port_53_open: bool) -> Iterator[Rule]:
     """Resolvers that query authoritative servers ask for no recursion, and are not redirected."""
     recursion_desired = match(transport(80, 8), 1)
-    yield "redirect", [match(meta("mark"), MARK), RETURN]
+    yield "redirect", "", [match(meta("mark"), MARK), RETURN]
     for protocol in protocols:
         if port_53_open:
-            yield "redirect", [protocol.is_("daddr"), RETURN]
+            yield "redirect", "", [protocol.is_("daddr"), RETURN]
         to_server = {"family": protocol.name, "addr": str(protocol.server), "port": REDIRECTED_DNS}
         for query in (
             [match(field("udp", "dport"), 53), recursion_desired],
             [match(field("tcp", "dport"), 53)],
         ):
-            yield "redirect", [protocol.matches(), *query, _RUNS, {"dnat": to_server}]
+            yield "redirect", "", [protocol.matches(), *query, _RUNS, {"dnat": to_server}]
 
 
 def _timer(operation: str) -> Expression:
     """Start the timer again (``update``), or let it expire now (``delete``)."""
     return {"set": {"op": operation, "elem": _ELEMENT, "set": f"@{_TIMER}"}}
-
-
-def _rule(chain: str, expressions: Sequence[Expression]) -> Command:
-    return {"add": {"rule": _PLACE | {"chain": chain, "expr": expressions}}}

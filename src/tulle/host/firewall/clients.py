@@ -14,8 +14,8 @@ from tulle.host.firewall.expressions import RETURN, TCP_UDP, Expression, any_of,
 from tulle.networks.mac_address import PREFIX
 
 TABLE = "tulle-clients"
-_CHAINS = {"passing": ("filter", -301), "names": ("nat", -102)}
-"""Type and priority: before connection tracking, and before the port mappings of others."""
+_CHAINS = nft.Chain("passing", "prerouting", "filter", -301), nft.Chain("names", "prerouting", "nat", -102)
+"""Before connection tracking, and before the port mappings of others."""
 _DNS = 53
 
 
@@ -36,18 +36,8 @@ def table(
     clients: Mapping[Segment, Collection[IPv4Address]], device: str, bridge: str, dns: tuple[str, int] | None
 ) -> list[nft.Command]:
     """The commands that replace the table; without clients, there is none. ``dns``: the DNS server."""
-    commands = nft.removal(TABLE)
-    if not clients:
-        return commands
-    place = {"family": "inet", "table": TABLE}
-    commands.append(nft.table("add", TABLE))
-    for name, (kind, priority) in _CHAINS.items():
-        chain = {"name": name, "type": kind, "hook": "prerouting", "prio": priority}
-        commands.append({"add": {"chain": place | chain}})
-    for segment, addresses in sorted(clients.items()):
-        for name, rule in _rules(segment, addresses, device, bridge, dns):
-            commands.append({"add": {"rule": place | {"chain": name, "expr": rule}}})
-    return commands
+    rules = [rule for one in sorted(clients) for rule in _rules(one, clients[one], device, bridge, dns)]
+    return nft.whole_table(TABLE, _CHAINS, rules) if rules else []
 
 
 def _rules(
@@ -56,23 +46,29 @@ def _rules(
     device: str,
     bridge: str,
     dns: tuple[str, int] | None,
-) -> list[tuple[str, list[Expression]]]:
+) -> list[nft.Rule]:
     source, destination = field("ip", "saddr"), field("ip", "daddr")
     clients, inside = any_of(sorted(map(str, addresses))), prefix(segment.subnet)
     server = str(dns_address(segment.subnet))
     from_clients = [match(meta("iifname"), device), match(source, clients)]
     to_clients = [match(meta("iifname"), bridge), match(destination, clients)]
     passing: list[Expression] = [marks.give(marks.PACKET, marks.PUBLISHED), {"notrack": None}]
-    rules = [("passing", [*from_clients, match(destination, prefix(one)), RETURN]) for one in segment.others]
+    rules = [
+        ("passing", "", [*from_clients, match(destination, prefix(one)), RETURN]) for one in segment.others
+    ]
     rules += [
-        ("passing", [*from_clients, match(destination, inside), match(destination, server, "!="), *passing]),
-        ("passing", [*to_clients, match(source, inside), _sent_on(segment.number), *passing]),
+        (
+            "passing",
+            "",
+            [*from_clients, match(destination, inside), match(destination, server, "!="), *passing],
+        ),
+        ("passing", "", [*to_clients, match(source, inside), _sent_on(segment.number), *passing]),
     ]
     if dns is not None:
         query = [*from_clients, match(destination, server), TCP_UDP, match(field("th", "dport"), _DNS)]
         rules += [
-            ("passing", [*query, marks.give(marks.PACKET, marks.FOR_HOST)]),
-            ("names", [*query, {"dnat": {"family": "ip", "addr": dns[0], "port": dns[1]}}]),
+            ("passing", "", [*query, marks.give(marks.PACKET, marks.FOR_HOST)]),
+            ("names", "", [*query, {"dnat": {"family": "ip", "addr": dns[0], "port": dns[1]}}]),
         ]
     return rules
 

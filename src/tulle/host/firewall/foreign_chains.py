@@ -7,7 +7,6 @@ isolated network can have the subnet of a Docker network. Chains of ebtables (fa
 Of the other rules, only comments, verdicts, and conditions for interfaces and protocols are read.
 """
 
-import errno
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
@@ -34,10 +33,10 @@ from tulle.host.firewall.nfnetlink import (
     RULE_EXPRESSIONS,
     RULE_HANDLE,
     RULE_POSITION,
-    RULE_USERDATA,
     TABLE,
     Message,
     NftSocket,
+    comment_of,
     text_of,
 )
 from tulle.host.firewall.rules import OWN_TABLE
@@ -208,12 +207,6 @@ def blocking(bridged: Bridged) -> list[str]:
     return [str(chain) for chain in _foreign_chains(bridged) if chain.blocks]
 
 
-def change(messages: Sequence[Message]) -> None:
-    """Execute the requests of ``Chain.changes``. Blocking. Raises OSError."""
-    with NftSocket() as kernel:
-        kernel.change(messages)
-
-
 @lru_cache(maxsize=8)
 def accepts(accepted: AcceptedTraffic, hook: str, family: int) -> dict[str, bytes]:
     """The encoded rules for a chain with this hook and family, by comment."""
@@ -268,7 +261,7 @@ def _forward(accepted: AcceptedTraffic) -> dict[str, list[nft.Command]]:
 
 
 def _chain(kernel: NftSocket, one: Message, bridged: Bridged | None) -> Iterator[Chain]:
-    """The chain in this message, if the kernel calls it and it still exists."""
+    """The chain in this message, if the kernel calls it."""
     found = dict(attributes(one.body))
     hook = _HOOKS.get(number_of(dict(attributes(found.get(CHAIN_HOOK, b""))).get(_HOOK_NUMBER, b"")))
     if hook is None or TABLE not in found or CHAIN_NAME not in found:
@@ -281,20 +274,14 @@ def _chain(kernel: NftSocket, one: Message, bridged: Bridged | None) -> Iterator
     def steps(rules: Sequence[Rule]) -> Iterator[Step]:
         return (step for rule in rules if (step := rule.step(hook, bridged)) is not None)
 
-    try:
-        rules = _rules(kernel, one.family, table, name)
-        drops = (
-            number_of(found.get(CHAIN_POLICY, b"")) == DROP
-            or drops_the_rest(steps(rules), read)
-            or (hook == "prerouting" and any(rule.drops for rule in rules))
-        )
-        first = rules[: _start(rules)] if bridged is not None and hook == "forward" else ()
-        blocks = drops_the_rest(steps(first), read)
-    except OSError as error:
-        if error.errno == errno.ENOENT:
-            return  # it was removed meanwhile
-        raise
-    yield Chain(one.family, table, name, hook, drops, rules, blocks)
+    rules = _rules(kernel, one.family, table, name)
+    drops = (
+        number_of(found.get(CHAIN_POLICY, b"")) == DROP
+        or drops_the_rest(steps(rules), read)
+        or (hook == "prerouting" and any(rule.drops for rule in rules))
+    )
+    first = rules[: _start(rules)] if bridged is not None and hook == "forward" else ()
+    yield Chain(one.family, table, name, hook, drops, rules, drops_the_rest(steps(first), read))
 
 
 def _rules(kernel: NftSocket, family: int, table: str, chain: str) -> tuple[Rule, ...]:
@@ -309,7 +296,7 @@ def parse_rule(body: dict[int, bytes]) -> Rule:
     for _, expression in attributes(body.get(RULE_EXPRESSIONS, b"")):
         parts = dict(attributes(expression))
         expressions.append((text_of(parts.get(_NAME, b"")), parts.get(_DATA, b"")))
-    comment = _comment(body.get(RULE_USERDATA, b"")) or "".join(_xt_comment(*one) for one in expressions)
+    comment = comment_of(body) or "".join(_xt_comment(*one) for one in expressions)
     return Rule(body.get(RULE_HANDLE, b""), comment, tuple(expressions))
 
 
@@ -378,11 +365,6 @@ def _xt_comment(name: str, data: bytes) -> str:
     """
     found = dict(attributes(data)) if name == "match" else {}
     return text_of(found.get(3, b"")) if text_of(found.get(1, b"")) == "comment" else ""
-
-
-def _comment(userdata: bytes) -> str:
-    """The comment, which nft stores as the first entry (type, length, value)."""
-    return text_of(userdata[2 : 2 + userdata[1]]) if len(userdata) > 2 and userdata[0] == 0 else ""
 
 
 def _verdict(data: bytes) -> tuple[int, str]:

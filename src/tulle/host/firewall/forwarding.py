@@ -18,7 +18,8 @@ from typing import ClassVar
 from tulle.host.containers.existing_ports import is_container_port
 from tulle.host.firewall import nft
 from tulle.host.firewall.expressions import DROP, match, meta
-from tulle.host.firewall.nfnetlink import FAMILIES, NftSocket, key_of, text_of
+from tulle.host.firewall.nfnetlink import key_of, text_of
+from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.netlink import interfaces, ipv6_forwarding, sysctl
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Rtnl
@@ -75,25 +76,28 @@ class NoRouter:
     """Keeps the tables until somebody else makes this host a router. A ``reconciler.Part``."""
 
     def __init__(self) -> None:
-        self._known: dict[str, set[str]] = {}
-        """The links that the table of each family had when it was seen last."""
+        self._tables = {family: OwnedTable(TABLE, family) for family in _FAMILIES}
+        self._known: dict[str, set[str]] = {family: set() for family in _FAMILIES}
+        """The links that were seen in the table of each family."""
 
     async def differences(self, complete: bool) -> list[Difference]:
         """See ``reconciler.Part``."""
-        missing = await asyncio.to_thread(self._missing) if complete else ()
-        restore = partial(asyncio.to_thread, self._restore)
-        return [Difference("firewall", f"the table {TABLE}", "was removed", restore)] if missing else []
+        found = []
+        for family, table in self._tables.items() if complete else ():
+            if wrong := await asyncio.to_thread(self._difference, family):
+                restore = partial(asyncio.to_thread, _keep_apart, family, self._known[family], table)
+                found.append(Difference("firewall", str(table), wrong, restore))
+        return found
 
-    def _missing(self) -> Collection[str]:
-        there = {family: links for family in _FAMILIES if (links := _kept_apart(family))}
-        self._known = {} if _is_router() else self._known | there
-        for family in there.keys() - self._known.keys():
-            nft.apply_here(nft.removal(TABLE, family))
-        return self._known.keys() - there.keys()
-
-    def _restore(self) -> None:
-        for family, links in self._known.items():
-            _keep_apart(family, links)
+    def _difference(self, family: str) -> str:
+        table, known = self._tables[family], self._known[family]
+        if _is_router():
+            table.remove()
+            known.clear()
+        elif added := _kept_apart(family) - known:  # by ``Forwarding``, also that of an earlier daemon
+            known |= added
+            table.expect(_commands(family, known))
+        return table.difference()
 
 
 def turn_off() -> None:
@@ -102,7 +106,7 @@ def turn_off() -> None:
         if links := _kept_apart(family):
             settings = map(_forwards, [*links, "default"]) if family == "ip" else [ipv6_forwarding.SETTING]
             sysctl.write({} if _is_router() else dict.fromkeys(settings, "0"))
-            nft.apply_here(nft.removal(TABLE, family))
+            OwnedTable(TABLE, family).remove()
 
 
 def _is_router() -> bool:
@@ -114,27 +118,19 @@ def _forwards(link: str) -> str:
 
 
 def _kept_apart(family: str) -> set[str]:
-    with NftSocket() as kernel:
-        found = kernel.read_table(FAMILIES[family], TABLE)
-    return {text_of(key_of(one)) for one in found.elements.get(_LINKS, ())} if found is not None else set()
+    return {text_of(key_of(one)) for one in OwnedTable(TABLE, family).members(_LINKS)}
 
 
-def _keep_apart(family: str, more: Iterable[str]) -> None:
-    """Add links to a table. Frames within a bridge can pass it, too, with that bridge as both links."""
-    links = sorted(_kept_apart(family).union(more))
-    place = {"family": family, "table": TABLE}
-    chain = {"name": "forward", "type": "filter", "hook": "forward", "prio": 0, "policy": "accept"}
-    commands = [
-        *nft.removal(TABLE, family),
-        nft.table("add", TABLE, family),
-        {"add": {"set": place | {"name": _LINKS, "type": "ifname"}}},
-        {"add": {"element": place | {"name": _LINKS, "elem": links}}},
-        {"add": {"chain": place | chain}},
-    ]
-    for link in links:
-        out = meta("oifname")
+def _keep_apart(family: str, more: Iterable[str], table: OwnedTable | None = None) -> None:
+    """Add links to a table."""
+    if links := _kept_apart(family).union(more):
+        (table or OwnedTable(TABLE, family)).write(_commands(family, links))
+
+
+def _commands(family: str, links: Collection[str]) -> list[nft.Command]:
+    """Frames within a bridge can pass the table, too, with that bridge as both links."""
+    chain, out, rules = nft.Chain("forward", "forward"), meta("oifname"), []
+    for link in sorted(links):
         between = [match(meta("iifname"), link), match(out, link, "!="), match(out, f"@{_LINKS}"), DROP]
-        rule = {"chain": "forward", "comment": "until net.ipv4.ip_forward is 1", "expr": between}
-        commands.append({"add": {"rule": place | rule}})
-    if links:
-        nft.apply_here(commands)
+        rules.append((chain.name, "until net.ipv4.ip_forward is 1", between))
+    return nft.whole_table(TABLE, [chain], rules, [nft.Set(_LINKS, "ifname", sorted(links))], family)

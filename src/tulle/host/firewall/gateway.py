@@ -20,7 +20,6 @@ from tulle.host.firewall.expressions import (
     IS_LOCAL,
     MASQUERADE,
     RETURN,
-    Expression,
     any_of,
     connection,
     field,
@@ -28,14 +27,13 @@ from tulle.host.firewall.expressions import (
     meta,
     prefix,
 )
+from tulle.host.firewall.nft import Rule
 from tulle.networks.ipv6 import PREFIX, subnet_with_prefix
 
 ROUTED, UNROUTED = "routed", "unrouted"
 """The nftables sets that store a ``Routed``, also for the next daemon."""
 ROUTED_6, UNROUTED_6 = "routed6", "unrouted6"
 """The IPv6 addresses of the same containers."""
-
-Rule = tuple[str, str, list[Expression]]
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,34 +11,15 @@ other's connections. Else they see their gateway, the only address outside to wh
 
 import asyncio
 import zlib
-from collections.abc import Iterator, Set
-from ipaddress import IPv4Address, IPv4Network
+from collections.abc import Iterable, Iterator, Set
+from ipaddress import IPv4Address, IPv4Network, IPv6Address
 
 from tulle.host.containers.bridge import RESOLVER_6
 from tulle.host.firewall import marks, nft
-from tulle.host.firewall.expressions import (
-    RETURN,
-    TCP_UDP,
-    Expression,
-    any_of,
-    bits,
-    connection,
-    field,
-    match,
-    meta,
-)
+from tulle.host.firewall.expressions import RETURN, TCP_UDP, any_of, bits, connection, field, match, meta
 from tulle.host.firewall.gateway import Gateway
-from tulle.host.firewall.nfnetlink import (
-    DELSETELEM,
-    FAMILIES,
-    NEWSETELEM,
-    Message,
-    NftSocket,
-    change_elements,
-    element,
-    key_of,
-    named_set,
-)
+from tulle.host.firewall.nfnetlink import key_of
+from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.reconcile.objects import KernelObject, Route
 from tulle.host.reconcile.reconciler import Difference
@@ -49,14 +30,13 @@ TABLE = "tulle-host"
 SOURCES = IPv4Network("169.254.64.0/18")
 """The addresses under which containers see hosts. The metadata of clouds have others."""
 _SOURCES_6 = PREFIX[1 << 16]
-_INET = FAMILIES["inet"]
-_SETS = {"ip": ("containers", "ipv4_addr"), "ip6": ("containers6", "ipv6_addr")}
+_SETS = {4: "containers", 6: "containers6"}
 _CHAINS = (
-    ("chosen", "output", "route", -150),
-    ("let_out", "output", "filter", -5),
-    ("source", "postrouting", "nat", 98),
-    ("leaving", "postrouting", "filter", 300),
-    ("answers", "prerouting", "filter", -150),
+    nft.Chain("chosen", "output", "route", -150),
+    nft.Chain("let_out", "output", "filter", -5),
+    nft.Chain("source", "postrouting", "nat", 98),
+    nft.Chain("leaving", "postrouting", "filter", 300),
+    nft.Chain("answers", "prerouting", "filter", -150),
 )
 _IS_FIRST = match(bits(connection("status"), 1 << 3), 0)
 """Match the first packet of a connection: the kernel has not confirmed it yet."""
@@ -71,13 +51,15 @@ class HostAccess:
     def __init__(self, gateway: Gateway, port: int) -> None:
         """``port``: that of the mesh. Connections to it are for other hosts, whatever address these have."""
         self._gateway, self._port = gateway, port
+        self._table = OwnedTable(TABLE)
         self._lock = asyncio.Lock()
         self.addresses: set[int] = set()
         """The IPv4 addresses of the containers that this host reaches."""
 
     async def start(self) -> None:
         """Load the table, with the addresses that an earlier daemon left. Raises OSError."""
-        self.addresses = await asyncio.to_thread(_present)
+        members = await asyncio.to_thread(self._table.members, _SETS[4])
+        self.addresses = {int.from_bytes(key_of(one), "big") for one in members}
         await self._load()
 
     async def change(self, reached: Set[int], gone: Set[int]) -> None:
@@ -86,9 +68,9 @@ class HostAccess:
             added, removed = reached - self.addresses, gone & self.addresses
             self.addresses |= added
             self.addresses -= removed
-            if changes := [*_changes(DELSETELEM, removed), *_changes(NEWSETELEM, added)]:
+            if added or removed:
                 try:
-                    await asyncio.to_thread(nft.send, changes)
+                    await asyncio.to_thread(self._table.change_addresses, _SETS, _both(added), _both(removed))
                 except OSError:  # another program has removed the table, or changed it
                     await asyncio.to_thread(self._replace)
 
@@ -97,7 +79,12 @@ class HostAccess:
             await asyncio.to_thread(self._replace)
 
     def _replace(self) -> None:
-        nft.send([*nft.encode(_table(self._gateway, self._port)), *_changes(NEWSETELEM, self.addresses)])
+        addresses = _both(self.addresses)
+        sets = [
+            nft.Set(name, f"ipv{version}_addr", [str(one) for one in addresses if one.version == version])
+            for version, name in _SETS.items()
+        ]
+        self._table.write(nft.whole_table(TABLE, _CHAINS, _rules(self._gateway, self._port), sets))
 
     def describe(self) -> list[KernelObject]:
         """What this host needs besides the table."""
@@ -106,47 +93,21 @@ class HostAccess:
 
     async def differences(self, complete: bool) -> list[Difference]:
         """See ``reconciler.Part``."""
-        if not complete or await asyncio.to_thread(nft.exists, TABLE):
-            return []
-        return [Difference("firewall", f"the nftables table inet {TABLE}", "was removed", self._load)]
+        return await self._table.differences(complete, self._load)
 
 
 def remove() -> None:
     """Remove the table and the routing rule, if they exist. Blocking. Raises OSError."""
-    if nft.exists(TABLE):
-        nft.apply_here(nft.removal(TABLE))
+    OwnedTable(TABLE).remove()
     with Rtnl() as rtnl:
         _LAST_RESORT.remove(rtnl)
 
 
-def _present() -> set[int]:
-    with NftSocket() as kernel:
-        found = kernel.read_table(_INET, TABLE)
-    members = found.elements.get(_SETS["ip"][0], ()) if found is not None else ()
-    return {int.from_bytes(key_of(one), "big") for one in members}
+def _both(addresses: Iterable[int]) -> list[IPv4Address | IPv6Address]:
+    return [one for ipv4 in map(IPv4Address, addresses) for one in (ipv4, with_prefix(ipv4))]
 
 
-def _changes(verb: int, addresses: Set[int]) -> Iterator[Message]:
-    ipv4 = list(map(IPv4Address, addresses))
-    for protocol, some in (("ip", ipv4), ("ip6", list(map(with_prefix, ipv4)))):
-        members = [element(one.packed) for one in some]
-        yield from change_elements(verb, _INET, named_set(TABLE, _SETS[protocol][0]), members)
-
-
-def _table(gateway: Gateway, port: int) -> list[nft.Command]:
-    place = {"family": "inet", "table": TABLE}
-    commands = [*nft.removal(TABLE), nft.table("add", TABLE)]
-    commands += [{"add": {"set": place | {"name": name, "type": kind}}} for name, kind in _SETS.values()]
-    for name, hook, kind, priority in _CHAINS:
-        commands.append(
-            {"add": {"chain": place | {"name": name, "type": kind, "hook": hook, "prio": priority}}}
-        )
-    for chain, comment, expressions in _rules(gateway, port):
-        commands.append({"add": {"rule": place | {"chain": chain, "comment": comment, "expr": expressions}}})
-    return commands
-
-
-def _rules(gateway: Gateway, port: int) -> Iterator[tuple[str, str, list[Expression]]]:
+def _rules(gateway: Gateway, port: int) -> Iterator[nft.Rule]:
     ours = marks.has(marks.CONNECTION, marks.OF_HOST)
     sent = [ours, match(connection("direction"), "original")]
     number = zlib.crc32(gateway.mac.encode()) % SOURCES.num_addresses
@@ -156,7 +117,7 @@ def _rules(gateway: Gateway, port: int) -> Iterator[tuple[str, str, list[Express
         ("ip", SOURCES[number], gateway.address),
         ("ip6", _SOURCES_6 + number, RESOLVER_6),
     ):
-        to_container = match(field(protocol, "daddr"), f"@{_SETS[protocol][0]}")
+        to_container = match(field(protocol, "daddr"), f"@{_SETS[own.version]}")
         new = [_IS_FIRST, to_container, match(meta("oifname"), gateway.bridge, "!=")]
         yield "chosen", "new connections", [*new, marks.give(marks.CONNECTION, marks.OF_HOST)]
         for source, only in ((own, [match(meta("l4proto"), "tcp")]), (shared, [])):

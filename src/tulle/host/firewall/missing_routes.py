@@ -13,6 +13,7 @@ from typing import ClassVar
 
 from tulle.host.firewall import nft
 from tulle.host.firewall.expressions import Expression, bits, field, match, meta, route
+from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.netlink.requests import Rtnl
 
 _FAMILY, _TABLE = "netdev", "tulle"
@@ -36,7 +37,9 @@ class Answers:
         return f"the nftables table {_FAMILY} {_TABLE}"
 
     def difference(self, rtnl: Rtnl) -> str:
-        return "" if _UNSUPPORTED or nft.exists(_TABLE, _FAMILY) else "was removed"
+        table = OwnedTable(_TABLE, _FAMILY)  # a new one can only count the rules
+        table.expect(commands(self.bridge))
+        return "" if _UNSUPPORTED else table.difference()
 
     def restore(self, rtnl: Rtnl) -> None:
         try:
@@ -50,16 +53,13 @@ class Answers:
 
 def forget() -> None:
     """Remove the table. Blocking. Raises OSError."""
-    if nft.exists(_TABLE, _FAMILY):
-        nft.apply_here([nft.table("delete", _TABLE, _FAMILY)])
+    OwnedTable(_TABLE, _FAMILY).remove()
 
 
 def commands(bridge: str) -> list[nft.Command]:
-    """The commands that create the table."""
-    place = {"family": _FAMILY, "table": _TABLE}
-    chain = {"name": "answers", "type": "filter", "hook": "ingress", "prio": 0, "dev": bridge}
-    rules = [{"add": {"rule": {**place, "chain": "answers", "expr": one}}} for one in _rules()]
-    return [nft.table("add", _TABLE, _FAMILY), {"add": {"chain": {**place, **chain}}}, *rules]
+    """The commands that replace the table."""
+    chain = nft.Chain("answers", "ingress", device=bridge)
+    return nft.whole_table(_TABLE, [chain], [(chain.name, "", one) for one in _rules()], family=_FAMILY)
 
 
 def _rules() -> list[list[Expression]]:

@@ -4,8 +4,7 @@ import errno
 import os
 import socket
 import struct
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from tulle.host.netlink.netlink_socket import (
@@ -21,7 +20,7 @@ from tulle.host.netlink.netlink_socket import (
 from tulle.host.netlink.notifications import NETFILTER, attributes
 
 NEWTABLE, DELTABLE, NEWCHAIN, GETCHAIN = 0, 2, 3, 4
-NEWRULE, GETRULE, DELRULE, NEWSET, GETSET, NEWSETELEM, GETSETELEM, DELSETELEM = 6, 7, 8, 9, 10, 12, 13, 14
+NEWRULE, GETRULE, DELRULE, NEWSET, NEWSETELEM, GETSETELEM, DELSETELEM = 6, 7, 8, 9, 12, 13, 14
 FAMILIES = {"inet": 1, "ip": 2, "netdev": 5, "bridge": 7, "ip6": 10}
 NAME, TABLE = 1, 1
 """The attribute with the name of a table: of the table itself, and of the objects in it."""
@@ -40,10 +39,9 @@ GETTABLE, _GETGEN = 1, 16
 _BEGIN, _END = 16, 17
 _GENERIC = struct.Struct(">BBH")
 _DEFINING = {
-    NEWTABLE: frozenset({1, 2, 6}),
+    NEWTABLE: frozenset({1, 2, 3, 6}),  # 3: the number of its chains and sets
     NEWCHAIN: frozenset({1, 3, 4, 5, 7, 12}),
     NEWRULE: frozenset({1, 2, 4, 7}),
-    NEWSET: frozenset({1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 12, 13}),
 }
 """The attributes that define an object. The others, such as handles and counters, are not compared."""
 
@@ -57,14 +55,6 @@ class Message(NamedTuple):
     flags: int = CREATE
 
 
-@dataclass(frozen=True, slots=True)
-class TableContent:
-    """The content of a table: ``shape`` has its sets, chains and rules, ``elements`` the members of sets."""
-
-    shape: tuple[Message, ...] = ()
-    elements: dict[str, frozenset[bytes]] = field(default_factory=dict)
-
-
 class NftSocket(NetlinkSocket):
     """A socket to the nftables of the calling thread's namespace. Blocking. Raises OSError."""
 
@@ -73,23 +63,25 @@ class NftSocket(NetlinkSocket):
 
     def dump(self, kind: int, family: int = 0, body: bytes = b"") -> list[Message]:
         """All objects of a kind (for example ``GETCHAIN``) in a family; 0 means all families."""
-        answers = self.request(kind | _SUBSYSTEM << 8, DUMP, _GENERIC.pack(family, 0, 0) + body)
+        return self._get(kind, DUMP, family, body)
+
+    def _get(self, kind: int, flags: int, family: int, body: bytes) -> list[Message]:
+        """Nothing if the table, chain or set in ``body`` does not exist."""
+        try:
+            answers = self.request(kind | _SUBSYSTEM << 8, flags, _GENERIC.pack(family, 0, 0) + body)
+        except KernelRefused as refusal:
+            if refusal.errno != errno.ENOENT:
+                raise
+            return []
         return [Message(kind & 0xFF, body[0], body[_GENERIC.size :]) for kind, body in answers]
 
     def has_table(self, family: int, name: str) -> bool:
         """Whether there is a table with this name."""
-        table = _GENERIC.pack(family, 0, 0) + attribute(TABLE, name_bytes(name))
-        try:
-            return bool(self.request(GETTABLE | _SUBSYSTEM << 8, ACK, table))
-        except KernelRefused as refusal:
-            if refusal.errno != errno.ENOENT:
-                raise
-            return False
+        return bool(self._get(GETTABLE, ACK, family, attribute(TABLE, name_bytes(name))))
 
     def generation(self) -> bytes:
         """A number that changes with every change of any table."""
-        answers = self.request(_GETGEN | _SUBSYSTEM << 8, ACK, _GENERIC.pack(0, 0, 0))
-        return b"".join(dict(attributes(body[_GENERIC.size :])).get(1, b"") for _, body in answers)
+        return b"".join(dict(attributes(one.body)).get(1, b"") for one in self._get(_GETGEN, ACK, 0, b""))
 
     def change(self, messages: Sequence[Message]) -> None:
         """Execute all requests or none. Raises OSError with the first error."""
@@ -119,44 +111,39 @@ class NftSocket(NetlinkSocket):
                         raise OSError(errors[0], os.strerror(errors[0]))
                     return
 
-    def read_table(self, family: int, name: str) -> TableContent | None:
-        """The content of a table; None if it does not exist."""
-        table = attribute(TABLE, name_bytes(name))
+    def rules(self, family: int, table: str) -> list[Message]:
+        """The rules of a table."""
+        return self.dump(GETRULE, family, attribute(TABLE, name_bytes(table)))
 
-        def objects(kind: int) -> Iterator[Message]:
-            for one in self.dump(kind, family, table if kind in (GETSET, GETRULE) else b""):
-                if one.family == family and text_of(dict(attributes(one.body)).get(TABLE, b"")) == name:
-                    yield _definition(one)
+    def shape(self, family: int, name: str) -> list[Message]:
+        """What defines a table, its rules and their chains; empty if it does not exist.
 
-        tables = list(objects(1))
-        if not tables:
-            return None
-        try:
-            sets = list(objects(GETSET))
-            names = [text_of(dict(attributes(one.body))[SET_NAME]) for one in sets]
-            elements = {one: self.members(family, name, one) for one in names}
-            shape = (*tables, *sets, *objects(GETCHAIN), *objects(GETRULE))
-        except OSError as error:
-            if error.errno == errno.ENOENT:
-                return None  # it was removed meanwhile
-            raise
-        return TableContent(shape, elements)
+        Chains are read by name, because the kernel lists only those of all tables together.
+        """
+        table, rules = attribute(TABLE, name_bytes(name)), self.rules(family, name)
+        found = self._get(GETTABLE, ACK, family, table)
+        for chain in sorted({dict(attributes(one.body))[RULE_CHAIN] for one in rules}):
+            found += self._get(GETCHAIN, ACK, family, table + attribute(CHAIN_NAME, chain))
+        return list(map(_definition, [*found, *rules]))
 
-    def members(self, family: int, table: str, name: str) -> frozenset[bytes]:
+    def members(self, family: int, table: str, name: str) -> list[bytes]:
         """The members of a set, each as the kernel describes it."""
         found = self.dump(GETSETELEM, family, named_set(table, name))
-        lists = [dict(attributes(one.body)).get(ELEMENTS, b"") for one in found]
-        return frozenset(element for one in lists for _, element in attributes(one))
+        return [member for one in found for member in members_in(one)]
+
+
+def members_in(message: Message) -> list[bytes]:
+    """The members of a set that a message lists."""
+    return [one for _, one in attributes(dict(attributes(message.body)).get(ELEMENTS, b""))]
 
 
 def change_elements(kind: int, family: int, the_set: bytes, members: Iterable[bytes]) -> Iterator[Message]:
     """Add members to a set (``NEWSETELEM``) or remove them (``DELSETELEM``). ``the_set`` has the attributes
     that name it.
 
-    If one range ends at the value at which the next begins, the kernel expects the end first; it is longer.
     One attribute has up to 64 KB, so many members need several requests.
     """
-    ordered = sorted(members, key=lambda one: (key_of(one), -len(one)))
+    ordered = list(members)
     for start in range(0, len(ordered), _ELEMENTS_AT_ONCE):
         some = ordered[start : start + _ELEMENTS_AT_ONCE]
         listed = b"".join(attribute(1 | NESTED, one) for one in some)
@@ -183,8 +170,14 @@ def text_of(content: bytes) -> str:
     return content.split(b"\0")[0].decode(errors="replace")
 
 
+def comment_of(rule: Mapping[int, bytes]) -> str:
+    """The comment in the attributes of a rule, which nft stores as the first entry (type, length, value)."""
+    userdata = rule.get(RULE_USERDATA, b"")
+    return text_of(userdata[2 : 2 + userdata[1]]) if len(userdata) > 2 and userdata[0] == 0 else ""
+
+
 def _definition(one: Message) -> Message:
     """The message with only those attributes that define the object."""
     kept: Callable[[int], bool] = _DEFINING[one.kind].__contains__
     body = b"".join(attribute(kind, value) for kind, value in attributes(one.body) if kept(kind))
-    return one._replace(body=body, flags=CREATE | (APPEND if one.kind == NEWRULE else 0))
+    return one._replace(body=body)

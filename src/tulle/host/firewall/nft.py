@@ -5,10 +5,9 @@ The commands have the format of `nft --json` (see the manual page libnftables-js
 never read.
 """
 
-import asyncio
 import itertools
 import struct
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from ipaddress import (
     IPv4Address,
     IPv4Network,
@@ -17,7 +16,7 @@ from ipaddress import (
     summarize_address_range,
 )
 from itertools import pairwise
-from typing import Any
+from typing import Any, NamedTuple
 
 from tulle.host.firewall.encoder import (
     ETHER_TYPE,
@@ -31,6 +30,7 @@ from tulle.host.firewall.encoder import (
     number,
     text,
 )
+from tulle.host.firewall.expressions import Expression
 from tulle.host.firewall.nfnetlink import (
     APPEND,
     CREATE,
@@ -60,6 +60,11 @@ from tulle.host.netlink.netlink_socket import attribute
 from tulle.host.netlink.notifications import attributes
 
 Command = dict[str, Any]
+Rule = tuple[str, str, list[Expression]]
+"""Chain, comment ("" for none) and expressions."""
+
+NO_NAME = "__set%d"
+"""Stands for the name of a set that belongs to one rule."""
 
 _EXCLUSIVE = 0x200
 _HOOKS = {"ingress": 0, "prerouting": 0, "input": 1, "forward": 2, "output": 3, "postrouting": 4}
@@ -77,13 +82,27 @@ _OPEN = attribute(_ELEMENT_USERDATA, bytes.fromhex("010401000000"))
 """For nft: this interval contains all higher values."""
 
 
-async def apply(commands: Sequence[Command]) -> None:
-    """Execute all commands or none. Raises OSError."""
-    await asyncio.to_thread(apply_here, commands)
+class Chain(NamedTuple):
+    """A chain. Without a ``hook``, other chains jump to it."""
+
+    name: str
+    hook: str = ""
+    kind: str = "filter"
+    priority: int = 0
+    device: str = ""
+
+
+class Set(NamedTuple):
+    """A set with a name. ``options``: such as "flags"."""
+
+    name: str
+    kind: str
+    elements: Sequence[object] = ()
+    options: Mapping[str, object] = {}
 
 
 def apply_here(commands: Sequence[Command]) -> None:
-    """Like ``apply``, but blocking, and in the namespace of the calling thread."""
+    """Execute all commands or none, in the namespace of the calling thread. Blocking. Raises OSError."""
     send(encode(commands))
 
 
@@ -131,6 +150,35 @@ def table(verb: str, name: str, family: str = "inet") -> Command:
 def removal(name: str, family: str = "inet") -> list[Command]:
     """The commands to remove a table, if there is one."""
     return [table("add", name, family), table("delete", name, family)]
+
+
+def whole_table(
+    name: str, chains: Iterable[Chain], rules: Iterable[Rule], sets: Iterable[Set] = (), family: str = "inet"
+) -> list[Command]:
+    """The commands that create a table, or replace an existing one."""
+    return [*removal(name, family), table("add", name, family), *contents(name, chains, rules, sets, family)]
+
+
+def contents(
+    name: str, chains: Iterable[Chain], rules: Iterable[Rule], sets: Iterable[Set] = (), family: str = "inet"
+) -> list[Command]:
+    """The commands that add these to a table. Hooks without rules are left out, because a nat chain makes the
+    kernel track all connections."""
+    rules = list(rules)
+    used = {chain for chain, _, _ in rules}
+    added: list[tuple[str, Command]] = []
+    for one in sets:
+        added.append(("set", {"name": one.name, "type": one.kind, **one.options}))
+        added += [("element", {"name": one.name, "elem": one.elements})] if one.elements else []
+    for chain, hook, kind, priority, device in chains:
+        base = {"hook": hook, "type": kind, "prio": priority} | ({"dev": device} if device else {})
+        if chain in used or not hook:
+            added.append(("chain", {"name": chain} | (base if hook else {})))
+    for chain, comment, expressions in rules:
+        added.append(
+            ("rule", {"chain": chain, "expr": expressions} | ({"comment": comment} if comment else {}))
+        )
+    return [{"add": {kind: {"family": family, "table": name} | content}} for kind, content in added]
 
 
 class _Encoder:
@@ -193,7 +241,7 @@ class _Encoder:
     def _rule(self, family: int, place: bytes, content: Command) -> bytes:
         def new_set(members: Members) -> bytes:
             ident = next(self._numbers)
-            name = place + text(SET_NAME, "__set%d")
+            name = place + text(SET_NAME, NO_NAME)
             to, elements = members.value_kind, map(element, members.keys)
             described = _described(members.kind, _ANONYMOUS | (_MAP if to else 0), ident, len(members.keys))
             if to is not None:
@@ -202,7 +250,7 @@ class _Encoder:
             self._new.append(Message(NEWSET, family, name + described))
             the_set = name + number(4, ident)
             self._new += change_elements(NEWSETELEM, family, the_set, elements)
-            return text(1, "__set%d") + number(4, ident)
+            return text(1, NO_NAME) + number(4, ident)
 
         expressions = encode_rule(content["family"], content["expr"], new_set)
         return _rule_content(content.get("comment", ""), expressions)
@@ -224,8 +272,7 @@ def _chain(content: Command) -> bytes:
         return text(3, content["name"])
     place = number(1, _HOOKS[content["hook"]]) + number(2, content["prio"] & 0xFFFFFFFF)
     place += text(3, content["dev"]) if "dev" in content else b""
-    policy = number(5, 1) if content.get("policy") == "accept" else b""
-    return text(3, content["name"]) + nested(4, place) + policy + text(7, content["type"])
+    return text(3, content["name"]) + nested(4, place) + text(7, content["type"])
 
 
 def _rule_content(comment: str, expressions: bytes) -> bytes:
@@ -235,7 +282,8 @@ def _rule_content(comment: str, expressions: bytes) -> bytes:
 
 
 def _intervals(networks: Iterable[IPv4Network | IPv6Network]) -> list[bytes]:
-    """Networks that do not overlap, as elements for the beginnings and ends of intervals."""
+    """Networks that do not overlap, as elements for the beginnings and ends of intervals. If one ends at the
+    value at which the next begins, the kernel expects the end first."""
     members, first = [], True
     for network in sorted(networks, key=lambda one: int(one.network_address)):
         start, end = int(network.network_address), int(network.broadcast_address) + 1
@@ -254,11 +302,14 @@ def _network(member: Any) -> IPv4Network | IPv6Network:
     return ip_network((member["prefix"]["addr"], member["prefix"]["len"]))
 
 
+def limit_of(member: bytes) -> tuple[int, bool]:
+    """The value of a member of a set, and whether it is in the set: the end of an interval is not."""
+    return int.from_bytes(key_of(member), "big"), _FLAGS not in dict(attributes(member))
+
+
 def parse_networks(members: Iterable[bytes]) -> frozenset[IPv4Network]:
     """The networks in a set of intervals."""
-    limits = sorted(
-        (int.from_bytes(key_of(one), "big"), _FLAGS not in dict(attributes(one))) for one in members
-    )
+    limits = sorted(map(limit_of, members))
     found: list[IPv4Network] = []
     for (start, begins), (end, _) in pairwise([*limits, (1 << 32, False)]):
         if begins:

@@ -24,7 +24,6 @@ from tulle.host.firewall.expressions import (
     HAS_SOCKET,
     IS_LOCAL,
     RETURN,
-    Expression,
     field,
     hashed,
     mapped,
@@ -33,6 +32,7 @@ from tulle.host.firewall.expressions import (
     prefix,
 )
 from tulle.host.firewall.forwarding import Forwarding
+from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.firewall.table import Firewall
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink import requests as netlink
@@ -50,7 +50,7 @@ TABLE = "tulle-published"
 SHARES = 256
 """Connections are divided into so many equal shares, and each belongs to one container."""
 _PRIORITY = -99
-_PORTS = "ports"
+_PORTS, _HOOKS = "ports", ("prerouting", "output")
 FAMILIES = {4: "ip", 6: "ip6"}
 ANY: Mapping[int, IPv4Address | IPv6Address] = {4: IPv4Address(0), 6: IPv6Address(0)}
 """Stands for all addresses of the host, by IP version."""
@@ -94,6 +94,7 @@ class PublishedPorts:
     def __init__(self, firewall: Firewall, bridge: str) -> None:
         self._firewall = firewall
         self._bridge = bridge
+        self._table = OwnedTable(TABLE)
         self._lock = asyncio.Lock()
         self.ports: Mapping[Port, frozenset[Target]] = {}
         self.neighbours: Mapping[IPv4Address, str] = {}
@@ -145,19 +146,21 @@ class PublishedPorts:
             await self._firewall.set_publishes(False)
 
     def _load(self, ports: Mapping[Port, frozenset[Target]]) -> None:
-        forwards = [Forward(port, ports[port], at) for port in sorted(ports) for at in ANY.values()]
+        forwards = _forwards(ports, ports)
         try:
-            nft.apply_here(table(forwards, spares_programs=True) if ports else nft.removal(TABLE))
+            self._table.write(table(forwards, spares_programs=True) if ports else [])
         except FileNotFoundError:  # the kernel cannot look for sockets, so only the daemon does
-            nft.apply_here(table(forwards))
+            self._table.write(table(forwards))
 
-    async def differences(self, _complete: bool) -> list[Difference]:
+    async def differences(self, complete: bool) -> list[Difference]:
         """See ``reconciler.Part``."""
-        same_bridge = interfaces.index_of(self._bridge) == self._index
-        if not self.ports or (same_bridge and await asyncio.to_thread(nft.exists, TABLE)):
-            return []
-        what = "the ports that all hosts publish"
-        return [Difference("firewall", what, "were removed", self._restore)]
+        if self.ports and interfaces.index_of(self._bridge) != self._index:
+            return [Difference("firewall", "the ports that all hosts publish", "were removed", self._restore)]
+        return await self._table.differences(complete, self._restore) if self.ports else []
+
+
+def _forwards(ports: Mapping[Port, frozenset[Target]], some: Iterable[Port]) -> list[Forward]:
+    return [Forward(port, ports[port], at) for port in sorted(some) for at in ANY.values()]
 
 
 async def move_udp_clients(ports: Mapping[Port, Iterable[Target]], also_others: bool = False) -> None:
@@ -222,7 +225,7 @@ def _know(
 
 async def remove() -> None:
     """Remove the table, if there is one. Raises OSError."""
-    await nft.apply(nft.removal(TABLE))
+    await asyncio.to_thread(OwnedTable(TABLE).remove)
 
 
 def table(
@@ -234,23 +237,17 @@ def table(
 ) -> list[nft.Command]:
     """The commands that replace a table. ``spares_programs``: a program that listens gets the clients
     of other machines at once, also while no daemon runs."""
-    commands = nft.removal(name, family)
-    place = {"family": family, "table": name}
-    commands += [nft.table("add", name, family), {"add": {"chain": place | {"name": _PORTS}}}]
-    for one in forwards:
-        rule = place | {"chain": _PORTS, "comment": f"port {one.port}"}
-        commands += [{"add": {"rule": rule | {"expr": found}}} for found in _rules(one, family == "inet")]
     spared = [[match(field("ip", "daddr"), prefix(_LOOPBACK))]] if family != "ip6" else []
     spared += [[IS_LOCAL, HAS_SOCKET]] if spares_programs else []
     local = [IS_LOCAL, {"jump": {"target": _PORTS}}]
-    for hook, rules in (("prerouting", [*([*one, RETURN] for one in spared), local]), ("output", [local])):
-        chain = {"name": hook, "type": "nat", "hook": hook, "prio": priority}
-        commands.append({"add": {"chain": place | chain}})
-        commands += [{"add": {"rule": place | {"chain": hook, "expr": one}}} for one in rules]
-    return commands
+    rules = [rule for one in forwards for rule in _rules(one, family == "inet")]
+    rules += [("prerouting", "", [*one, RETURN]) for one in spared]
+    rules += [(hook, "", local) for hook in _HOOKS]
+    chains = [nft.Chain(_PORTS), *(nft.Chain(hook, hook, "nat", priority) for hook in _HOOKS)]
+    return nft.whole_table(name, chains, rules, family=family)
 
 
-def _rules(forward: Forward, is_inet: bool) -> Iterable[list[Expression]]:
+def _rules(forward: Forward, is_inet: bool = True) -> Iterable[nft.Rule]:
     """One rule for all containers with the same port inside: the time that the kernel needs for a table grows
     with the square of its sets and maps."""
     (protocol, first), family = forward.port, FAMILIES[forward.at.version]
@@ -271,4 +268,5 @@ def _rules(forward: Forward, is_inet: bool) -> Iterable[list[Expression]]:
             "family": family,
             "addr": mapped(client, addresses) if len(forward.targets) > 1 else addresses[0],
         }
-        yield [*arriving, *marks.publish(), {"dnat": to | ({"port": port} if forward.number == 1 else {})}]
+        translation = {"dnat": to | ({"port": port} if forward.number == 1 else {})}
+        yield _PORTS, f"port {forward.port}", [*arriving, *marks.publish(), translation]

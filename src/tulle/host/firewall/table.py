@@ -5,7 +5,7 @@
 
 import asyncio
 import errno
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -19,26 +19,15 @@ from tulle.host.firewall.default_verdict import Bridged
 from tulle.host.firewall.foreign_chains import Chain
 from tulle.host.firewall.gateway import ROUTED, UNROUTED, Routed
 from tulle.host.firewall.legacy_iptables import IptablesRefused
-from tulle.host.firewall.nfnetlink import (
-    DELSETELEM,
-    FAMILIES,
-    NEWSETELEM,
-    Message,
-    NftSocket,
-    TableContent,
-    change_elements,
-    element,
-    key_of,
-    named_set,
-)
+from tulle.host.firewall.nfnetlink import FAMILIES, Message, NftSocket, key_of
 from tulle.host.firewall.nft import parse_networks
 from tulle.host.firewall.other_bridges import forget_other_bridges, route_to_other_bridges
-from tulle.host.firewall.rules import OWN_TABLE, PEERS_4, PEERS_6, Exposed, FirewallConfig, OtherHosts, Wanted
+from tulle.host.firewall.owned_table import OwnedTable
+from tulle.host.firewall.rules import OWN_TABLE, PEERS, Exposed, FirewallConfig, OtherHosts, Wanted
 from tulle.host.netlink import sysctl
 from tulle.host.netlink.notifications import IPV6_ROUTES, ROUTES, ROUTING, Notifications
 from tulle.host.reconcile.reconciler import Difference
 
-_INET = FAMILIES["inet"]
 _KIND = "firewall"
 _NO_EXPRESSION = frozenset({errno.ENOENT, errno.EOPNOTSUPP, errno.EINVAL})
 """The errors of a kernel that does not know an expression of a rule."""
@@ -51,8 +40,7 @@ class Firewall:
         self.config = config
         self._peers: frozenset[str] = frozenset()
         self._wanted = Wanted()
-        self._loaded = TableContent()
-        """The table as it was after it was loaded."""
+        self._table = OwnedTable(OWN_TABLE)
         self._lock = asyncio.Lock()
         self._routes: Notifications | None = None
         self._routes_changed = False
@@ -72,11 +60,8 @@ class Firewall:
         """
         async with self._lock:
             with _explained():
-                sets = await asyncio.to_thread(self._read_sets)
-            members = [key_of(one) for name in (PEERS_4, PEERS_6) for one in sets.get(name, ())]
-            self._peers = frozenset(str(ip_address(one)) for one in members)
-            networks = (parse_networks(sets.get(name, ())) for name in (ROUTED, UNROUTED))
-            routed, has_clients = Routed(*networks), await asyncio.to_thread(nft.exists, clients.TABLE)
+                self._peers, routed = await asyncio.to_thread(self._read_sets)
+            has_clients = await asyncio.to_thread(nft.exists, clients.TABLE)
             self._wanted = Wanted(tuple(exposed), routed, publishes=publishes, has_clients=has_clients)
             await self._load()
         routes = (ROUTES, IPV6_ROUTES)
@@ -92,10 +77,10 @@ class Firewall:
         await self.stop()
         async with self._lock:
             with _explained():
-                await nft.apply(nft.removal(OWN_TABLE))
+                await asyncio.to_thread(self._table.remove)
                 for _, changes in await asyncio.to_thread(foreign_chains.needed, self._accepted(), True):
                     with suppress(PermissionError):
-                        await asyncio.to_thread(foreign_chains.change, changes)
+                        await asyncio.to_thread(nft.send, changes)
                 await legacy_iptables.remove()
                 await asyncio.to_thread(forget_other_bridges)
 
@@ -105,14 +90,12 @@ class Firewall:
         async with self._lock:
             if wanted == self._peers:
                 return
-            changes = [
-                *self._changes(DELSETELEM, self._peers - wanted),
-                *self._changes(NEWSETELEM, wanted - self._peers),
-            ]
+            added, removed = (
+                list(map(ip_address, one)) for one in (wanted - self._peers, self._peers - wanted)
+            )
             self._peers = wanted
             try:
-                with NftSocket() as kernel:
-                    kernel.change(changes)  # as fast as passing it to a thread
+                await asyncio.to_thread(self._table.change_addresses, PEERS, added, removed)
             except OSError:
                 await self._load()
 
@@ -199,7 +182,7 @@ class Firewall:
                 if generation == self._compared and not self._routes_changed:
                     return await self._missing_in_legacy()
                 self._blocking = await asyncio.to_thread(foreign_chains.blocking, self._bridged)
-                wrong = await asyncio.to_thread(self._compare)
+                wrong = await asyncio.to_thread(self._table.difference)
                 if not wrong and self._routes_changed:
                     self._routes_changed = False
                     wrong = "" if await self._uplinks() == self._wanted.uplinks else "named other bridges"
@@ -207,7 +190,7 @@ class Firewall:
                 unmarked = any(chain.hook == "output" and chain.drops for chain, _ in missing)
                 if not wrong and unmarked and not self._wanted.drops_output:
                     wrong = "did not mark what an output chain drops"
-                table = Difference(_KIND, f"the nftables table inet {OWN_TABLE}", wrong, self._restore)
+                table = Difference(_KIND, str(self._table), wrong, self._restore)
                 found = [*([table] if wrong else []), *(rule for _, rule in missing)]
                 self._compared = b"" if found else generation
                 return [*found, *await self._missing_in_legacy()]
@@ -216,26 +199,11 @@ class Firewall:
         async with self._lock:
             await self._load()
 
-    def _read_sets(self) -> Mapping[str, Iterable[bytes]]:
-        """The members of the sets in the kernel."""
-        with NftSocket() as kernel:
-            found = kernel.read_table(_INET, OWN_TABLE)
-        return found.elements if found is not None else {}
-
-    def _compare(self) -> str:
-        with NftSocket() as kernel:
-            found = kernel.read_table(_INET, OWN_TABLE)
-        if found is None:
-            return "was removed"
-        peers: dict[str, set[bytes]] = {PEERS_4: set(), PEERS_6: set()}
-        for name, addresses in rules.split_peers(self._peers).items():
-            peers[name] = {ip_address(one).packed for one in addresses}
-        for name, members in found.elements.items():
-            if name in peers and {key_of(one) for one in members} != peers[name]:
-                return "had other peers"
-            if name not in peers and members != self._loaded.elements.get(name):
-                return "had other networks"
-        return "" if found.shape == self._loaded.shape else "had other rules"
+    def _read_sets(self) -> tuple[frozenset[str], Routed]:
+        """The peers and networks in the kernel."""
+        members = self._table.members
+        peers = frozenset(str(ip_address(key_of(one))) for name in PEERS.values() for one in members(name))
+        return peers, Routed(parse_networks(members(ROUTED)), parse_networks(members(UNROUTED)))
 
     def _accepted(self) -> AcceptedTraffic:
         return AcceptedTraffic.of(self.config, self._wanted)
@@ -265,7 +233,7 @@ class Firewall:
 
     async def _accept_in(self, chain: Chain, changes: Sequence[Message]) -> None:
         try:
-            await asyncio.to_thread(foreign_chains.change, changes)
+            await asyncio.to_thread(nft.send, changes)
         except PermissionError:
             raise UserError(
                 f"only the program that made this table may change it; {self._command_for(chain)}"
@@ -290,15 +258,6 @@ class Firewall:
             return f"let it accept TCP port {port}, UDP ports {port} to {port + 1}, and traffic to {bridge}"
         return f"let it accept TCP port {port} and UDP ports {port} to {port + 1}, and port 53 from {bridge}"
 
-    def _changes(self, verb: int, peers: Collection[str]) -> list[Message]:
-        return [
-            message
-            for name, members in rules.split_peers(peers).items()
-            for message in change_elements(
-                verb, _INET, named_set(OWN_TABLE, name), [element(ip_address(one).packed) for one in members]
-            )
-        ]
-
     async def _load(self) -> None:
         with _explained():
             self._wanted = replace(
@@ -312,9 +271,9 @@ class Firewall:
                     await missing.restore()
             if await legacy_iptables.differs(self._accepted()):
                 await legacy_iptables.accept(self._accepted())
-            await nft.apply(rules.whole_table(self.config, self._peers, self._wanted))
-            with NftSocket() as kernel:
-                self._loaded = kernel.read_table(_INET, OWN_TABLE) or self._loaded
+            await asyncio.to_thread(
+                self._table.write, rules.whole_table(self.config, self._peers, self._wanted)
+            )
 
     async def _uplinks(self) -> Sequence[str]:
         return (

@@ -23,14 +23,10 @@ from tulle.host.firewall.expressions import (
     put,
     transport,
 )
-from tulle.host.firewall.gateway import Rule
+from tulle.host.firewall.nft import Chain, Rule
 
 FROM_WIREGUARD, TO_WIREGUARD = "from_wireguard", "to_wireguard"
-CHAINS = (
-    (FROM_WIREGUARD, "output", "filter", -310),
-    (TO_WIREGUARD, "input", "filter", 310),
-)
-"""Name, hook, type and priority."""
+CHAINS = Chain(FROM_WIREGUARD, "output", "filter", -310), Chain(TO_WIREGUARD, "input", "filter", 310)
 
 _UDP_HEADER = 8
 _MESSAGES = {

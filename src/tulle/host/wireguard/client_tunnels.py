@@ -12,9 +12,9 @@ from typing import Any, ClassVar, NamedTuple
 
 from tulle.host.containers.bridge import RESOLVER_TABLE
 from tulle.host.firewall import clients as rules
-from tulle.host.firewall import nft
 from tulle.host.firewall.clients import Segment
 from tulle.host.firewall.forwarding import Forwarding
+from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.firewall.table import Firewall
 from tulle.host.netlink import interfaces
 from tulle.host.netlink import requests as netlink
@@ -44,6 +44,7 @@ class ClientTunnels:
         self._bridge, self._device = bridge, device_name(bridge)
         self._tunnels: Sequence[Tunnel] | None = None
         """None: those of an earlier daemon."""
+        self._table = OwnedTable(rules.TABLE)
         self._lock = asyncio.Lock()
 
     async def use(self, tunnels: Sequence[Tunnel]) -> None:
@@ -57,16 +58,18 @@ class ClientTunnels:
         """What the kernel knows of the clients, by key. Blocking. Raises OSError."""
         return _client_peers(self._device)
 
-    async def differences(self, _complete: bool) -> list[Difference]:
+    async def differences(self, complete: bool) -> list[Difference]:
         """See ``reconciler.Part``."""
         async with self._lock:
-            wrong = await asyncio.to_thread(self._compare, self._tunnels) if self._tunnels else ""
-        return [Difference("route", "the ways to clients", wrong, self._restore)] if wrong else []
+            if not self._tunnels:
+                return []
+            if await asyncio.to_thread(self._differs, self._tunnels):
+                return [Difference("route", "the ways to clients", "were changed", self._restore)]
+            return await self._table.differences(complete, self._restore)
 
-    def _compare(self, tunnels: Sequence[Tunnel]) -> str:
+    def _differs(self, tunnels: Sequence[Tunnel]) -> bool:
         with Rtnl() as rtnl:
-            found = differences(self._describe(tunnels), rtnl)
-        return "were changed" if found or not nft.exists(rules.TABLE) else ""
+            return bool(differences(self._describe(tunnels), rtnl))
 
     async def _restore(self) -> None:
         async with self._lock:
@@ -76,9 +79,7 @@ class ClientTunnels:
         clients: dict[Segment, list[IPv4Address]] = {}
         for one in tunnels:
             clients.setdefault(one.segment, []).append(one.address)
-        had_clients = await asyncio.to_thread(nft.exists, rules.TABLE)
-        if tunnels or had_clients:
-            await nft.apply(rules.table(clients, self._device, self._bridge, self.dns))
+        await asyncio.to_thread(self._table.write, rules.table(clients, self._device, self._bridge, self.dns))
         await self._firewall.set_has_clients(bool(tunnels))
         await asyncio.to_thread(restore, self._describe(tunnels))
 
@@ -151,4 +152,4 @@ class _Routes:
 
 async def remove_client_rules() -> None:
     """Remove the table, if there is one. Peers and routes are removed with the device. Raises OSError."""
-    await nft.apply(nft.removal(rules.TABLE))
+    await asyncio.to_thread(OwnedTable(rules.TABLE).remove)
