@@ -1,6 +1,7 @@
 """The tables with the ports of a container."""
 
 import asyncio
+import json
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface
 
@@ -161,3 +162,37 @@ def test_ports_of_all_hosts_that_end_during_a_repair_do_not_return(
 
     run(work())
     assert published_ports.TABLE not in host.run("nft", "list", "tables").stdout
+
+
+def replicas(count: int) -> frozenset[Target]:
+    return frozenset(Target(IPv4Address("10.32.0.1") + number, 80) for number in range(count))
+
+
+def rules_of_ports(host: Namespace) -> dict[int, str]:
+    """By their handles."""
+    listed = json.loads(host.run("nft", "--json", "list", "table", "inet", published_ports.TABLE).stdout)
+    rules = [one["rule"] for one in listed["nftables"] if "comment" in one.get("rule", ())]
+    return {one["handle"]: f"{one['comment']} {one['expr']}" for one in rules}
+
+
+@pytest.mark.parametrize("damaged", [False, True])
+def test_a_change_replaces_only_the_rules_of_its_ports(
+    host: Namespace, run: Run, bridge: Bridge, damaged: bool
+) -> None:
+    """Unless another program has changed the table: that must not become the state to keep."""
+    stays, grows, ends, begins = (Port("tcp", number) for number in (8, 80, 81, 82))
+    published, fresh = (
+        published_ports.PublishedPorts(Firewall(FirewallConfig(bridge.name)), bridge.name) for _ in range(2)
+    )
+    run(published.publish(dict.fromkeys((stays, grows, ends), replicas(2)), {}))
+    before = rules_of_ports(host)
+    kept = {handle: rule for handle, rule in before.items() if rule.startswith("port 8/")}
+    if damaged:
+        host.nft(f"replace rule inet {published_ports.TABLE} ports handle {min(kept)} counter")
+    wanted = {stays: replicas(2), grows: replicas(3), begins: replicas(1)}
+    run(published.publish(wanted, {}))
+    after = rules_of_ports(host)
+    assert damaged or {handle: after[handle] for handle in after.keys() & before.keys()} == kept
+    assert run(published.differences(True)) == []
+    run(fresh.publish(wanted, {}))
+    assert sorted(after.values()) == sorted(rules_of_ports(host).values())

@@ -8,6 +8,7 @@ never read.
 import itertools
 import struct
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
 from ipaddress import (
     IPv4Address,
     IPv4Network,
@@ -263,6 +264,7 @@ def _described(kind: Type, flags: int, ident: int, size: int = 0) -> bytes:
     return shape + (nested(9, number(1, size)) if size else b"") + number(SET_ID, ident) + order
 
 
+@lru_cache(4096)  # the maps of published ports have the same keys, and few values
 def _mapping(key: bytes, value: bytes) -> bytes:
     return element(key) + nested(_VALUE, attribute(1, value))
 

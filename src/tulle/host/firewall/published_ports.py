@@ -60,6 +60,9 @@ _UNREACHABLE = IPv6Network("::1"), IPv6Network("fe80::/10")
 """Addresses of the host whose connections the kernel does not always forward. They are refused, so that
 clients of "localhost" or the host's name continue with IPv4."""
 
+Behind = Mapping[Port, frozenset[Target]]
+"""The containers behind each port."""
+
 
 class Forward(NamedTuple):
     """A port at an address of this host, and the containers behind it. With a ``number`` of ports from there
@@ -96,7 +99,7 @@ class PublishedPorts:
         self._bridge = bridge
         self._table = OwnedTable(TABLE)
         self._lock = asyncio.Lock()
-        self.ports: Mapping[Port, frozenset[Target]] = {}
+        self.ports: Behind = {}
         self.neighbours: Mapping[IPv4Address, str] = {}
         self._index = 0
         """Of the bridge that knows the neighbours."""
@@ -113,25 +116,20 @@ class PublishedPorts:
         self.adopted = await asyncio.to_thread(nft.exists, TABLE)
         await self._firewall.set_publishes(self.adopted)
 
-    async def publish(
-        self, ports: Mapping[Port, frozenset[Target]], neighbours: Mapping[IPv4Address, str]
-    ) -> None:
+    async def publish(self, ports: Behind, neighbours: Mapping[IPv4Address, str]) -> None:
         """Publish exactly these ports. ``neighbours``: the MAC addresses of containers that do not answer if
         this host looks for them. Raises OSError and UserError."""
         async with self._lock:
             before, adopted = self.ports, self.adopted
             await self._publish(ports, neighbours)
-            changed = (one for one in {*before, *ports} if before.get(one) != ports.get(one))
-            await move_udp_clients({one: ports.get(one, ()) for one in changed}, also_others=adopted)
+            await move_udp_clients({one: ports.get(one, ()) for one in _changed(before, ports)}, adopted)
 
     async def _restore(self) -> None:
         async with self._lock:  # others may have been published since the comparison
             await self._publish(self.ports, self.neighbours)
             await move_udp_clients(self.ports)
 
-    async def _publish(
-        self, ports: Mapping[Port, frozenset[Target]], neighbours: Mapping[IPv4Address, str]
-    ) -> None:
+    async def _publish(self, ports: Behind, neighbours: Mapping[IPv4Address, str]) -> None:
         if ports:
             await self._firewall.set_publishes(True)
             objects = [Forwarding(self._bridge), *loopback_access(self._bridge)]
@@ -145,7 +143,12 @@ class PublishedPorts:
         if not ports:
             await self._firewall.set_publishes(False)
 
-    def _load(self, ports: Mapping[Port, frozenset[Target]]) -> None:
+    def _load(self, ports: Behind) -> None:
+        """Replace only the rules of changed ports if possible: a thousand ports take seconds."""
+        changed = _changed(self.ports, ports)
+        rules = (rule for one in _forwards(ports, changed & ports.keys()) for rule in _rules(one))
+        if ports and self._table.change_rules(set(map(_comment, changed)), rules):
+            return
         forwards = _forwards(ports, ports)
         try:
             self._table.write(table(forwards, spares_programs=True) if ports else [])
@@ -159,7 +162,15 @@ class PublishedPorts:
         return await self._table.differences(complete, self._restore) if self.ports else []
 
 
-def _forwards(ports: Mapping[Port, frozenset[Target]], some: Iterable[Port]) -> list[Forward]:
+def _changed(before: Behind, after: Behind) -> set[Port]:
+    return {one for one in {*before, *after} if before.get(one) != after.get(one)}
+
+
+def _comment(port: Port) -> str:
+    return f"port {port}"
+
+
+def _forwards(ports: Behind, some: Iterable[Port]) -> list[Forward]:
     return [Forward(port, ports[port], at) for port in sorted(some) for at in ANY.values()]
 
 
@@ -269,4 +280,4 @@ def _rules(forward: Forward, is_inet: bool = True) -> Iterable[nft.Rule]:
             "addr": mapped(client, addresses) if len(forward.targets) > 1 else addresses[0],
         }
         translation = {"dnat": to | ({"port": port} if forward.number == 1 else {})}
-        yield _PORTS, f"port {forward.port}", [*arriving, *marks.publish(), translation]
+        yield _PORTS, _comment(forward.port), [*arriving, *marks.publish(), translation]
