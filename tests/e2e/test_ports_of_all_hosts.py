@@ -321,3 +321,20 @@ def test_a_host_does_not_become_a_router_between_its_networks(lab: Lab) -> None:
         host.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
         wait_until(lambda: routes() == {True}, what="who wants a router gets one")
         assert private.pings("192.168.1.2")
+
+
+def test_a_daemon_that_waits_for_its_neighbours_lists_the_ports(lab: Lab) -> None:
+    """A daemon that lists them only after the wait has written the table again by then."""
+    one, two = lab.network(2)
+    address = two.attach(two.container("web"), "--hostname", "web").ip
+    two.tulle("publish", "443", "web")
+
+    def table() -> str:
+        return two.run("nft", "--handle", "list", "table", "inet", "tulle-published").stdout
+
+    before = wait_until(table)
+    for host in (one, two):
+        host.stop()
+    two.relaunch()
+    wait_until(lambda: containers(two, 443) == [f"{address}:443"])
+    assert table() == before

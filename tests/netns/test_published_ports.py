@@ -196,3 +196,12 @@ def test_a_change_replaces_only_the_rules_of_its_ports(
     assert run(published.differences(True)) == []
     run(fresh.publish(wanted, {}))
     assert sorted(after.values()) == sorted(rules_of_ports(host).values())
+
+
+def test_a_new_daemon_knows_which_ports_it_has_adopted(run: Run, bridge: Bridge) -> None:
+    old, new = (
+        published_ports.PublishedPorts(Firewall(FirewallConfig(bridge.name)), bridge.name) for _ in range(2)
+    )
+    run(old.publish({Port("tcp", 80): replicas(1)}, {}))
+    run(new.start())
+    assert [new.has_adopted(Port(one, 80)) for one in ("tcp", "udp")] == [True, False]

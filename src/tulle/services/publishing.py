@@ -240,9 +240,7 @@ class Publishing:
         await self._published.start()
         while True:
             self._changed.clear()
-            names = self._node.names
-            if names is None or not names.is_learning or not self._published.adopted:
-                await self.update()
+            await self.update()
             with suppress(TimeoutError):
                 async with asyncio.timeout(CHECK if self.status or self._published.adopted else None):
                     await self._changed.wait()
@@ -261,6 +259,8 @@ class Publishing:
             if not problem:
                 wanted[port] = service.targets
         self.status, neighbours = status, self._neighbours(wanted)
+        if self._waits():
+            return
         if (wanted, neighbours) != (published.ports, published.neighbours) or published.adopted:
             try:
                 await published.publish(wanted, neighbours)
@@ -269,6 +269,10 @@ class Publishing:
                 raise
             self._served.update(one.address for targets in wanted.values() for one in targets)
         await self._forget_ended()
+
+    def _waits(self) -> bool:
+        """Whether the table of an earlier daemon stays: it may have containers that are not known yet."""
+        return self._published.adopted and self._node.names is not None and self._node.names.is_learning
 
     async def _forget_ended(self) -> None:
         """Let clients of containers that have ended reach others. Those that are only unhealthy continue with
@@ -306,6 +310,8 @@ class Publishing:
             return _CLOSED
         if port in taken:
             return taken[port]
+        if self._waits() and not self._published.has_adopted(port):
+            return "this host has just started, and waits for the names of other hosts"
         if service.targets:
             return ""
         return "no healthy container" if self._shares_gateways() else "no healthy container here, and no eBPF"

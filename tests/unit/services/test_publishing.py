@@ -29,7 +29,7 @@ class Host:
             directory.add(Entry(Key(f"{name}.{DOMAIN}", HERE, "web", int(ADDRESS)), 0, 0))
         shop = SimpleNamespace(name="shop", internal=False, range=IPv4Network("10.5.0.0/24"))
         self.node = SimpleNamespace(
-            names=SimpleNamespace(directory=directory, domain=DOMAIN),
+            names=SimpleNamespace(directory=directory, domain=DOMAIN, is_learning=False),
             networks=SimpleNamespace(live={"1": shop}),
             settings=SettingsChannel(),
             mesh=SimpleNamespace(self_name=HERE),
@@ -43,6 +43,9 @@ class Host:
         self.adopted, self.prepared, self.address = False, 0, "first"
         me: Any = self
         self.publishing = Publishing(me, me, OpenPorts([range(2000, 9000)], ()), me, me, lambda: True)
+
+    def has_adopted(self, port: Port) -> bool:
+        return port.number == 8080
 
     async def publish(
         self, ports: Mapping[Port, frozenset[Target]], neighbours: Mapping[IPv4Address, str]
@@ -73,6 +76,19 @@ async def test_ports_that_are_closed_here_displace_no_others() -> None:
     await host.publishing.update()
     assert [one.number for one in host.ports] == list(range(2000, 2000 + MOST_PORTS))
     assert "only the first" in host.publishing.status[-1].problem
+
+
+async def test_ports_are_listed_while_the_table_of_an_earlier_daemon_stays() -> None:
+    host = Host("_8080-80._tcp.web", "_8081-80._tcp.new")
+    host.adopted = host.node.names.is_learning = True
+    await host.publishing.update()
+    old, new = host.publishing.reports()
+    assert (old.containers, old.problem, host.ports) == ([f"{ADDRESS}:80"], "", {})
+    assert "waits for the names of other hosts" in new.problem
+    host.node.names.is_learning = False
+    await host.publishing.update()
+    assert len(host.ports) == 2
+    assert not any(one.problem for one in host.publishing.reports())
 
 
 async def test_a_network_gets_another_number() -> None:

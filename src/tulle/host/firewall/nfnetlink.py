@@ -4,7 +4,7 @@ import errno
 import os
 import socket
 import struct
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from tulle.host.netlink.netlink_socket import (
@@ -39,11 +39,14 @@ GETTABLE, _GETGEN = 1, 16
 _BEGIN, _END = 16, 17
 _GENERIC = struct.Struct(">BBH")
 _DEFINING = {
-    NEWTABLE: frozenset({1, 2, 3, 6}),  # 3: the number of its chains and sets
-    NEWCHAIN: frozenset({1, 3, 4, 5, 7, 12}),
-    NEWRULE: frozenset({1, 2, 4, 7}),
+    NEWTABLE: (1, 2, 3, 6),  # 3: the number of its chains and sets
+    NEWCHAIN: (1, 3, 4, 5, 7, 12),
+    NEWRULE: (1, 2, 4, 7),
 }
 """The attributes that define an object. The others, such as handles and counters, are not compared."""
+
+Shape = Sequence[tuple[int, list[bytes | None]]]
+"""Objects, each with its kind and those attributes."""
 
 
 class Message(NamedTuple):
@@ -111,20 +114,25 @@ class NftSocket(NetlinkSocket):
                         raise OSError(errors[0], os.strerror(errors[0]))
                     return
 
-    def rules(self, family: int, table: str) -> list[Message]:
-        """The rules of a table."""
-        return self.dump(GETRULE, family, attribute(TABLE, name_bytes(table)))
+    def rules(self, family: int, table: str) -> list[dict[int, bytes]]:
+        """The attributes of each rule of a table."""
+        found = self.dump(GETRULE, family, attribute(TABLE, name_bytes(table)))
+        return [dict(attributes(one.body)) for one in found]
 
-    def shape(self, family: int, name: str) -> list[Message]:
+    def shape(self, family: int, name: str) -> Shape:
         """What defines a table, its rules and their chains; empty if it does not exist.
 
         Chains are read by name, because the kernel lists only those of all tables together.
         """
         table, rules = attribute(TABLE, name_bytes(name)), self.rules(family, name)
-        found = self._get(GETTABLE, ACK, family, table)
-        for chain in sorted({dict(attributes(one.body))[RULE_CHAIN] for one in rules}):
-            found += self._get(GETCHAIN, ACK, family, table + attribute(CHAIN_NAME, chain))
-        return list(map(_definition, [*found, *rules]))
+        others = self._get(GETTABLE, ACK, family, table)
+        for chain in sorted({one[RULE_CHAIN] for one in rules}):
+            others += self._get(GETCHAIN, ACK, family, table + attribute(CHAIN_NAME, chain))
+        found = [
+            *((one.kind, dict(attributes(one.body))) for one in others),
+            *((NEWRULE, one) for one in rules),
+        ]
+        return [(kind, [one.get(key) for key in _DEFINING[kind]]) for kind, one in found]
 
     def members(self, family: int, table: str, name: str) -> list[bytes]:
         """The members of a set, each as the kernel describes it."""
@@ -174,10 +182,3 @@ def comment_of(rule: Mapping[int, bytes]) -> str:
     """The comment in the attributes of a rule, which nft stores as the first entry (type, length, value)."""
     userdata = rule.get(RULE_USERDATA, b"")
     return text_of(userdata[2 : 2 + userdata[1]]) if len(userdata) > 2 and userdata[0] == 0 else ""
-
-
-def _definition(one: Message) -> Message:
-    """The message with only those attributes that define the object."""
-    kept: Callable[[int], bool] = _DEFINING[one.kind].__contains__
-    body = b"".join(attribute(kind, value) for kind, value in attributes(one.body) if kept(kind))
-    return one._replace(body=body)

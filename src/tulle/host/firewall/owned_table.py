@@ -28,7 +28,7 @@ class OwnedTable:
         self._rules = 0
         """How many the table should have. With none, it is not compared."""
         self._members: dict[str, set[tuple[int, bool]]] = {}
-        self._shape: Sequence[Message] = ()
+        self._shape: nfnetlink.Shape = ()
         self._compared = b""
         """The generation of the kernel's tables at the last comparison without a difference."""
 
@@ -65,6 +65,11 @@ class OwnedTable:
         with NftSocket() as kernel:
             return kernel.members(self._number, self._name, name)
 
+    def comments(self) -> set[str]:
+        """Those of the rules in the kernel."""
+        with NftSocket() as kernel:
+            return set(map(nfnetlink.comment_of, kernel.rules(self._number, self._name)))
+
     def change_addresses(self, sets: Mapping[int, str], added: Addresses, removed: Addresses) -> None:
         """Change the sets of addresses, whose names are given by IP version."""
         messages: list[Message] = []
@@ -83,10 +88,9 @@ class OwnedTable:
         with self._lock, NftSocket() as kernel:
             if not self._rules or self._compare(kernel):
                 return False
-            there = (dict(attributes(one.body)) for one in kernel.rules(self._number, self._name))
             old = [
                 Message(DELRULE, self._number, b"".join(attribute(key, one[key]) for key in _RULE_PLACE), 0)
-                for one in there
+                for one in kernel.rules(self._number, self._name)
                 if nfnetlink.comment_of(one) in comments
             ]
             new = nft.contents(self._name, (), rules, family=self._family)
@@ -105,7 +109,7 @@ class OwnedTable:
         return [Difference("firewall", str(self), wrong, restore)] if wrong else []
 
     def _expect(self, messages: Sequence[Message]) -> None:
-        self._rules, self._shape, self._members = _count_rules(messages), (), {}
+        self._rules, self._shape, self._members = sum(one.kind == NEWRULE for one in messages), (), {}
         self._expect_members(messages)
 
     def _expect_members(self, messages: Iterable[Message]) -> None:
@@ -122,7 +126,7 @@ class OwnedTable:
         if generation == self._compared:
             return ""
         shape = kernel.shape(self._number, self._name)
-        if not self._shape and _count_rules(shape) == self._rules:
+        if not self._shape and sum(kind == NEWRULE for kind, _ in shape) == self._rules:
             self._shape = shape
         if not shape or shape != self._shape:
             return "had other rules" if shape else "was removed"
@@ -131,7 +135,3 @@ class OwnedTable:
                 return f"had other elements in the set {name}"
         self._compared = generation
         return ""
-
-
-def _count_rules(messages: Iterable[Message]) -> int:
-    return sum(one.kind == NEWRULE for one in messages)

@@ -105,6 +105,7 @@ class PublishedPorts:
         """Of the bridge that knows the neighbours."""
         self.adopted = False
         """Whether an earlier daemon published ports."""
+        self._adopted_rules: set[str] = set()
 
     @property
     def is_changing(self) -> bool:
@@ -113,8 +114,13 @@ class PublishedPorts:
 
     async def start(self) -> None:
         """Continue with the table of an earlier daemon. Raises OSError."""
+        self._adopted_rules = await asyncio.to_thread(self._table.comments)
         self.adopted = await asyncio.to_thread(nft.exists, TABLE)
         await self._firewall.set_publishes(self.adopted)
+
+    def has_adopted(self, port: Port) -> bool:
+        """Whether the earlier daemon published this port."""
+        return _comment(port) in self._adopted_rules
 
     async def publish(self, ports: Behind, neighbours: Mapping[IPv4Address, str]) -> None:
         """Publish exactly these ports. ``neighbours``: the MAC addresses of containers that do not answer if
