@@ -24,7 +24,6 @@ from tulle.host.firewall.expressions import (
     HAS_SOCKET,
     IS_LOCAL,
     RETURN,
-    Expression,
     field,
     hashed,
     mapped,
@@ -33,6 +32,7 @@ from tulle.host.firewall.expressions import (
     prefix,
 )
 from tulle.host.firewall.forwarding import Forwarding
+from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.firewall.table import Firewall
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink import requests as netlink
@@ -50,7 +50,7 @@ TABLE = "tulle-published"
 SHARES = 256
 """Connections are divided into so many equal shares, and each belongs to one container."""
 _PRIORITY = -99
-_PORTS = "ports"
+_PORTS, _HOOKS = "ports", ("prerouting", "output")
 FAMILIES = {4: "ip", 6: "ip6"}
 ANY: Mapping[int, IPv4Address | IPv6Address] = {4: IPv4Address(0), 6: IPv6Address(0)}
 """Stands for all addresses of the host, by IP version."""
@@ -59,6 +59,9 @@ _LOOPBACK = IPv4Network("127.0.0.0/8")
 _UNREACHABLE = IPv6Network("::1"), IPv6Network("fe80::/10")
 """Addresses of the host whose connections the kernel does not always forward. They are refused, so that
 clients of "localhost" or the host's name continue with IPv4."""
+
+Behind = Mapping[Port, frozenset[Target]]
+"""The containers behind each port."""
 
 
 class Forward(NamedTuple):
@@ -94,13 +97,15 @@ class PublishedPorts:
     def __init__(self, firewall: Firewall, bridge: str) -> None:
         self._firewall = firewall
         self._bridge = bridge
+        self._table = OwnedTable(TABLE)
         self._lock = asyncio.Lock()
-        self.ports: Mapping[Port, frozenset[Target]] = {}
+        self.ports: Behind = {}
         self.neighbours: Mapping[IPv4Address, str] = {}
         self._index = 0
         """Of the bridge that knows the neighbours."""
         self.adopted = False
         """Whether an earlier daemon published ports."""
+        self._adopted_rules: set[str] = set()
 
     @property
     def is_changing(self) -> bool:
@@ -109,28 +114,28 @@ class PublishedPorts:
 
     async def start(self) -> None:
         """Continue with the table of an earlier daemon. Raises OSError."""
+        self._adopted_rules = await asyncio.to_thread(self._table.comments)
         self.adopted = await asyncio.to_thread(nft.exists, TABLE)
         await self._firewall.set_publishes(self.adopted)
 
-    async def publish(
-        self, ports: Mapping[Port, frozenset[Target]], neighbours: Mapping[IPv4Address, str]
-    ) -> None:
+    def has_adopted(self, port: Port) -> bool:
+        """Whether the earlier daemon published this port."""
+        return _comment(port) in self._adopted_rules
+
+    async def publish(self, ports: Behind, neighbours: Mapping[IPv4Address, str]) -> None:
         """Publish exactly these ports. ``neighbours``: the MAC addresses of containers that do not answer if
         this host looks for them. Raises OSError and UserError."""
         async with self._lock:
             before, adopted = self.ports, self.adopted
             await self._publish(ports, neighbours)
-            changed = (one for one in {*before, *ports} if before.get(one) != ports.get(one))
-            await move_udp_clients({one: ports.get(one, ()) for one in changed}, also_others=adopted)
+            await move_udp_clients({one: ports.get(one, ()) for one in _changed(before, ports)}, adopted)
 
     async def _restore(self) -> None:
         async with self._lock:  # others may have been published since the comparison
             await self._publish(self.ports, self.neighbours)
             await move_udp_clients(self.ports)
 
-    async def _publish(
-        self, ports: Mapping[Port, frozenset[Target]], neighbours: Mapping[IPv4Address, str]
-    ) -> None:
+    async def _publish(self, ports: Behind, neighbours: Mapping[IPv4Address, str]) -> None:
         if ports:
             await self._firewall.set_publishes(True)
             objects = [Forwarding(self._bridge), *loopback_access(self._bridge)]
@@ -144,20 +149,35 @@ class PublishedPorts:
         if not ports:
             await self._firewall.set_publishes(False)
 
-    def _load(self, ports: Mapping[Port, frozenset[Target]]) -> None:
-        forwards = [Forward(port, ports[port], at) for port in sorted(ports) for at in ANY.values()]
+    def _load(self, ports: Behind) -> None:
+        """Replace only the rules of changed ports if possible: a thousand ports take seconds."""
+        changed = _changed(self.ports, ports)
+        rules = (rule for one in _forwards(ports, changed & ports.keys()) for rule in _rules(one))
+        if ports and self._table.change_rules(set(map(_comment, changed)), rules):
+            return
+        forwards = _forwards(ports, ports)
         try:
-            nft.apply_here(table(forwards, spares_programs=True) if ports else nft.removal(TABLE))
+            self._table.write(table(forwards, spares_programs=True) if ports else [])
         except FileNotFoundError:  # the kernel cannot look for sockets, so only the daemon does
-            nft.apply_here(table(forwards))
+            self._table.write(table(forwards))
 
-    async def differences(self, _complete: bool) -> list[Difference]:
+    async def differences(self, complete: bool) -> list[Difference]:
         """See ``reconciler.Part``."""
-        same_bridge = interfaces.index_of(self._bridge) == self._index
-        if not self.ports or (same_bridge and await asyncio.to_thread(nft.exists, TABLE)):
-            return []
-        what = "the ports that all hosts publish"
-        return [Difference("firewall", what, "were removed", self._restore)]
+        if self.ports and interfaces.index_of(self._bridge) != self._index:
+            return [Difference("firewall", "the ports that all hosts publish", "were removed", self._restore)]
+        return await self._table.differences(complete, self._restore) if self.ports else []
+
+
+def _changed(before: Behind, after: Behind) -> set[Port]:
+    return {one for one in {*before, *after} if before.get(one) != after.get(one)}
+
+
+def _comment(port: Port) -> str:
+    return f"port {port}"
+
+
+def _forwards(ports: Behind, some: Iterable[Port]) -> list[Forward]:
+    return [Forward(port, ports[port], at) for port in sorted(some) for at in ANY.values()]
 
 
 async def move_udp_clients(ports: Mapping[Port, Iterable[Target]], also_others: bool = False) -> None:
@@ -222,7 +242,7 @@ def _know(
 
 async def remove() -> None:
     """Remove the table, if there is one. Raises OSError."""
-    await nft.apply(nft.removal(TABLE))
+    await asyncio.to_thread(OwnedTable(TABLE).remove)
 
 
 def table(
@@ -234,23 +254,17 @@ def table(
 ) -> list[nft.Command]:
     """The commands that replace a table. ``spares_programs``: a program that listens gets the clients
     of other machines at once, also while no daemon runs."""
-    commands = nft.removal(name, family)
-    place = {"family": family, "table": name}
-    commands += [nft.table("add", name, family), {"add": {"chain": place | {"name": _PORTS}}}]
-    for one in forwards:
-        rule = place | {"chain": _PORTS, "comment": f"port {one.port}"}
-        commands += [{"add": {"rule": rule | {"expr": found}}} for found in _rules(one, family == "inet")]
     spared = [[match(field("ip", "daddr"), prefix(_LOOPBACK))]] if family != "ip6" else []
     spared += [[IS_LOCAL, HAS_SOCKET]] if spares_programs else []
     local = [IS_LOCAL, {"jump": {"target": _PORTS}}]
-    for hook, rules in (("prerouting", [*([*one, RETURN] for one in spared), local]), ("output", [local])):
-        chain = {"name": hook, "type": "nat", "hook": hook, "prio": priority}
-        commands.append({"add": {"chain": place | chain}})
-        commands += [{"add": {"rule": place | {"chain": hook, "expr": one}}} for one in rules]
-    return commands
+    rules = [rule for one in forwards for rule in _rules(one, family == "inet")]
+    rules += [("prerouting", "", [*one, RETURN]) for one in spared]
+    rules += [(hook, "", local) for hook in _HOOKS]
+    chains = [nft.Chain(_PORTS), *(nft.Chain(hook, hook, "nat", priority) for hook in _HOOKS)]
+    return nft.whole_table(name, chains, rules, family=family)
 
 
-def _rules(forward: Forward, is_inet: bool) -> Iterable[list[Expression]]:
+def _rules(forward: Forward, is_inet: bool = True) -> Iterable[nft.Rule]:
     """One rule for all containers with the same port inside: the time that the kernel needs for a table grows
     with the square of its sets and maps."""
     (protocol, first), family = forward.port, FAMILIES[forward.at.version]
@@ -271,4 +285,5 @@ def _rules(forward: Forward, is_inet: bool) -> Iterable[list[Expression]]:
             "family": family,
             "addr": mapped(client, addresses) if len(forward.targets) > 1 else addresses[0],
         }
-        yield [*arriving, *marks.publish(), {"dnat": to | ({"port": port} if forward.number == 1 else {})}]
+        translation = {"dnat": to | ({"port": port} if forward.number == 1 else {})}
+        yield _PORTS, _comment(forward.port), [*arriving, *marks.publish(), translation]
