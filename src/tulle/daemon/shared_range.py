@@ -52,9 +52,10 @@ class SharedRange:
 
     async def _mark(self) -> float:
         """Mark the bridge once others know of the range, and again when somebody has replaced it."""
-        index, ipam = interfaces.index_of(self._bridge), self._runner.node.ipam
-        if index != self._marked and ipam is not None and _is_shared(self._runner.node, ipam):
-            await set_alias(self._bridge, bridge_mark(ipam.config.allocation_range))
+        ipam = self._runner.node.ipam
+        if ipam is not None and _is_shared(self._runner.node, ipam):
+            if (index := interfaces.index_of(self._bridge)) != self._marked:
+                await set_alias(self._bridge, bridge_mark(ipam.config.allocation_range))
             self._marked = index
         return CHECK_INTERVAL if self._marked is None else REPAIR_INTERVAL
 

@@ -12,6 +12,8 @@ from tulle.networks.host_advertisements import AddressBlock
 
 PAUSE = 0.05
 """Seconds between two changes of the kernel's table."""
+SETTLE = 0.003
+"""Seconds after a change, in which the request that connects a container gets its answer."""
 _BLOCK = 256
 
 
@@ -31,7 +33,9 @@ class ReachableContainers:
         self._used: dict[int, int] = {}
         """A bit for each address of a container, by the first address of its block."""
         self._outdated: set[int] = set()
-        self.check = Check("the list of containers that this host reaches", self._update, pace=PAUSE)
+        self.check = Check(
+            "the list of containers that this host reaches", self._update, settle=SETTLE, pace=PAUSE
+        )
 
     def changed(self, blocks: Mapping[int, AddressBlock]) -> None:
         """Containers have other addresses in these blocks."""

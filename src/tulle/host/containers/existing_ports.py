@@ -18,7 +18,7 @@ from tulle.networks.endpoints import Endpoint
 
 _PORT = re.compile(r"t[el][0-9a-f]{12}\Z")
 _LINK = struct.Struct("=BxHiII")
-_DELLINK, _NAME = 17, 3
+DELLINK, _NAME = 17, 3
 
 
 def removed_links(data: bytes) -> list[tuple[int, str]]:
@@ -28,7 +28,7 @@ def removed_links(data: bytes) -> list[tuple[int, str]]:
     """
     removed = []
     for kind, body in messages(data):
-        if kind == _DELLINK and len(body) >= _LINK.size and body[0] == socket.AF_UNSPEC:
+        if kind == DELLINK and len(body) >= _LINK.size and body[0] == socket.AF_UNSPEC:
             name = dict(attributes(body[_LINK.size :])).get(_NAME, b"")
             removed.append((_LINK.unpack_from(body)[2], name.rstrip(b"\0").decode(errors="replace")))
     return removed

@@ -17,7 +17,7 @@ from tulle.host.containers import alias, ipv6_addresses, naming, veth
 from tulle.host.containers.alias import FindNetwork
 from tulle.host.containers.applied_settings import INTERFACES, AppliedSettings
 from tulle.host.containers.bridge import bridge_index
-from tulle.host.containers.existing_ports import list_endpoints, removed_links, take_over
+from tulle.host.containers.existing_ports import DELLINK, list_endpoints, removed_links, take_over
 from tulle.host.containers.reannounce import Announcement
 from tulle.host.containers.veth import USUAL, Guard, VethConfig, Wiring
 from tulle.host.keyed_lock import KeyedLock
@@ -117,6 +117,7 @@ class Ports:
             if veth.fingerprint(config) == self._applied.get(INTERFACES):
                 self._config, self.up_to_date = config, True
         self._notifications = Notifications(ROUTING, LINKS, self._notified, self.check)
+        self._notifications.accept_only(DELLINK)
         found = await asyncio.to_thread(take_over, self.bridge, find_network)
         for endpoint in await self._with_ipv6(found.connected):  # so that the listeners hear of each once
             self.put(endpoint)

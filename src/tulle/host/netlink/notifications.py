@@ -6,6 +6,8 @@ import socket
 import struct
 from collections.abc import Callable, Iterable, Iterator
 
+from tulle.host.sleeve import socket_filter
+
 ROUTING, NETFILTER = 0, 12
 """Netlink families: routing (links, addresses, bridges) and nftables."""
 LINKS, PROGRAMS, ADDRESSES, ROUTES, RULES, IPV6_ADDRESSES, SETTINGS, MEMBERSHIPS = 1, 4, 5, 7, 8, 9, 24, 26
@@ -22,11 +24,16 @@ _TYPE_BITS = 0x3FFF
 _LARGEST = 1 << 18
 _DATAGRAMS_PER_TURN = 64
 
+LATER = 0.02
+"""A ``pause`` that lasts longer than connecting a container, which causes dozens of notifications. Reading
+each at once would keep the thread that connects it from running."""
+
 
 class Notifications:
     """Passes each datagram of one or more groups to ``take``, in the running event loop, until it is closed.
 
-    ``missed`` is called when notifications were lost because the socket's queue was full.
+    ``missed`` is called when notifications were lost because the socket's queue was full. When the queue is
+    empty, it is not read for ``pause`` seconds.
     """
 
     def __init__(
@@ -35,8 +42,9 @@ class Notifications:
         groups: int | Iterable[int],
         take: Callable[[bytes], None],
         missed: Callable[[], None],
+        pause: float = 0.0,
     ) -> None:
-        self._take = take
+        self._take, self._pause = take, pause
         self._missed = missed
         self._socket = socket.socket(
             socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK, family
@@ -45,7 +53,13 @@ class Notifications:
         for group in (groups,) if isinstance(groups, int) else groups:
             self._socket.setsockopt(_SOL_NETLINK, _ADD_MEMBERSHIP, group)
         self._loop = asyncio.get_running_loop()
-        self._loop.add_reader(self._socket, self._read)
+        self._listen()
+
+    def accept_only(self, kind: int) -> None:
+        """Let the kernel drop datagrams that begin with another type of message, if it can."""
+        is_kind = (socket_filter.EQUAL, 0, 1, socket.htons(kind))
+        load = (socket_filter.LOAD_HALF, 0, 0, 4)
+        socket_filter.attach(self._socket, [load, is_kind, socket_filter.TAKE, socket_filter.DROP])
 
     def __enter__(self) -> None:
         pass
@@ -57,8 +71,12 @@ class Notifications:
         """Stop receiving. May be called twice, and after the end of the loop."""
         if self._socket.fileno() >= 0:
             if not self._loop.is_closed():
-                self._loop.remove_reader(self._socket)
+                self._loop.remove_reader(self._socket.fileno())
             self._socket.close()
+
+    def _listen(self) -> None:
+        if self._socket.fileno() >= 0:
+            self._loop.add_reader(self._socket.fileno(), self._read)
 
     def _read(self) -> None:
         for _ in range(_DATAGRAMS_PER_TURN):
@@ -67,6 +85,9 @@ class Notifications:
             try:
                 data = self._socket.recv(_LARGEST)
             except BlockingIOError:
+                if self._pause:
+                    self._loop.remove_reader(self._socket.fileno())
+                    self._loop.call_later(self._pause, self._listen)
                 return
             except OSError as error:
                 if error.errno != errno.ENOBUFS:

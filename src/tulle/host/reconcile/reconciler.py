@@ -23,6 +23,7 @@ from tulle.host.netlink.notifications import (
     ADDRESSES,
     IPV6_ADDRESSES,
     IPV6_RULES,
+    LATER,
     LINKS,
     NETFILTER,
     NFTABLES,
@@ -153,7 +154,7 @@ class Reconciler:
         """Start in the running event loop."""
         groups = (LINKS, PROGRAMS, ADDRESSES, IPV6_ADDRESSES, RULES, IPV6_RULES, SETTINGS)
         self._notifications = [
-            Notifications(ROUTING, groups, self._kernel_changed, self._check.request),
+            Notifications(ROUTING, groups, self._kernel_changed, self._check.request, LATER),
             Notifications(NETFILTER, NFTABLES, self._firewall_changed, self._check.request),
         ]
         self._tasks.spawn(self._check.run())

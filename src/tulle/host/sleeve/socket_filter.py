@@ -15,15 +15,15 @@ from collections.abc import Collection, Mapping, Sequence
 _ATTACH, _DETACH = 26, 27
 _INSTRUCTION = struct.Struct("=HBBI")
 _PROGRAM = struct.Struct("@HP")
-_LOAD_WORD, _LOAD_HALF, _EQUAL, _AT_LEAST, _JUMP, _RETURN = 0x20, 0x28, 0x15, 0x35, 0x05, 0x06
+_LOAD_WORD, LOAD_HALF, EQUAL, _AT_LEAST, _JUMP, _RETURN = 0x20, 0x28, 0x15, 0x35, 0x05, 0x06
 _UDP_HEADER, _HEAD = 8, 4
 _EVERYTHING = 0xFFFFFFFF
 _LONGEST = 4096
 """Maximum length of a program in the kernel."""
 
 Instruction = tuple[int, int, int, int]
-_DROP: Instruction = (_RETURN, 0, 0, 0)
-_TAKE: Instruction = (_RETURN, 0, 0, _EVERYTHING)
+DROP: Instruction = (_RETURN, 0, 0, 0)
+TAKE: Instruction = (_RETURN, 0, 0, _EVERYTHING)
 
 
 def program(beginnings: Collection[bytes]) -> list[Instruction]:
@@ -39,16 +39,16 @@ def _search(heads: Sequence[int], rests: Mapping[int, Sequence[bytes]]) -> list[
         middle = len(heads) // 2
         lower, upper = _search(heads[:middle], rests), _search(heads[middle:], rests)
         return [(_AT_LEAST, 0, 1, heads[middle]), (_JUMP, 0, 0, len(lower)), *lower, *upper]
-    code: list[Instruction] = [(_EQUAL, 1, 0, head) for head in heads]
+    code: list[Instruction] = [(EQUAL, 1, 0, head) for head in heads]
     for head in heads:
-        code.append(_DROP)
-        for size, load in ((4, _LOAD_WORD), (2, _LOAD_HALF)):
+        code.append(DROP)
+        for size, load in ((4, _LOAD_WORD), (2, LOAD_HALF)):
             wanted = [int.from_bytes(rest, "big") for rest in rests[head] if len(rest) == size]
             if wanted:
                 code.append((load, 0, 0, _UDP_HEADER + _HEAD))
             for rest in wanted:
-                code += [(_EQUAL, 0, 1, rest), _TAKE]
-    return [*code, _DROP]
+                code += [(EQUAL, 0, 1, rest), TAKE]
+    return [*code, DROP]
 
 
 def accept_only(udp: socket.socket, beginnings: Collection[bytes]) -> bool:

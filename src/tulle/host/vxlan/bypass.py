@@ -21,7 +21,15 @@ from tulle.host.containers.bridge import OPEN_PORT, bridge_index, ports_of
 from tulle.host.containers.existing_ports import is_container_port, removed_links
 from tulle.host.netlink import interfaces
 from tulle.host.netlink.encoding import ATTRIBUTES
-from tulle.host.netlink.notifications import LINKS, PROGRAMS, ROUTING, Notifications, attributes, messages
+from tulle.host.netlink.notifications import (
+    LATER,
+    LINKS,
+    PROGRAMS,
+    ROUTING,
+    Notifications,
+    attributes,
+    messages,
+)
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.reconcile.objects import KernelObject, Link, TcProgram
 
@@ -65,7 +73,7 @@ class Bypass:
 
     def start(self) -> None:
         """Start to watch for new ports, in the running event loop."""
-        self._notifications = Notifications(ROUTING, (LINKS, PROGRAMS), self._notified, self._missed)
+        self._notifications = Notifications(ROUTING, (LINKS, PROGRAMS), self._notified, self._missed, LATER)
         self._task = asyncio.create_task(self._check.run(at_once=False))
         self._missed()
 
