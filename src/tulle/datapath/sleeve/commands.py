@@ -154,9 +154,11 @@ class SendRefused(NamedTuple):
 
 class PathCounters(NamedTuple):
     """The datagrams of one path since it was opened. ``expected`` is the number that the other end sent, so
-    ``expected - received`` were lost. ``dropped`` were forged, repeated, damaged or too late."""
+    ``expected - received`` were lost. ``dropped`` were forged, repeated, damaged or too late.
+    ``small``: those of ``sent`` with frames that pass every network, whatever its MTU is."""
 
     sent: int
     received: int
     expected: int
     dropped: int
+    small: int = 0

@@ -72,7 +72,7 @@ class NativePathMonitor:
         self._count = PathCounters(0, 0, 0, 0)
         self._sent = self._received = 0
         self._standing_by = False
-        self._busy_until = now.mono
+        self._busy_until = self._large_until = now.mono
         self._number = 0
         self._asked: dict[int, _Asked] = {}
         self._echo = 0
@@ -143,10 +143,15 @@ class NativePathMonitor:
         self.tick(now)
 
     def counted(self, count: PathCounters, now: Instant) -> None:
-        """Detect traffic: datagrams besides our own messages."""
+        """Detect traffic: datagrams besides our own messages.
+
+        The MTU matters only for large ones. Small ones, such as ARP, also pass an otherwise idle path.
+        """
         before, self._count = self._count, count
         frames = count.sent - before.sent - self._sent, count.received - before.received - self._received
         self._sent = self._received = 0
+        if frames[0] > count.small - before.small:
+            self._large_until = now.mono + BUSY_FOR
         if max(frames) > 0:
             self._busy_until = now.mono + BUSY_FOR
             self._set_probe_interval(now.mono)
@@ -256,7 +261,7 @@ class NativePathMonitor:
         idle = STANDBY_INTERVAL if self._standing_by else IDLE_INTERVAL
         prompt = self._setup.ordinal < PROMPT_PATHS and not self._standing_by
         self._echoes.set_interval(1 if busy or prompt else idle, now)
-        self._size.busy(busy, now)
+        self._size.busy(now < self._large_until, now)
 
     # Answering
 

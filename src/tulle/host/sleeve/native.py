@@ -47,7 +47,7 @@ class Native:
         self._receiver.take(run, self)
 
     def count(self) -> PathCounters:
-        return self._receiver.count(self._sender.sent)
+        return self._receiver.count(self._sender.sent)._replace(small=self._sender.small)
 
     def close(self) -> None:
         """Nothing to do: a path owns no resources."""

@@ -4,6 +4,7 @@ import time
 from collections.abc import Callable
 
 from tulle.datapath.sleeve.commands import NativePath, SendMessage, UdpAddress, UsePath
+from tulle.datapath.sleeve.mtu_search import SAFE
 from tulle.host.sleeve.buffers import ALIGN, BUFFER, Layout, SealBuffers
 from tulle.host.sleeve.ciphers import TAG, Aead, Seal, SendingKeys, fastest, nonce
 from tulle.host.sleeve.datagram_format import EPOCH_SHIFT, HEADER, LENGTH, Kind, headers
@@ -41,6 +42,8 @@ class PathSender:
         self._tag = TAG if self._keys else 0
         self.sent = 0
         """Number of datagrams sent, and so the number of the next one."""
+        self.small = 0
+        """See ``PathCounters``."""
         self._endpoint = UdpAddress("0.0.0.0", 0)
         self._piece = 0
         self._group = 0
@@ -79,6 +82,7 @@ class PathSender:
         """Send a small frame while no others wait. See ``paths.Path``."""
         number = self.sent
         self.sent = number + 1
+        self.small += 1
         keys = self._keys
         if keys is None:
             self._socket.send((HEADER.pack(self._index, number, _FRAME, 0, 0, 0), frame), self._endpoint)
@@ -98,6 +102,7 @@ class PathSender:
             pack = LENGTH.pack
             together = b"".join([part for one in waiting for part in (pack(len(one)), one)])
             self._send_one(Kind.FRAMES, together, self._endpoint)
+        self.small += HEADER.size + self._piece - self._room <= SAFE
         self._waiting = []
         self._room = 0
 
