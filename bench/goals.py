@@ -36,6 +36,11 @@ def _idle(result: Any) -> list[Line]:
         _at_most("resident memory with 2 peers, MB", result["resident_mb"], 70),
         _at_most("processor time with 2 peers, % of a core", result["cpu_percent"], 0.2),
         *(_at_most(what, result[key], 1) for key, what in _AGAINST_RELEASED.items() if key in result),
+        _at_most(
+            f"a restart with 100 containers, {result['restart_s']:.1f} s, against that version",
+            result["restart_s"] / result["restart_released_s"],
+            1,
+        ),
     ]
 
 
@@ -64,9 +69,9 @@ def _attach(result: Any) -> list[Line]:
             f"`POST /{what}` with {many:,.0f} containers on the host, median {result[what]:.1f} ms, against"
             " `ip -batch` doing the same",
             result[ratio],
-            1.5,
+            limit,
         )
-        for what, ratio in (("attach", "ratio"), ("detach", "detach_ratio"))
+        for what, ratio, limit in (("attach", "ratio", 1.3), ("detach", "detach_ratio", 1.5))
     ] + [
         _at_most(f"`POST /{what}` with {many:,.0f} containers against {few:,.0f}", result[growth], 1.2)
         for what, growth in (("attach", "growth"), ("detach", "detach_growth"))

@@ -4,8 +4,11 @@ Run as root: ``python bench/idle.py``. Three real daemons each of this version a
 the same time, in two networks; the figures are of the first in each. Their ratio means the same on every
 machine.
 
-What limits it: the daemon wakes up about eight times a second, mostly for the tests of its paths, and each
-time with cold caches.
+What limits the idle daemon: each second it wakes up with cold caches, to test its paths, and every four
+seconds it reads the settings that the kernel changes without a notification.
+
+What limits the restart: ``stop`` enters each container to remove the redirection of DNS, and ``launch`` to
+install it again. The released version has none in containers.
 """
 
 import os

@@ -12,7 +12,7 @@ from tulle.host.sleeve.sendmsg import COUNT
 from tulle.host.sleeve.sleeve import Sleeve
 from tulle.host.sleeve.vnet_header import PREFIX, VNET, read_tap_header, read_vnet
 from tulle.mesh.peername import PeerName
-from unit.host.sleeve_wire import tap_frame, tcp_superframe, udp_superframe
+from unit.host.sleeve_wire import Wire, send, sender, tap_frame, tcp_superframe, udp_superframe
 
 PEER = PeerName(9)
 
@@ -131,3 +131,12 @@ def test_what_the_kernel_does_not_take_is_counted(sleeve: Sleeve, tap: Tap) -> N
     tap.full = True
     assert deliver(sleeve, tap_frame(bytes(60)))
     assert sleeve.undelivered == 1
+
+
+@pytest.mark.parametrize(
+    ("sizes", "small"), [([100], 1), ([100, 100], 1), ([300, 300], 0), ([900], 0), ([9000], 0)]
+)
+def test_datagrams_that_pass_every_network_are_counted_apart(sizes: list[int], small: int) -> None:
+    outward = sender(Wire())
+    send(outward, *map(bytes, sizes))
+    assert outward.small == small

@@ -151,6 +151,18 @@ def test_one_end_tests_an_idle_path_for_both(
     assert 60 <= wire.datagrams - before < most
 
 
+def test_the_mtu_is_confirmed_often_only_for_large_frames() -> None:
+    def large_probes(frames_are_small: bool) -> int:
+        wire, sizes = linked(), list[int]()
+        wire.run(20)
+        wire.frames_are_small, wire.tap = frames_are_small, lambda datagram: sizes.append(datagram.size)
+        wire.run(10, flow=1)
+        return sizes.count(wire.ends[0].target.size)
+
+    assert large_probes(frames_are_small=True) <= 2
+    assert large_probes(frames_are_small=False) >= 30
+
+
 def test_a_path_that_stands_by_is_asked_at_once_when_the_other_way_falls_silent() -> None:
     wire = linked()
     stand_by(wire)

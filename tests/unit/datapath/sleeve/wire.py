@@ -70,6 +70,7 @@ class Wire:
         self.jitter = 0.0
         self.most = {0: 1472, 1: 1472}
         self.blocked: set[int] = set()
+        self.frames_are_small, self.small = False, [0, 0]
         self.mapping: UdpAddress | None = None
         self.ends = [
             End(SleeveCarrier(PeerName(name), 1376, PORT), UdpAddress(f"10.0.0.{name}", PORT))
@@ -180,11 +181,12 @@ class Wire:
                 passes = side not in self.blocked and end.target.size <= self.most[side]
                 kept = sum(self.rng.random() >= self.loss for _ in range(datagrams))
                 end.sent[end.target.path] += datagrams
+                self.small[side] += datagrams * self.frames_are_small
                 far.received[theirs] += kept if passes else 0
         for side, end in enumerate(self.ends):
             far = self.ends[1 - side]
             counts = {
-                path: PathCounters(end.sent[path], end.received[path], far.sent[theirs], 0)
+                path: PathCounters(end.sent[path], end.received[path], far.sent[theirs], 0, self.small[side])
                 for path, theirs in zip(end.open, far.open, strict=True)
             }
             end.carrier.counted(counts, self.now)
