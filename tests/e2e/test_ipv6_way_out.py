@@ -81,3 +81,18 @@ def test_attached_containers_get_out_after_a_restart(lab: Lab) -> None:
         one.kill()
         one.relaunch()
         assert source_seen(box, world) == str(one.address)
+
+
+@pytest.mark.parametrize("lab", ["6"], indirect=True)
+def test_a_route_that_comes_with_a_new_bridge_leads_out(lab: Lab) -> None:
+    """The container had no way out when it was attached, so the host was no gateway until then."""
+    one, world = lab.host(), lab.host()
+    world.ip(f"address add {OUTSIDE}/128 dev lo")
+    one.ip(f"route add default via {world.address}")
+    one.launch()
+    box = one.container("box")
+    one.attach(box)
+    box.ip("link add other type bridge", "link set other up", "address add 172.17.0.2/16 dev other")
+    box.ip("route add default via 172.17.0.1")
+    one.ip("link delete tulle")
+    wait_until(lambda: box.pings(OUTSIDE, wait=1), what="the container gets out")

@@ -97,7 +97,7 @@ class Services:
         files = ContainerFiles(dns_service(options), options.resolv_conf)
         published = PublishedPorts(kernel.ports, records, runner.node.keep)
         attachments = Attachments(records, runner.node.keep, runner.saved)
-        self._way_out = WayOut(
+        self.way_out = WayOut(
             kernel.ports, self.addresses, self.networks, partial(kernel.route, user="plugins")
         )
         self.containers = Containers(
@@ -108,8 +108,9 @@ class Services:
             self.networks,
             attachments,
             published,
-            self._way_out.present,
+            self.way_out.present,
         )
+        kernel.ports.listeners.append(self.way_out.changed)
         self.containers.with_rules = self.rules.requested
         self.networks.listeners.append(lambda: runner.spawn(takeover.networks_changed(self.containers)))
         kernel.ports.listeners.append(PublishLabel(self.containers, runner.spawn).changed)
@@ -132,16 +133,11 @@ class Services:
         self.runner.node.keep(Save(*names_record(off=no_dns)))
         self.rules.forget_ended({one.container.id for one in containers.attachments})
         self.advertiser.start()
-        await self._way_out.take_over(kernel.was_gateway)
-        for part in (containers, containers.published, KernelObjects(self._way_out.describe)):
+        for part in (containers, containers.published, KernelObjects(self.way_out.describe)):
             kernel.reconciler.add(part)
         if not kernel.ports.up_to_date:
-            self.runner.spawn(self._apply_settings())
+            self.runner.spawn(kernel.rejoin())
         await self.exposures.adopt()
-
-    async def _apply_settings(self) -> None:
-        await self.kernel.rejoin()
-        await self._way_out.take_over(was_gateway=False)  # containers of earlier versions get a route
 
     def start_checks(self) -> None:
         """Start what is repeated until the daemon stops."""
@@ -151,6 +147,7 @@ class Services:
             Check("the list of Weave Net's containers", self.weave.update, INTERVAL),
             KilledContainers(self.kernel.ports.endpoints, self.names).check,
             self.disk.check,
+            self.way_out.check,
         ]
         ports = Check("the list of protected ports", self.networks.guard.forget_ports, INTERVAL)
         for check in (*later, ports, self.shared_range.check, self.rules.check):

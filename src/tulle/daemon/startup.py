@@ -112,6 +112,7 @@ class _Start:
         await services.ways.choose_gateways()
         await services.take_over(records, applied, options.no_dns)
         await start_host_access(options, services, server)
+        await services.way_out.take_over(kernel.was_gateway)
         services.start_checks()
         daemon.plugins.start(runner.spawn)
         await self._serve_api(daemon)

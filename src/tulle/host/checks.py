@@ -5,6 +5,7 @@ Events only say that a check is due. So lost, late and repeated ones do no harm.
 
 import asyncio
 import logging
+import math
 from collections.abc import Awaitable, Callable
 
 from tulle.host.tasks import log_error
@@ -13,6 +14,7 @@ log = logging.getLogger(__name__)
 
 SOON = 2.0
 """Seconds until what has failed or is unfinished is checked again."""
+_LONG = 2.0
 
 Work = Callable[[], Awaitable[float | None] | float | None]
 """May return the seconds until it is to be called again."""
@@ -77,17 +79,20 @@ class Check:
             await self._wait(pause)
 
     async def _wait(self, seconds: float | None) -> None:
-        """``call_later`` lets an idle daemon wake up once for all checks: see ``DirectLoop``."""
+        """Long pauses end a little earlier, at a whole second: waking up costs more than most checks."""
         loop = asyncio.get_running_loop()
-        earliest = loop.time() + self._pace
-        timer = None if seconds is None else loop.call_later(seconds, self._due.set)
+        now, timer = loop.time(), None
+        if seconds is not None and seconds >= _LONG:
+            timer = loop.call_at(math.floor(now + seconds), self._due.set)
+        elif seconds is not None:
+            timer = loop.call_later(seconds, self._due.set)
         try:
             await self._due.wait()
         finally:
             if timer is not None:
                 timer.cancel()
         if self._requested:
-            await asyncio.sleep(max(self._settle, earliest - loop.time()))
+            await asyncio.sleep(max(self._settle, now + self._pace - loop.time()))
 
     def _log(self, error: Exception) -> None:
         if isinstance(error, self._expected):

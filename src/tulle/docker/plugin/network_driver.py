@@ -101,7 +101,7 @@ class Driver:
     async def start(self) -> None:
         """Apply the current settings to the endpoints that an earlier daemon created."""
         for endpoint in self.endpoints():
-            self._note_gateway(endpoint)
+            await self._note_gateway(endpoint.port)
         if not self.containers.ports.up_to_date:
             for endpoint in self.endpoints():
                 network = self.networks.find(endpoint.engine_network)
@@ -110,12 +110,13 @@ class Driver:
                 self._background.spawn(self.containers.ports.complete(endpoint.port))
         await self.route()
 
-    def _note_gateway(self, endpoint: Endpoint | None) -> None:
+    async def _note_gateway(self, port: str) -> None:
         """Write down whether the host is the gateway of an endpoint, before its interface is completed."""
-        if endpoint is not None:
-            network = self.networks.find(endpoint.engine_network)
-            leads_out = self._route is not None and network is not None and network.routed
-            self.containers.ports.put(replace(endpoint, leads_out=leads_out))
+        async with self.containers.ports.locked(port) as endpoint:
+            if endpoint is not None:
+                network = self.networks.find(endpoint.engine_network)
+                leads_out = self._route is not None and network is not None and network.routed
+                self.containers.ports.put(replace(endpoint, leads_out=leads_out))
 
     async def route(self) -> None:
         """Make the host the gateway of all networks that need one."""
@@ -246,7 +247,7 @@ class Driver:
         _check_apart(endpoint, others)
         if self._routing is not None:
             await asyncio.shield(self._routing)
-        self._note_gateway(self.containers.endpoints.at(endpoint.port))
+        await self._note_gateway(endpoint.port)
         await self.containers.ports.moved(endpoint.port, container)
         routes = [] if others else self._routes(record)
         prefix = self._wire.prefix

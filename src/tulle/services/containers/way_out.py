@@ -8,12 +8,13 @@ import logging
 from collections.abc import Callable, Coroutine
 
 from tulle.errors import UserError
+from tulle.host.checks import Check
 from tulle.host.containers.ports import Ports
 from tulle.host.firewall.gateway import Routed
 from tulle.host.firewall.published_ports import loopback_access
 from tulle.host.reconcile.objects import KernelObject, restore
 from tulle.host.tasks import uncancelled
-from tulle.networks.endpoints import Endpoint
+from tulle.networks.endpoints import Change, Endpoint
 from tulle.services.addresses import Addresses
 from tulle.services.isolated_networks import IsolatedNetworks
 
@@ -32,13 +33,19 @@ class WayOut:
     ) -> None:
         self._ports, self._addresses, self._networks, self._route = ports, addresses, networks, route
         self._routed = Routed()
+        self.check = Check("the gateway of attached containers", self._route_networks)
+
+    def changed(self, change: Change) -> None:
+        """A container can also get its route when it is connected to the bridge again."""
+        if change.after is not None and _is_attached_with_route(change.after):
+            self.check.request()
 
     async def present(self, endpoint: Endpoint) -> None:
         """Lead a container out, if its default route leads to this host. Raises UserError and OSError."""
         if endpoint.engine.routed:
             await self._route_networks()
             await asyncio.to_thread(restore, loopback_access(self._ports.bridge))
-        elif endpoint.leads_out and not endpoint.engine.moves_interface:
+        elif _is_attached_with_route(endpoint):
             try:
                 await self._route_networks()
             except (UserError, OSError) as error:
@@ -47,7 +54,7 @@ class WayOut:
     async def take_over(self, was_gateway: bool) -> None:
         """Remain the gateway of containers that an earlier daemon connected."""
         ours = [one for one in self._ports.endpoints if not one.engine.moves_interface]
-        if any(one.engine.routed or one.leads_out or (was_gateway and one.ipv6) for one in ours):
+        if any(one.engine.routed or (was_gateway and one.ipv6) for one in ours):
             await self._route_networks()
 
     def describe(self) -> list[KernelObject]:
@@ -65,3 +72,7 @@ class WayOut:
         if routed != self._routed:
             await uncancelled(self._route(routed))  # the firewall would count a half of it as done
             self._routed = routed
+
+
+def _is_attached_with_route(endpoint: Endpoint) -> bool:
+    return endpoint.leads_out and not endpoint.engine.moves_interface
