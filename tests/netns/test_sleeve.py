@@ -165,7 +165,7 @@ def test_a_closed_path_takes_nothing_more(lab: Lab) -> None:
         sleeves.inside(lambda: sleeves.sleeves[2].do(ClosePath(path_id(1))))
         assert not one.pings("10.1.0.2", wait=1)
         assert sleeves.inside(sleeves.sleeves[2].counters)["sleeve_strangers"] > 0
-        assert sleeves.count(2, 1) == (0, 0, 0, 0)
+        assert sleeves.count(2, 1) == (0, 0, 0, 0, 0)
 
 
 def test_a_port_that_is_taken_is_said_plainly(lab: Lab) -> None:

@@ -1,9 +1,8 @@
 """Parses listening addresses: ``ip:port``, ``:port`` or the path of a unix socket."""
 
 import os
+from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address
-
-import msgspec
 
 from tulle.errors import UserError
 from tulle.mesh.peer_addresses import format_address, parse_ip_address, split_port
@@ -11,7 +10,8 @@ from tulle.mesh.peer_addresses import format_address, parse_ip_address, split_po
 MAX_SOCKET_PATH = 107
 
 
-class TcpAddress(msgspec.Struct, frozen=True):
+@dataclass(frozen=True, slots=True)
+class TcpAddress:
     """A TCP port of this host. ``host`` 0.0.0.0: on all IPv4 addresses; ``::``: on all addresses."""
 
     host: IPv4Address | IPv6Address
@@ -26,7 +26,8 @@ class TcpAddress(msgspec.Struct, frozen=True):
         return self.host.is_loopback
 
 
-class UnixAddress(msgspec.Struct, frozen=True):
+@dataclass(frozen=True, slots=True)
+class UnixAddress:
     """The path of a unix socket. ``group``: the id of a group whose members may also use it."""
 
     path: str

@@ -6,9 +6,8 @@ address.
 """
 
 import re
+from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address
-
-import msgspec
 
 from tulle.errors import UserError
 
@@ -23,7 +22,8 @@ _LIKE_A_PORT = re.compile(r"[^\[].*[^:]:6783\Z")
 """An IPv6 address whose end looks like the port of peers."""
 
 
-class Target(msgspec.Struct, frozen=True):
+@dataclass(frozen=True, slots=True)
+class Target:
     """A peer address as an operator writes it. ``port`` is None if it was not given."""
 
     text: str

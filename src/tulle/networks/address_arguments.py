@@ -1,16 +1,16 @@
 """Parses addresses of containers: ``[ip:]<cidr> | net:<cidr> | net:default``."""
 
 import re
+from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
-
-import msgspec
 
 from tulle.errors import UserError
 
 _THIS_NETWORK, _EVERYBODY = IPv4Network("0.0.0.0/8"), IPv4Address("255.255.255.255")
 
 
-class ManualAddress(msgspec.Struct, frozen=True):
+@dataclass(frozen=True, slots=True)
+class ManualAddress:
     """This address, with the prefix length of its subnet."""
 
     interface: IPv4Interface
@@ -19,7 +19,8 @@ class ManualAddress(msgspec.Struct, frozen=True):
         return f"ip:{self.interface}"
 
 
-class AutoAddress(msgspec.Struct, frozen=True):
+@dataclass(frozen=True, slots=True)
+class AutoAddress:
     """A free address of ``subnet``; None: of the default subnet."""
 
     subnet: IPv4Network | None = None

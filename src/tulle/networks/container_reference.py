@@ -2,8 +2,7 @@
 
 import posixpath
 import re
-
-import msgspec
+from dataclasses import dataclass
 
 from tulle.errors import UserError
 
@@ -21,7 +20,8 @@ CLIENT = "tulle:client:"
 """The beginning of the ids of laptops and phones."""
 
 
-class ContainerRef(msgspec.Struct, frozen=True):
+@dataclass(frozen=True, slots=True)
+class ContainerRef:
     """A container as the user specified it.
 
     ``id``: the key for its addresses and names, the same for all forms. ``netns_path``: the path of its

@@ -91,7 +91,7 @@ def test_superframes_arrive_whatever_came_before(kernel: Kernel, group: int) -> 
     for size in (1472, 1472, 700, 400, 1472, 8972, 270, 1472):
         sent = carry(kernel, *frames, SMALL, size=size, group=group, sent=sent)
     assert kernel.end.frames == [*frames, SMALL] * 8
-    assert kernel.end.count == (0, sent, sent, 0)
+    assert kernel.end.count == (0, sent, sent, 0, 0)
     assert kernel.together > 20
     assert kernel.whole
 
@@ -163,7 +163,7 @@ def test_an_interface_that_cannot_cut_gets_datagrams_one_by_one(kernel: Kernel) 
     frames = [tcp_superframe(DATA), tap_frame(DATA[:9000])]
     sent = carry(kernel, *frames)
     assert kernel.end.frames == frames
-    assert kernel.end.count == (0, sent, sent, 0)
+    assert kernel.end.count == (0, sent, sent, 0, 0)
     assert kernel.out.unsent == 0
     kernel.out.send_alike(DATA[:3000], 1400, kernel.there)
     kernel.receive()

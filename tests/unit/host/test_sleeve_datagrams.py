@@ -56,7 +56,7 @@ def test_superframes_arrive(keys: Keys | None, size: int, group: int, together: 
     else:
         end.take(wire.datagrams)
     assert wire_packets(end.frames) == wire_packets(frames)
-    assert end.count == (0, len(wire.datagrams), len(wire.datagrams), 0)
+    assert end.count == (0, len(wire.datagrams), len(wire.datagrams), 0, 0)
     assert outward.sent == len(wire.datagrams)
 
 
@@ -156,7 +156,7 @@ def test_truncated_lengthened_and_foreign_datagrams_are_dropped_and_counted() ->
     send(sender(other, Keys(send=b"x" * 32, receive=b"y" * 32)), SMALL)
     end.take(other.datagrams)
     assert not end.frames
-    assert end.count == (0, 0, 0, len(datagram) - HEADER.size + 1)
+    assert end.count == (0, 0, 0, len(datagram) - HEADER.size + 1, 0)
 
 
 def test_a_path_with_keys_takes_nothing_in_the_clear_and_the_other_way_round() -> None:

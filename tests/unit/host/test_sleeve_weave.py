@@ -255,7 +255,7 @@ def test_replays_and_forgeries_are_counted() -> None:
     ((datagram, _),) = here.net.sent
     for data in (datagram, datagram, datagram[:-1] + b"\0", datagram[:20]):
         there.format.take(memoryview(data), HERE)
-    assert there.path.count()[1:] == (1, 1, 3)
+    assert there.path.count()[1:4] == (1, 1, 3)
 
 
 def test_datagrams_of_nobody_and_of_closed_paths() -> None:
