@@ -1,6 +1,7 @@
 """Notifications of the real kernel."""
 
 import asyncio
+from contextlib import closing
 
 from lab.namespace import Namespace
 from netns.support import Run
@@ -26,7 +27,7 @@ def test_the_kernel_drops_what_is_not_wanted(host: Namespace, run: Run) -> None:
         heard = asyncio.Queue[bytes]()
         notifications = Notifications(ROUTING, LINKS, heard.put_nowait, lambda: None)
         notifications.accept_only(DELLINK)
-        with notifications:
+        with closing(notifications):
             return await until_removed(host, heard)
 
     assert run(listen()) == [DELLINK, DELLINK]
@@ -35,7 +36,7 @@ def test_the_kernel_drops_what_is_not_wanted(host: Namespace, run: Run) -> None:
 def test_what_arrives_during_a_pause_is_read_after_it(host: Namespace, run: Run) -> None:
     async def listen() -> list[list[int]]:
         heard = asyncio.Queue[bytes]()
-        with Notifications(ROUTING, LINKS, heard.put_nowait, lambda: None, LATER):
+        with closing(Notifications(ROUTING, LINKS, heard.put_nowait, lambda: None, LATER)):
             return [await until_removed(host, heard) for _ in range(3)]
 
     assert all(kinds.count(DELLINK) == 2 < len(kinds) for kinds in run(listen()))

@@ -141,17 +141,18 @@ class Services:
 
     def start_checks(self) -> None:
         """Start what is repeated until the daemon stops."""
-        later = [
+        for check in (
             Check("the list of containers", partial(takeover.compare_again, self.containers), INTERVAL),
             Check("the list of addresses in use", self._renew_addresses, INTERVAL),
             Check("the list of Weave Net's containers", self.weave.update, INTERVAL),
             KilledContainers(self.kernel.ports.endpoints, self.names).check,
             self.disk.check,
             self.way_out.check,
-        ]
+        ):
+            self.runner.spawn(check.run(at_once=False))
         ports = Check("the list of protected ports", self.networks.guard.forget_ports, INTERVAL)
-        for check in (*later, ports, self.shared_range.check, self.rules.check):
-            self.runner.spawn(check.run(at_once=check not in later))
+        for check in (ports, self.shared_range.check, self.rules.check):
+            self.runner.spawn(check.run())
         self.runner.spawn(self.publishing.run())
         self.runner.spawn(self.host_routes.watch())
 

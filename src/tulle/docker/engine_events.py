@@ -12,6 +12,7 @@ from typing import Protocol
 
 from tulle.docker.engine import DockerClient, EngineRefused, EngineUnreachable, Event, Summary
 from tulle.errors import Kind, UserError
+from tulle.host.checks import Check
 from tulle.host.tasks import Tasks, log_error
 
 log = logging.getLogger(__name__)
@@ -60,7 +61,8 @@ class Watch:
     async def start(self) -> None:
         """Start connecting to the engine."""
         self._tasks.spawn(self._follow_for_ever())
-        self._tasks.spawn(self._check_answers())
+        answers = Check("the state of Docker", self._check_answers, CHECK_INTERVAL)
+        self._tasks.spawn(answers.run(at_once=False))
 
     async def stop(self) -> None:
         """Stop receiving events."""
@@ -103,18 +105,16 @@ class Watch:
 
     async def _check_answers(self) -> None:
         """Notice an engine that hangs. Its events will continue if it recovers, so they are still awaited."""
-        while True:
-            await asyncio.sleep(CHECK_INTERVAL)
-            if not self.connected:
-                continue
-            try:
-                await self._engine.request("GET", "/containers/json", query={"limit": "1"}, timeout=PATIENCE)
-            except (EngineUnreachable, EngineRefused) as error:
-                if self._silence is None:
-                    log.warning("%s", error)
-                self._silence = error
-            else:
-                self._silence = None
+        if not self.connected:
+            return
+        try:
+            await self._engine.request("GET", "/containers/json", query={"limit": "1"}, timeout=PATIENCE)
+        except (EngineUnreachable, EngineRefused) as error:
+            if self._silence is None:
+                log.warning("%s", error)
+            self._silence = error
+        else:
+            self._silence = None
 
     def _is_there(self) -> bool:
         """Whether the socket exists. This check is much cheaper than a connection."""

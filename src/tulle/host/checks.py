@@ -15,6 +15,7 @@ log = logging.getLogger(__name__)
 SOON = 2.0
 """Seconds until what has failed or is unfinished is checked again."""
 _LONG = 2.0
+"""Pauses of at least so many seconds are rounded down to a whole second of the clock."""
 
 Work = Callable[[], Awaitable[float | None] | float | None]
 """May return the seconds until it is to be called again."""
@@ -23,10 +24,11 @@ Work = Callable[[], Awaitable[float | None] | float | None]
 class Check:
     """Calls ``work`` after requests, ``every`` so many seconds, when it asks for that, and after errors.
 
-    ``what`` is its subject in the log, where the same error appears once; ``expected`` ones only for
-    debugging. All requests during a call lead to one more. That comes ``settle`` seconds after the request,
-    as changes often follow each other, and at least ``pace`` seconds after the last call. The pause after
-    errors doubles up to ``longest``.
+    All requests during a call lead to one more call. A requested call waits ``settle`` seconds for further
+    changes, and comes at least ``pace`` seconds after the last one. After errors, the pause doubles from
+    ``SOON`` up to ``longest``.
+
+    ``what`` names the check in the log. A repeated error is logged once, ``expected`` ones at debug level.
     """
 
     def __init__(

@@ -13,7 +13,7 @@ from tulle.networks.host_advertisements import AddressBlock
 PAUSE = 0.05
 """Seconds between two changes of the kernel's table."""
 SETTLE = 0.003
-"""Seconds after a change, in which the request that connects a container gets its answer."""
+"""Seconds to wait after a change, so that the request that caused it is answered first."""
 _BLOCK = 256
 
 

@@ -7,6 +7,7 @@ chooses none of them.
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import closing
 from functools import partial
 from ipaddress import IPv4Network
 
@@ -62,7 +63,7 @@ class HostRoutes:
             if route_conflicts.changes_subnet(data):
                 check.request()
 
-        with Notifications(ROUTING, ROUTES, notified, check.request):
+        with closing(Notifications(ROUTING, ROUTES, notified, check.request)):
             await check.run()
 
     async def _update(self, whole: IPv4Network) -> None:

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from typing import Any, cast
-from unittest.mock import MagicMock, Mock
+from unittest.mock import Mock
 
 import pytest
 from announcements import describe
@@ -126,7 +126,7 @@ async def test_other_hosts_learn_a_new_subnet_of_this_host_at_once(
     routes = HostRoutes(networks._runner.node, "tulle", advertiser)
     monkeypatch.setattr(module, "PAUSE", 0)
     monkeypatch.setattr(module.route_conflicts, "host_routes", there.copy)
-    monkeypatch.setattr(module, "Notifications", lambda *arguments: notified.append(arguments) or MagicMock())
+    monkeypatch.setattr(module, "Notifications", lambda *arguments: notified.append(arguments) or Mock())
     monkeypatch.setattr(routes, "reserve", updated.set)
     watching = asyncio.create_task(routes.watch())
     async with asyncio.timeout(20):

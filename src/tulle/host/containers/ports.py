@@ -112,7 +112,7 @@ class Ports:
     ) -> None:
         """Start to watch, and take over the endpoints that an earlier daemon created."""
         self._applied = applied or self._applied
-        for size in (veth.MAX_GSO_SIZE, veth.SLEEVE_GSO_SIZE):  # this one follows the data path later
+        for size in (veth.MAX_GSO_SIZE, veth.SLEEVE_GSO_SIZE):  # ``set_gso_size`` corrects it later
             config = replace(self._config, gso_size=size)
             if veth.fingerprint(config) == self._applied.get(INTERFACES):
                 self._config, self.up_to_date = config, True

@@ -3,6 +3,7 @@
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import closing
 from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Interface
 from typing import Any, NamedTuple
 
@@ -39,7 +40,7 @@ class OwnAddresses:
     async def run(self) -> None:
         """Report every change, until this is cancelled."""
         check = Check("the list of this host's addresses", self._update, settle=SETTLE)
-        with Notifications(ROUTING, (ADDRESSES, IPV6_ADDRESSES), check.request, check.request):
+        with closing(Notifications(ROUTING, (ADDRESSES, IPV6_ADDRESSES), check.request, check.request)):
             check.request()  # they may have changed since ``read``
             await check.run(at_once=False)
 

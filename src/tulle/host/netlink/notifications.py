@@ -25,8 +25,8 @@ _LARGEST = 1 << 18
 _DATAGRAMS_PER_TURN = 64
 
 LATER = 0.02
-"""A ``pause`` that lasts longer than connecting a container, which causes dozens of notifications. Reading
-each at once would keep the thread that connects it from running."""
+"""Seconds of ``pause`` for readers that are in no hurry. Connecting a container causes dozens of
+notifications, and reading each at once would slow down the thread that connects it."""
 
 
 class Notifications:
@@ -60,12 +60,6 @@ class Notifications:
         is_kind = (socket_filter.EQUAL, 0, 1, socket.htons(kind))
         load = (socket_filter.LOAD_HALF, 0, 0, 4)
         socket_filter.attach(self._socket, [load, is_kind, socket_filter.TAKE, socket_filter.DROP])
-
-    def __enter__(self) -> None:
-        pass
-
-    def __exit__(self, *_error: object) -> None:
-        self.close()
 
     def close(self) -> None:
         """Stop receiving. May be called twice, and after the end of the loop."""

@@ -10,6 +10,7 @@ import logging
 import socket
 import struct
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from typing import Any
 
 import msgspec
@@ -75,7 +76,7 @@ class GroupWatch:
 
     async def run(self) -> None:
         """Watch until this is cancelled."""
-        with Notifications(ROUTING, MEMBERSHIPS, self._notified, self._check.request):
+        with closing(Notifications(ROUTING, MEMBERSHIPS, self._notified, self._check.request)):
             await self._check.run()
 
     def _notified(self, data: bytes) -> None:
