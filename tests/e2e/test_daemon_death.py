@@ -152,6 +152,7 @@ def test_names_stay_known_when_several_daemons_are_away(lab: Lab) -> None:
     assert client.resolve(name) == [address]
     time.sleep(1.5 * RESTART)
     assert client.resolve(name) == [address], "its containers still run"
+    wait_until(lambda: f"({three.short}) does not run; its containers continue" in one.view("status"))
     three.relaunch()
     lab.wait_connected(hosts)
     for host in hosts:

@@ -64,6 +64,17 @@ def test_the_kernel_encrypts(lab: Lab) -> None:
     wait_until(lambda: here.pings(address, size=FULL_SIZE, whole=True), what="a ping of full size")
 
 
+def test_a_new_daemon_recognizes_a_host_without_one(lab: Lab) -> None:
+    """The tables of the earlier daemon have only its address inside WireGuard."""
+    one, two = lab.network(2, "--password", PASSWORD)
+    two.attach(two.container("db"), "--hostname", "db")
+    wait_until(lambda: carriers(one) == carriers(two) == {"wireguard"} and saved_peers(one) == 1, 60)
+    one.kill()
+    two.kill()
+    one.relaunch()
+    wait_until(lambda: "does not run; its containers continue" in one.view("status"), 60)
+
+
 def test_frames_leave_encrypted_or_not_at_all(lab: Lab) -> None:
     """Whatever happens to the daemon, to the device and to routes; the host in the middle relays."""
     one, two, three = lab.make_hosts(3)

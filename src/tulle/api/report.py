@@ -178,10 +178,10 @@ class MulticastInterest(_Shape, frozen=True, kw_only=True):
 
 
 class UnreachableReport(_Shape, frozen=True, kw_only=True):
-    """New: a peer that was reached since this daemon started, and cannot be reached now.
+    """New: a peer whose daemon or kernel was reached since this daemon started, and is not connected now.
 
-    ``last_reached`` is RFC 3339. ``forwarding``: its kernel still transports the frames of its containers, so
-    only its daemon is not running.
+    ``last_reached`` is RFC 3339: the start of this daemon, if only the kernel was reached. ``forwarding``:
+    its kernel still transports the frames of its containers, so only its daemon is not running.
     """
 
     name: str

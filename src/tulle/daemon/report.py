@@ -81,7 +81,7 @@ def router_report(
         carrier_changes=dict(node.carrier_changes),
         counters={counter.name.lower(): count for counter, count in path.counters().items()} | sleeve,
         multicast_interests=_interests(node),
-        unreachable=_unreachable(node, now),
+        unreachable=_unreachable(node, now, started),
         awaited=_awaited(node, now, started),
         refused=mesh.problems(ProblemKind.STRANGERS, now),
         open_at="" if config.password is not None else mesh.public_address(),
@@ -251,15 +251,16 @@ def _unicast_routes(mesh: Mesh) -> list[UnicastRoute]:
     ]
 
 
-def _unreachable(node: Node, now: float) -> list[UnreachableReport]:
+def _unreachable(node: Node, now: float, started: float) -> list[UnreachableReport]:
     forwarding, wall = node.without_daemon(now), time.time()
+    away = dict.fromkeys(forwarding - node.mesh.routes.unicast_all.keys(), started) | node.last_reached()
     return [
         UnreachableReport(
             name=format_name(peer),
             last_reached=timestamp(wall - (now - reached)),
             forwarding=peer in forwarding,
         )
-        for peer, reached in sorted(node.last_reached().items())
+        for peer, reached in sorted(away.items())
     ]
 
 

@@ -9,10 +9,9 @@ from dataclasses import replace
 
 from tulle.datapath.forwarding import Forwarding
 from tulle.datapath.outages import Outage
-from tulle.datapath.sleeve.commands import (
-    UdpAddress,
-)
+from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.datapath.tables import BY_ROUTE, CarrierKind, Hop, ShortId, Tables
+from tulle.datapath.wireguard import inside_address
 from tulle.events import Log
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
@@ -20,11 +19,7 @@ from tulle.names.nameserver import Nameserver
 from tulle.node.carriers import Carriers
 from tulle.node.mesh_view import view_of
 from tulle.node.multicast import Multicast
-from tulle.node.node_events import (
-    NodeEvent,
-    UseGroups,
-    UseTables,
-)
+from tulle.node.node_events import NodeEvent, UseGroups, UseTables
 from tulle.node.outage_channel import OutageChannel
 from tulle.node.parts import Parts
 from tulle.node.shortcuts import Shortcuts
@@ -68,7 +63,7 @@ class Routing:
         """The hops of links that have just closed, perhaps only because a daemon has ended."""
         self.stale = True
         """Whether something of this host has changed, so that the tables must be computed again."""
-        self._saved_peers = {address[0]: name for name, address in parts.mesh.config.known_peers.items()}
+        self._saved_peers = _by_address(parts)
         """Names of the hosts in the tables of an earlier daemon, by IP address."""
         self._given: Tables | None = None
         """The tables that the data path has."""
@@ -131,11 +126,14 @@ class Routing:
     def without_daemon(self, now: float) -> frozenset[PeerName]:
         """Hosts whose kernel still transports frames, but which have no daemon. ``now`` is monotonic."""
         known = self._forwarding.outages.known.values()
-        return frozenset(
-            host.name
-            for host in known
-            if host.name is not None and host.answers and now < host.heard + RESTART
-        )
+        names = (self._name_of(host) for host in known if host.answers and now < host.heard + RESTART)
+        return frozenset(name for name in names if name is not None)
+
+    def _name_of(self, host: Outage) -> PeerName | None:
+        """Who a host is, also if only the tables of an earlier daemon have it."""
+        if host.name is None and host.direct is not None:
+            return self._saved_peers.get(host.direct.remote_ip)
+        return host.name
 
     def answered(self, short_id: ShortId, expects: Callable[[str], bool], now: Instant) -> None:
         """The kernel of a host without a link still transports frames, so its names are still resolved.
@@ -146,10 +144,7 @@ class Routing:
         if host is None:
             return
         self.outage_channel.answered(host)
-        name = host.name
-        if name is None and host.direct is not None:
-            name = self._saved_peers.get(host.direct.remote_ip)
-        if name is not None:
+        if (name := self._name_of(host)) is not None:
             self._names.host_alive(name, now)
 
     def renew_shortcuts(self, now: Instant) -> None:
@@ -185,3 +180,13 @@ class Routing:
         if config.password is None or config.trusts(address[0]):
             return Hop(address[0], BY_ROUTE)
         return self._shortcuts.rejoin(peer, host.short_id, UdpAddress(*address), now)
+
+
+def _by_address(parts: Parts) -> dict[str, PeerName]:
+    """The neighbours of an earlier daemon, by the addresses that their hops may have."""
+    found = {}
+    for name, (ip, _) in parts.mesh.config.known_peers.items():
+        found[ip] = name
+        if parts.wireguard_keys is not None and isinstance(key := parts.wireguard_keys.identify(name), bytes):
+            found[inside_address(key)] = name
+    return found

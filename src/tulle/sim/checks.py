@@ -215,6 +215,21 @@ class FramesPass(Operation):
 
 
 @dataclass(frozen=True, slots=True)
+class KnownToForward(Operation):
+    """Every daemon knows that the kernel of this host, which has none, still transports frames."""
+
+    is_check: ClassVar[bool] = True
+    host: int = 1
+
+    def apply(self, world: World) -> None:
+        """Check."""
+        name = world.machines[self.host].name
+        for machine in world.machines.values():
+            if (daemon := machine.daemon) and name not in daemon.node.without_daemon(daemon.now.mono):
+                raise Violation(f"h{machine.number} takes h{self.host} for gone")
+
+
+@dataclass(frozen=True, slots=True)
 class Meet(Operation):
     """Frames between these pairs of hosts pass without a relay in both directions, within so many seconds."""
 

@@ -53,7 +53,7 @@ class Kernel:
             if frame.delivery is Delivery.ROUTED and hops:
                 self._forward(frame, hops - 1)
         elif frame.ethertype == ECHO_ETHERTYPE and _is_question(frame.payload):
-            self._answer(frame, source)
+            self._answer(frame, source, relayed=hops < HOPS)
         else:
             sender = self._in_tables(source)
             arrived = ControlFrame(
@@ -61,15 +61,18 @@ class Kernel:
             )
             self._deliver(arrived.encode())
 
-    def _answer(self, question: ControlFrame, source: str) -> None:
+    def _answer(self, question: ControlFrame, source: str, relayed: bool) -> None:
+        """As ``answer_echo`` in ``host/bpf/control.h``."""
         magic, _ = _ECHO_HEAD.unpack_from(question.payload)
         payload = _ECHO_HEAD.pack(magic, _ANSWER) + question.payload[_ECHO_HEAD.size :]
         src = ShortId(self.tables.self_id or 0)
-        answer = ControlFrame(question.src, src, question.ethertype, payload, delivery=question.delivery)
-        if question.delivery is Delivery.ROUTED:
-            self._forward(answer, HOPS)
-        else:
-            self._send(source, answer, 0)
+        hop = self.tables.direct.get(question.src)
+        direct = hop is not None and hop.remote_ip == source
+        if direct or relayed:
+            delivery = Delivery.DIRECT if direct else Delivery.ROUTED
+            self._forward(
+                ControlFrame(question.src, src, question.ethertype, payload, delivery=delivery), HOPS
+            )
 
     def _forward(self, frame: ControlFrame, hops: int) -> None:
         table = self.tables.routes if frame.delivery is Delivery.ROUTED else self.tables.direct

@@ -2,7 +2,7 @@
 
 from itertools import combinations
 
-from tulle.sim.checks import AllGranted, FramesPass, NoVotes, Settle
+from tulle.sim.checks import AllGranted, FramesPass, KnownToForward, NoVotes, Settle
 from tulle.sim.operations import Block, Crash, Filter, Heal, Partition, Stall, Start, Weather
 from tulle.sim.paths import Quality
 from tulle.sim.plan import Plan
@@ -53,7 +53,7 @@ def restarts_beside_a_dead_daemon(plan: Plan) -> None:
             plan.at(down, Crash(host))
             plan.at(down + 0.3 + plan.rng.random() * 2, Start(host))
     plan.wait(20)
-    plan.do(FramesPass(broadcasts=True))
+    plan.do(FramesPass(broadcasts=True), KnownToForward(dead))
 
 
 @scenario("reboots-beside-a-dead-daemon", "S13")
