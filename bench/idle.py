@@ -7,8 +7,8 @@ machine.
 What limits the idle daemon: each second it wakes up with cold caches, to test its paths, and every four
 seconds it reads the settings that the kernel changes without a notification.
 
-What limits the restart: ``stop`` enters each container to remove the redirection of DNS, and ``launch`` to
-install it again. The released version has none in containers.
+``stop`` enters each container to remove the redirection of DNS, which the released version does not have.
+The new daemon installs it again in the background, so the last containers get it after ``launch`` returns.
 """
 
 import os

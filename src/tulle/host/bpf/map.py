@@ -144,6 +144,13 @@ class Map(RawMap, Generic[K, V]):
         for key, value in self.raw_items(self.layout.key.size, self.layout.value.size):
             yield self.layout.key.unpack(key), self.layout.value.unpack(value)
 
+    def used_items(self) -> Iterator[tuple[K, V]]:
+        """The entries of an array that are not zero, which are few of thousands."""
+        unused = bytes(self.layout.value.size)
+        for key, value in self.raw_items(self.layout.key.size, self.layout.value.size):
+            if value != unused:
+                yield self.layout.key.unpack(key), self.layout.value.unpack(value)
+
     def keys(self) -> Iterator[K]:
         """All keys, each with a system call: kernels before 5.16 have no other way for maps of prefixes."""
         key, size = None, self.layout.key.size

@@ -1,12 +1,13 @@
 """Finds containers that Weave Net connected to its bridge."""
 
 import asyncio
+import socket
 from ipaddress import IPv4Interface
 
 import msgspec
 
 from tulle.host.netlink import requests as netlink
-from tulle.host.netlink.links import list_links
+from tulle.host.netlink.links import find_link
 from tulle.host.netlink.requests import KernelRefused, Rtnl
 
 _PREFIX = "vethwepl"
@@ -27,10 +28,9 @@ async def list_weave_ports() -> list[WeavePort]:
 
 
 def _list() -> list[WeavePort]:
+    names = dict(socket.if_nameindex())
     with Rtnl() as rtnl:
-        links = list_links(rtnl)
-        names = {link.index: link.name for link in links}
-        ports = [link for link in links if link.name.startswith(_PREFIX)]
+        ports = filter(None, [find_link(rtnl, name) for name in names.values() if name.startswith(_PREFIX)])
         return [
             WeavePort(port.name, names.get(port.master, ""), _addresses(rtnl, port.peer, port.peer_namespace))
             for port in ports

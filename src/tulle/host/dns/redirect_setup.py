@@ -9,6 +9,8 @@ import hashlib
 import logging
 import os
 import socket
+from collections.abc import Sequence
+from functools import cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from pathlib import Path
 
@@ -36,7 +38,8 @@ _TO_TABLE, _UNREACHABLE = 1, 7
 _UNCHANGED = frozenset({errno.EEXIST, errno.ENOENT, errno.ESRCH, errno.EAFNOSUPPORT})
 
 _CREATE = nft.encode([nft.table("create", TABLE)])
-_REPLACE = nft.encode([*nft.removal(TABLE), nft.table("add", TABLE)])
+_REMOVE = nft.encode(nft.removal(TABLE))
+_REPLACE = [*_REMOVE, *nft.encode([nft.table("add", TABLE)])]
 
 _ROUTE_LOCALNET = "ipv4/conf/all/route_localnet"
 """Whether packets of 127.0.0.1 may use other interfaces than the loopback."""
@@ -102,10 +105,10 @@ def remove() -> None:
         nft.apply_here([nft.table("delete", _LOCALNET_BEFORE, "ip")])
     else:
         sysctl.assign(_ROUTE_LOCALNET, "0")
-    nft.apply_here(nft.removal(TABLE))
+    nft.send(_REMOVE)
+    rules = [one for family in _EVERYTHING for one in _rules(netlink.DELRULE, family)]
     with Rtnl() as rtnl:
-        rtnl.send([*_rules(netlink.DELRULE, socket.AF_INET), *_rules(netlink.DELRULE, socket.AF_INET6)])
-        rtnl.send([_loopback_route(netlink.DELROUTE)])
+        rtnl.send([*rules, _loopback_route(netlink.DELROUTE)])
 
 
 def refuse() -> None:
@@ -185,7 +188,8 @@ def _add_last_routes(interface: str, families: list[int]) -> None:
         rtnl.send(requests)
 
 
-def _rules(kind: int, family: int) -> list[Request]:
+@cache
+def _rules(kind: int, family: int) -> Sequence[Request]:
     """Routing rules after all others (the last of the kernel's own is 32767).
 
     They are not for queries that the daemon forwards from inside the container: those do not leave by our

@@ -35,7 +35,7 @@ log = logging.getLogger(__name__)
 
 RENEWAL_INTERVAL = LEASE / 3
 PARALLEL = 16
-"""Containers that are set up at the same time: replacing rules is mostly waiting."""
+"""Containers whose rules are removed at the same time: that is mostly waiting."""
 
 _NO_MAC = "00:00:00:00:00:00"
 
@@ -61,7 +61,7 @@ class Redirects:
         self._members: dict[str, Endpoint] = {}
         """The endpoints whose interface is in a container, by port."""
         self._ready: dict[str, str] = {}
-        """The references of containers with rules, by port."""
+        """The references of containers that have the rules or are about to get them, by port."""
         self._applied = applied or AppliedSettings()
         self._fingerprint = redirect_setup.fingerprint(resolver, port_53_open)
         self._by_address: dict[IPv4Address | IPv6Address, Endpoint] = {}
@@ -69,7 +69,6 @@ class Redirects:
         """The ports of containers that were probed for missing rules and have not answered."""
         self._refused: set[str] = set()
         """Those whose users want no redirection."""
-        self._limit = asyncio.Semaphore(PARALLEL)
         self._tasks = Tasks()
         self._lease: Lease | None = None
         self._missing_rules: MissingRules | None = None
@@ -91,9 +90,9 @@ class Redirects:
         found = [one for one in await list_endpoints(self._bridge) if one.container.reference]
         for endpoint in found:
             self._put(endpoint)
-        if self._applied.get(DNS) == self._fingerprint:
-            self._ready = {one.port: one.container.reference for one in found}
-        self._tasks.spawn(self._install_all(found))
+        self._ready = {one.port: one.container.reference for one in found}
+        if self._applied.get(DNS) != self._fingerprint:
+            self._tasks.spawn(self._install_all())
 
     async def stop(self) -> None:
         """End the redirection and remove it from all containers."""
@@ -108,8 +107,11 @@ class Redirects:
             lease.close()
         await _each({one.container for one in self._members.values()}, redirect_setup.remove)
 
-    async def _install_all(self, found: Iterable[Endpoint]) -> None:
-        await asyncio.gather(*map(self._add, found))
+    async def _install_all(self) -> None:
+        """One container at a time: more threads are hardly faster, and hold up the event loop."""
+        for port in list(self._members):
+            if (endpoint := self._members.get(port)) is not None:
+                await self._add(endpoint)
         self._applied.put(DNS, self._fingerprint)
 
     def locate(self, address: IPv4Address | IPv6Address) -> Endpoint | None:
@@ -146,7 +148,9 @@ class Redirects:
         if after is not None and after.index and after.container.reference:
             if after.container.namespace:  # otherwise an engine is still creating it
                 self._put(after)
-                self._tasks.spawn(self._add(after))
+                if self._ready.get(after.port) != after.container.reference:
+                    self._ready[after.port] = after.container.reference
+                    self._tasks.spawn(self._add(after))
         elif before is not None:
             self._removed(before.port)
 
@@ -156,13 +160,9 @@ class Redirects:
         self._by_address.update(dict.fromkeys(_sources(endpoint), endpoint))
 
     async def _add(self, endpoint: Endpoint) -> None:
-        """Install the rules in a container that does not have them."""
-        port, container = endpoint.port, endpoint.container
-        if self._ready.get(port) != container.reference:
-            self._ready[port] = container.reference
-            interface = self._interface(endpoint)
-            async with self._limit:
-                await self._install(port, container, lambda: self._redirect(interface))
+        await self._install(
+            endpoint.port, endpoint.container, partial(self._redirect, self._interface(endpoint))
+        )
 
     async def _install(self, port: str, container: Container, install: Callable[[], object]) -> None:
         """Install the rules, and remove them again if the container was detached meanwhile."""

@@ -166,6 +166,8 @@ def write_for_namespace(name: str, text: str, directory: Path = NETNS_DIRECTORY)
     path = _path(name, directory)
     if not _absent_or_ours(path):
         return False
+    if path.exists() and read_text(path) == text:
+        return True
     path.parent.mkdir(parents=True, exist_ok=True)
     descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=".resolv.conf-")
     try:

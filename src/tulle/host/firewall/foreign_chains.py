@@ -183,15 +183,7 @@ def needed(accepted: AcceptedTraffic, remove: bool = False) -> list[tuple[Chain,
 
 
 def _foreign_chains(bridged: Bridged | None = None) -> list[Chain]:
-    return [
-        chain
-        for chain in _all_chains(bridged)
-        if chain.table != OWN_TABLE and (_FAMILIES[chain.family], chain.hook) != ("bridge", "prerouting")
-    ]
-
-
-def _all_chains(bridged: Bridged | None) -> list[Chain]:
-    """All chains that the kernel calls for packets."""
+    """The chains of other programs that the kernel calls for packets."""
     with NftSocket() as kernel:
         listed = kernel.dump(GETCHAIN)
         return [chain for one in listed if one.family in _FAMILIES for chain in _chain(kernel, one, bridged)]
@@ -261,12 +253,14 @@ def _forward(accepted: AcceptedTraffic) -> dict[str, list[nft.Command]]:
 
 
 def _chain(kernel: NftSocket, one: Message, bridged: Bridged | None) -> Iterator[Chain]:
-    """The chain in this message, if the kernel calls it."""
+    """The chain in this message, if it is one of the ``_foreign_chains``."""
     found = dict(attributes(one.body))
     hook = _HOOKS.get(number_of(dict(attributes(found.get(CHAIN_HOOK, b""))).get(_HOOK_NUMBER, b"")))
     if hook is None or TABLE not in found or CHAIN_NAME not in found:
         return
     table, name = text_of(found[TABLE]), text_of(found[CHAIN_NAME])
+    if table == OWN_TABLE or (_FAMILIES[one.family], hook) == ("bridge", "prerouting"):
+        return
 
     def read(chain: str) -> Iterator[Step]:
         return steps(_rules(kernel, one.family, table, chain))

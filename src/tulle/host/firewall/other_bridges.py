@@ -21,7 +21,7 @@ def route_to_other_bridges(own: str) -> tuple[str, ...]:
     Returns these bridges, sorted. Blocking. Raises OSError.
     """
     with Rtnl() as rtnl:
-        bridges = {link.index: link.name for link in list_links(rtnl) if link.kind == "bridge"}
+        bridges = {link.index: link.name for link in list_links(rtnl, "bridge")}
         routes = _routes(rtnl)
         uplinks = {one.get_attr("RTA_OIF") for one in routes if one.get_attr("RTA_GATEWAY") is not None}
         wanted: dict[IPv4Network | IPv6Network, int] = {}

@@ -22,9 +22,9 @@ class Link(msgspec.Struct, frozen=True):
     kind: str = ""
 
 
-def list_links(rtnl: Rtnl) -> list[Link]:
-    """All links of the namespace."""
-    return list(map(_link, rtnl.dump(netlink.list_links())))
+def list_links(rtnl: Rtnl, kind: str = "") -> list[Link]:
+    """All links of the namespace, or those of a kind."""
+    return [one for one in map(_link, rtnl.dump(netlink.list_links(kind))) if kind in ("", one.kind)]
 
 
 def find_link(rtnl: Rtnl, name: str) -> Link | None:
