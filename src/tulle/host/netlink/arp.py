@@ -31,6 +31,9 @@ _ADVERTISEMENT = struct.Struct("!BBHI16sBB6s")
 _ADVERTISE, _OVERRIDE, _TARGET_MAC = 136, 1 << 29, 2
 _PROBES, _TIMEOUT = 2, 0.3
 """Number of ARP requests to find out who uses an address, and seconds to wait for each answer."""
+_PAUSE = 0.01
+"""Seconds until frames are sent. Whoever has asked for an address gets the answer first: copying a frame to a
+thousand ports takes as long as all the rest, and nothing else runs on that processor meanwhile."""
 _REPEAT_AFTER = 2.2
 """Seconds until other hosts get an announcement again. The first one can get lost on the way, and they drop
 it if the MAC address was just somewhere else (``MOVE_PAUSE`` in ``mac_table.h``)."""
@@ -96,7 +99,11 @@ class Announcer:
 
     def _run(self, *work: Callable[[], None]) -> None:
         self._queue.extend(work)
-        asyncio.get_running_loop().run_in_executor(None, self._run_queue)
+        asyncio.get_running_loop().call_later(_PAUSE, self._start)
+
+    def _start(self) -> None:
+        if self._queue:  # otherwise it is done, or this is closed
+            asyncio.get_running_loop().run_in_executor(None, self._run_queue)
 
     def _run_queue(self) -> None:
         """Do what is queued, unless another thread does: it would only wait for that one."""
