@@ -26,6 +26,7 @@ from tulle.host.probes.processes import programs_with
 from tulle.mesh.peername import PeerName
 from tulle.names.hostname import is_under
 from tulle.names.published_ports import LABEL, Port, Service, Target, name_of, services
+from tulle.names.short_names import some_of
 from tulle.networks.ipv6 import with_prefix
 from tulle.networks.network import Network
 from tulle.networks.settings_channel import ID_SIZE, PublishedPort, check
@@ -212,7 +213,7 @@ class Publishing:
             if one.problem and one.service.targets and self._open.has(one.port.number)
         ]
         faults += [
-            f"port {one.port} of all hosts leads to {one.service.name}, but {_some(one.service.others)}"
+            f"port {one.port} of all hosts leads to {one.service.name}, but {some_of(one.service.others)}"
             " published it, too; choose another port there"
             for one in self.status
             if one.service.others
@@ -227,7 +228,7 @@ class Publishing:
         unable = [mesh.label(one) for one in others if versions and not versions.shares_gateways(one)]
         if not unable:
             return []
-        hosts = _some(unable)
+        hosts = some_of(unable)
         return [f"published ports leave out {hosts} and the containers there: they need tulle 0.6, with eBPF"]
 
     def changed(self) -> None:
@@ -335,7 +336,3 @@ class Publishing:
             name = self._programs[inode]
             found[port] = f"the program {name} has it" if name else "a program of this host has it"
         return found
-
-
-def _some(names: Sequence[str]) -> str:
-    return ", ".join(names[:_SHOWN]) + " and others" * (len(names) > _SHOWN)
