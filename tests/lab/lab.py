@@ -5,6 +5,8 @@ import os
 import secrets
 import tempfile
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from http.client import HTTPException
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 from types import TracebackType
@@ -180,13 +182,15 @@ class Lab:
         return router
 
     def logs(self) -> str:
-        """The ends of what the daemons logged, for a failed test."""
+        """The ends of what the daemons logged, and the problems in their status, for a failed test."""
         parts = []
         for host in self.hosts:
             for log in (host.log, host.state / "tulle.log"):
                 if log.exists():
                     lines = log.read_text(errors="replace").splitlines()[-60:]
                     parts.append("\n".join((f"--- {host.short} ({host.address})", *lines)))
+            with suppress(OSError, HTTPException):  # many tests end daemons
+                parts.append(host.http("GET", "/status")[1].partition("Version:")[0].rstrip())
         return "\n".join(parts)
 
 
