@@ -120,7 +120,8 @@ class _Start:
             docker.add_driver_and_proxy(options, daemon, runner, records, services.containers, kernel.route)
             self.cleanup.push_async_callback(docker.stop)
             await docker.start()
-        services.ways.start()
+        await services.ways.start()
+        await kernel.forget_earlier_routed()
         kernel.ephemeral = False
         runner.spawn(daemon.finish_move())
         for warning in [

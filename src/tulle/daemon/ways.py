@@ -67,10 +67,8 @@ class Ways:
         self._generation = self._node.settings.generation
         self._repeated: list[Check] = []
         networks.listeners.append(self._wake)  # a gateway can wait for a network with its name
-        expected = Routed.of(self.gateways.own_subnets(), [])
-        kernel.expect_routed(expected, _USER)
-        self._routed = None if expected.networks else expected
-        """What the kernel was told; None if that is still necessary."""
+        self._routed = Routed()
+        """What the kernel was told."""
 
     def changed(self) -> None:
         """The settings of all hosts may have changed."""
@@ -88,8 +86,9 @@ class Ways:
         if isinstance(self._kernel.path, KernelPath):
             await self.gateways.update(self._kernel.path)
 
-    def start(self) -> None:
-        """Begin, after all others have said whose gateway this host is."""
+    async def start(self) -> None:
+        """Say whose gateway this host is, and begin. Raises UserError."""
+        await self._route()
         self._repeat("the list of gateways and clients", self._update)
         self._repeat("the check of gateways", lambda: self._checks.check(self.gateways.own()))
         self._repeat(
@@ -121,7 +120,7 @@ class Ways:
         self._presence.lead_to(clients, path)
         served = [*self.gateways.own_networks(), *own.values()]
         path.ways.served.apply(self._numbers({one.id: one for one in served if one.isolated}.values()))
-        await self._route(Routed.of(self.gateways.own_subnets(), []))
+        await self._route()
 
     def _numbers(self, served: Collection[Network]) -> dict[Destination, int]:
         """On which network this host finds each address. Its own containers come first."""
@@ -140,8 +139,9 @@ class Ways:
         await self._presence.let_in(own)
         return own
 
-    async def _route(self, routed: Routed) -> None:
-        if routed != self._routed:
+    async def _route(self) -> None:
+        routed = Routed.of(self.gateways.own_subnets(), [])
+        if routed != self._routed and isinstance(self._kernel.path, KernelPath):
             await self._kernel.route(routed, _USER)
             self._routed = routed
 

@@ -49,6 +49,9 @@ CHECK_INTERVAL = 4.0
 
 NO_EBPF = "this host has no eBPF, as `tulle status` explains"
 
+_EARLIER = "earlier daemon"
+"""Among the users of ``Kernel.route``."""
+
 SENDER_GRACE = 30.0
 """Seconds for which frames of a former neighbour are still accepted: it uses its old forwarding tables until
 it learns of the change."""
@@ -102,7 +105,7 @@ class Kernel:
         self.ephemeral = not bridge.adopted
         """Whether ``end`` removes everything. While the daemon starts, unless an earlier one left a
         bridge."""
-        self.was_gateway = firewall.is_gateway
+        self.was_gateway = bool(firewall.routed.networks)
         """Whether an earlier daemon had made this host the gateway of containers."""
         self.reannouncer = Reannouncer(bridge.name)
         self._plan = plan
@@ -115,7 +118,7 @@ class Kernel:
         )
         """Restores what other programs change on this machine."""
         self.full_tables = FullTables()
-        self._routed: dict[str, Routed] = {}
+        self._routed = {_EARLIER: firewall.routed}
         self._routing = asyncio.Lock()
         self._uses_sleeve = False
         self._held: Tables | None = None
@@ -207,9 +210,10 @@ class Kernel:
             if networks:
                 await asyncio.to_thread(restore, [Forwarding(self.bridge.name)])
 
-    def expect_routed(self, routed: Routed, user: str) -> None:
-        """Keep these networks if others call ``route`` before this ``user``, as they do at the start."""
-        self._routed[user] = routed
+    async def forget_earlier_routed(self) -> None:
+        """All users have said whose gateway this host is. Until then, it stays that of the earlier daemon's
+        networks. Raises UserError."""
+        await self.route(Routed(), _EARLIER)
 
     def watch_groups(self, on_change: Callable[[Joined], None]) -> None:
         """Call ``on_change`` from now on with the multicast groups that have members on this host."""

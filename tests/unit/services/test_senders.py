@@ -9,6 +9,7 @@ import pytest
 from tulle.datapath.tables import Hop, ShortId, Tables, sleeve_hop
 from tulle.errors import UserError
 from tulle.host import checks
+from tulle.host.firewall.gateway import Routed
 from tulle.services import kernel as module
 from tulle.services.kernel import Kernel
 
@@ -30,7 +31,7 @@ class Path:
 class Firewall:
     allowed: list[frozenset[str]] = field(default_factory=list)
     errors: list[Exception] = field(default_factory=list)
-    is_gateway = False
+    routed = Routed()
 
     async def set_peers(self, addresses: Any) -> None:
         if self.errors:

@@ -136,14 +136,14 @@ class Firewall:
                 raise
 
     @property
-    def is_gateway(self) -> bool:
-        """Whether this host is the gateway of any containers."""
-        return bool(self._wanted.routed.networks)
+    def routed(self) -> Routed:
+        """The networks whose gateway this host is."""
+        return self._wanted.routed
 
     @property
     def forwards(self) -> bool:
         """Whether this host forwards packets of containers."""
-        return bool(self._wanted.exposed) or self.is_gateway or self._wanted.publishes
+        return bool(self._wanted.exposed or self.routed.networks or self._wanted.publishes)
 
     async def differences(self, complete: bool) -> list[Difference]:
         """See ``reconcile.reconciler.Part``."""
