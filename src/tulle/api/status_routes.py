@@ -7,7 +7,6 @@ from aiohttp import web
 
 from tulle.api import status_tables, weave_net_columns
 from tulle.api.daemon import DaemonApi
-from tulle.api.gotemplate import render
 from tulle.api.problems import find_problems
 from tulle.api.report import to_json
 from tulle.api.responses import as_json, switch, text
@@ -65,6 +64,8 @@ class StatusRoutes:
         template = request.query.get("format")
         if template is None:
             return web.Response(body=to_json(report), content_type="application/json")
+        from tulle.api.gotemplate import render
+
         return text(await asyncio.to_thread(render, template, msgspec.to_builtins(report)))
 
     async def metrics(self, request: web.Request) -> web.Response:
