@@ -40,7 +40,7 @@ class Exposures:
         Addresses that somebody removed from the bridge meanwhile are restored. If the bridge is new, they are
         released.
         """
-        there = [one.address for one in await self._exposure.exposed()]
+        there = await self._there()
         held = self._addresses.held_by(EXPOSED_HOST)
         for interface in held:
             if interface in there:
@@ -59,7 +59,7 @@ class Exposures:
         added: list[IPv4Interface] = []
         self._waiting.append(specs)
         try:
-            there = [one.address for one in await self._exposure.exposed()]
+            there = await self._there()
             for spec in specs:
                 if isinstance(spec, ManualAddress) and spec.interface not in there:
                     await self._check(spec.interface)
@@ -81,7 +81,7 @@ class Exposures:
     ) -> None:
         """Add addresses to the bridge. ``added`` gets those that it did not have."""
         async with self._lock:
-            there = [one.address for one in await self._exposure.exposed()]
+            there = await self._there()
             held = {one.ip for one in self._addresses.held_by(EXPOSED_HOST)}
             released = [str(one) for one in interfaces if one.ip not in held]
             if released and self._addresses.default_subnet is not None:
@@ -100,7 +100,7 @@ class Exposures:
                     await self._withdraw(interface)
                 except (UserError, OSError) as error:
                     log.error("%s remains an address of this host: %s", interface, error)
-            there = [one.address for one in await self._exposure.exposed()]
+            there = await self._there()
             for one in self._addresses.held_by(EXPOSED_HOST):
                 wanted = any(self._addresses.matches(one, specs) for specs in self._waiting)
                 if one not in there and not wanted:
@@ -115,15 +115,15 @@ class Exposures:
 
     async def hide(self, specs: Sequence[AddressSpec]) -> list[IPv4Interface]:
         """Remove addresses from the host; no specs mean those of the default subnet."""
-        there = [one.address for one in await self._exposure.exposed()]
-        return await uncancelled(self._hide([one for one in there if self._addresses.matches(one, specs)]))
+        return await uncancelled(self._hide(lambda one: self._addresses.matches(one, specs)))
 
     async def hide_all(self) -> None:
         """Remove all addresses from the host."""
-        await self._hide([one.address for one in await self._exposure.exposed()])
+        await self._hide(lambda _: True)
 
-    async def _hide(self, interfaces: list[IPv4Interface]) -> list[IPv4Interface]:
+    async def _hide(self, is_meant: Callable[[IPv4Interface], bool]) -> list[IPv4Interface]:
         async with self._lock:
+            interfaces = list(filter(is_meant, await self._there()))
             for interface in interfaces:
                 await self._withdraw(interface)
         await self._addresses.saved()
@@ -137,9 +137,13 @@ class Exposures:
         try:
             await self._exposure.hide(interface)
         except (UserError, OSError):
-            if interface in [one.address for one in await self._exposure.exposed()]:
+            if interface in await self._there():
                 raise
         self._release(interface)
+
+    async def _there(self) -> list[IPv4Interface]:
+        """The addresses that the bridge has."""
+        return [one.address for one in await self._exposure.exposed()]
 
     def _release(self, interface: IPv4Interface) -> None:
         self._names.address_gone(EXPOSED_HOST, interface.ip)

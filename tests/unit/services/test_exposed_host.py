@@ -114,3 +114,10 @@ async def test_a_request_that_is_called_off_releases_only_its_own_address(
     await asyncio.wait({waiting})
     assert rig.bridge.there == [kept]
     assert rig.agree()
+
+
+async def test_of_two_commands_that_hide_an_address_only_one_has_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    rig = Rig(monkeypatch)
+    exposed = await rig.exposures.expose(ExposeRequest())
+    assert await asyncio.gather(rig.exposures.hide(()), rig.exposures.hide(())) == [exposed, []]
+    assert rig.agree()
