@@ -11,8 +11,9 @@ from lab.container import Container as Space
 from lab.namespace import Namespace
 from netns.support import MAC
 from tulle.host.containers.bridge import DEFAULT_RESOLVER
-from tulle.host.firewall import missing_routes, nft
+from tulle.host.firewall import missing_routes, nft, rules
 from tulle.host.firewall.gateway import ROUTED, UNROUTED, Gateway, Routed
+from tulle.host.firewall.nfnetlink import NftSocket
 from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.firewall.published_ports import ANY, Forward, table
 from tulle.host.firewall.rules import Exposed, FirewallConfig, OtherHosts, Wanted, whole_table
@@ -87,3 +88,17 @@ def test_networks_are_read_as_they_were_written(host: Namespace, networks: Route
         return Routed(*(nft.parse_networks(own.members(name)) for name in (ROUTED, UNROUTED)))
 
     assert host.inside(write_and_read) == networks
+
+
+def test_sets_are_read_again_only_after_changes_of_others(
+    host: Namespace, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    own, sets = OwnedTable("tulle"), rules.PEERS
+    host.inside(lambda: own.write(whole_table(PLAIN, PEERS, Wanted())))
+    host.inside(lambda: own.change_addresses(sets, [IPv4Address("10.0.0.2")], []))
+    with monkeypatch.context() as patched:
+        patched.delattr(NftSocket, "members")
+        assert host.inside(own.difference) == ""
+    host.run("nft", "flush", "set", "inet", "tulle", sets[6])
+    host.inside(lambda: own.change_addresses(sets, [IPv4Address("10.0.0.3")], []))
+    assert host.inside(own.difference) == f"had other elements in the set {sets[6]}"

@@ -78,9 +78,14 @@ class OwnedTable:
                 some = (nfnetlink.element(one.packed) for one in addresses if one.version == version)
                 the_set = nfnetlink.named_set(self._name, name)
                 messages += nfnetlink.change_elements(verb, self._number, the_set, some)
-        with self._lock:
+        with self._lock, NftSocket() as kernel:
+            before = kernel.generation()
+            was_right = before == self._compared
             self._expect_members(messages)
-            nft.send(messages)
+            kernel.change(messages)
+            after = kernel.generation()
+            if messages and was_right and int.from_bytes(after) == int.from_bytes(before) + 1:
+                self._compared = after  # nobody else has changed anything, so large sets need not be read
 
     def change_rules(self, comments: Collection[str], rules: Iterable[nft.Rule]) -> bool:
         """Remove the rules with these comments, and append others. Returns False instead if the table is not
