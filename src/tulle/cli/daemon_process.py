@@ -52,7 +52,8 @@ def start_daemon(flags: Mapping[str, Any], client: Client, log: str, secret: str
             for number in (signal.SIGTERM, signal.SIGHUP):  # as Ctrl-C: a time limit, or a closed terminal
                 if signal.getsignal(number) is signal.SIG_DFL:
                     signal.signal(number, signal.default_int_handler)
-            for warning in _wait_ready(child, client, log)["Warnings"]:
+            _wait_ready(child, client, log)
+            for warning in client.get_json("report")["Warnings"]:
                 note(f"warning: {warning}")
         except KeyboardInterrupt:
             _end(child)
@@ -107,17 +108,16 @@ def _open_log(path: str) -> Any:
         raise UserError(f"cannot write to the state directory {directory}: {reason}{hint}") from None
 
 
-def _wait_ready(child: "subprocess.Popen[bytes]", client: Client, log: str) -> Any:
-    """Returns the report of the daemon."""
+def _wait_ready(child: "subprocess.Popen[bytes]", client: Client, log: str) -> None:
     deadline = time.monotonic() + TIMEOUT
     while time.monotonic() < deadline:
         if child.poll() is not None:
             raise UserError(_final_message(child, log))
         try:
-            is_ours = client.pid() == child.pid  # and not another daemon that was launched at the same time
-            if is_ours and (report := client.get_json("report"))["Ready"]:
+            if client.pid() == child.pid:  # and not another daemon that was launched at the same time
+                client.get("status")
                 _detach(child)
-                return report
+                return
         except NotRunning:
             pass
         except Refused as error:
