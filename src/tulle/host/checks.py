@@ -5,6 +5,7 @@ Events only say that a check is due. So lost, late and repeated ones do no harm.
 
 import asyncio
 import logging
+import math
 from collections.abc import Awaitable, Callable
 
 from tulle.host.tasks import log_error
@@ -13,6 +14,8 @@ log = logging.getLogger(__name__)
 
 SOON = 2.0
 """Seconds until what has failed or is unfinished is checked again."""
+_LONG = 2.0
+"""Pauses of at least so many seconds are rounded down to a whole second of the clock."""
 
 Work = Callable[[], Awaitable[float | None] | float | None]
 """May return the seconds until it is to be called again."""
@@ -78,8 +81,13 @@ class Check:
             await self._wait(pause)
 
     async def _wait(self, seconds: float | None) -> None:
+        """Long pauses end a little earlier, at a whole second: waking up costs more than most checks."""
         loop = asyncio.get_running_loop()
-        now, timer = loop.time(), None if seconds is None else loop.call_later(seconds, self._due.set)
+        now, timer = loop.time(), None
+        if seconds is not None and seconds >= _LONG:
+            timer = loop.call_at(math.floor(now + seconds), self._due.set)
+        elif seconds is not None:
+            timer = loop.call_later(seconds, self._due.set)
         try:
             await self._due.wait()
         finally:

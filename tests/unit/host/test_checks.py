@@ -65,6 +65,12 @@ def test_a_check_runs_at_once_after_requests_and_at_its_interval() -> None:
     assert work.calls == [0, 10, 13, 23]
 
 
+def test_an_interval_ends_at_a_whole_second_and_never_late() -> None:
+    work = Work(takes=0.3)
+    play(Check("it", work, 2), 5)
+    assert work.calls == [0, 2, 4]
+
+
 def test_the_first_call_can_wait() -> None:
     work = Work()
     play(Check("it", work, 10), 15, run=lambda check: check.run(at_once=False))
