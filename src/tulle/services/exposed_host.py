@@ -31,8 +31,10 @@ class Exposures:
         self._exposure = exposure
         self._lock = asyncio.Lock()
         """Held while the addresses of the bridge change."""
-        self._waiting: list[Sequence[AddressSpec]] = []
+        self._waiting: dict[object, Sequence[AddressSpec]] = {}
         """What the requests want that are not answered yet."""
+        self._unconfirmed: set[IPv4Interface] = set()
+        """Addresses that the bridge has only because of requests that have not succeeded, or not yet."""
 
     async def adopt(self) -> None:
         """Take over the addresses that an earlier daemon gave to the host.
@@ -55,56 +57,62 @@ class Exposures:
 
     async def expose(self, request: ExposeRequest) -> list[IPv4Interface]:
         """Give the host the requested addresses; without any, one of the default subnet."""
-        specs = request.addresses or (AutoAddress(),)
-        added: list[IPv4Interface] = []
-        self._waiting.append(specs)
+        ticket = object()
+        specs = self._waiting[ticket] = request.addresses or (AutoAddress(),)
         try:
             there = await self._there()
             for spec in specs:
                 if isinstance(spec, ManualAddress) and spec.interface not in there:
                     await self._check(spec.interface)
             interfaces = [await self._addresses.obtain(EXPOSED_HOST, spec) for spec in specs]
-            if request.hostname is not None:
-                await self._names.add(EXPOSED_HOST, request.hostname, [one.ip for one in interfaces])
+            self._waiting[ticket] = list(map(ManualAddress, interfaces))
             await self._addresses.saved()
-            await uncancelled(self._add(interfaces, not request.without_masquerade, added))
+            await uncancelled(self._add(interfaces, request))
         except BaseException:
-            self._waiting.remove(specs)
-            await uncancelled(self._remove_unwanted(added))
+            del self._waiting[ticket]
+            await uncancelled(self._remove_unwanted())
             raise
-        self._waiting.remove(specs)
+        del self._waiting[ticket]
+        self._unconfirmed.difference_update(interfaces)
         self._addresses.on_changed(EXPOSED_HOST)
         return interfaces
 
-    async def _add(
-        self, interfaces: Sequence[IPv4Interface], masquerade: bool, added: list[IPv4Interface]
-    ) -> None:
-        """Add addresses to the bridge. ``added`` gets those that it did not have."""
+    async def _add(self, interfaces: Sequence[IPv4Interface], request: ExposeRequest) -> None:
+        """Give the host these addresses, and the requested name."""
         async with self._lock:
             there = await self._there()
             held = {one.ip for one in self._addresses.held_by(EXPOSED_HOST)}
             released = [str(one) for one in interfaces if one.ip not in held]
             if released and self._addresses.default_subnet is not None:
                 raise UserError(f"{released[0]} was hidden at the same time; repeat this command", 409)
+            if request.hostname is not None:
+                await self._names.add(EXPOSED_HOST, request.hostname, [one.ip for one in interfaces])
             for interface in interfaces:
                 if interface not in there:
-                    added.append(interface)
-                await self._exposure.expose(interface, masquerade)
+                    self._unconfirmed.add(interface)
+                await self._exposure.expose(interface, not request.without_masquerade)
+            await self._withdraw_unconfirmed()  # a request that has failed may have left them for this one
 
-    async def _remove_unwanted(self, added: Sequence[IPv4Interface]) -> None:
-        """Remove what a failed request has ``added``, and release what the bridge does not have, unless
-        another request wants it."""
-        async with self._lock:
-            for interface in added:
-                try:
+    async def _withdraw_unconfirmed(self) -> None:
+        """Remove what failed requests have added, unless another request wants it."""
+        for interface in sorted(self._unconfirmed):
+            try:
+                if interface in self._unconfirmed and not self._is_wanted(interface):
                     await self._withdraw(interface)
-                except (UserError, OSError) as error:
-                    log.error("%s remains an address of this host: %s", interface, error)
+            except (UserError, OSError) as error:
+                log.error("%s remains an address of this host: %s", interface, error)
+
+    async def _remove_unwanted(self) -> None:
+        """After a request has failed, also release what the bridge does not have and no request wants."""
+        async with self._lock:
+            await self._withdraw_unconfirmed()
             there = await self._there()
             for one in self._addresses.held_by(EXPOSED_HOST):
-                wanted = any(self._addresses.matches(one, specs) for specs in self._waiting)
-                if one not in there and not wanted:
+                if one not in there and not self._is_wanted(one):
                     self._release(one)
+
+    def _is_wanted(self, interface: IPv4Interface) -> bool:
+        return any(self._addresses.matches(interface, specs) for specs in self._waiting.values())
 
     async def _check(self, wanted: IPv4Interface) -> None:
         """Raise UserError if the host cannot use this address."""
@@ -146,5 +154,6 @@ class Exposures:
         return [one.address for one in await self._exposure.exposed()]
 
     def _release(self, interface: IPv4Interface) -> None:
+        self._unconfirmed.discard(interface)
         self._names.address_gone(EXPOSED_HOST, interface.ip)
         self._addresses.release(EXPOSED_HOST, interface.ip)

@@ -2,6 +2,7 @@
 
 import asyncio
 from ipaddress import IPv4Interface
+from random import Random
 from typing import Any, cast
 
 import pytest
@@ -47,9 +48,9 @@ class Bridge:
 
 class Rig:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.bridge, self.addresses = Bridge(), FakeAddresses()
+        self.bridge, self.addresses, self.names = Bridge(), FakeAddresses(), FakeNames()
         self.exposures = Exposures(
-            cast(Any, self.addresses), cast(Any, FakeNames()), cast(Any, self.bridge), lambda: ()
+            cast(Any, self.addresses), cast(Any, self.names), cast(Any, self.bridge), lambda: ()
         )
 
         async def fine(_: IPv4Interface) -> None:
@@ -121,3 +122,45 @@ async def test_of_two_commands_that_hide_an_address_only_one_has_it(monkeypatch:
     exposed = await rig.exposures.expose(ExposeRequest())
     assert await asyncio.gather(rig.exposures.hide(()), rig.exposures.hide(())) == [exposed, []]
     assert rig.agree()
+
+
+async def test_a_cancelled_request_leaves_the_address_that_another_one_gets(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    rig = Rig(monkeypatch)
+    rig.bridge.firewall.clear()
+    first, second = (asyncio.ensure_future(rig.exposures.expose(ExposeRequest())) for _ in range(2))
+    while not rig.bridge.there:  # noqa: ASYNC110
+        await asyncio.sleep(0)
+    first.cancel()
+    rig.bridge.firewall.set()
+    await asyncio.wait({first, second})
+    assert second.result() == rig.bridge.there != []
+    assert rig.agree()
+
+
+@pytest.mark.parametrize("seed", range(100))
+async def test_any_requests_at_once(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+    """Without ``hide``, the host has exactly what it was told. Names are only at addresses that it has."""
+    rig, chance, hides = Rig(monkeypatch), Random(seed), seed % 2
+    choices = [(AutoAddress(),), (ManualAddress(SECOND),), (AutoAddress(), ManualAddress(SECOND))]
+    requests: list[asyncio.Future[list[IPv4Interface]]] = []
+    for _ in range(40):
+        step, specs = chance.randrange(8), chance.choice(choices)
+        if step == 0:
+            requests.append(asyncio.ensure_future(rig.exposures.expose(ExposeRequest(specs, "host"))))
+        elif step == 1 and hides:
+            requests.append(asyncio.ensure_future(rig.exposures.hide(specs)))
+        elif step in (2, 3) and requests:
+            chance.choice(requests).cancel()
+        elif step == 4:
+            chance.choice([rig.bridge.firewall.set, rig.bridge.firewall.clear])()
+        await asyncio.sleep(0)
+    rig.bridge.firewall.set()
+    answers = await asyncio.gather(*requests, return_exceptions=True)
+    assert all(isinstance(one, list | UserError | asyncio.CancelledError) for one in answers)
+    there = set(rig.bridge.there)
+    assert set(rig.addresses.held_by(EXPOSED_HOST)) == there
+    assert {address for _, address in rig.names.known[EXPOSED_HOST]} <= {one.ip for one in there}
+    if not hides:
+        assert there == {one for answer in answers if isinstance(answer, list) for one in answer}
