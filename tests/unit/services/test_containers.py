@@ -167,6 +167,16 @@ async def test_a_name_that_the_disk_refuses_undoes_the_interface_too(rig: Rig) -
     assert rig.is_clean()
 
 
+async def test_a_repeated_detach_fails_as_long_as_the_disk_does(rig: Rig) -> None:
+    await rig.attach()
+    rig.disk_error = StorageError("disk full")
+    for _ in range(2):
+        with pytest.raises(StorageError):
+            await rig.detach()
+    rig.disk_error = None
+    assert await rig.detach() == []
+
+
 async def test_an_attach_that_fails_leaves_what_was_there_before(rig: Rig) -> None:
     await rig.attach()
     rig.ports.refusal = UserError("no")

@@ -170,6 +170,8 @@ class Containers(Settler):
         leaving = [one for one in there if whole or self.addresses.matches(one, request.addresses)]
         if leaving:
             await self.withdraw(container_id, network, leaving)
+        else:
+            await self.attachments.saved()  # this may repeat a request that the disk has refused
         return leaving
 
     async def connect(
