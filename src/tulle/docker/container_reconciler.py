@@ -137,7 +137,7 @@ class ContainerReconciler:
             log.warning("the ports of the container %s stay as they are for now: %s", found.name, error)
             return
         record = self._containers.attachments.get(found.id, SHARED)
-        if record is not None and labelled:
+        if record is not None and record.container.reference and labelled:  # it may have ended meanwhile
             complete = [f"{name}.{names.domain}" for name in labelled]
             names.publish(found.id, complete, [one.ip for one in record.addresses], found.ready)
 

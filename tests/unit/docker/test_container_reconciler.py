@@ -164,6 +164,19 @@ async def test_a_label_publishes_a_port_of_an_attached_container(rig: Rig) -> No
     assert rig.names.known[ID] == {("web.tulle.internal.", ADDRESS.ip), published}
 
 
+async def test_a_container_that_ends_while_its_label_is_read_publishes_nothing(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def get(_path: str, kind: type[Image]) -> Image:
+        await rig.containers.pause(ID)
+        return kind()
+
+    monkeypatch.setattr(rig.engine, "get", get)
+    rig.engine.labels = {"tulle.publish": "443:8443"}
+    await rig.attach()
+    assert rig.names.holders() == []
+
+
 async def test_what_ends_keeps_its_addresses_for_a_moment_but_not_its_name(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
