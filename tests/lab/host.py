@@ -206,11 +206,11 @@ class Host(Namespace):
         assert found, f"{container.name} was told {address} but has {container.addresses()}"
         return found[0]
 
-    def http(self, method: str, path: str, body: object = None) -> tuple[int, str]:
+    def http(self, method: str, path: str, body: object = None, timeout: float = 60) -> tuple[int, str]:
         """A request on the daemon's control socket: the status and the text of the answer."""
-        connection = http.client.HTTPConnection("localhost", timeout=60)
+        connection = http.client.HTTPConnection("localhost", timeout=timeout)
         connection.sock = socket.socket(socket.AF_UNIX)
-        connection.sock.settimeout(60)
+        connection.sock.settimeout(timeout)
         with contextlib.closing(connection):
             connection.sock.connect(str(self.socket_path))
             connection.request(method, path, None if body is None else json.dumps(body))

@@ -190,7 +190,7 @@ class Lab:
                     lines = log.read_text(errors="replace").splitlines()[-60:]
                     parts.append("\n".join((f"--- {host.short} ({host.address})", *lines)))
             with suppress(OSError, HTTPException):  # many tests end daemons
-                parts.append(host.http("GET", "/status")[1].partition("Version:")[0].rstrip())
+                parts.append(host.http("GET", "/status", timeout=3)[1].partition("Version:")[0].rstrip())
         return "\n".join(parts)
 
 

@@ -11,7 +11,7 @@ from lab.container import Container
 from netns.support import Run
 from tulle.host.containers.naming import find_container
 from tulle.host.containers.veth import VethConfig, attach
-from tulle.host.netlink.arp import Announcer, announcement
+from tulle.host.netlink.arp import _PAUSE, Announcer, announcement
 
 MAC = "02:00:00:00:00:07"
 ARP = 0x0806
@@ -50,6 +50,7 @@ def test_many_announcements_take_one_thread_and_keep_their_order(
             announcer._run(sent.wait)
             for address in addresses:
                 announcer.announce_once(address, MAC)
+            await asyncio.sleep(10 * _PAUSE)
             async with asyncio.timeout(60):
                 await asyncio.to_thread(int)  # other work still has threads
             sent.set()
