@@ -120,8 +120,10 @@ class _Start:
             docker.add_driver_and_proxy(options, daemon, runner, records, services.containers, kernel.route)
             self.cleanup.push_async_callback(docker.stop)
             await docker.start()
-        await services.ways.start()
-        await kernel.forget_earlier_routed()
+        has_driver = docker is not None and docker.plugin is not None
+        services.ways.start(
+            has_driver or not any(one.engine.moves_interface for one in kernel.ports.endpoints)
+        )
         kernel.ephemeral = False
         runner.spawn(daemon.finish_move())
         for warning in [

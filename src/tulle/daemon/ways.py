@@ -86,9 +86,15 @@ class Ways:
         if isinstance(self._kernel.path, KernelPath):
             await self.gateways.update(self._kernel.path)
 
-    async def start(self) -> None:
-        """Say whose gateway this host is, and begin. Raises UserError."""
-        await self._route()
+    def start(self, all_have_asked: bool) -> None:
+        """Begin. ``all_have_asked``: all others have said whose gateway this host is."""
+
+        async def take_over() -> None:
+            await self._route()
+            await self._kernel.forget_earlier_routed()
+
+        if all_have_asked:
+            self._runner.spawn(Check("the list of networks that this host leads out", take_over).finish())
         self._repeat("the list of gateways and clients", self._update)
         self._repeat("the check of gateways", lambda: self._checks.check(self.gateways.own()))
         self._repeat(
