@@ -197,6 +197,16 @@ def test_a_network_whose_addresses_docker_deals_out_on_one_host(joined: list[Eng
     assert str(taken) in refusal(two, "run", "--network", "plain", "--ip", taken, IMAGE, "true")
 
 
+def test_a_refused_network_whose_gateway_is_a_container(joined: list[Engine]) -> None:
+    one, _ = joined
+    create(one, "wide", "--subnet", "10.43.0.0/23")
+    router = start(one, "router", network="wide")
+    wait_until(lambda: one.host.knows("router") == {router})
+    assert "overlaps" in create(one, "behind", "--subnet", "10.43.0.0/22", "--gateway", router, check=False)
+    assert start(one, "next", network="wide") != router
+    assert one.host.knows("router") == {router}
+
+
 def test_options_of_a_network(joined: list[Engine]) -> None:
     one, two = joined
     create(one, "inner", "--subnet", "10.42.1.0/24", "--internal", "--opt", "tulle.mtu=1200")

@@ -162,6 +162,8 @@ class EndpointNames:
         """Replace the names of an address. Those that stay are never removed."""
         wanted = set[str]()
         for name in names:
+            if not self._ipam.is_used(address, ident):  # each name waits for the disk
+                return
             try:
                 wanted.add(complete(name, self._names.domain).lower())
                 await self._names.add(ident, name, [address])

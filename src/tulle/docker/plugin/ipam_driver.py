@@ -52,7 +52,7 @@ class Ipam:
         on_idle: Callable[[], None] | None = None,
     ) -> None:
         self._addresses, self._names = containers.addresses, containers.names
-        self._networks = containers.networks
+        self._networks, self._endpoints = containers.networks, containers.endpoints
         self._whole = whole
         self.creating: Network | None = None
         """The isolated network that we are creating in the engine, which requests its pool."""
@@ -167,18 +167,27 @@ class Ipam:
     async def free(self, address: IPv4Address) -> None:
         """Free an address of Docker's, and remove its names.
 
-        A chosen address may belong to a container that will start again; ``free_idle`` decides.
+        A chosen address may belong to a container that will start again; ``free_idle`` decides. Docker also
+        releases the gateway of a network that is refused or removed, although a container may have it.
         """
         self.ipv6.has_started(address)
         ident = self.holder(address)
-        if ident is None:
+        if ident is None or self._has_interface(address):
             return
-        await self._remove_names(ident)
         if self._on_idle is not None and ident.startswith(CHOSEN):
             self.idle.add(address)
             self._on_idle()
+            await self._remove_names(ident)
         else:
+            await self._remove_names(ident)
             self._addresses.release(ident, None)
+
+    def is_used(self, address: IPv4Address, ident: str) -> bool:
+        """Whether Docker has not released an address yet."""
+        return self.holder(address) == ident and (address not in self.idle or self._has_interface(address))
+
+    def _has_interface(self, address: IPv4Address) -> bool:
+        return any(address == each.ip for one in self._endpoints if one.index for each in one.addresses)
 
     async def set_idle(self, used: Container[IPv4Address]) -> None:
         """After a restart, find the chosen addresses that are not ``used``, and remove their names.

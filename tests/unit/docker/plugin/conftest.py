@@ -153,7 +153,10 @@ class Docker:
         """A first or another life of the plugin."""
         self.networks = NetworkRecords(self.records, self.records.kept.values(), self.daemon.default_subnet)
         services = SimpleNamespace(
-            addresses=self.daemon, names=self.daemon, networks=SimpleNamespace(addresses=self.daemon)
+            addresses=self.daemon,
+            names=self.daemon,
+            networks=SimpleNamespace(addresses=self.daemon),
+            endpoints=self.ports.endpoints,
         )
         self.ipam = Ipam(cast(Any, services), WHOLE)
         wire = InterfaceOptions("tulle", "tulle", 1376, RESOLVER)

@@ -70,6 +70,11 @@ class FakeNames:
 
     def __init__(self) -> None:
         self.known: dict[str, set[str]] = {}
+        self.ends_after: str | None = None
+        """The name during whose write Docker releases the address."""
+
+    def is_used(self, address: IPv4Address, ident: str) -> bool:
+        return self.ends_after not in self.known.get(ident, ())
 
     def holder(self, address: IPv4Address) -> str | None:
         return self.held().get(address)
@@ -274,3 +279,12 @@ async def test_names_on_an_isolated_network_are_under_its_label(engine: Any, dae
     look_at(watched, "first")
     await settled(watched)
     assert daemon.known == {"first": {"web.shop.tulle.internal.", "alias.shop.tulle.internal."}}
+
+
+async def test_a_container_that_ends_meanwhile_gets_no_more_names(
+    watched: EndpointNames, daemon: FakeNames
+) -> None:
+    daemon.ends_after = "web"
+    look_at(watched, "first")
+    await settled(watched)
+    assert "alias" not in daemon.known["first"]

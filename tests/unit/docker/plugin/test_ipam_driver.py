@@ -178,3 +178,17 @@ async def test_an_ipv6_address_alone_is_refused(
     _, pool_6 = await six(docker, "10.40.0.0/24")
     with refused("start it again"):
         await docker.call("IpamDriver.RequestAddress", PoolID=pool_6)
+
+
+@pytest.mark.parametrize("gateway", ["10.32.1.0", None], ids=["chosen", "the address of the subnet"])
+async def test_the_gateway_of_a_removed_network_stays_with_a_container_that_has_it(
+    docker: Docker, gateway: str | None
+) -> None:
+    pool = await docker.network("all")
+    docker.daemon.elsewhere |= {IPv4Address("10.32.0.0") + number for number in range(256)}
+    address = (await docker.call("IpamDriver.RequestAddress", PoolID=pool))["Address"]
+    await docker.endpoint("all", "a" * 64, address, "/run/docker/netns/a")
+    part = await docker.network("part", "10.32.0.0/23" if gateway else "10.32.1.0/24", gateway)
+    await docker.call("NetworkDriver.DeleteNetwork", NetworkID="part")
+    await docker.call("IpamDriver.ReleaseAddress", PoolID=part, Address="10.32.1.0")
+    assert (docker.daemon.addresses, docker.daemon.names_removed) == ({"10.32.1.0"}, [])
