@@ -74,7 +74,7 @@ class Connecting:
             raise UserError("the container ended while it was connected", 404)
         if not network.isolated and (request.publishes or (request.published and not self.gateways())):
             try:
-                await self._exposures.expose(ExposeRequest())  # the host needs a route to its containers
+                await self._exposures.expose(ExposeRequest(), only_new=True)  # a route to its containers
             except BaseException:
                 await self._containers.disconnect(endpoint)
                 raise

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
-from ipaddress import IPv4Interface
+from ipaddress import IPv4Address, IPv4Interface
 
 from tulle.errors import UserError
 from tulle.host import route_conflicts
@@ -55,8 +55,11 @@ class Exposures:
             if interface not in held and self._addresses.default_subnet is not None:
                 self._addresses.claim_later(EXPOSED_HOST, interface)
 
-    async def expose(self, request: ExposeRequest) -> list[IPv4Interface]:
-        """Give the host the requested addresses; without any, one of the default subnet."""
+    async def expose(self, request: ExposeRequest, only_new: bool = False) -> list[IPv4Interface]:
+        """Give the host the requested addresses; without any, one of the default subnet.
+
+        ``only_new``: those that it has keep their masquerading.
+        """
         ticket = object()
         specs = self._waiting[ticket] = request.addresses or (AutoAddress(),)
         try:
@@ -67,7 +70,7 @@ class Exposures:
             interfaces = [await self._addresses.obtain(EXPOSED_HOST, spec) for spec in specs]
             self._waiting[ticket] = list(map(ManualAddress, interfaces))
             await self._addresses.saved()
-            await uncancelled(self._add(interfaces, request))
+            await uncancelled(self._add(interfaces, request, only_new))
         except BaseException:
             del self._waiting[ticket]
             await uncancelled(self._remove_unwanted())
@@ -77,7 +80,7 @@ class Exposures:
         self._addresses.on_changed(EXPOSED_HOST)
         return interfaces
 
-    async def _add(self, interfaces: Sequence[IPv4Interface], request: ExposeRequest) -> None:
+    async def _add(self, interfaces: Sequence[IPv4Interface], request: ExposeRequest, only_new: bool) -> None:
         """Give the host these addresses, and the requested name."""
         async with self._lock:
             there = await self._there()
@@ -85,12 +88,13 @@ class Exposures:
             released = [str(one) for one in interfaces if one.ip not in held]
             if released and self._addresses.default_subnet is not None:
                 raise UserError(f"{released[0]} was hidden at the same time; repeat this command", 409)
-            if request.hostname is not None:
-                await self._names.add(EXPOSED_HOST, request.hostname, [one.ip for one in interfaces])
             for interface in interfaces:
                 if interface not in there:
                     self._unconfirmed.add(interface)
-                await self._exposure.expose(interface, not request.without_masquerade)
+                if interface in self._unconfirmed or not only_new:
+                    await self._exposure.expose(interface, not request.without_masquerade)
+            if request.hostname is not None:
+                await self._names.add(EXPOSED_HOST, request.hostname, [one.ip for one in interfaces])
             await self._withdraw_unconfirmed()  # a request that has failed may have left them for this one
 
     async def _withdraw_unconfirmed(self) -> None:
@@ -120,6 +124,20 @@ class Exposures:
             raise UserError(f"{wanted.ip} is a link-local address; choose a private address")
         await route_conflicts.check_exposed(wanted, self._exposure.bridge, self._peers())
         await self._exposure.check_unused(wanted.ip)
+
+    async def replace(self, address: IPv4Address) -> list[IPv4Interface]:
+        """Give the host another address in place of this one, with the same names and masquerading. Returns
+        it; nothing if the host does not have this one."""
+        names = [name for name, there in self._names.records_of(EXPOSED_HOST) if there == address]
+        for former in await self._exposure.exposed():
+            if former.address.ip == address and await self.hide((ManualAddress(former.address),)):
+                subnet = AutoAddress(former.address.network)
+                new = await self.expose(ExposeRequest((subnet,), without_masquerade=not former.masquerade))
+                for name in names:
+                    await self._names.add(EXPOSED_HOST, name, [one.ip for one in new])
+                return new
+        self._addresses.release(EXPOSED_HOST, address)
+        return []
 
     async def hide(self, specs: Sequence[AddressSpec]) -> list[IPv4Interface]:
         """Remove addresses from the host; no specs mean those of the default subnet."""

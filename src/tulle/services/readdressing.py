@@ -9,14 +9,12 @@ from ipaddress import IPv4Address, IPv4Interface
 
 from tulle.errors import StorageError, UserError
 from tulle.names.short_names import container_name
-from tulle.networks.address_arguments import AutoAddress, ManualAddress
 from tulle.networks.container_reference import EXPOSED_HOST
 from tulle.networks.endpoints import CNI, Endpoint
 from tulle.networks.network import Network
 from tulle.services.containers import Containers
 from tulle.services.containers.renumbering import renumber
 from tulle.services.exposed_host import Exposures
-from tulle.services.requests import ExposeRequest
 
 log = logging.getLogger(__name__)
 
@@ -73,7 +71,7 @@ class Readdressing:
 
     async def _replace(self, holder: str, address: IPv4Address) -> list[str]:
         if holder == EXPOSED_HOST:
-            return [f"this host: {address} -> {await self._replace_exposed(address)}"]
+            return [f"this host: {address} -> {new.ip}" for new in await self._exposures.replace(address)]
         found = self._find(holder, address)
         if found is None:  # nobody uses it now
             self._addresses.release(holder, address)
@@ -89,15 +87,6 @@ class Readdressing:
         name += f" on {network}" if endpoint.network.isolated else ""
         restart = "; restart it if it publishes ports" if endpoint.engine == CNI else ""
         return [f"{name}: {shown.ip} -> {new}{restart}"]
-
-    async def _replace_exposed(self, address: IPv4Address) -> IPv4Address:
-        (former,) = [one for one in self._addresses.held_by(EXPOSED_HOST) if one.ip == address]
-        names = [name for name, there in self._names.records_of(EXPOSED_HOST) if there == address]
-        await self._exposures.hide((ManualAddress(former),))
-        (new,) = await self._exposures.expose(ExposeRequest((AutoAddress(former.network),)))
-        for name in names:
-            await self._names.add(EXPOSED_HOST, name, [new.ip])
-        return new.ip
 
     def _find(self, holder: str, address: IPv4Address) -> tuple[Endpoint, IPv4Interface] | None:
         """The endpoint that has an address, and what its container sees of it."""

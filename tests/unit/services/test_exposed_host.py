@@ -27,11 +27,13 @@ class Bridge:
         self.firewall = asyncio.Event()
         self.firewall.set()
         self.stuck = False
+        self.masquerades: dict[IPv4Interface, bool] = {}
 
     async def exposed(self) -> list[Exposed]:
-        return [Exposed(one) for one in self.there]
+        return [Exposed(one, self.masquerades[one]) for one in self.there]
 
-    async def expose(self, address: IPv4Interface, _masquerade: bool) -> None:
+    async def expose(self, address: IPv4Interface, masquerade: bool) -> None:
+        self.masquerades[address] = masquerade
         if address not in self.there:
             self.there.append(address)
         await self.firewall.wait()
@@ -164,3 +166,25 @@ async def test_any_requests_at_once(monkeypatch: pytest.MonkeyPatch, seed: int) 
     assert {address for _, address in rig.names.known[EXPOSED_HOST]} <= {one.ip for one in there}
     if not hides:
         assert there == {one for answer in answers if isinstance(answer, list) for one in answer}
+
+
+async def test_the_choice_without_masquerade_stays(monkeypatch: pytest.MonkeyPatch) -> None:
+    """When a container needs the host's address, and when that must be replaced."""
+    rig = Rig(monkeypatch)
+    (first,) = await rig.exposures.expose(ExposeRequest(hostname="host", without_masquerade=True))
+    assert await rig.exposures.expose(ExposeRequest(), only_new=True) == [first]
+    assert await rig.bridge.exposed() == [Exposed(first, masquerade=False)]
+    (second,) = await rig.exposures.replace(first.ip)
+    assert await rig.bridge.exposed() == [Exposed(second, masquerade=False)]
+    assert rig.names.records_of(EXPOSED_HOST) == [("host", second.ip)]
+    await rig.exposures.hide(())
+    assert await rig.exposures.replace(second.ip) == []
+
+
+async def test_a_request_that_fails_leaves_no_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    rig = Rig(monkeypatch)
+    await rig.exposures.expose(ExposeRequest())
+    rig.bridge.refused = SECOND
+    with pytest.raises(UserError):
+        await rig.exposures.expose(ExposeRequest((AutoAddress(), ManualAddress(SECOND)), "host"))
+    assert rig.names.holders() == []
