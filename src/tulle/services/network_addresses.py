@@ -43,7 +43,7 @@ class NetworkAddresses:
     async def allocate(self, network: Network, ident: str) -> IPv4Interface:
         """A free address of a network; ``ident`` holds it until it releases all that it has."""
         await self._addresses.prime()
-        window = self._window(network)
+        window, had = self._window(network), self._addresses.held_by(ident)
         if not self._addresses.allocator.has_free(window.ring):
             share = await self._allocate_share(network, ident)
             if share is not None:
@@ -58,7 +58,7 @@ class NetworkAddresses:
                 break
             self._addresses.release(ident, held.ip)
             await self._addresses.claim(f"network:{network.id}", held)  # never allocate it again
-        await self._note(ident, held, found)
+        await self._note(ident, held, found, had)
         return found
 
     async def _allocate_share(self, network: Network, ident: str) -> IPv4Interface | None:
@@ -90,12 +90,12 @@ class NetworkAddresses:
             raise UserError(f"no container can have {address}, the first or last address of {network.range}")
         window = self._window(network)
         if window.deals(address):
-            held = window.in_ring(address)
+            held, had = window.in_ring(address), self._addresses.held_by(ident)
             try:
                 await self._addresses.claim(ident, held)
             except UserError as error:
                 raise _reworded(error, f"{held} for {ident}", found) from None
-            await self._note(ident, held, found)
+            await self._note(ident, held, found, had)
         else:
             await self._check_free(network, address)
             await self._addresses.claim(ident, found)
@@ -125,13 +125,19 @@ class NetworkAddresses:
         window = self._window(network)
         return [one.ip for one in addresses if one.ip in network.range and not window.deals(one.ip)]
 
-    async def _note(self, ident: str, held: IPv4Interface, found: IPv4Interface) -> None:
-        """Record the address itself besides the one that stands for it in the ring."""
+    async def _note(
+        self, ident: str, held: IPv4Interface, found: IPv4Interface, had: Sequence[IPv4Interface]
+    ) -> None:
+        """Record the address itself besides the one that stands for it in the ring.
+
+        If the holder ``had`` that one before, it also stands for an address on another network.
+        """
         if held.ip != found.ip:
             try:
                 await self._addresses.claim(ident, found)
             except BaseException:
-                self._addresses.release(ident, held.ip)
+                if held.ip not in (one.ip for one in had):
+                    self._addresses.release(ident, held.ip)
                 raise
 
     def _window(self, network: Network) -> Window:

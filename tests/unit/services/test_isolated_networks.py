@@ -4,12 +4,12 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from typing import Any, cast
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from announcements import describe
 
-from tulle.errors import UserError
+from tulle.errors import StorageError, UserError
 from tulle.host.route_conflicts import HostRoute
 from tulle.host.userspace.path import DataPath
 from tulle.mesh.peername import PeerName
@@ -17,6 +17,7 @@ from tulle.networks.channel import NetworkChannel
 from tulle.networks.endpoints import Container, Endpoint, Endpoints
 from tulle.networks.network import Network
 from tulle.services import host_routes as module
+from tulle.services.addresses import Addresses
 from tulle.services.advertiser import Advertiser
 from tulle.services.host_routes import HostRoutes
 from tulle.services.isolated_networks import IsolatedNetworks
@@ -148,3 +149,16 @@ def test_a_new_subnet_of_another_host_is_a_change() -> None:
     for payload in elsewhere.hosts.encode_all("weave", now()):
         here.hosts.merge("weave", payload, PeerName(77), True, now())
     assert here.generation != before
+
+
+async def test_a_failure_on_a_second_network_leaves_the_address_on_the_first(
+    networks: IsolatedNetworks, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One address of the ring stands for both."""
+    first = networks.create(Network(name="first", subnet="172.20.0.0/16"))
+    second = networks.create(Network(name="second", subnet="172.21.0.0/16"))
+    own = await networks.addresses.allocate(first, "web")
+    with monkeypatch.context() as patched, pytest.raises(StorageError):  # noqa: PT012
+        patched.setattr(Addresses, "claim", AsyncMock(side_effect=StorageError("the disk is full")))
+        await networks.addresses.allocate(second, "web")
+    assert await networks.addresses.allocate(first, "db") != own
