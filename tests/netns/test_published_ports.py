@@ -88,6 +88,24 @@ def test_no_ports_are_published_for_a_container_that_has_ended(host: Namespace, 
     assert host.run("nft", "list", "tables").stdout == ""
 
 
+def test_a_cancelled_start_leaves_no_ports(host: Namespace, run: Run) -> None:
+    """Many ports, so that they are still being written."""
+    ports = Ports(VethConfig("tulle", "tulle0"))
+    ports.endpoints.put(WEB)
+    published = PublishedPorts(ports)
+
+    async def start_and_undo() -> None:
+        start = asyncio.ensure_future(published.present(WEB, [Published(10_000, 20_000, range=300)]))
+        await asyncio.sleep(0.01)
+        start.cancel()
+        await asyncio.wait({start})
+        await published.absent(WEB.port)
+        await asyncio.get_running_loop().shutdown_default_executor()
+
+    run(start_and_undo())
+    assert host.run("nft", "list", "tables").stdout == ""
+
+
 def test_published_ports_follow_the_address_of_a_container(host: Namespace, run: Run) -> None:
     """As after `tulle join`: the former address may belong to a container of another host."""
     ports = Ports(VethConfig("tulle", "tulle0"))

@@ -20,6 +20,7 @@ from tulle.host.firewall.published_ports import ANY, FAMILIES, Forward, move_udp
 from tulle.host.netlink import sysctl
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.store import Record
+from tulle.host.tasks import uncancelled
 from tulle.names.published_ports import Port, Target
 from tulle.networks.endpoints import Endpoint
 from tulle.services.requests import Published
@@ -88,7 +89,7 @@ class PublishedPorts:
             _check(one, wanted[0])
         async with self._changing:
             self._there[endpoint.port] = wanted
-            await self._apply(endpoint.port)
+            await uncancelled(self._apply(endpoint.port))
 
     async def absent(self, port: str) -> None:
         """Withdraw the ports of a container. Raises OSError."""
