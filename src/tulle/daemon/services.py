@@ -145,7 +145,7 @@ class Services:
             Check("the list of containers", partial(takeover.compare_again, self.containers), INTERVAL),
             Check("the list of addresses in use", self._renew_addresses, INTERVAL),
             Check("the list of Weave Net's containers", self.weave.update, INTERVAL),
-            KilledContainers(self.kernel.ports.endpoints, self.names).check,
+            KilledContainers(self.containers).check,
             self.disk.check,
             self.way_out.check,
         ):

@@ -7,43 +7,57 @@ has ended if no process is in its namespace.
 import asyncio
 import os
 from contextlib import suppress
-from ipaddress import IPv4Address
 from pathlib import Path
+
+from msgspec import structs
 
 from tulle.host.checks import Check
 from tulle.host.containers import naming
-from tulle.networks.endpoints import PODMAN, Endpoints
-from tulle.services.names import Names
+from tulle.networks.endpoints import PODMAN
+from tulle.services.containers import Containers
+from tulle.services.containers.attachments import Attachment
 
 INTERVAL = 10.0
 """Seconds between two checks. One that is starting may have no processes yet."""
 
 
 class KilledContainers:
-    """Removes the names of containers without processes in two checks, until they run again.
+    """Removes the names of containers without processes in two checks, until they run again. Meanwhile the
+    names are the ``aliases`` of their record.
 
     They keep their interface, because Podman uses it again.
     """
 
-    def __init__(self, endpoints: Endpoints, names: Names) -> None:
-        self._endpoints, self._names = endpoints, names
+    def __init__(self, containers: Containers) -> None:
+        self._containers, self._names = containers, containers.names
         self._empty: set[str] = set()
-        self._removed: dict[str, list[tuple[str, IPv4Address]]] = {}
         self.check = Check("the list of killed containers", self._look, INTERVAL)
 
     async def _look(self) -> None:
-        there = {one.container.id: one.container.reference for one in self._endpoints if one.engine == PODMAN}
-        before, self._empty = (
-            self._empty,
-            await asyncio.to_thread(_without_processes, there) if there else set(),
-        )
-        for ident in (self._empty & before) - self._removed.keys():
-            self._removed[ident] = self._names.records_of(ident)
-            self._names.container_gone(ident)
-        for ident in self._removed.keys() - self._empty:
-            for name, address in self._removed.pop(ident):
-                if self._endpoints.of(ident):
-                    self._names.add_derived(ident, name, [address])
+        ours = (one.container for one in self._containers.endpoints if one.engine == PODMAN)
+        there, before = {one.id: one.reference for one in ours}, self._empty
+        self._empty = await asyncio.to_thread(_without_processes, there) if there else set()
+        for ident in there:
+            for record in self._containers.attachments.of(ident):
+                if ident not in self._empty:
+                    self._give_names(record)
+                elif ident in before:
+                    self._take_names(record)
+
+    def _take_names(self, record: Attachment) -> None:
+        ident, ips = record.container.id, [one.ip for one in record.addresses]
+        if names := [one for one in self._names.records_of(ident) if one[1] in ips]:
+            aliases = tuple(dict.fromkeys([*record.aliases, *names]))
+            self._containers.attachments.put(structs.replace(record, aliases=aliases))
+            for address in ips:
+                self._names.address_gone(ident, address)
+
+    def _give_names(self, record: Attachment) -> None:
+        if record.aliases:
+            for name, address in record.aliases:
+                if address in (one.ip for one in record.addresses):
+                    self._names.add_derived(record.container.id, name, [address])
+            self._containers.attachments.put(structs.replace(record, aliases=()))
 
 
 def _without_processes(references: dict[str, str]) -> set[str]:
