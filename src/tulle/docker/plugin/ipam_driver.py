@@ -52,7 +52,7 @@ class Ipam:
         on_idle: Callable[[], None] | None = None,
     ) -> None:
         self._addresses, self._names = containers.addresses, containers.names
-        self._networks, self._endpoints = containers.networks, containers.endpoints
+        self._networks, self._ports = containers.networks, containers.ports
         self._whole = whole
         self.creating: Network | None = None
         """The isolated network that we are creating in the engine, which requests its pool."""
@@ -171,8 +171,11 @@ class Ipam:
         releases the gateway of a network that is refused or removed, although a container may have it.
         """
         self.ipv6.has_started(address)
+        ports = self._ports_with(address)
+        if ports and not ports.isdisjoint(await self._ports.in_containers()):
+            return
         ident = self.holder(address)
-        if ident is None or self._has_interface(address):
+        if ident is None:
             return
         if self._on_idle is not None and ident.startswith(CHOSEN):
             self.idle.add(address)
@@ -184,10 +187,11 @@ class Ipam:
 
     def is_used(self, address: IPv4Address, ident: str) -> bool:
         """Whether Docker has not released an address yet."""
-        return self.holder(address) == ident and (address not in self.idle or self._has_interface(address))
+        return self.holder(address) == ident and (address not in self.idle or bool(self._ports_with(address)))
 
-    def _has_interface(self, address: IPv4Address) -> bool:
-        return any(address == each.ip for one in self._endpoints if one.index for each in one.addresses)
+    def _ports_with(self, address: IPv4Address) -> set[str]:
+        """Also of containers that have ended while no daemon ran."""
+        return {one.port for one in self._ports.endpoints for each in one.addresses if each.ip == address}
 
     async def set_idle(self, used: Container[IPv4Address]) -> None:
         """After a restart, find the chosen addresses that are not ``used``, and remove their names.

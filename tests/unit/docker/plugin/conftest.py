@@ -156,7 +156,7 @@ class Docker:
             addresses=self.daemon,
             names=self.daemon,
             networks=SimpleNamespace(addresses=self.daemon),
-            endpoints=self.ports.endpoints,
+            ports=self.ports,
         )
         self.ipam = Ipam(cast(Any, services), WHOLE)
         wire = InterfaceOptions("tulle", "tulle", 1376, RESOLVER)

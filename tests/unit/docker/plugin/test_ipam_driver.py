@@ -188,7 +188,17 @@ async def test_the_gateway_of_a_removed_network_stays_with_a_container_that_has_
     docker.daemon.elsewhere |= {IPv4Address("10.32.0.0") + number for number in range(256)}
     address = (await docker.call("IpamDriver.RequestAddress", PoolID=pool))["Address"]
     await docker.endpoint("all", "a" * 64, address, "/run/docker/netns/a")
+    docker.ports.taken.add(docker.at("a" * 64).port)
     part = await docker.network("part", "10.32.0.0/23" if gateway else "10.32.1.0/24", gateway)
     await docker.call("NetworkDriver.DeleteNetwork", NetworkID="part")
     await docker.call("IpamDriver.ReleaseAddress", PoolID=part, Address="10.32.1.0")
     assert (docker.daemon.addresses, docker.daemon.names_removed) == ({"10.32.1.0"}, [])
+
+
+async def test_an_interface_outside_of_containers_keeps_no_address(docker: Docker) -> None:
+    """Its container has ended while no daemon ran."""
+    pool = await docker.network("all")
+    address = (await docker.call("IpamDriver.RequestAddress", PoolID=pool))["Address"]
+    await docker.endpoint("all", "a" * 64, address, "/run/docker/netns/a")
+    await docker.call("IpamDriver.ReleaseAddress", PoolID=pool, Address=address)
+    assert docker.daemon.addresses == set()
