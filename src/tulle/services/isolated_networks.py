@@ -117,8 +117,8 @@ class IsolatedNetworks:
     async def make(self, wanted: NetworkRequest) -> Network:
         """Create the network that a request describes. Raises UserError."""
         if wanted.subnet is not None:
-            check_apart(wanted.subnet, self.all())
             await self.check_subnet(wanted.subnet)
+            check_apart(wanted.subnet, self.all())
         return self.create(
             Network(
                 name=wanted.name,

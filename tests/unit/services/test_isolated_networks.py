@@ -162,3 +162,11 @@ async def test_a_failure_on_a_second_network_leaves_the_address_on_the_first(
         patched.setattr(Addresses, "claim", AsyncMock(side_effect=StorageError("the disk is full")))
         await networks.addresses.allocate(second, "web")
     assert await networks.addresses.allocate(first, "db") != own
+
+
+async def test_of_two_networks_with_one_subnet_at_once_only_one_is_made(networks: IsolatedNetworks) -> None:
+    requests = [
+        networks.make(NetworkRequest(name=name, subnet=IPv4Network("198.18.7.0/24"))) for name in "ab"
+    ]
+    answers = await asyncio.gather(*requests, return_exceptions=True)
+    assert {type(one) for one in answers} == {Network, UserError}
