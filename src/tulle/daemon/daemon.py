@@ -32,6 +32,7 @@ from tulle.engines.plugins import Plugins
 from tulle.errors import StorageError, UserError
 from tulle.host.dns.server import DnsServer
 from tulle.host.store import Record
+from tulle.host.tasks import uncancelled
 from tulle.networks import options as network_options
 from tulle.networks.container_reference import (
     EXTERNAL,
@@ -314,7 +315,7 @@ class Daemon:
             if not force and self.ipam.shares_range():
                 await self._disk.check_room()
             await self._containers.detach_all()
-            await self._kernel.ports.remove_all()
+            await uncancelled(self._kernel.ports.remove_all())
             await self.exposures.hide_all()
             await self._hand_over(force)
         await self.members.leave()
