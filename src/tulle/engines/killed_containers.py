@@ -7,6 +7,7 @@ has ended if no process is in its namespace.
 import asyncio
 import os
 from contextlib import suppress
+from itertools import filterfalse
 from pathlib import Path
 
 from msgspec import structs
@@ -37,7 +38,7 @@ class KilledContainers:
         ours = (one.container for one in self._containers.endpoints if one.engine == PODMAN)
         there, before = {one.id: one.reference for one in ours}, self._empty
         self._empty = await asyncio.to_thread(_without_processes, there) if there else set()
-        for ident in there:
+        for ident in filterfalse(self._containers.ports.locks.taken, there):
             for record in self._containers.attachments.of(ident):
                 if ident not in self._empty:
                     self._give_names(record)
