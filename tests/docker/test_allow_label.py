@@ -188,3 +188,15 @@ def test_an_open_network_does_not_pass_for_a_closed_one(lab: Lab) -> None:
     engine.docker("rm", "db")
     engine.docker("network", "rm", "shop")
     wait_until(lambda: "cannot become closed" not in engine.host.view("status"))
+
+
+def test_the_rules_of_attach_also_count_on_networks_of_docker(engine: Engine) -> None:
+    engine.docker("network", "create", "-d", "tulle", "--ipam-driver", "tulle", "both")
+    engine.run("twice", options=["--network", "both", "--stop-timeout", "0"])
+    engine.run("beside", options=["--network", "both", "--stop-timeout", "0"])
+    ping = ("sh", "-c", f"ping -c 1 -W 1 {address_of(engine, 'twice')} >/dev/null && echo yes")
+    wait_until(lambda: engine.inside("beside", *ping, check=False) == "yes")
+    engine.host.tulle("attach", "--allow", "web:80", "twice")
+    assert engine.inside("beside", *ping, check=False) == ""
+    engine.docker("rm", "--force", "twice", "beside")
+    engine.docker("network", "rm", "both")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from lab import Host, Lab, wait_until
+from lab import Container, Host, Lab, wait_until
 from lab.podman import NewPodmanHost, PodmanHost, missing
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(missing()), reason=missing())]
@@ -221,6 +221,41 @@ def test_podman_with_netavark(lab: Lab) -> None:
     assert "tulle-ports" in one.run("nft", "list", "tables").stdout
     one.tulle("reset", "--force")
     wait_until(lambda: "tulle" not in one.run("nft", "list", "tables").stdout, what="nothing is left")
+
+
+def test_rules_and_ports_stay_when_a_user_attaches_it_too(lab: Lab) -> None:
+    """And when its interface is removed while no daemon runs."""
+    one, two = lab.host(kind=NewPodmanHost), lab.host()
+    one.launch()
+    two.launch(one)
+    lab.wait_connected([one, two])
+    two.tulle("network", "create", "shop")
+    wait_until(lambda: "shop" in one.tulle("network", "ls"))
+    friend, stranger = two.container("friend"), two.container("stranger")
+    for box, name in ((friend, "friend"), (stranger, "stranger")):
+        for network in ((), ("--network", "shop")):
+            two.attach(box, "--hostname", name, *network)
+    one.start_container(
+        "db", "--network", "tulle", "--label", "tulle.allow=friend, outside:80", "-p", "8080:80"
+    )
+    one.podman("exec", "-d", "db", "sh", "-c", SERVER)
+    addresses = [*one.knows("db"), one.tulle("attach", "--network", "shop", "db").strip()]
+
+    def accepts_only(allowed: Container, refused: Container) -> None:
+        for address in addresses:
+            wait_until(lambda address=address: allowed.pings(address, wait=1), what=f"{address} answers")
+            assert not refused.pings(address, wait=0.3)
+        wait_until(lambda: port_answers(one, one.address, 8080), what="its port is published")
+
+    accepts_only(friend, stranger)
+    one.kill()
+    ports = json.loads(one.run("ip", "-json", "link").stdout)
+    for port in (each["ifname"] for each in ports if one.inspect("db")["Id"] in each.get("ifalias", "")):
+        one.ip(f"link delete {port}")
+    one.relaunch()
+    accepts_only(friend, stranger)
+    one.tulle("attach", "--allow", "stranger, outside:80", "db")
+    accepts_only(stranger, friend)
 
 
 @pytest.mark.parametrize("lab", ["46"], indirect=True)

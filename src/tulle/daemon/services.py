@@ -19,7 +19,7 @@ from tulle.host.containers.applied_settings import AppliedSettings
 from tulle.host.dns import resolv_conf
 from tulle.host.reconcile.reconciler import KernelObjects
 from tulle.host.store import Record
-from tulle.networks.endpoints import Endpoint
+from tulle.networks.endpoints import Endpoint, id_in
 from tulle.services.access_rules import AccessRules
 from tulle.services.addresses import Addresses
 from tulle.services.advertiser import Advertiser
@@ -131,7 +131,8 @@ class Services:
         names_lost = self.disk.store.lost or self.shared_range.lost
         await takeover.take_over(containers, applied, names_lost, not no_dns and names_were_off(records))
         self.runner.node.keep(Save(*names_record(off=no_dns)))
-        self.rules.forget_ended({one.container.id for one in containers.attachments})
+        expected = [(one.container.id, id_in(one.engine_network)) for one in containers.attachments]
+        self.rules.forget_ended({ident for both in expected for ident in both})
         self.advertiser.start()
         for part in (containers, containers.published, KernelObjects(self.way_out.describe)):
             kernel.reconciler.add(part)

@@ -89,9 +89,9 @@ class Endpoint:
     ``port`` is the name of its port on the bridge, which identifies it, and ``index`` the interface index of
     that; 0 if somebody has removed the interface. ``interface`` and ``mac`` belong to the container's end;
     ``interface`` is empty if the engine names it. ``addresses`` are those that were allocated to it.
-    ``engine_network``: the id of the network in Docker, or of the container in CNI and Podman. ``ipv6``: it
-    also has the IPv6 addresses that follow from ``addresses``. ``leads_out``: its default route for IPv6
-    leads to this host, or will; that is not stored.
+    ``engine_network``: the id of the network in Docker, or of the container in CNI and Podman, also where a
+    user has attached it. ``ipv6``: it also has the IPv6 addresses that follow from ``addresses``.
+    ``leads_out``: its default route for IPv6 leads to this host, or will; that is not stored.
     """
 
     container: Container

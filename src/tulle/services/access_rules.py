@@ -19,7 +19,7 @@ from tulle.host.userspace.path import DataPath
 from tulle.host.vxlan.anti_spoofing import RuleState
 from tulle.host.vxlan.device import KernelPath
 from tulle.networks.container_reference import is_engine_id
-from tulle.networks.endpoints import Change, Endpoint, Endpoints, id_in
+from tulle.networks.endpoints import Change, Container, Endpoint, Endpoints, id_in
 from tulle.networks.rules import LABEL, MOST_PERMITS, Permit, Rules, format_rules, parse_rules, permits
 from tulle.services.node_runner import NodeRunner
 from tulle.services.requests import AttachRequest
@@ -70,7 +70,7 @@ class AccessRules:
         """The id under which the rules of an endpoint are stored; "" until Docker has named its container."""
         if endpoint.engine.moves_interface:
             return self._owners.get(endpoint.port) or self.stored.owners.get(endpoint.port, "")
-        return _ident(endpoint.container.id, endpoint.engine_id)
+        return _ident(endpoint.container.id, id_in(endpoint.engine_network))
 
     def rules_at(self, endpoint: Endpoint) -> Rules | None:
         """The rules of an endpoint; None: it accepts everybody on its network."""
@@ -107,16 +107,26 @@ class AccessRules:
         self._check_enforced()
         text = format_rules(parse_rules(request.allow))
         ident = _ident(request.container.id, id_in(request.attachment))
-        before, there = self.stored.get(ident), partial(self._endpoints.of, request.container.id)
-        if request.engine.routed:
-            given = structs.replace(before, label=text)
-        else:
-            given = structs.replace(before, command=text, in_docker=request.engine.keeps_addresses)
-        self._set(ident, given, there())
+        field, before = "label" if request.engine.routed else "command", self.stored.get(ident)
+        beside = self._endpoints.beside(Container("", request.namespace, "")) if request.namespace else []
+        of_docker = [one.port for one in beside if one.engine.moves_interface]
+        self._owners.update(dict.fromkeys(of_docker, ident))
+
+        def put(value: str | None) -> None:
+            now = self.stored.get(ident)
+            ports = tuple(dict.fromkeys([*now.ports, *of_docker]))
+            given = structs.replace(
+                now, in_docker=request.engine.keeps_addresses, ports=ports, **{field: value}
+            )
+            there = filter(None, map(self._endpoints.at, of_docker))
+            self._set(ident, given, [*self._endpoints.of(request.container.id), *there])
+
+        put(text)
         try:
             yield
         except BaseException:
-            self._set(ident, before, there())
+            if getattr(self.stored.get(ident), field) == text:  # otherwise a command has replaced them
+                put(getattr(before, field))
             raise
 
     def command(self, endpoint: Endpoint, in_docker: str, rules: Rules | None) -> None:
@@ -206,10 +216,12 @@ class AccessRules:
         given = self.stored.get(ident)
         if given.in_docker:
             return
+        running = set(map(self.owner, self._endpoints))
+        if ident in running:  # it was started again before its former interface was gone
+            return
         if given.command is None or not is_engine_id(ident):
             self.forget(ident)
             return
-        running = set(map(self.owner, self._endpoints))
         kept = [one for one, its in self.stored.all().items() if not its.in_docker and one not in running]
         for oldest in kept[:-MOST_KEPT]:
             self.forget(oldest)

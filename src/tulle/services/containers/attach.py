@@ -38,12 +38,13 @@ class Containers(Settler):
         ENGINES.setdefault(request.engine.name, request.engine)  # the record has only its name
         ref, network = request.container, self.network(request.network)
         container = naming.expect_container(ref.reference, ref.id)
-        name = next(iter(request.names or ()), "")
-        container = replace(container, name=name, namespace=request.namespace)
         subnet = network.range if network.isolated else self.addresses.default_subnet
         specs = chosen_addresses(request.addresses, subnet) or [AutoAddress()]
         async with self.ports.locks.of(ref.id):
             await self._end_former(container)
+            request = self._as_in_its_engine(request)
+            name = next(iter(request.names or ()), "")
+            container = replace(container, name=name, namespace=request.namespace)
             with self.with_rules(request):
                 return await self._attach(request, container, network, specs)
 
@@ -63,6 +64,13 @@ class Containers(Settler):
             if request.engine == NAMESPACE:  # others write the files of their containers
                 self.files.write(request, addresses)
         return addresses
+
+    def _as_in_its_engine(self, request: AttachRequest) -> AttachRequest:
+        """A container of Podman or CNI has its names and its id, and so its rules, on all networks."""
+        for record in self.attachments.of(request.container.id) if request.engine == NAMESPACE else ():
+            if record.engine_network:
+                return replace(request, attachment=record.engine_network, names=record.names)
+        return request
 
     async def _end_former(self, container: Container) -> None:
         """End the former container with the same name, of which only a process may be left."""
@@ -145,8 +153,13 @@ class Containers(Settler):
             for record in self.attachments.of(container_id):
                 zone = self.networks.zone(self.networks.with_id(record.network))
                 names = tuple(name if one == former else one for one in record.names)
+                end = f"{zone}." if zone else f".{self.names.domain}"
+                new = {f"{former}{end}".lower(): name + end}
+                aliases = tuple((new.get(one.lower(), one), at) for one, at in record.aliases)
                 container = replace(record.container, name=name)
-                self.attachments.put(structs.replace(record, names=names, container=container))
+                self.attachments.put(
+                    structs.replace(record, names=names, aliases=aliases, container=container)
+                )
                 self.names.rename(container_id, former + zone, name + zone)
             for endpoint in self.endpoints.of(container_id):
                 await self.ports.describe(replace(endpoint, container=replace(endpoint.container, name=name)))

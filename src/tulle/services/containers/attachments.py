@@ -76,18 +76,22 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """The record after this request, for which the container gets these addresses."""
         known = before or cls(container=container)
         own = (request.container.hostname,) if request.container.hostname is not None else ()
-        chosen = {one.interface for one in request.addresses if isinstance(one, ManualAddress)}
+        manual = {one.interface for one in request.addresses if isinstance(one, ManualAddress)}
         there = tuple(dict.fromkeys([*known.addresses, *addresses]))
+        chosen = tuple(one for one in there if one in manual or one in known.chosen)
+        hostname = request.hostname or known.hostname
+        if known.kind.routed:  # a user adds something to what the engine has asked for
+            return msgspec.structs.replace(known, addresses=there, chosen=chosen, hostname=hostname)
         return cls(
             container=container,
             network=network_key(network),
             addresses=there,
-            chosen=tuple(one for one in there if one in chosen or one in known.chosen),
+            chosen=chosen,
             interface=request.interface or known.interface,
             mac=known.mac,
             engine=request.engine.name,
             engine_network=request.attachment,
-            hostname=request.hostname or known.hostname,
+            hostname=hostname,
             names=own if request.names is None else request.names,
             aliases=known.aliases,
             without_dns=request.without_dns,
