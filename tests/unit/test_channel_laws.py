@@ -181,6 +181,8 @@ class Versions(OfChannel):
 class Settings(OfChannel):
     """What users set on all hosts, and remove again."""
 
+    added = 0
+
     def make(self, name: PeerName) -> SettingsChannel:
         return SettingsChannel()
 
@@ -189,7 +191,8 @@ class Settings(OfChannel):
         if setting in channel.all():
             channel.remove(setting)
         else:
-            channel.add(chance.randbytes(ID_SIZE), setting)
+            self.added += 1  # ids are never used twice, but Hypothesis repeats random bytes
+            channel.add(chance.randbytes(1) + self.added.to_bytes(ID_SIZE - 1), setting)
         return self.everything(channel)
 
 
