@@ -8,7 +8,7 @@ addresses of a name in them have changed. A new endpoint that may get rules acce
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence, Set
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 
 from msgspec import structs
@@ -53,6 +53,8 @@ class AccessRules:
         """Whether Docker names the container of each new endpoint."""
         self._owners: dict[str, str] = {}
         """The containers that Docker has named since the start, by port."""
+        self._starting: list[str] = []
+        """The containers whose request has brought rules, and that may have no endpoint yet."""
         self._seen: set[str] = set()
         """Ports whose rules were known since the start."""
         self._ruled: dict[str, Rules] = {}
@@ -101,33 +103,41 @@ class AccessRules:
     @contextmanager
     def requested(self, request: AttachRequest) -> Iterator[None]:
         """Give a container the rules of a request, and after an error those from before. Raises UserError."""
-        if request.allow is None:
+        with ExitStack() as given:
+            if request.allow is not None:
+                self._check_enforced()
+                text = format_rules(parse_rules(request.allow))
+                idents = {_ident(request.container.id, id_in(request.attachment))}
+                if not request.engine.routed:  # interfaces from before an engine came have another owner
+                    idents.update(map(self.owner, self._endpoints.of(request.container.id)))
+                for ident in sorted(idents):
+                    given.enter_context(self._giving(ident, text, request))
             yield
-            return
-        self._check_enforced()
-        text = format_rules(parse_rules(request.allow))
-        ident = _ident(request.container.id, id_in(request.attachment))
+
+    @contextmanager
+    def _giving(self, ident: str, text: str, request: AttachRequest) -> Iterator[None]:
         field, before = "label" if request.engine.routed else "command", self.stored.get(ident)
-        beside = self._endpoints.beside(Container("", request.namespace, "")) if request.namespace else []
+        beside = self._endpoints.beside(Container("", request.namespace, ""))
         of_docker = [one.port for one in beside if one.engine.moves_interface]
         self._owners.update(dict.fromkeys(of_docker, ident))
 
         def put(value: str | None) -> None:
-            now = self.stored.get(ident)
+            now, in_docker = self.stored.get(ident), request.engine.keeps_addresses
             ports = tuple(dict.fromkeys([*now.ports, *of_docker]))
-            given = structs.replace(
-                now, in_docker=request.engine.keeps_addresses, ports=ports, **{field: value}
-            )
+            given = structs.replace(now, in_docker=in_docker, ports=ports, **{field: value})
             there = filter(None, map(self._endpoints.at, of_docker))
             self._set(ident, given, [*self._endpoints.of(request.container.id), *there])
 
-        put(text)
+        self._starting.append(ident)
         try:
+            put(text)
             yield
         except BaseException:
             if getattr(self.stored.get(ident), field) == text:  # otherwise a command has replaced them
                 put(getattr(before, field))
             raise
+        finally:
+            self._starting.remove(ident)
 
     def command(self, endpoint: Endpoint, in_docker: str, rules: Rules | None) -> None:
         """Replace the rules of a container; None: by those of its label. ``in_docker`` is its id there.
@@ -216,7 +226,7 @@ class AccessRules:
         given = self.stored.get(ident)
         if given.in_docker:
             return
-        running = set(map(self.owner, self._endpoints))
+        running = {*self._starting, *map(self.owner, self._endpoints)}
         if ident in running:  # it was started again before its former interface was gone
             return
         if given.command is None or not is_engine_id(ident):

@@ -69,7 +69,7 @@ class Containers(Settler):
         """A container of Podman or CNI has its names and its id, and so its rules, on all networks."""
         for record in self.attachments.of(request.container.id) if request.engine == NAMESPACE else ():
             if record.engine_network:
-                return replace(request, attachment=record.engine_network, names=record.names)
+                return replace(request, attachment=record.engine_network, names=record.names or None)
         return request
 
     async def _end_former(self, container: Container) -> None:
@@ -105,7 +105,8 @@ class Containers(Settler):
             given = [one.mac for one in others if mac_bytes(one.mac).startswith(SHARED_PREFIX)]
             wanted = structs.replace(wanted, mac=chosen_mac(request.mac, network, [following, *given]) or "")
         self.attachments.put(wanted)
-        self.register_names(wanted, network, request.hostname, addresses)
+        if not request.without_dns:
+            self.register_names(wanted, network, request.hostname, addresses)
         return addresses
 
     async def _obtain(
