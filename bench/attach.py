@@ -3,6 +3,9 @@
 Run as root: ``python bench/attach.py [FEW MANY ROUNDS]``. Measured are the HTTP request and the command, on
 one host with few and with many containers. All ways take turns, so that the load of the machine affects them
 alike.
+
+The daemon announces a new address to all containers after its answer, which ``ip`` does not do at all. That
+is not in the time of ``attach``, and a part of it is in that of the ``detach`` that follows.
 """
 
 import http.client
