@@ -131,8 +131,9 @@ class Services:
         names_lost = self.disk.store.lost or self.shared_range.lost
         await takeover.take_over(containers, applied, names_lost, not no_dns and names_were_off(records))
         self.runner.node.keep(Save(*names_record(off=no_dns)))
-        expected = [(one.container.id, id_in(one.engine_network)) for one in containers.attachments]
-        self.rules.forget_ended({ident for both in expected for ident in both})
+        ids = {one.container.id for one in containers.attachments}
+        ids_in_engines = {id_in(one.engine_network) for one in containers.attachments}
+        self.rules.forget_ended(ids | ids_in_engines)
         self.advertiser.start()
         for part in (containers, containers.published, KernelObjects(self.way_out.describe)):
             kernel.reconciler.add(part)

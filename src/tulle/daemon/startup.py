@@ -121,9 +121,8 @@ class _Start:
             self.cleanup.push_async_callback(docker.stop)
             await docker.start()
         has_driver = docker is not None and docker.plugin is not None
-        services.ways.start(
-            has_driver or not any(one.engine.moves_interface for one in kernel.ports.endpoints)
-        )
+        needs_driver = any(one.engine.moves_interface for one in kernel.ports.endpoints)
+        services.ways.start(keep_earlier=needs_driver and not has_driver)
         kernel.ephemeral = False
         runner.spawn(daemon.finish_move())
         for warning in [

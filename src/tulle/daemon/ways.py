@@ -86,15 +86,18 @@ class Ways:
         if isinstance(self._kernel.path, KernelPath):
             await self.gateways.update(self._kernel.path)
 
-    def start(self, all_have_asked: bool) -> None:
-        """Begin. ``all_have_asked``: all others have said whose gateway this host is."""
+    def start(self, keep_earlier: bool) -> None:
+        """Begin, after the other users of ``Kernel.route`` have named their networks.
+
+        ``keep_earlier``: one of them is turned off, so the networks of the earlier daemon stay routed.
+        """
 
         async def take_over() -> None:
             await self._route()
             await self._kernel.forget_earlier_routed()
 
-        if all_have_asked:
-            self._runner.spawn(Check("the list of networks that this host leads out", take_over).finish())
+        if not keep_earlier:
+            self._runner.spawn(Check("the list of routed networks", take_over).finish())
         self._repeat("the list of gateways and clients", self._update)
         self._repeat("the check of gateways", lambda: self._checks.check(self.gateways.own()))
         self._repeat(

@@ -73,8 +73,8 @@ class Connecting:
         if endpoint is None:
             raise UserError("the container ended while it was connected", 404)
         if not network.isolated and (request.publishes or (request.published and not self.gateways())):
-            try:
-                await self._exposures.expose(ExposeRequest(), only_new=True)  # a route to its containers
+            try:  # the host needs a route to its containers
+                await self._exposures.expose(ExposeRequest(), keep_masquerade=True)
             except BaseException:
                 await self._containers.disconnect(endpoint)
                 raise

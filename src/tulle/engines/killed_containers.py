@@ -55,9 +55,7 @@ class KilledContainers:
 
     def _give_names(self, record: Attachment) -> None:
         if record.aliases:
-            for name, address in record.aliases:
-                if address in (one.ip for one in record.addresses):
-                    self._names.add_derived(record.container.id, name, [address])
+            self._containers.register_aliases(record)
             self._containers.attachments.put(structs.replace(record, aliases=()))
 
 

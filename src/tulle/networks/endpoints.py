@@ -189,6 +189,10 @@ class Endpoints:
         """The endpoint whose port has this interface index."""
         return next(self._with("index", index), None)
 
+    def with_address(self, address: IPv4Address) -> list[Endpoint]:
+        """The endpoints with an address. One may be left of a container that ended while no daemon ran."""
+        return list(self._with("address", address))
+
     def of(self, container_id: str, network: Network | None = None) -> list[Endpoint]:
         """The endpoints of a container, oldest first: all, or those on one network."""
         return [one for one in self._with("container", container_id) if network in (None, one.network)]
@@ -231,4 +235,5 @@ def _keys(endpoint: Endpoint) -> set[tuple[str, object]]:
         ("place", container.namespace),
         ("place", container.reference),
         ("network", endpoint.network.id),
+        *(("address", one.ip) for one in endpoint.addresses),
     }

@@ -108,14 +108,14 @@ class AccessRules:
                 self._check_enforced()
                 text = format_rules(parse_rules(request.allow))
                 idents = {_ident(request.container.id, id_in(request.attachment))}
-                if not request.engine.routed:  # interfaces from before an engine came have another owner
+                if not request.engine.routed:  # what a user attached first has its rules under another id
                     idents.update(map(self.owner, self._endpoints.of(request.container.id)))
                 for ident in sorted(idents):
-                    given.enter_context(self._giving(ident, text, request))
+                    given.enter_context(self._set_or_restore(ident, text, request))
             yield
 
     @contextmanager
-    def _giving(self, ident: str, text: str, request: AttachRequest) -> Iterator[None]:
+    def _set_or_restore(self, ident: str, text: str, request: AttachRequest) -> Iterator[None]:
         field, before = "label" if request.engine.routed else "command", self.stored.get(ident)
         beside = self._endpoints.beside(Container("", request.namespace, ""))
         of_docker = [one.port for one in beside if one.engine.moves_interface]

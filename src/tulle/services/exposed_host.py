@@ -55,10 +55,10 @@ class Exposures:
             if interface not in held and self._addresses.default_subnet is not None:
                 self._addresses.claim_later(EXPOSED_HOST, interface)
 
-    async def expose(self, request: ExposeRequest, only_new: bool = False) -> list[IPv4Interface]:
+    async def expose(self, request: ExposeRequest, keep_masquerade: bool = False) -> list[IPv4Interface]:
         """Give the host the requested addresses; without any, one of the default subnet.
 
-        ``only_new``: those that it has keep their masquerading.
+        ``keep_masquerade``: do not change it for addresses that the host has already.
         """
         ticket = object()
         specs = self._waiting[ticket] = request.addresses or (AutoAddress(),)
@@ -70,7 +70,7 @@ class Exposures:
             interfaces = [await self._addresses.obtain(EXPOSED_HOST, spec) for spec in specs]
             self._waiting[ticket] = list(map(ManualAddress, interfaces))
             await self._addresses.saved()
-            await uncancelled(self._add(interfaces, request, only_new))
+            await uncancelled(self._add(interfaces, request, keep_masquerade))
         except BaseException:
             del self._waiting[ticket]
             await uncancelled(self._remove_unwanted())
@@ -80,7 +80,9 @@ class Exposures:
         self._addresses.on_changed(EXPOSED_HOST)
         return interfaces
 
-    async def _add(self, interfaces: Sequence[IPv4Interface], request: ExposeRequest, only_new: bool) -> None:
+    async def _add(
+        self, interfaces: Sequence[IPv4Interface], request: ExposeRequest, keep_masquerade: bool
+    ) -> None:
         """Give the host these addresses, and the requested name."""
         async with self._lock:
             there = await self._there()
@@ -91,7 +93,7 @@ class Exposures:
             for interface in interfaces:
                 if interface not in there:
                     self._unconfirmed.add(interface)
-                if interface in self._unconfirmed or not only_new:
+                if interface in self._unconfirmed or not keep_masquerade:
                     await self._exposure.expose(interface, not request.without_masquerade)
             if request.hostname is not None:
                 await self._names.add(EXPOSED_HOST, request.hostname, [one.ip for one in interfaces])
@@ -99,7 +101,7 @@ class Exposures:
 
     async def _withdraw_unconfirmed(self) -> None:
         """Remove what failed requests have added, unless another request wants it."""
-        for interface in sorted(self._unconfirmed):
+        for interface in sorted(self._unconfirmed):  # requests can confirm some while this waits
             try:
                 if interface in self._unconfirmed and not self._is_wanted(interface):
                     await self._withdraw(interface)

@@ -50,7 +50,7 @@ CHECK_INTERVAL = 4.0
 NO_EBPF = "this host has no eBPF, as `tulle status` explains"
 
 _EARLIER = "earlier daemon"
-"""Among the users of ``Kernel.route``."""
+"""The user of ``Kernel.route`` for the networks that the firewall had at the start."""
 
 SENDER_GRACE = 30.0
 """Seconds for which frames of a former neighbour are still accepted: it uses its old forwarding tables until
@@ -211,8 +211,7 @@ class Kernel:
                 await asyncio.to_thread(restore, [Forwarding(self.bridge.name)])
 
     async def forget_earlier_routed(self) -> None:
-        """All users have said whose gateway this host is. Until then, it stays that of the earlier daemon's
-        networks. Raises UserError."""
+        """Stop routing the networks of the earlier daemon that no user has named again. Raises UserError."""
         await self.route(Routed(), _EARLIER)
 
     def watch_groups(self, on_change: Callable[[Joined], None]) -> None:

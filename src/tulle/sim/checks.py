@@ -226,7 +226,7 @@ class KnownToForward(Operation):
         name = world.machines[self.host].name
         for machine in world.machines.values():
             if (daemon := machine.daemon) and name not in daemon.node.without_daemon(daemon.now.mono):
-                raise Violation(f"h{machine.number} takes h{self.host} for gone")
+                raise Violation(f"h{machine.number} does not know that h{self.host} still forwards")
 
 
 @dataclass(frozen=True, slots=True)

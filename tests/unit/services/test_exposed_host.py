@@ -172,7 +172,7 @@ async def test_the_choice_without_masquerade_stays(monkeypatch: pytest.MonkeyPat
     """When a container needs the host's address, and when that must be replaced."""
     rig = Rig(monkeypatch)
     (first,) = await rig.exposures.expose(ExposeRequest(hostname="host", without_masquerade=True))
-    assert await rig.exposures.expose(ExposeRequest(), only_new=True) == [first]
+    assert await rig.exposures.expose(ExposeRequest(), keep_masquerade=True) == [first]
     assert await rig.bridge.exposed() == [Exposed(first, masquerade=False)]
     (second,) = await rig.exposures.replace(first.ip)
     assert await rig.bridge.exposed() == [Exposed(second, masquerade=False)]

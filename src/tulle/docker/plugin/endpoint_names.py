@@ -162,7 +162,7 @@ class EndpointNames:
         """Replace the names of an address. Those that stay are never removed."""
         wanted = set[str]()
         for name in names:
-            if not self._ipam.is_used(address, ident):  # each name waits for the disk
+            if not self._ipam.is_used(address, ident):  # the container can end while a name is saved
                 return
             try:
                 wanted.add(complete(name, self._names.domain).lower())

@@ -171,7 +171,7 @@ class Ipam:
         releases the gateway of a network that is refused or removed, although a container may have it.
         """
         self.ipv6.has_started(address)
-        ports = self._ports_with(address)
+        ports = {one.port for one in self._ports.endpoints.with_address(address)}
         if ports and not ports.isdisjoint(await self._ports.in_containers()):
             return
         ident = self.holder(address)
@@ -187,11 +187,8 @@ class Ipam:
 
     def is_used(self, address: IPv4Address, ident: str) -> bool:
         """Whether Docker has not released an address yet."""
-        return self.holder(address) == ident and (address not in self.idle or bool(self._ports_with(address)))
-
-    def _ports_with(self, address: IPv4Address) -> set[str]:
-        """Also of containers that have ended while no daemon ran."""
-        return {one.port for one in self._ports.endpoints for each in one.addresses if each.ip == address}
+        is_idle = address in self.idle and not self._ports.endpoints.with_address(address)
+        return self.holder(address) == ident and not is_idle
 
     async def set_idle(self, used: Container[IPv4Address]) -> None:
         """After a restart, find the chosen addresses that are not ``used``, and remove their names.

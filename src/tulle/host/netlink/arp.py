@@ -32,8 +32,8 @@ _ADVERTISE, _OVERRIDE, _TARGET_MAC = 136, 1 << 29, 2
 _PROBES, _TIMEOUT = 2, 0.3
 """Number of ARP requests to find out who uses an address, and seconds to wait for each answer."""
 _PAUSE = 0.01
-"""Seconds until frames are sent. Whoever has asked for an address gets the answer first: copying a frame to a
-thousand ports takes as long as all the rest, and nothing else runs on that processor meanwhile."""
+"""Seconds until frames are sent, so that the request is answered first. Flooding them to a thousand ports
+blocks a processor for as long as the whole request takes."""
 _REPEAT_AFTER = 2.2
 """Seconds until other hosts get an announcement again. The first one can get lost on the way, and they drop
 it if the MAC address was just somewhere else (``MOVE_PAUSE`` in ``mac_table.h``)."""

@@ -42,7 +42,7 @@ class Containers(Settler):
         specs = chosen_addresses(request.addresses, subnet) or [AutoAddress()]
         async with self.ports.locks.of(ref.id):
             await self._end_former(container)
-            request = self._as_in_its_engine(request)
+            request = self._with_engine_identity(request)
             name = next(iter(request.names or ()), "")
             container = replace(container, name=name, namespace=request.namespace)
             with self.with_rules(request):
@@ -65,8 +65,8 @@ class Containers(Settler):
                 self.files.write(request, addresses)
         return addresses
 
-    def _as_in_its_engine(self, request: AttachRequest) -> AttachRequest:
-        """A container of Podman or CNI has its names and its id, and so its rules, on all networks."""
+    def _with_engine_identity(self, request: AttachRequest) -> AttachRequest:
+        """Add the id and the names that Podman or CNI gave the container. Its rules belong to that id."""
         for record in self.attachments.of(request.container.id) if request.engine == NAMESPACE else ():
             if record.engine_network:
                 return replace(request, attachment=record.engine_network, names=record.names or None)

@@ -56,9 +56,7 @@ async def _want_again(containers: Settler, record: Attachment) -> Attachment:
     record = structs.replace(record, addresses=tuple(dict.fromkeys(found)))
     containers.attachments.put(record)
     containers.register_names(record, SHARED, record.hostname, found)
-    for name, address in record.aliases:
-        if address in [one.ip for one in found]:
-            containers.names.add_derived(ident, name, [address])
+    containers.register_aliases(record)
     return record
 
 

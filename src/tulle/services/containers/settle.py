@@ -139,6 +139,12 @@ class Settler:
         for name in record.names:
             self.names.add_derived(ident, name + zone, [one for one in ips if one not in named])
 
+    def register_aliases(self, record: Attachment) -> None:
+        """Give a container that runs again the names from before, at the addresses that it still has."""
+        for name, address in record.aliases:
+            if address in (one.ip for one in record.addresses):
+                self.names.add_derived(record.container.id, name, [address])
+
     @asynccontextmanager
     async def or_as_before(self, container_id: str) -> AsyncIterator[None]:
         """After an error, the records of a container are those from before, and it is settled again.
