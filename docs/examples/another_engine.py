@@ -1,9 +1,9 @@
 """Connects the containers of another engine, which says when they start and end."""
 
+from tulle.core.containers import Containers
+from tulle.core.requests import AttachRequest
 from tulle.networks.container_reference import parse_container
 from tulle.networks.endpoints import Engine
-from tulle.services.containers import Containers
-from tulle.services.requests import AttachRequest
 
 BOXES = Engine("boxes")
 """Belongs into ``ENGINES``, so that the next daemon recognizes its containers."""

@@ -4,8 +4,11 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
-from tulle.api.map.host_view import HostView, host_view, with_traffic
-from tulle.api.report import (
+from tulle.core.requests import NetworkReport
+from tulle.features.map.host_view import HostView, host_view, with_traffic
+from tulle.features.traffic.schema import HostTraffic, PeerTraffic
+from tulle.mesh.views import DialFailure
+from tulle.report.schema import (
     CarrierAttempt,
     ConnectionAttrs,
     ConnectionReport,
@@ -20,9 +23,6 @@ from tulle.api.report import (
     RouterReport,
     UnicastRoute,
 )
-from tulle.api.traffic import HostTraffic, PeerTraffic
-from tulle.mesh.views import DialFailure
-from tulle.services.requests import NetworkReport
 
 DOMAIN = "tulle.internal."
 

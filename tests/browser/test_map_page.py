@@ -5,9 +5,9 @@ import pytest
 from browser.browser import Browser
 from browser.conftest import Serve
 from browser.example_networks import Box, Example, large, small
-from tulle.services.clients import ClientReport
-from tulle.services.gateways import GatewayReport
-from tulle.services.publishing import PortReport
+from tulle.features.gateways.egress import GatewayReport
+from tulle.features.gateways.vpn import ClientReport
+from tulle.features.ingress.controller import PortReport
 
 MARKUP = "<img src=x onerror=document.title=1>"
 SUMMARY = "document.getElementById('summary').textContent"

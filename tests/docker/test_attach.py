@@ -7,7 +7,7 @@ import pytest
 
 from lab import Lab, wait_until
 from lab.engines import Engine
-from tulle.docker.engine import DEFAULT_SOCKET
+from tulle.runtimes.docker.client import DEFAULT_SOCKET
 
 
 @pytest.fixture

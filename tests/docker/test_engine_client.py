@@ -8,8 +8,8 @@ import pytest
 
 from lab import Lab
 from lab.engines import Engine, engines
-from tulle.docker.engine import DockerClient, EngineRefused, EngineUnreachable, Event, Summary
-from tulle.docker.engine_events import Watch
+from tulle.runtimes.docker.client import DockerClient, EngineRefused, EngineUnreachable, Event, Summary
+from tulle.runtimes.docker.events import Watch
 
 Found = TypeVar("Found")
 

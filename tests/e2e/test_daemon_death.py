@@ -10,7 +10,7 @@ from reported import forget_peers, saved_peers
 
 from lab import Host, Lab, receive_all, wait_until
 from lab.families import also_over_ipv6
-from tulle.outages import NOTICE, RESTART
+from tulle.mesh.outages import NOTICE, RESTART
 
 SO_RCVBUFFORCE = 33
 """Not in Python's socket module."""

@@ -6,11 +6,11 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from api.reports import troubled
 from msgspec.structs import replace
+from report.reports import troubled
 
 from lab import Host, Lab, wait_until
-from tulle.api.metrics import exposition
+from tulle.report.metrics import exposition
 
 ROOT = Path(__file__).parents[2]
 MONITORING = ROOT / "src" / "tulle" / "monitoring"

@@ -15,9 +15,9 @@ from tulle.mesh.peername import PeerName
 from tulle.networks.channel import Entry, NetworkChannel
 from tulle.networks.host_advertisements import Advertisement, HostAdvertisements, uses_network
 from tulle.networks.network import Network
-from tulle.networks.settings_channel import PublishedPort, SettingsChannel
 from tulle.node.closed_ports import ClosedPorts
 from tulle.node.versions import PeerVersions
+from tulle.resources.channel import PublishedPort, SettingsChannel
 
 ME = PeerName(0x020000000001)
 PEERS = {

@@ -14,7 +14,8 @@ from pathlib import Path
 from tulle.cli import daemon_process
 from tulle.cli.main import main as command
 from tulle.daemon.main import main as daemon
-from tulle.host.wireguard import client_tunnels, device
+from tulle.host.wireguard import device
+from tulle.host.wireguard import vpn as client_tunnels
 from tulle.host.wireguard.netlink import Device, Peer
 from tulle.mesh.peer_addresses import format_address
 

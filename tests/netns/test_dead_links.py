@@ -9,9 +9,9 @@ import pytest
 from lab.container import Container
 from lab.namespace import Namespace
 from netns.support import Run
+from tulle.core.node import connections as links
 from tulle.mesh.mesh_events import Address, LinkId
 from tulle.mesh.views import DialFailure
-from tulle.services import connections as links
 
 TIMEOUT = 90
 

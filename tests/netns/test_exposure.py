@@ -15,7 +15,7 @@ from tulle.host.containers.bridge import DEFAULT_RESOLVER, Bridge
 from tulle.host.containers.expose import Exposure
 from tulle.host.containers.naming import find_container
 from tulle.host.containers.veth import VethConfig, attach
-from tulle.host.firewall.rules import Exposed, FirewallConfig
+from tulle.host.firewall.ruleset import Exposed, FirewallConfig
 from tulle.host.firewall.table import Firewall
 
 HERE, ALSO, OTHER = (IPv4Interface(text) for text in ("10.32.0.9/12", "10.32.0.10/12", "10.99.0.9/24"))

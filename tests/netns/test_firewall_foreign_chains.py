@@ -17,8 +17,8 @@ from tulle.host.containers.bridge import DEFAULT_RESOLVER, Bridge
 from tulle.host.containers.expose import Exposure
 from tulle.host.containers.naming import find_container
 from tulle.host.containers.veth import VethConfig, attach
-from tulle.host.firewall.gateway import Gateway
-from tulle.host.firewall.rules import FirewallConfig
+from tulle.host.firewall.default_gateway import Gateway
+from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.host.firewall.table import Firewall
 from tulle.host.reconcile.reconciler import Reconciler
 

@@ -6,7 +6,7 @@ from lab.namespace import Namespace
 from netns.support import Run
 from tulle.host.containers.bridge import DEFAULT_RESOLVER
 from tulle.host.firewall.nfnetlink import NEWCHAIN, NEWSET, NEWTABLE, SET_ID, Message, NftSocket
-from tulle.host.firewall.rules import FirewallConfig
+from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.host.firewall.table import Firewall
 from tulle.host.netlink.netlink_socket import attribute
 from tulle.host.reconcile.reconciler import Reconciler

@@ -16,19 +16,19 @@ from lab.container import Container as Space
 from lab.namespace import Namespace
 from lab.probe import CLONE_LACKS
 from netns.support import MAC, Run
+from tulle.core.containers.port_mappings import commands
+from tulle.core.requests import Published
 from tulle.host.containers.bridge import DEFAULT_RESOLVER, Bridge, BridgeConfig, ensure_bridge, remove_bridge
 from tulle.host.containers.expose import Exposure
 from tulle.host.containers.naming import find_container
 from tulle.host.containers.veth import VethConfig, attach
 from tulle.host.firewall import nft
-from tulle.host.firewall.gateway import Gateway, Routed
-from tulle.host.firewall.published_ports import PublishedPorts
-from tulle.host.firewall.rules import FirewallConfig
+from tulle.host.firewall.default_gateway import Gateway, Routed
+from tulle.host.firewall.ingress import PublishedPorts
+from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.host.firewall.table import Firewall
 from tulle.host.reconcile.reconciler import Reconciler
-from tulle.names.published_ports import Port, Target
-from tulle.services.published_ports import commands
-from tulle.services.requests import Published
+from tulle.resources.ingress import Port, Target
 
 RANGE, FRONT, BACK, INNER = map(IPv4Network, ("10.32.0.0/12", "10.32.0.0/16", "10.40.1.0/24", "10.40.2.0/24"))
 ROUTED = Routed.of([FRONT, BACK], [INNER])
@@ -483,8 +483,8 @@ RELEASED = {
     "8275bd49": (
         "tulle.host.containers.bridge",
         "tulle.host.firewall.table",
-        "tulle.host.firewall.rules",
-        "tulle.host.firewall.gateway",
+        "tulle.host.firewall.ruleset",
+        "tulle.host.firewall.default_gateway",
     ),
 }
 """Released versions, and their modules with the bridge, the firewall, its settings and the gateway."""

@@ -18,7 +18,7 @@ from tulle.host.containers.expose import Exposure
 from tulle.host.containers.naming import find_container
 from tulle.host.containers.veth import VethConfig, attach
 from tulle.host.firewall import nfnetlink
-from tulle.host.firewall.rules import FirewallConfig
+from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.host.firewall.table import Firewall
 from tulle.host.reconcile.reconciler import Reconciler
 

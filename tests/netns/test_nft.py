@@ -10,16 +10,17 @@ import pytest
 from lab.container import Container as Space
 from lab.namespace import Namespace
 from netns.support import MAC
+from tulle.core.containers import port_mappings as published_ports
+from tulle.core.requests import Published
 from tulle.host.containers.bridge import DEFAULT_RESOLVER
-from tulle.host.firewall import missing_routes, nft, rules
-from tulle.host.firewall.gateway import ROUTED, UNROUTED, Gateway, Routed
+from tulle.host.firewall import missing_routes, nft
+from tulle.host.firewall import ruleset as rules
+from tulle.host.firewall.default_gateway import ROUTED, UNROUTED, Gateway, Routed
+from tulle.host.firewall.ingress import ANY, Forward, table
 from tulle.host.firewall.nfnetlink import NftSocket
 from tulle.host.firewall.owned_table import OwnedTable
-from tulle.host.firewall.published_ports import ANY, Forward, table
-from tulle.host.firewall.rules import Exposed, FirewallConfig, OtherHosts, Wanted, whole_table
-from tulle.names.published_ports import Port, Target
-from tulle.services import published_ports
-from tulle.services.requests import Published
+from tulle.host.firewall.ruleset import Exposed, FirewallConfig, OtherHosts, Wanted, whole_table
+from tulle.resources.ingress import Port, Target
 
 PLAIN = FirewallConfig("tulle", closed_ports=(8080,), resolver=DEFAULT_RESOLVER)
 GATEWAY = replace(PLAIN, gateway=Gateway("tulle", MAC, DEFAULT_RESOLVER, IPv4Network("10.32.0.0/12")))

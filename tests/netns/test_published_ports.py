@@ -9,17 +9,18 @@ import pytest
 
 from lab.namespace import Namespace
 from netns.support import MAC, Run
+from tulle.core.containers.port_mappings import PublishedPorts
+from tulle.core.requests import Published
 from tulle.host.containers.bridge import DEFAULT_RESOLVER, Bridge
 from tulle.host.containers.ports import Ports
 from tulle.host.containers.veth import VethConfig
-from tulle.host.firewall import encoder, published_ports
+from tulle.host.firewall import encoder
+from tulle.host.firewall import ingress as published_ports
 from tulle.host.firewall.table import Firewall, FirewallConfig
 from tulle.host.netlink.connections import Connection, forget_udp
-from tulle.names.published_ports import Port, Target
 from tulle.networks.endpoints import PODMAN, Container, Endpoint
 from tulle.networks.network import SHARED
-from tulle.services.published_ports import PublishedPorts
-from tulle.services.requests import Published
+from tulle.resources.ingress import Port, Target
 
 WEB = Endpoint(
     Container("netns:web", "", "netns:web"),

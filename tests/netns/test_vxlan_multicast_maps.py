@@ -15,7 +15,7 @@ from tulle.datapath.multicast.pruning import Branch, GroupTables, TreeChild
 from tulle.datapath.multicast.record import group_of
 from tulle.datapath.tables import ShortId
 from tulle.host.bpf.layout import Counter
-from tulle.host.vxlan.multicast_maps import GroupMaps
+from tulle.host.maps.multicast import GroupMaps
 
 HERE, THERE = ShortId(1), ShortId(2)
 BRANCH = Branch(0xFEDCBA9876543210)

@@ -9,7 +9,7 @@ import pytest
 from lab import Container, Lab
 from lab.wait import wait_until
 from netns.vxlan_lab import Links, Postman, connect, full_mesh, make_nodes, transfer
-from tulle.host.vxlan.pair_counters import ANY_GROUP, Pair, PairTraffic
+from tulle.host.maps.traffic import ANY_GROUP, Pair, PairTraffic
 
 AMOUNT = 3_000_000
 

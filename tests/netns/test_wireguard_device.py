@@ -14,7 +14,7 @@ from netns.test_vxlan_pmtu import OVERHEAD, insist, learned_mtu
 from netns.vxlan_lab import BRIDGE, MTU, Node, full_mesh, make_nodes
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.datapath.wireguard import WireguardPeer, inside_address
-from tulle.host.firewall.rules import FirewallConfig
+from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.host.firewall.table import Firewall
 from tulle.host.reconcile.objects import restore
 from tulle.host.wireguard.device import Wireguard, is_available

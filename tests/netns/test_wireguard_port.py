@@ -14,7 +14,7 @@ from lab.container import Container as Space
 from lab.namespace import Namespace
 from netns.support import Run
 from tulle.errors import UserError
-from tulle.host.firewall.rules import FirewallConfig
+from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.host.firewall.table import Firewall
 from tulle.host.wireguard import device
 

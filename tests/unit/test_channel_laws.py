@@ -37,9 +37,9 @@ from tulle.networks.host_advertisements import (
     uses_network,
 )
 from tulle.networks.network import Network
-from tulle.networks.settings_channel import ID_SIZE, PublishedPort, SettingsChannel
 from tulle.node.keys import PublicKeys
 from tulle.node.versions import PeerVersions
+from tulle.resources.channel import ID_SIZE, PublishedPort, SettingsChannel
 
 NOW = Instant(1000.0, 1_700_000_000.0)
 READER = PeerName(9)

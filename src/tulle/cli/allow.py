@@ -7,7 +7,7 @@ import click
 
 from tulle.cli.completion import complete_containers
 from tulle.cli.session import Session, checked, json_option, note, pass_session, say, say_json, say_table
-from tulle.networks.rules import NOBODY, parse_rules
+from tulle.resources.policy import NOBODY, parse_rules
 
 
 @click.command(

@@ -23,7 +23,7 @@ from tulle.cli.session import (
 from tulle.errors import UserError
 from tulle.networks.address_arguments import is_ip, parse_spec
 from tulle.networks.container_reference import parse_container
-from tulle.networks.rules import parse_rules
+from tulle.resources.policy import parse_rules
 
 NAME = HostName()
 

@@ -1,12 +1,12 @@
-"""The flags of ``launch``. ``tulle.daemon.options`` parses and checks their values."""
+"""The flags of ``launch``. ``tulle.config.options`` parses and checks their values."""
 
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
 import click
 
-from tulle.api.shared_options import SHARED
 from tulle.cli.program_name import TULLE, Personality
+from tulle.config.shared_options import SHARED
 from tulle.mtu import DEFAULT_MTU
 
 
@@ -155,7 +155,7 @@ TOPICS = {
 
 
 def launch_options(personality: Personality) -> list[click.Option]:
-    """The flags as options of click. Their defaults are in ``tulle.daemon.options``."""
+    """The flags as options of click. Their defaults are in ``tulle.config.options``."""
     return [_option(flag, personality) for flag in FLAGS]
 
 

@@ -4,7 +4,7 @@ import click
 
 from tulle.cli.completion import complete_networks
 from tulle.cli.session import Session, checked, json_option, pass_session, say_json, say_table
-from tulle.networks.outside import parse_check, parse_outside
+from tulle.resources.egress import parse_check, parse_outside
 
 
 @click.command()

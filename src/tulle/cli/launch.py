@@ -92,7 +92,7 @@ def _guarded(personality: Personality) -> Callable[..., None]:
         ctx: click.Context, /, password_file: str | None, foreground: bool, no_detect_tls: bool, **given: Any
     ) -> None:
         from tulle.api.listen import TcpAddress
-        from tulle.daemon.options import FlagError, parse_options
+        from tulle.config.options import FlagError, parse_options
 
         session = ctx.find_object(Session)
         assert session is not None

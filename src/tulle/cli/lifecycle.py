@@ -72,8 +72,8 @@ def _clean_up(session: Session) -> None:
 
     from tulle.api import single_instance
     from tulle.cli import service
+    from tulle.config.options import parse_options
     from tulle.daemon.cleanup import remove_everything
-    from tulle.daemon.options import parse_options
 
     if session.socket == DEFAULT_SOCKET:
         service.stop()  # a daemon that fails at once is started again, and would write new state

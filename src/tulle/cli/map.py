@@ -1,4 +1,4 @@
-"""The command ``map``. See also ``api.map.bridge``."""
+"""The command ``map``. See also ``features.map.bridge``."""
 
 import asyncio
 import os
@@ -31,7 +31,7 @@ def show_map(session: Session) -> None:
 
 
 async def _serve(path: str) -> None:
-    from tulle.api.map.bridge import serve_page
+    from tulle.features.map.bridge import serve_page
 
     async with serve_page(path) as (link, single_use):
         inform(link)

@@ -34,8 +34,8 @@ def explain_delay(client: Client, what: str, tell: Callable[[str], None] = note)
 def _reason(client: Client) -> str:
     import msgspec
 
-    from tulle.api.problems import waiting_for
-    from tulle.api.report import Report
+    from tulle.report.problems import waiting_for
+    from tulle.report.schema import Report
 
     try:
         reason = waiting_for(msgspec.json.decode(client.get("report"), type=Report))

@@ -15,8 +15,8 @@ from tulle.cli.session import (
     say_json,
     say_table,
 )
-from tulle.names.published_ports import parse_ports
-from tulle.networks.rules import LABEL, OUTSIDE, format_rules, parse_rules
+from tulle.resources.ingress import parse_ports
+from tulle.resources.policy import LABEL, OUTSIDE, format_rules, parse_rules
 
 
 @click.command()

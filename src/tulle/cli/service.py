@@ -15,10 +15,10 @@ from pathlib import Path
 
 import click
 
-from tulle.api.shared_options import as_settings
 from tulle.cli.flags import shared_options
 from tulle.cli.session import Session, inform, note, pass_session
 from tulle.cli.settings_file import SETTINGS, read_settings
+from tulle.config.shared_options import as_settings
 from tulle.errors import UserError
 from tulle.host.private_file import write_private
 
@@ -61,9 +61,9 @@ def enable(
     """
     import asyncio
 
-    from tulle.daemon.options import parse_options
-    from tulle.engines.installed_files import InstalledFiles
+    from tulle.config.options import parse_options
     from tulle.host import kernel_features
+    from tulle.runtimes.installed_files import InstalledFiles
 
     given = {flag: value for flag, value in shared.items() if value is not None}
     try:
@@ -125,8 +125,8 @@ def disable(session: Session) -> None:
     import asyncio
 
     from tulle.cli.daemon_process import wait_until_ended
+    from tulle.config.options import parse_options
     from tulle.daemon.cleanup import remove_unused
-    from tulle.daemon.options import parse_options
 
     need_root("disable")
     program = _own_program()

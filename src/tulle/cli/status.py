@@ -159,7 +159,7 @@ def version(session: Session, as_json: bool) -> None:
         return
     say(f"{session.personality.command} {__version__}")
     say(f"daemon {daemon or problem}")
-    from tulle.api.report import label
+    from tulle.report.schema import label
 
     for peer in others:
         say(f"{label(peer['Name'], peer['NickName'])} {peer.get('TulleVersion') or 'unknown'}")

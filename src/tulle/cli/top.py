@@ -9,9 +9,9 @@ from typing import Any
 
 import click
 
-from tulle.api.status_tables import size
 from tulle.cli.session import Session, json_option, note, pass_session, say, say_json
 from tulle.mesh.links.handshake import shown
+from tulle.report.tables import size
 
 _HOME, _CLEAR_LINE, _CLEAR_REST = "\x1b[H", "\x1b[K", "\x1b[J"
 _CUT, _WRAP = "\x1b[?7l", "\x1b[?7h"

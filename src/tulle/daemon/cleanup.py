@@ -7,23 +7,23 @@ import socket
 from contextlib import suppress
 from pathlib import Path
 
-from tulle.daemon.options import LaunchOptions
-from tulle.engines.plugins import installed_files
+from tulle.config.options import LaunchOptions
+from tulle.core.containers import port_mappings as published_ports
+from tulle.core.containers.files import ContainerFiles
+from tulle.core.kernel import remove_ways
+from tulle.features.membership.members import FILE as PASSWORD_FILE
 from tulle.host.containers.bridge import remove_bridge
 from tulle.host.containers.existing_ports import list_endpoints
 from tulle.host.containers.ports import Ports
 from tulle.host.containers.veth import VethConfig
 from tulle.host.dns import redirects
-from tulle.host.firewall.rules import FirewallConfig
+from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.host.firewall.table import Firewall
 from tulle.host.host_key_file import FILE as HOST_KEY_FILE
 from tulle.host.store import STATE_FILE, Store
 from tulle.host.vxlan.device import remove_device
 from tulle.host.wireguard.device import remove_wireguard
-from tulle.services import published_ports
-from tulle.services.container_files import ContainerFiles
-from tulle.services.kernel import remove_ways
-from tulle.services.members import FILE as PASSWORD_FILE
+from tulle.runtimes.plugins import installed_files
 
 log = logging.getLogger(__name__)
 

@@ -12,10 +12,10 @@ from functools import partial
 from logging.handlers import RotatingFileHandler
 from typing import Any
 
+from tulle.config.options import LaunchOptions, parse_options
 from tulle.daemon.journald import formatter_for
 from tulle.daemon.log_limit import LogLimit
 from tulle.daemon.notify import notify_failure, report_life
-from tulle.daemon.options import LaunchOptions, parse_options
 from tulle.errors import StorageError, UserError, shortage
 from tulle.host.checks import Check
 from tulle.host.client_limit import raise_file_limit

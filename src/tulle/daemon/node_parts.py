@@ -4,9 +4,10 @@ from collections.abc import Sequence
 from random import Random
 
 from tulle import __version__
-from tulle.daemon.identity import Identity, new_uid
-from tulle.daemon.kernel_plan import closed_ports
-from tulle.daemon.options import LaunchOptions
+from tulle.config.options import LaunchOptions
+from tulle.core.kernel import NO_EBPF, Kernel
+from tulle.core.kernel_plan import closed_ports
+from tulle.daemon.state.identity import Identity, new_uid
 from tulle.daemon.wireguard import wireguard_parts
 from tulle.datapath.sleeve.carrier import SleeveCarrier
 from tulle.datapath.vxlan import VxlanCarrier
@@ -21,7 +22,6 @@ from tulle.mesh.wire_protocol.weave.session import WeaveSession
 from tulle.names.nameserver import Nameserver
 from tulle.networks.address_choice import reserve_of
 from tulle.networks.channel import NetworkChannel
-from tulle.networks.settings_channel import SettingsChannel
 from tulle.networks.stored_networks import restored_networks
 from tulle.node.announced_addresses import AnnouncedAddresses
 from tulle.node.closed_ports import ClosedPorts
@@ -31,7 +31,7 @@ from tulle.node.records import restored_known_peers, restored_short_id
 from tulle.node.shortcuts import Shortcuts
 from tulle.node.versions import WITHOUT_EBPF, PeerVersions
 from tulle.node.wireguard_shortcuts import WireguardShortcuts
-from tulle.services.kernel import NO_EBPF, Kernel
+from tulle.resources.channel import SettingsChannel
 
 
 def create_node_parts(

@@ -4,7 +4,8 @@ import asyncio
 from dataclasses import replace
 from random import Random
 
-from tulle.daemon.options import LaunchOptions
+from tulle.config.options import LaunchOptions
+from tulle.core.kernel import NO_EBPF, NO_WIREGUARD, WireguardUse
 from tulle.datapath.wireguard import WireguardCarrier
 from tulle.host.netlink import interfaces
 from tulle.host.wireguard.device import NO_MODULE, device_name, is_available
@@ -12,7 +13,6 @@ from tulle.host_keys.channel import MembersChannel
 from tulle.host_keys.host_key import HostKey
 from tulle.mesh.peername import PeerName
 from tulle.node.wireguard_keys import WireguardKeys, private_key
-from tulle.services.kernel import NO_EBPF, NO_WIREGUARD, WireguardUse
 
 
 async def choose_wireguard(options: LaunchOptions, host_key: HostKey, *, in_kernel: bool) -> WireguardUse:

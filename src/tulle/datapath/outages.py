@@ -1,4 +1,4 @@
-"""The hosts without a daemon to which frames are still forwarded. ``tulle.outages`` says for how long."""
+"""Hosts without a daemon to which frames are still forwarded. ``tulle.mesh.outages`` says for how long."""
 
 import math
 from collections.abc import Callable, Iterable, Mapping
@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterable, Mapping
 import msgspec
 
 from tulle.datapath.tables import Hop, ShortId, Tables, Tree
+from tulle.mesh.outages import RESTART, SILENCE
 from tulle.mesh.peer_addresses import Address
 from tulle.mesh.peername import PeerName
-from tulle.outages import RESTART, SILENCE
 
 _MAX_PEERS = 4096
 

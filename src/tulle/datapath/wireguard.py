@@ -4,7 +4,7 @@ Inside WireGuard, each host has one address, which is computed from its public k
 from this address only from the owner of the key. So other modules treat such a neighbour like any other that
 is reached by VXLAN, at this address.
 
-On the network, WireGuard shares the mesh's UDP port with the sleeve (``host.firewall.rules``). So no other
+On the network, WireGuard shares the mesh's UDP port with the sleeve (``host.firewall.ruleset``). So no other
 port must be open, and the endpoints that the sleeve finds for peers behind NAT are valid for both.
 """
 

@@ -8,9 +8,7 @@ from collections.abc import Mapping
 import msgspec
 
 from tulle.api.client import Client
-from tulle.api.problems import unconnected
-from tulle.api.report import Report
-from tulle.api.shared_options import as_settings
+from tulle.config.shared_options import as_settings
 from tulle.deploy.package import Package
 from tulle.deploy.ssh import Failed, Lost, Shell
 from tulle.deploy.survey import PROGRAM, Survey, check, survey
@@ -20,6 +18,8 @@ from tulle.errors import UserError
 from tulle.host.socket_addresses import is_own_address
 from tulle.mesh.config import DEFAULT_PORT
 from tulle.mesh.peer_addresses import format_address, is_ipv6, parse_target
+from tulle.report.problems import unconnected
+from tulle.report.schema import Report
 
 PATIENCE = 60.0
 """Seconds for which to wait until a new host is connected."""

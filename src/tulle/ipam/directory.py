@@ -5,8 +5,8 @@ from collections.abc import Callable, Iterable, Mapping, Set
 from tulle.errors import UserError
 from tulle.ipam.ring import Ring
 from tulle.ipam.weave import MAX_NICKNAMES, clean_nickname
+from tulle.mesh.outages import ABSENCE
 from tulle.mesh.peername import PeerName, called, format_name
-from tulle.outages import ABSENCE
 
 MAX_LEARNED = MAX_NICKNAMES // 2
 """Nicknames learned from peers. Together with those of the mesh they must fit into one message."""

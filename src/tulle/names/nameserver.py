@@ -18,6 +18,7 @@ from tulle.events import Log, Save
 from tulle.instant import Instant
 from tulle.mesh.channel import NO_KEYS, Broadcast, Gossip, Keys, Merged, Outgoing
 from tulle.mesh.gossip.numbers import next_version
+from tulle.mesh.outages import RESTART, SILENCE, Kept
 from tulle.mesh.peername import PeerName
 from tulle.names import stored_names, weave
 from tulle.names.clock_skew import ClockSkew
@@ -30,7 +31,6 @@ from tulle.names.record_table import RecordTable
 from tulle.names.stand_ins import StandIns, marked, plain, stands_in
 from tulle.names.tombstones import Tombstones
 from tulle.names.unsaved_entries import UnsavedEntries
-from tulle.outages import RESTART, SILENCE, Kept
 
 MAX_ENTRIES = 1 << 18
 """Limit for the names of all peers; more are ignored. Of as many tombstones, the oldest are forgotten."""

@@ -13,8 +13,8 @@ from tulle.instant import Instant
 from tulle.mesh.channel import NO_KEYS, Broadcast, Keys, Merged, Outgoing
 from tulle.mesh.gossip.numbers import is_peer
 from tulle.mesh.gossip.packed_message import pack, unpack
+from tulle.mesh.outages import SEARCH
 from tulle.mesh.peername import PeerName
-from tulle.outages import SEARCH
 
 _FORMAT = 1
 _MAX_HOSTS = 4096

@@ -4,8 +4,8 @@ from collections.abc import Set
 
 import msgspec
 
+from tulle.mesh.outages import SILENCE
 from tulle.mesh.peername import PeerName
-from tulle.outages import SILENCE
 
 _MAX_PEERS = 4096
 

@@ -15,9 +15,9 @@ from tulle.instant import Instant
 from tulle.mesh.channel import Gossip, Keys, Merged, Outgoing
 from tulle.mesh.gossip.numbers import is_peer
 from tulle.mesh.gossip.packed_message import pack, unpack
+from tulle.mesh.outages import RESTART
 from tulle.mesh.peer_addresses import Address, encode_address, parse_host_address
 from tulle.mesh.peername import PeerName
-from tulle.outages import RESTART
 
 _FORMAT = 1
 

@@ -11,7 +11,6 @@ from tulle.mesh.mesh import Mesh
 from tulle.names.nameserver import Nameserver
 from tulle.networks.channel import NetworkChannel
 from tulle.networks.host_advertisements import HostAdvertisements
-from tulle.networks.settings_channel import SettingsChannel
 from tulle.node.announced_addresses import AnnouncedAddresses
 from tulle.node.closed_ports import ClosedPorts
 from tulle.node.keys import PublicKeys
@@ -19,6 +18,7 @@ from tulle.node.peer_values import PeerValues
 from tulle.node.shortcuts import Shortcuts
 from tulle.node.versions import PeerVersions
 from tulle.node.wireguard_keys import WireguardKeys
+from tulle.resources.channel import SettingsChannel
 
 
 class Parts(msgspec.Struct, frozen=True):

@@ -14,6 +14,7 @@ from tulle.datapath.tables import BY_ROUTE, CarrierKind, Hop, ShortId, Tables
 from tulle.datapath.wireguard import inside_address
 from tulle.events import Log
 from tulle.instant import Instant
+from tulle.mesh.outages import NOTICE, RESTART, Kept
 from tulle.mesh.peername import PeerName
 from tulle.names.nameserver import Nameserver
 from tulle.node.carriers import Carriers
@@ -23,7 +24,6 @@ from tulle.node.node_events import NodeEvent, UseGroups, UseTables
 from tulle.node.outage_channel import OutageChannel
 from tulle.node.parts import Parts
 from tulle.node.shortcuts import Shortcuts
-from tulle.outages import NOTICE, RESTART, Kept
 
 MIN_TABLES_INTERVAL = 0.1
 TABLES_INTERVAL_PER_PEER = 3e-3

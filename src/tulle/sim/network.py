@@ -24,7 +24,7 @@ DIAL_SECONDS = 5.0
 KEEP_ALIVE = 5.0
 DEAD_AFTER = 20.0
 """Seconds between keep-alive packets, and seconds without an answer after which a kernel closes a connection;
-as in ``services.connections``."""
+as in ``core.node.connections``."""
 
 WINDOW = 256 * 1024
 """Limit for the bytes of one stream that are on the way; then its sender has to wait."""

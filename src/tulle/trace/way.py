@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from tulle.networks.container_reference import is_engine_id
-from tulle.networks.rules import LABEL, NOBODY
+from tulle.resources.policy import LABEL, NOBODY
 from tulle.trace.facts import Answers, Hop, Interface, Names, Place, Sightings, Status, Step
 
 

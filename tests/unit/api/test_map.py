@@ -6,12 +6,12 @@ from typing import Any
 
 import msgspec
 import pytest
+from report.reports import troubled
 
 from api.conftest import Ask
 from api.fake_daemon import FakeDaemon
-from api.reports import troubled
-from tulle.api.map.host_view import ContainerView, HostView, PathView
-from tulle.api.traffic import HostTraffic, TrafficReport
+from tulle.features.map.host_view import ContainerView, HostView, PathView
+from tulle.features.traffic.schema import HostTraffic, TrafficReport
 
 
 @pytest.fixture

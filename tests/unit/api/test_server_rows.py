@@ -8,9 +8,9 @@ import pytest
 
 from api.conftest import Ask
 from api.fake_daemon import SUBNET, FakeDaemon
+from tulle.core.requests import AttachRequest, DetachRequest, ExposeRequest, NameRequest
 from tulle.networks.address_arguments import AutoAddress, ManualAddress
 from tulle.networks.container_reference import EXTERNAL, ContainerRef
-from tulle.services.requests import AttachRequest, DetachRequest, ExposeRequest, NameRequest
 
 WEB = ContainerRef("netns:web", "/run/netns/web", "web")
 ONE = IPv4Address("10.32.0.1")

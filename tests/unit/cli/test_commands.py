@@ -12,16 +12,11 @@ from api.fake_daemon import FakeDaemon
 
 from cli.conftest import Run
 from tulle import __version__
-from tulle.api import status_tables
-from tulle.api.report import ConnectionReport, ContainerReport
 from tulle.cli import lock
 from tulle.cli.commands import COMMANDS
 from tulle.cli.program_name import WEAVE
 from tulle.cli.weave_commands import REMOVED
-from tulle.errors import UserError
-from tulle.networks.address_arguments import AutoAddress, ManualAddress
-from tulle.networks.container_reference import EXTERNAL, ContainerRef
-from tulle.services.requests import (
+from tulle.core.requests import (
     AttachRequest,
     DetachRequest,
     DnsService,
@@ -29,6 +24,11 @@ from tulle.services.requests import (
     LockTerms,
     NameRequest,
 )
+from tulle.errors import UserError
+from tulle.networks.address_arguments import AutoAddress, ManualAddress
+from tulle.networks.container_reference import EXTERNAL, ContainerRef
+from tulle.report import tables as status_tables
+from tulle.report.schema import ConnectionReport, ContainerReport
 
 WEB = ContainerRef("netns:web", "/run/netns/web", "web")
 MANUAL = ManualAddress(IPv4Interface("10.2.1.1/24"))

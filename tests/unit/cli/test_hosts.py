@@ -8,8 +8,8 @@ from api.fake_daemon import FakeDaemon
 from cli.conftest import Run
 from tulle.api.client import Client
 from tulle.cli.settings_file import KNOWN
+from tulle.core.requests import MoveReport
 from tulle.deploy.adding import Network
-from tulle.services.requests import MoveReport
 
 
 def test_a_new_host_gets_the_settings_of_the_network(daemon: FakeDaemon, tmp_path: Path) -> None:

@@ -19,7 +19,7 @@ from tulle.cli import daemon_process as background
 from tulle.cli import docker_env
 from tulle.cli.flags import FLAGS
 from tulle.cli.program_name import TULLE, WEAVE, Personality
-from tulle.daemon.options import LaunchOptions, parse_options
+from tulle.config.options import LaunchOptions, parse_options
 
 FAKE = Path(__file__).with_name("fake_process.py")
 

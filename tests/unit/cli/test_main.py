@@ -8,13 +8,13 @@ from queue import SimpleQueue
 
 import msgspec
 import pytest
-from api.reports import recorded, troubled
+from report.reports import recorded, troubled
 
-from tulle.api.report import PaxosReport, to_json
 from tulle.cli import progress as waiting
 from tulle.cli.main import main
 from tulle.cli.program_name import TULLE, WEAVE, personality_of
 from tulle.errors import UserError
+from tulle.report.schema import PaxosReport, to_json
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from tulle.cli.commands import COMMANDS, Cli
 from tulle.cli.flags import FLAGS
 from tulle.cli.program_name import TULLE
 from tulle.cli.reference import reference
-from tulle.daemon.options import LISTS, PARSERS, SWITCHES
+from tulle.config.options import LISTS, PARSERS, SWITCHES
 
 ROOT = Path(__file__).parents[3]
 

@@ -9,11 +9,11 @@ import pytest
 from tulle.cli import service
 from tulle.cli.command_line import run
 from tulle.cli.program_name import TULLE
-from tulle.engines.installed_files import InstalledFiles
 from tulle.errors import UserError
 from tulle.host import kernel_features
 from tulle.host_keys.invitation import Invitation
 from tulle.mesh.peername import PeerName
+from tulle.runtimes.installed_files import InstalledFiles
 
 
 @pytest.fixture

@@ -11,7 +11,13 @@ from pathlib import Path
 from api.fake_daemon import FakeDaemon
 
 from cli.conftest import Run
-from tulle.api.traffic import ContainerTraffic, HostTraffic, PartnerTraffic, PeerTraffic, TrafficReport
+from tulle.features.traffic.schema import (
+    ContainerTraffic,
+    HostTraffic,
+    PartnerTraffic,
+    PeerTraffic,
+    TrafficReport,
+)
 
 
 def hosts() -> TrafficReport:

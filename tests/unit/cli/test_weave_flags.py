@@ -7,7 +7,7 @@ from tulle.cli import daemon_process as background
 from tulle.cli.flags import FLAGS
 from tulle.cli.program_name import TULLE, WEAVE
 from tulle.cli.weave_flags import IGNORED, REJECTED, RENAMED, UNUSED_VARIABLES, with_current_names
-from tulle.daemon.options import LaunchOptions, parse_options
+from tulle.config.options import LaunchOptions, parse_options
 
 
 @pytest.fixture

@@ -5,13 +5,13 @@ from typing import Any, cast
 
 from node.world import RANGE, Member, World
 
-from tulle.api.report import ConnectionReport, RouterReport
-from tulle.daemon.report import dns_report, ipam_report, router_report, timestamp
+from tulle.daemon.status.sections import dns_report, ipam_report, router_report, timestamp
 from tulle.datapath.carrier import CarrierState, CarrierStatus
 from tulle.datapath.multicast.record import group_of
 from tulle.datapath.tables import ShortId
 from tulle.host.bpf.layout import Counter, Traffic
 from tulle.host.vxlan.device import Names
+from tulle.report.schema import ConnectionReport, RouterReport
 
 ONE, TWO = "00:00:00:00:00:01", "00:00:00:00:00:02"
 

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from tulle.daemon.identity import (
+from tulle.daemon.state.identity import (
     machine_record,
     made_elsewhere,
     name_of_bridge,
@@ -15,8 +15,8 @@ from tulle.daemon.identity import (
     saved_name,
     this_machine,
 )
-from tulle.daemon.password_mark import new_salt, password_mark, salt_record, saved_salt
-from tulle.daemon.saved_targets import restored_targets, targets_record
+from tulle.daemon.state.password_mark import new_salt, password_mark, salt_record, saved_salt
+from tulle.daemon.state.saved_targets import restored_targets, targets_record
 from tulle.mesh.peername import PeerName, bridge_mac
 
 

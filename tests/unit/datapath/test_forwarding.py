@@ -10,10 +10,10 @@ from datapath.network import Network, ip_of, reached
 from tulle.datapath.forwarding import PARENT_DELAY, Forwarding, MeshView, build
 from tulle.datapath.tables import MAX_CHILDREN, Hop, ShortId, Tables, Tree, sleeve_hop
 from tulle.instant import Instant
+from tulle.mesh.outages import RESTART, SILENCE
 from tulle.mesh.peername import PeerName
 from tulle.mesh.topology.graph import Graph
 from tulle.mesh.topology.routes import Routes
-from tulle.outages import RESTART, SILENCE
 
 FULL4 = list(itertools.combinations(range(1, 5), 2))
 

@@ -6,7 +6,7 @@ from ipaddress import IPv4Interface, IPv4Network
 
 import pytest
 
-from tulle.daemon.shared_range import bridge_mark
+from tulle.core.ipam.shared_range import bridge_mark
 from tulle.errors import UserError
 from tulle.host.containers import alias
 from tulle.host.netlink.links import Link

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from tulle.host.firewall.rules import (
+from tulle.host.firewall.ruleset import (
     Exposed,
     FirewallConfig,
     OtherHosts,

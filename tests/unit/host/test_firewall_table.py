@@ -2,7 +2,7 @@ from ipaddress import IPv4Interface
 
 import pytest
 
-from tulle.host.firewall.rules import Exposed, FirewallConfig
+from tulle.host.firewall.ruleset import Exposed, FirewallConfig
 from tulle.host.firewall.table import Firewall, _plain
 
 

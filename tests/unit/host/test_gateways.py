@@ -4,7 +4,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Network
 
 import pytest
 
-from tulle.host.vxlan.gateways import CLIENTS, GATEWAYS, ClientAddress, Destination, is_gateway
+from tulle.host.maps.egress import CLIENTS, GATEWAYS, ClientAddress, Destination, is_gateway
 from tulle.networks.mac_address import NetworkNumber, isolated_mac, mac_bytes
 
 KEYS = [

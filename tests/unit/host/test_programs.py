@@ -7,8 +7,8 @@ from importlib import resources
 
 import pytest
 
-from tulle.engines.cni import VERSIONS
 from tulle.host import programs
+from tulle.runtimes.cni.protocol import VERSIONS
 
 DIRECTORY = resources.files(programs)
 

@@ -2,9 +2,9 @@
 
 from tulle.datapath.tables import ShortId, Tables, Tree, sleeve_hop
 from tulle.host.bpf.layout import Counter
+from tulle.host.maps.traffic import Pair, PairTraffic
 from tulle.host.sleeve.vnet_header import NO_OFFLOAD, PREFIX, TAP_HEADER, plain_prefix, read_tap_header
 from tulle.host.userspace.switch import LOCAL_MAC_TIME, MOVE_PAUSE, Switch
-from tulle.host.vxlan.pair_counters import Pair, PairTraffic
 from tulle.networks.mac_address import PREFIX as PREFIX_OF_ISOLATED
 
 ME, RELAY, FAR = ShortId(1), ShortId(2), ShortId(3)

@@ -3,7 +3,7 @@
 import pytest
 
 from host_keys.members_lab import SECRET, Lab
-from tulle.daemon.report import member_reports
+from tulle.daemon.status.sections import member_reports
 from tulle.host_keys.channel import MembersChannel
 from tulle.host_keys.seniority import LATEST
 from tulle.host_keys.statement import ADMISSION, HOST

@@ -12,8 +12,8 @@ from tulle.ipam.ring import Entry, Range, Ring
 from tulle.ipam.ring_messages import RING_QUERY, STATE
 from tulle.ipam.stored_addresses import HELD, RING, VOTE
 from tulle.mesh.channel import NO_KEYS, Broadcast, Gossip, Unicast
+from tulle.mesh.outages import ABSENCE
 from tulle.mesh.peername import PeerName
-from tulle.outages import ABSENCE
 
 TWO = Seed((A, B))
 

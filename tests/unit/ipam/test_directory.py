@@ -3,8 +3,8 @@ import pytest
 from ipam.builders import A, B, C, ring
 from tulle.errors import UserError
 from tulle.ipam.directory import MAX_LEARNED, Directory
+from tulle.mesh.outages import ABSENCE
 from tulle.mesh.peername import PeerName
-from tulle.outages import ABSENCE
 
 
 def directory() -> Directory:

@@ -9,13 +9,13 @@ from tulle.errors import BadMessage, UserError
 from tulle.events import Log, Save
 from tulle.instant import Instant
 from tulle.mesh.channel import Broadcast, Gossip, Merged
+from tulle.mesh.outages import RESTART, SILENCE
 from tulle.mesh.peername import PeerName
 from tulle.names import nameserver as module
 from tulle.names import weave
 from tulle.names.entry import Entry, Key
 from tulle.names.nameserver import Nameserver
 from tulle.names.tombstones import KEPT_FOR, SPREAD_FOR
-from tulle.outages import RESTART, SILENCE
 
 A = ip("10.32.0.1")
 

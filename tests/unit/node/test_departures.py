@@ -6,9 +6,9 @@ from tulle.errors import BadMessage
 from tulle.instant import Instant
 from tulle.mesh.channel import Broadcast
 from tulle.mesh.gossip.packed_message import pack
+from tulle.mesh.outages import SEARCH
 from tulle.mesh.peername import PeerName
 from tulle.node.departures import Departures
-from tulle.outages import SEARCH
 
 NOW = Instant(100.0, 0.0)
 HOST, OTHER = PeerName(2), PeerName(3)

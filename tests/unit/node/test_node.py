@@ -13,10 +13,10 @@ from tulle.datapath.wireguard import WireguardPeer
 from tulle.errors import StorageError, UserError
 from tulle.ipam.election import PATIENCE
 from tulle.mesh.dialing.known_peers import SAVE_SECONDS
+from tulle.mesh.outages import NOTICE
 from tulle.mesh.peername import PeerName
 from tulle.node.node_events import Frame, UseWireguard
 from tulle.node.parts import Parts
-from tulle.outages import NOTICE
 
 FOO = IPv4Address("10.40.0.77")
 

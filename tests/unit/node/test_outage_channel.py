@@ -8,9 +8,9 @@ from tulle.errors import BadMessage
 from tulle.instant import Instant
 from tulle.mesh.channel import Gossip
 from tulle.mesh.gossip.packed_message import pack
+from tulle.mesh.outages import RESTART
 from tulle.mesh.peername import PeerName
 from tulle.node.outage_channel import OutageChannel
-from tulle.outages import RESTART
 
 NOW = Instant(100.0, 0.0)
 ME, HOST, OTHER = map(PeerName, (1, 2, 3))

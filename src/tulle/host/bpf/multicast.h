@@ -2,7 +2,7 @@
  *
  * All hosts behind one child in the tree of one source are a branch. A branch in the map `branches` receives the groups that
  * are listed for it in `listeners`. All others receive everything, and so does every branch if the daemon does not renew the
- * maps in time. host/vxlan/multicast_maps.py writes them.
+ * maps in time. host/maps/multicast.py writes them.
  */
 #ifndef TULLE_MULTICAST_H
 #define TULLE_MULTICAST_H

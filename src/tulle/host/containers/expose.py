@@ -14,7 +14,7 @@ from tulle.errors import UserError
 from tulle.host.containers.bridge import Bridge
 from tulle.host.containers.reannounce import Announcement
 from tulle.host.firewall.forwarding import Forwarding
-from tulle.host.firewall.rules import Exposed
+from tulle.host.firewall.ruleset import Exposed
 from tulle.host.firewall.table import Firewall
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.arp import Announcer, find_user

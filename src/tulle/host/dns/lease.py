@@ -13,7 +13,7 @@ from tulle.datapath.checksum import checksum
 from tulle.host.bpf.layout import FROM_DAEMON
 from tulle.host.containers.existing_ports import is_container_port
 from tulle.host.dns.redirect_rules import ENDED, RENEWED
-from tulle.host.firewall.rules import REDIRECTED_DNS
+from tulle.host.firewall.ruleset import REDIRECTED_DNS
 from tulle.networks.mac_address import mac_bytes
 
 _IPV4 = 0x0800

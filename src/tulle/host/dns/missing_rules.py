@@ -11,7 +11,7 @@ from collections.abc import Callable
 from ipaddress import IPv4Address
 
 from tulle.host.dns.redirect_rules import RENEWED
-from tulle.host.firewall.rules import REDIRECTED_DNS
+from tulle.host.firewall.ruleset import REDIRECTED_DNS
 
 _SOL_RAW, _ICMP_FILTER = 255, 1
 _UNREACHABLE = 3

@@ -17,7 +17,7 @@ from tulle.host.containers import naming
 from tulle.host.dns.redirect_rules import MARK
 from tulle.host.dns.redirects import Locate
 from tulle.host.dns.udp import Address, address_of
-from tulle.host.firewall.rules import REDIRECTED_DNS
+from tulle.host.firewall.ruleset import REDIRECTED_DNS
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.netlink_socket import ACK, NESTED, NetlinkSocket, attribute
 from tulle.host.netlink.notifications import NETFILTER, attributes

@@ -28,7 +28,7 @@ from tulle.host.firewall.expressions import (
 )
 from tulle.host.firewall.nfnetlink import Message
 from tulle.host.firewall.nft import Chain, Rule
-from tulle.host.firewall.rules import REDIRECTED_DNS
+from tulle.host.firewall.ruleset import REDIRECTED_DNS
 
 TABLE = "tulle-dns"
 

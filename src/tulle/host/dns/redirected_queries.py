@@ -24,7 +24,7 @@ from tulle.host.dns.server import ASK_AGAIN, bind, serve, when_known
 from tulle.host.dns.tcp import TcpPort, framed, receive
 from tulle.host.dns.udp import Address, Send, UdpPort, address_of
 from tulle.host.dns.upstream import Upstream
-from tulle.host.firewall.rules import REDIRECTED_DNS
+from tulle.host.firewall.ruleset import REDIRECTED_DNS
 from tulle.names.question import A, Refused, answer_to, bare_error, is_single_label, question_type
 from tulle.names.resolver import AnswersBeforeOthers, Searched, Verdict
 

@@ -7,7 +7,7 @@ Docker have their own rules.
 from dataclasses import dataclass
 from ipaddress import IPv4Network
 
-from tulle.host.firewall.rules import FirewallConfig, Wanted
+from tulle.host.firewall.ruleset import FirewallConfig, Wanted
 
 MARK = "tulle: "
 """The beginning of the comments of tulle's rules in chains of other programs."""

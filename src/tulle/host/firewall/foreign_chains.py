@@ -39,7 +39,7 @@ from tulle.host.firewall.nfnetlink import (
     comment_of,
     text_of,
 )
-from tulle.host.firewall.rules import OWN_TABLE
+from tulle.host.firewall.ruleset import OWN_TABLE
 from tulle.host.netlink.netlink_socket import attribute, name_bytes
 from tulle.host.netlink.notifications import attributes
 

@@ -16,8 +16,8 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address
 
 from tulle.host.containers.bridge import RESOLVER_6
 from tulle.host.firewall import marks, nft
+from tulle.host.firewall.default_gateway import Gateway
 from tulle.host.firewall.expressions import RETURN, TCP_UDP, any_of, bits, connection, field, match, meta
-from tulle.host.firewall.gateway import Gateway
 from tulle.host.firewall.nfnetlink import key_of
 from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.netlink.requests import Rtnl

@@ -1,8 +1,8 @@
 """Packet marks, and the routing rules that use them.
 
 The host has neither routes to the containers on its bridge nor an address in their subnets. The firewall
-marks the packets that it forwards for them (``tulle.host.firewall.gateway``), and the routing rules here use
-these marks.
+marks the packets that it forwards for them (``tulle.host.firewall.default_gateway``), and the routing
+rules here use these marks.
 
 Other programs mark the same packets. Most own some bits: Kubernetes 0xc000, the port mappings of CNI and
 Podman 0x2000, Calico 0xffff0000, Tailscale 0xff0000, Cilium 0xf00, Amazon's CNI plugin 0x80. Some compare

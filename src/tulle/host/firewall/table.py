@@ -13,17 +13,19 @@ from ipaddress import ip_address
 from typing import Any
 
 from tulle.errors import UserError
-from tulle.host.firewall import clients, foreign_chains, legacy_iptables, nft, rules
+from tulle.host.firewall import foreign_chains, legacy_iptables, nft
+from tulle.host.firewall import ruleset as rules
+from tulle.host.firewall import vpn as clients
 from tulle.host.firewall.accepted_traffic import AcceptedTraffic
+from tulle.host.firewall.default_gateway import ROUTED, UNROUTED, Routed
 from tulle.host.firewall.default_verdict import Bridged
 from tulle.host.firewall.foreign_chains import Chain
-from tulle.host.firewall.gateway import ROUTED, UNROUTED, Routed
 from tulle.host.firewall.legacy_iptables import IptablesRefused
 from tulle.host.firewall.nfnetlink import FAMILIES, Message, NftSocket, key_of
 from tulle.host.firewall.nft import parse_networks
 from tulle.host.firewall.other_bridges import forget_other_bridges, route_to_other_bridges
 from tulle.host.firewall.owned_table import OwnedTable
-from tulle.host.firewall.rules import OWN_TABLE, PEERS, Exposed, FirewallConfig, OtherHosts, Wanted
+from tulle.host.firewall.ruleset import OWN_TABLE, PEERS, Exposed, FirewallConfig, OtherHosts, Wanted
 from tulle.host.netlink import sysctl
 from tulle.host.netlink.notifications import IPV6_ROUTES, ROUTES, ROUTING, Notifications
 from tulle.host.reconcile.reconciler import Difference

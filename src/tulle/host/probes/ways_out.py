@@ -11,7 +11,7 @@ from typing import Any
 from tulle.datapath.checksum import checksum
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Request, Rtnl
-from tulle.networks.outside import INTERNET, Address, Subnet, examples
+from tulle.resources.egress import INTERNET, Address, Subnet, examples
 
 _WORKING = 0x10001
 """The flags of a link that is up and has a carrier."""

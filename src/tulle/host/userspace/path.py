@@ -12,6 +12,7 @@ from tulle.datapath.multicast.pruning import GroupTables
 from tulle.datapath.tables import Change, ShortId, Tables, diff
 from tulle.host.bpf.layout import Counter, Traffic
 from tulle.host.containers.bridge import CARRIER_PORT, OPEN_PORT, add_port
+from tulle.host.maps.traffic import Pair, PairTraffic
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Rtnl
@@ -19,7 +20,6 @@ from tulle.host.reconcile.objects import KernelObject, Link
 from tulle.host.userspace.switch import Switch
 from tulle.host.userspace.tap import BridgeTap
 from tulle.host.vxlan.device import KernelPath, Names, remove_device
-from tulle.host.vxlan.pair_counters import Pair, PairTraffic
 
 
 class AllGroups:

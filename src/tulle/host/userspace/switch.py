@@ -16,8 +16,8 @@ import msgspec
 from tulle.datapath.tables import CarrierKind, Hop, ShortId, Tables
 from tulle.datapath.tap_frame import DATA
 from tulle.host.bpf.layout import Counter, Traffic
+from tulle.host.maps.traffic import Pair, PairTraffic
 from tulle.host.sleeve.vnet_header import ETHERNET, HOPS, PREFIX, TAP_HEADER, VNET
-from tulle.host.vxlan.pair_counters import Pair, PairTraffic
 from tulle.networks.mac_address import PREFIX as ISOLATED
 
 MOVE_PAUSE = 1.0

@@ -14,8 +14,8 @@ from collections.abc import Callable, Container, Mapping
 from itertools import islice
 
 from tulle.mesh.mesh_events import Address
+from tulle.mesh.outages import SEARCH, SILENCE
 from tulle.mesh.peername import PeerName
-from tulle.outages import SEARCH, SILENCE
 
 MAX_KNOWN_PEERS = 256
 SAVE_SECONDS = 2.0

@@ -6,9 +6,9 @@ from random import Random
 
 from tulle.instant import Instant
 from tulle.mesh.mesh_events import Log, MeshEvent, PeersGone, ShortIdChanged, TopologyChanged
+from tulle.mesh.outages import RECONNECT
 from tulle.mesh.peername import PeerName
 from tulle.mesh.topology.topology import Topology
-from tulle.outages import RECONNECT
 
 ANNOUNCE_SECONDS = 0.1
 """Changes within this time cause one TopologyChanged event."""

@@ -1,0 +1,272 @@
+"""Parses and checks all options of ``launch``.
+
+Flags are text from the command line, the environment, or the process that starts a daemon in the background.
+The result is one immutable value. Nothing here accesses the system.
+"""
+
+import os
+import re
+import socket
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, fields
+from ipaddress import IPv4Network, IPv6Network, ip_address
+from typing import Any
+
+from tulle.api.listen import (
+    ListenAddress,
+    TcpAddress,
+    UnixAddress,
+    check_socket_path,
+    parse_listen,
+    status_socket,
+)
+from tulle.api.unix_http import DEFAULT_SOCKET
+from tulle.api.validation import check_target
+from tulle.config import flag_values
+from tulle.config.proxy_options import ProxyOptions, hostname_match
+from tulle.errors import UserError
+from tulle.host_keys.invitation import Invitation, parse_invitation
+from tulle.ipam.config import Bootstrap, Consensus
+from tulle.mesh.peername import PeerName
+from tulle.mtu import DEFAULT_MTU
+from tulle.networks.address_arguments import parse_subnet
+
+DEFAULT_RANGE = IPv4Network("10.32.0.0/12")
+DEFAULT_RESOLV_CONF = "/etc/resolv.conf"
+DEFAULT_BOOTSTRAP = Consensus()
+_NEXT_SETTING = re.compile(r"\n\s*(export\s+)?[A-Za-z_]\w*=")
+Raw = Mapping[str, str | bool | Sequence[str] | None]
+
+
+@dataclass(frozen=True, slots=True)
+class LaunchOptions(ProxyOptions):
+    """The settings of a daemon. ``conn_limit`` 0: no limit; ``ipalloc_range`` None: no address allocation.
+
+    ``name`` None: the saved name, or a random one at the first start. ``dns_listen_address`` None: port 53 on
+    the bridge. ``host`` None: accept peers on every address. ``docker_api`` is the socket of Docker; None:
+    the default one, or with ``resume`` that of the last run; "": do not use Docker. The password is not in
+    the repr. ``cni`` None: the networks stay available to CNI if an earlier version has installed them.
+    """
+
+    peers: tuple[str, ...] = ()
+    resume: bool = False
+    password: str | None = field(default=None, repr=False)
+    invitation: Invitation | None = None
+    name: PeerName | None = None
+    nickname: str = field(default_factory=lambda: socket.gethostname() or "localhost")
+    host: str | None = None
+    port: int = 6783
+    conn_limit: int = 200
+    no_discovery: bool = False
+    trusted_subnets: tuple[IPv4Network | IPv6Network, ...] = ()
+    no_fastdp: bool = False
+    no_bypass: bool = False
+    no_pm_qos: bool = False
+    mtu: int = DEFAULT_MTU
+    bridge: str = "tulle"
+    interface: str = "tulle0"
+    ipalloc_init: Bootstrap = DEFAULT_BOOTSTRAP
+    ipalloc_range: IPv4Network | None = DEFAULT_RANGE
+    ipalloc_default_subnet: IPv4Network | None = None
+    no_dns: bool = False
+    dns_domain: str = "tulle.internal."
+    dns_listen_address: TcpAddress | None = None
+    dns_ttl: int = 1
+    dns_fallback_timeout: float = 5.0
+    resolv_conf: str = DEFAULT_RESOLV_CONF
+    http_addr: ListenAddress | None = None
+    status_addr: ListenAddress | None = None
+    status_group: int | None = None
+    metrics_addr: ListenAddress | None = None
+    docker_api: str | None = None
+    no_plugin: bool = False
+    plugin_name: str = "tulle"
+    plugin_v2: bool = False
+    cni: bool | None = None
+    published_ports: tuple[range, ...] = (range(80, 81), range(443, 444), range(1024, 65536))
+    log_level: str = "info"
+    state_dir: str = "/var/lib/tulle"
+    socket: str = DEFAULT_SOCKET
+
+    @property
+    def default_subnet(self) -> IPv4Network | None:
+        """The subnet for containers that name none; None without address allocation."""
+        return self.ipalloc_default_subnet or self.ipalloc_range
+
+    @property
+    def proxy_addresses(self) -> tuple[ListenAddress, ...]:
+        """The addresses of the Docker API proxy, by default a socket beside the control socket."""
+        return self.proxy_listen or (UnixAddress(os.path.join(os.path.dirname(self.socket), "proxy.sock")),)
+
+    @property
+    def wait_directory(self) -> str:
+        """The directory that is mounted into containers created through the proxy. It must survive a
+        reboot."""
+        return os.path.join(self.state_dir, "wait")
+
+    @property
+    def group_status_address(self) -> ListenAddress | None:
+        """The socket for the members of ``status_group``; None: only root may read the status."""
+        if self.status_group is None:
+            return None
+        return UnixAddress(status_socket(self.socket), self.status_group)
+
+    @property
+    def log_path(self) -> str:
+        """The log file of a daemon in the background. In the foreground it only logs to stderr."""
+        return os.path.join(self.state_dir, "tulle.log")
+
+
+class FlagError(UserError):
+    """An invalid flag. ``flag`` is its field name, ``text`` the message without it."""
+
+    def __init__(self, flag: str, text: str) -> None:
+        super().__init__(f"--{flag.replace('_', '-')}: {text}")
+        self.flag = flag
+        self.text = text
+
+
+def _path(text: str) -> str:
+    if not text or "\0" in text:
+        raise UserError("a path must not be empty or hold a NUL")
+    return os.path.abspath(text)
+
+
+def _password(text: str) -> str:
+    if not text:
+        raise UserError("the password is empty; leave the flag out to run without encryption")
+    if _NEXT_SETTING.search(text):
+        raise UserError("the password continues with the next setting; a quotation mark is missing after it")
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        raise UserError("the password is not UTF-8 text; save the file that holds it as UTF-8") from None
+    return text
+
+
+def _number(low: int, high: int, what: str) -> Callable[[str], int]:
+    return lambda text: flag_values.whole_number(text, low, high, what)
+
+
+def _optional(parse: Callable[[str], Any]) -> Callable[[str], Any]:
+    return lambda text: parse(text) if text else None
+
+
+PARSERS: Mapping[str, Callable[[str], Any]] = {
+    "password": _password,
+    "invitation": parse_invitation,
+    "name": flag_values.peer_name,
+    "nickname": flag_values.nickname,
+    "host": flag_values.host_address,
+    "port": _number(1, 65532, "a port (the next three are needed too)"),
+    "conn_limit": _number(0, 10_000, "a number of connections (0: no limit)"),
+    "trusted_subnets": flag_values.subnets,
+    "mtu": _number(576, 65_485, "an MTU in bytes"),
+    "bridge": flag_values.bridge_name,
+    "interface": flag_values.interface_name,
+    "plugin_name": flag_values.interface_name,
+    "cni": flag_values.boolean,
+    "published_ports": flag_values.port_ranges,
+    "ipalloc_init": flag_values.bootstrap,
+    "ipalloc_range": _optional(flag_values.allocation_range),
+    "ipalloc_default_subnet": parse_subnet,
+    "dns_domain": flag_values.domain,
+    "dns_listen_address": flag_values.dns_address,
+    "dns_ttl": _number(0, 86_400, "a time to live in seconds"),
+    "dns_fallback_timeout": lambda text: flag_values.seconds(text, 0.1, 60.0),
+    "resolv_conf": _path,
+    "http_addr": _optional(parse_listen),
+    "status_addr": _optional(parse_listen),
+    "status_group": _optional(flag_values.group),
+    "metrics_addr": _optional(parse_listen),
+    "docker_api": lambda text: flag_values.docker_socket(text) if text else "",
+    "hostname_from_label": str,
+    "hostname_match": hostname_match,
+    "hostname_replacement": str,
+    "tlscacert": _path,
+    "tlscert": _path,
+    "tlskey": _path,
+    "log_level": flag_values.log_level,
+    "state_dir": _path,
+    "socket": lambda text: check_socket_path(_path(text)),
+}
+"""The parsers of flags with a value. The other flags are switches or lists."""
+
+LISTS: Mapping[str, Callable[[str], Any]] = {
+    "peers": check_target,
+    "proxy_listen": lambda text: parse_listen(text.removeprefix("=")),  # people write -H=ADDR, as for Docker
+}
+SWITCHES = tuple(one.name for one in fields(LaunchOptions) if one.type is bool)
+
+
+def parse_options(raw: Raw) -> LaunchOptions:
+    """Parse flags; missing ones and None have their default value. Raises FlagError."""
+    given = {flag: value for flag, value in raw.items() if value is not None}
+    unknown = given.keys() - {known.name for known in fields(LaunchOptions)}
+    if unknown:
+        raise FlagError(min(unknown), "there is no such flag")
+    options = LaunchOptions(**{flag: _parse(flag, value) for flag, value in given.items()})
+    _check_together(options, given)
+    return options
+
+
+def _parse(flag: str, value: str | bool | Sequence[str]) -> Any:
+    """The value, without spaces around it: files of settings may have carriage returns."""
+    try:
+        if flag in LISTS:
+            assert not isinstance(value, (str, bool))
+            return tuple(dict.fromkeys(LISTS[flag](one.strip()) for one in value))
+        if flag in SWITCHES:
+            return value if isinstance(value, bool) else flag_values.boolean(str(value))
+        text = ",".join(value) if isinstance(value, (list, tuple)) else str(value)
+        return PARSERS[flag](text if flag == "password" else text.strip())
+    except UserError as error:
+        raise FlagError(flag, str(error)) from None
+
+
+def _check_together(options: LaunchOptions, given: Raw) -> None:
+    """Raise FlagError for flags that contradict each other."""
+    if options.resume and options.peers:
+        raise FlagError("resume", "it takes the peers of the last run; leave it or the peers out")
+    if options.invitation is not None and options.password is not None:
+        raise FlagError("invitation", "an invited host needs no password; leave one of them out")
+    if options.ipalloc_range is None:
+        for flag in ("ipalloc_init", "ipalloc_default_subnet"):
+            if flag in given:
+                raise FlagError(flag, "an empty --ipalloc-range turned address allocation off")
+    else:
+        _check_default_subnet(options.ipalloc_default_subnet, options.ipalloc_range)
+    if options.cni and options.socket != DEFAULT_SOCKET:
+        raise FlagError("cni", f"its plugin uses {DEFAULT_SOCKET}; leave --socket out")
+    if options.no_dns and options.dns_listen_address is not None:
+        raise FlagError("dns_listen_address", "--no-dns turned the DNS server off")
+    _check_listeners(options)
+
+
+def _check_default_subnet(subnet: IPv4Network | None, whole: IPv4Network) -> None:
+    if subnet is None:
+        return
+    if not subnet.subnet_of(whole):
+        raise FlagError("ipalloc_default_subnet", f"{subnet} is not inside the range {whole}")
+    if subnet.prefixlen > 30:
+        raise FlagError("ipalloc_default_subnet", f"{subnet} has no room for containers; use /30 or larger")
+
+
+def _check_listeners(options: LaunchOptions) -> None:
+    mesh_port = TcpAddress(ip_address(options.host or "::"), options.port)
+    taken: list[tuple[str, ListenAddress | str]] = [("port", mesh_port), ("socket", options.socket)]
+    for flag in ("http_addr", "status_addr", "metrics_addr"):
+        address = getattr(options, flag)
+        if address is None:
+            continue
+        for other, theirs in taken:
+            if _clash(address, theirs):
+                raise FlagError(flag, f"{address} is taken by --{other.replace('_', '-')}")
+        taken.append((flag, address))
+
+
+def _clash(one: ListenAddress, other: ListenAddress | str) -> bool:
+    if isinstance(one, TcpAddress) and isinstance(other, TcpAddress):
+        everywhere = one.host.is_unspecified or other.host.is_unspecified
+        return one.port == other.port and (everywhere or one.host == other.host)
+    return str(one) == str(other)

@@ -1,0 +1,1 @@
+"""What the daemon does for containers: their connections, addresses, names and networks."""

@@ -1,0 +1,5 @@
+"""Connects containers to networks: ``attachments`` say what each should have, and ``settle`` makes it so."""
+
+from tulle.core.containers.attach import Containers
+
+__all__ = ["Containers"]

@@ -1,0 +1,238 @@
+"""The requests that connect and disconnect containers. Each changes the records, and then settles."""
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import replace
+from ipaddress import IPv4Interface
+
+from msgspec import structs
+
+from tulle.core.containers.attachments import Attachment, network_key
+from tulle.core.containers.settle import Settler
+from tulle.core.ipam.addresses import while_alive
+from tulle.core.requests import AttachRequest, DetachRequest
+from tulle.errors import Kind, UserError
+from tulle.host.containers import naming
+from tulle.host.containers.veth import Wiring
+from tulle.host.tasks import uncancelled
+from tulle.networks.address_arguments import AddressSpec, AutoAddress, ManualAddress
+from tulle.networks.chosen_addresses import chosen_addresses, chosen_mac
+from tulle.networks.container_reference import is_engine_id
+from tulle.networks.endpoints import ENGINES, NAMESPACE, Container, Endpoint
+from tulle.networks.mac_address import SHARED_PREFIX, mac_bytes
+from tulle.networks.network import SHARED, Network
+
+
+class Containers(Settler):
+    """The containers of this host."""
+
+    with_rules: Callable[[AttachRequest], AbstractContextManager[object]] = nullcontext
+    """See ``AccessRules.requested``."""
+
+    async def attach(self, request: AttachRequest) -> list[IPv4Interface]:
+        """Connect a container to a network, or give it more addresses there. Returns the requested ones.
+
+        All is saved when this returns. After an error, the container has what it had before. Raises
+        RequestCancelled if it ends while it waits for an address.
+        """
+        ENGINES.setdefault(request.engine.name, request.engine)  # the record has only its name
+        ref, network = request.container, self.network(request.network)
+        container = naming.expect_container(ref.reference, ref.id)
+        subnet = network.range if network.isolated else self.addresses.default_subnet
+        specs = chosen_addresses(request.addresses, subnet) or [AutoAddress()]
+        async with self.ports.locks.of(ref.id):
+            await self._end_former(container)
+            request = self._with_engine_identity(request)
+            name = next(iter(request.names or ()), "")
+            container = replace(container, name=name, namespace=request.namespace)
+            with self.with_rules(request):
+                return await self._attach(request, container, network, specs)
+
+    async def _attach(
+        self, request: AttachRequest, container: Container, network: Network, specs: Iterable[AddressSpec]
+    ) -> list[IPv4Interface]:
+        ref = request.container
+        async with self.or_as_before(ref.id):
+            before = self.attachments.get(ref.id, network)
+            if before is not None and request.engine.routed:
+                there = request.network or "tulle"
+                raise UserError(f"the container is on the network {there} already", 409, Kind.EXISTS)
+            wanted = self._want(request, container, network, specs, before)
+            addresses = await while_alive(ref.reference, wanted)
+            await self.attachments.saved()
+            await self.settle(ref.id, self.attachments.of(ref.id), repaired=network_key(network))
+            if request.engine == NAMESPACE:  # others write the files of their containers
+                self.files.write(request, addresses)
+        return addresses
+
+    def _with_engine_identity(self, request: AttachRequest) -> AttachRequest:
+        """Add the id and the names that Podman or CNI gave the container. Its rules belong to that id."""
+        for record in self.attachments.of(request.container.id) if request.engine == NAMESPACE else ():
+            if record.engine_network:
+                return replace(request, attachment=record.engine_network, names=record.names or None)
+        return request
+
+    async def _end_former(self, container: Container) -> None:
+        """End the former container with the same name, of which only a process may be left."""
+        records = self.attachments.of(container.id)
+        if records and not records[0].kind.keeps_addresses:
+            now = await naming.find_container(container.reference, container.id)
+            if any(one.container.namespace != now.namespace for one in records):
+                await uncancelled(self.end(container.id))
+
+    async def _want(
+        self,
+        request: AttachRequest,
+        container: Container,
+        network: Network,
+        specs: Iterable[AddressSpec],
+        before: Attachment | None,
+    ) -> list[IPv4Interface]:
+        """Write down what a container should have after a request, and return the requested addresses.
+
+        Addresses, record and names take one write, which the first name begins: so the record comes first.
+        """
+        held = self.addresses.held_by(container.id)
+        try:
+            addresses = await self._obtain(container.id, network, specs, before)
+        except BaseException:
+            self.release_except(container.id, held)
+            raise
+        wanted = Attachment.requested(request, container, network, addresses, before)
+        if before is None:
+            following = self.networks.mac(network, addresses[0].ip)
+            others = self.endpoints if request.mac else ()
+            given = [one.mac for one in others if mac_bytes(one.mac).startswith(SHARED_PREFIX)]
+            wanted = structs.replace(wanted, mac=chosen_mac(request.mac, network, [following, *given]) or "")
+        self.attachments.put(wanted)
+        if not request.without_dns:
+            self.register_names(wanted, network, request.hostname, addresses)
+        return addresses
+
+    async def _obtain(
+        self, container_id: str, network: Network, specs: Iterable[AddressSpec], before: Attachment | None
+    ) -> list[IPv4Interface]:
+        """The requested addresses for a container. Waits without a limit."""
+        found = []
+        for one in specs:
+            if not network.isolated:
+                found.append(await self.addresses.obtain(container_id, one))
+            elif isinstance(one, ManualAddress):
+                found.append(await self.networks.addresses.claim(network, container_id, one.interface.ip))
+            elif before is not None:
+                found.append(before.addresses[0])
+            else:
+                found.append(await self.networks.addresses.allocate(network, container_id))
+        return found
+
+    async def replace_address(
+        self, container_id: str, network: Network, former: IPv4Interface, free: IPv4Interface
+    ) -> IPv4Interface:
+        """Give a running container a free address in place of another one. Its names follow.
+
+        Raises UserError.
+        """
+        async with self.ports.locks.of(container_id), self.or_as_before(container_id):
+            record = self.attachments.get(container_id, network)
+            if record is None or former not in record.addresses:
+                raise UserError(f"{container_id} does not have {former} any more", 404, Kind.GONE)
+            (new,) = await self._obtain(container_id, network, [ManualAddress(free)], record)
+            for name, address in self.names.records_of(container_id):
+                if address == former.ip:
+                    self.names.put(container_id, name, [new.ip])
+            addresses = tuple(new if one == former else one for one in record.addresses)
+            chosen = tuple(one for one in record.chosen if one != former)
+            self.attachments.put(structs.replace(record, addresses=addresses, chosen=chosen))
+            await self.attachments.saved()
+            await self.settle(container_id, self.attachments.of(container_id))
+        self.release_addresses(container_id, [former])
+        return new
+
+    async def rename(self, container_id: str, former: str, name: str) -> None:
+        """An engine has renamed a container: its default name follows. Raises UserError and OSError."""
+        async with self.ports.locks.of(container_id):
+            for record in self.attachments.of(container_id):
+                zone = self.networks.zone(self.networks.with_id(record.network))
+                names = tuple(name if one == former else one for one in record.names)
+                end = f"{zone}." if zone else f".{self.names.domain}"
+                new = {f"{former}{end}".lower(): name + end}
+                aliases = tuple((new.get(one.lower(), one), at) for one, at in record.aliases)
+                container = replace(record.container, name=name)
+                self.attachments.put(
+                    structs.replace(record, names=names, aliases=aliases, container=container)
+                )
+                self.names.rename(container_id, former + zone, name + zone)
+            for endpoint in self.endpoints.of(container_id):
+                await self.ports.describe(replace(endpoint, container=replace(endpoint.container, name=name)))
+
+    async def detach(self, request: DetachRequest) -> list[IPv4Interface]:
+        """Remove the requested addresses; without any, those of the default subnet, or of an isolated
+        network. With the last one, the container loses its interface and its names."""
+        async with self.ports.locks.of(request.container.id):
+            return await uncancelled(self._detach(request))
+
+    async def _detach(self, request: DetachRequest) -> list[IPv4Interface]:
+        container_id, network = request.container.id, self.network(request.network)
+        record = self.attachments.get(container_id, network)
+        there: Sequence[IPv4Interface] = record.addresses if record is not None else ()
+        if record is None:  # addresses that were allocated for it by the API
+            held = self.networks.addresses.by_network(self.addresses.held_by(container_id))
+            there = next((some for one, some in held if one == network), ())
+            if not there and not is_engine_id(container_id) and not network.isolated:
+                await _check_exists(container_id)
+        whole = network.isolated and not request.addresses
+        leaving = [one for one in there if whole or self.addresses.matches(one, request.addresses)]
+        if leaving:
+            await self.withdraw(container_id, network, leaving)
+        else:
+            await self.attachments.saved()  # this may repeat a request that the disk has refused
+        return leaving
+
+    async def connect(
+        self, container: Container, addresses: Sequence[IPv4Interface], wiring: Wiring
+    ) -> Endpoint:
+        """Create an interface that an engine will move into its container. The engine has the record."""
+        async with self.ports.locks.of(wiring.port):
+            following = self.networks.mac(wiring.network, addresses[0].ip)
+            mac = chosen_mac(wiring.mac or "", wiring.network, [following]) or following
+            return await self.ports.connect(container, addresses, replace(wiring, mac=mac))
+
+    async def disconnect(self, endpoint: Endpoint) -> None:
+        """Disconnect a container from a network, and release its addresses, unless an engine has them."""
+        async with self.ports.locked(endpoint.port) as there:
+            if there is not None and there.engine.moves_interface:
+                await uncancelled(self.ports.remove(there))
+            elif there is not None:
+                record = self.attachments.get(there.container.id, there.network)
+                leaving = {*there.addresses, *(record.addresses if record is not None else ())}
+                await uncancelled(self.withdraw(there.container.id, there.network, leaving))
+
+    async def detach_all(self) -> None:
+        """Disconnect every container that users connected, also at its next start."""
+        for endpoint in self.endpoints:
+            if not endpoint.engine.moves_interface:
+                await self.disconnect(endpoint)
+        for record in self.attachments:
+            async with self.ports.locks.of(record.container.id):
+                await self.end(record.container.id)
+
+    def remove_files(self) -> None:
+        """Remove the files that were written for connected containers."""
+        for endpoint in self.endpoints:
+            self.files.remove(endpoint.container.id)
+
+    def network(self, name: str | None) -> Network:
+        """The isolated network of this name, or the shared one. Raises UserError."""
+        return SHARED if name is None else self.networks.get(name)
+
+
+async def _check_exists(container_id: str) -> None:
+    """Raise UserError if a container that is not connected does not exist; its name may be mistyped."""
+    try:
+        await naming.find_container(container_id, container_id)
+    except UserError as error:
+        if not naming.means_gone(error):
+            raise
+        raise UserError(
+            f"{container_id} is not attached and does not exist; `tulle ps` lists attached containers", 404
+        ) from None

@@ -1,0 +1,236 @@
+"""The stored records of connected containers: what each should have on each of its networks.
+
+``settle`` makes the kernel, the allocator and the names follow them. So a restart continues from the same
+records as a request.
+"""
+
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from ipaddress import IPv4Address, IPv4Interface
+from typing import TypeVar
+
+import msgspec
+
+from tulle.core.requests import AttachRequest, Published
+from tulle.events import Save
+from tulle.host.containers.veth import Wiring
+from tulle.host.store import Record
+from tulle.networks.address_arguments import ManualAddress
+from tulle.networks.endpoints import DOCKER, ENGINES, NAMESPACE, Container, Endpoint, Engine
+from tulle.networks.network import Network
+
+_KIND, _DOCKER_KIND = "attachment", "docker-container"
+
+
+Kind = TypeVar("Kind")
+
+
+class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What a container should have on one network.
+
+    ``container`` has no ``reference`` while it does not run. ``network`` is the id of an isolated one; empty
+    for the shared one. ``chosen`` are those of the ``addresses`` that a user chose; others can be replaced.
+    ``interface`` and ``mac`` are those that a user or an engine chose. ``hostname`` is the
+    name that a user chose, ``names`` are those that it has otherwise. ``engine_network``: see ``Endpoint``.
+    ``aliases`` are all that it had when it ended, with their addresses. The rest: see ``AttachRequest``.
+    """
+
+    container: Container
+    network: str = ""
+    addresses: tuple[IPv4Interface, ...] = ()
+    chosen: tuple[IPv4Interface, ...] = ()
+    interface: str | None = None
+    mac: str = ""
+    engine: str = NAMESPACE.name
+    engine_network: str = ""
+    hostname: str | None = None
+    names: tuple[str, ...] = ()
+    aliases: tuple[tuple[str, IPv4Address], ...] = ()
+    without_dns: bool = False
+    multicast_route: bool = True
+    leads_out: bool = False
+    published: tuple[Published, ...] = ()
+    rewrite_hosts: bool = False
+    extra_hosts: tuple[tuple[str, IPv4Address], ...] = ()
+
+    @classmethod
+    def of(cls, endpoint: Endpoint) -> "Attachment":
+        """The record of a container that is connected without one, by an earlier version."""
+        return cls(
+            container=endpoint.container,
+            network=network_key(endpoint.network),
+            addresses=endpoint.addresses,
+            interface=endpoint.interface if endpoint.engine.routed else None,
+            engine=endpoint.engine.name,
+            engine_network=endpoint.engine_network,
+        )
+
+    @classmethod
+    def requested(
+        cls,
+        request: AttachRequest,
+        container: Container,
+        network: Network,
+        addresses: Iterable[IPv4Interface],
+        before: "Attachment | None",
+    ) -> "Attachment":
+        """The record after this request, for which the container gets these addresses."""
+        known = before or cls(container=container)
+        own = (request.container.hostname,) if request.container.hostname is not None else ()
+        manual = {one.interface for one in request.addresses if isinstance(one, ManualAddress)}
+        there = tuple(dict.fromkeys([*known.addresses, *addresses]))
+        chosen = tuple(one for one in there if one in manual or one in known.chosen)
+        hostname = request.hostname or known.hostname
+        if known.kind.routed:  # a user adds something to what the engine has asked for
+            return msgspec.structs.replace(known, addresses=there, chosen=chosen, hostname=hostname)
+        return cls(
+            container=container,
+            network=network_key(network),
+            addresses=there,
+            chosen=chosen,
+            interface=request.interface or known.interface,
+            mac=known.mac,
+            engine=request.engine.name,
+            engine_network=request.attachment,
+            hostname=hostname,
+            names=own if request.names is None else request.names,
+            aliases=known.aliases,
+            without_dns=request.without_dns,
+            multicast_route=not request.no_multicast_route,
+            leads_out=request.leads_out,
+            published=request.published,
+            rewrite_hosts=request.rewrite_hosts,
+            extra_hosts=request.extra_hosts or known.extra_hosts,
+        )
+
+    @property
+    def kind(self) -> Engine:
+        """Its engine."""
+        return ENGINES.get(self.engine, NAMESPACE)
+
+    @property
+    def key(self) -> str:
+        """Identifies the record."""
+        return _key(self.container.id, self.network)
+
+    def wiring(self, network: Network, mac: str) -> Wiring:
+        """How to connect the container."""
+        return Wiring(
+            network=network,
+            interface=self.interface,
+            mac=mac,
+            multicast_route=self.multicast_route,
+            redirect_dns=not self.without_dns,
+            leads_out=self.leads_out,
+            engine=self.kind,
+            engine_network=self.engine_network,
+        )
+
+
+class _DockerRecord(msgspec.Struct, frozen=True):
+    """What earlier versions have stored for an attached container of Docker."""
+
+    addresses: tuple[IPv4Interface, ...] = ()
+    chosen: tuple[IPv4Interface, ...] = ()
+    hostname: str | None = None
+    derived: str | None = None
+    aliases: tuple[tuple[str, IPv4Address], ...] = ()
+    without_dns: bool = False
+    rewrite_hosts: bool = False
+    no_multicast_route: bool = False
+    extra_hosts: tuple[tuple[str, IPv4Address], ...] = ()
+
+    def attachment(self, container_id: str) -> Attachment:
+        """The same in the present form."""
+        return Attachment(
+            container=Container(container_id, "", ""),
+            engine=DOCKER.name,
+            addresses=self.addresses,
+            chosen=self.chosen,
+            hostname=self.hostname,
+            names=(self.derived,) if self.derived is not None else (),
+            aliases=self.aliases,
+            without_dns=self.without_dns,
+            multicast_route=not self.no_multicast_route,
+            rewrite_hosts=self.rewrite_hosts,
+            extra_hosts=self.extra_hosts,
+        )
+
+
+async def _no_disk() -> None:
+    """Without a disk, there is nothing to wait for."""
+
+
+class Attachments:
+    """All records. ``keep`` saves one soon. ``saved`` waits until all are on disk, or raises StorageError."""
+
+    def __init__(
+        self,
+        records: Iterable[Record] = (),
+        keep: Callable[[Save], None] = lambda record: None,
+        saved: Callable[[], Awaitable[None]] = _no_disk,
+    ) -> None:
+        self._keep = keep
+        self.saved = saved
+        self._known: dict[str, dict[str, Attachment]] = {}
+        """By container and network."""
+        for kind, key, value in records:
+            try:
+                if kind == _KIND:
+                    found = _decode(value, Attachment)
+                    self._known.setdefault(found.container.id, {})[found.network] = found
+                elif kind == _DOCKER_KIND:
+                    keep(Save(kind, key, None))
+                    self.put(_decode(value, _DockerRecord).attachment(key))
+            except (msgspec.MsgspecError, ValueError):
+                keep(Save(kind, key, None))  # the kernel still describes the container
+
+    def __iter__(self) -> Iterator[Attachment]:
+        return iter([one for there in self._known.values() for one in there.values()])
+
+    def of(self, container_id: str) -> list[Attachment]:
+        """The records of a container, oldest first."""
+        return list(self._known.get(container_id, {}).values())
+
+    def get(self, container_id: str, network: Network) -> Attachment | None:
+        """What a container should have on a network; None: nothing."""
+        return self._known.get(container_id, {}).get(network_key(network))
+
+    def put(self, record: Attachment) -> None:
+        """Add or replace a record; without addresses, it is removed."""
+        if not record.addresses:
+            self.drop(record.container.id, record.network)
+            return
+        there = self._known.setdefault(record.container.id, {})
+        if there.get(record.network) != record:
+            there[record.network] = record
+            self._keep(Save(_KIND, record.key, msgspec.json.encode(record, enc_hook=str)))
+
+    def restore(self, container_id: str, records: Iterable[Attachment]) -> None:
+        """Let a container have only these records."""
+        former = {one.network for one in self.of(container_id)}
+        for record in records:
+            self.put(record)
+            former.discard(record.network)
+        for network in former:
+            self.drop(container_id, network)
+
+    def drop(self, container_id: str, network: str) -> None:
+        """Remove a record: the container should have nothing there."""
+        there = self._known.get(container_id, {})
+        if there.pop(network, None) is not None:
+            self._keep(Save(_KIND, _key(container_id, network), None))
+        if not there:
+            self._known.pop(container_id, None)
+
+
+def network_key(network: Network) -> str:
+    """The id of an isolated network; empty for the shared one."""
+    return network.id if network.isolated else ""
+
+
+def _key(container_id: str, network: str) -> str:
+    return f"{network} {container_id}"
+
+
+def _decode(value: bytes, kind: type[Kind]) -> Kind:
+    return msgspec.json.decode(value, type=kind, dec_hook=lambda to, text: to(text))

@@ -1,0 +1,78 @@
+"""The step of ``settle`` that makes this host the gateway of containers.
+
+Docker's network driver does that for its own networks.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine
+
+from tulle.core.ipam.addresses import Addresses
+from tulle.core.networks.isolated import IsolatedNetworks
+from tulle.errors import UserError
+from tulle.host.checks import Check
+from tulle.host.containers.ports import Ports
+from tulle.host.firewall.default_gateway import Routed
+from tulle.host.firewall.ingress import loopback_access
+from tulle.host.reconcile.objects import KernelObject, restore
+from tulle.host.tasks import uncancelled
+from tulle.networks.endpoints import Change, Endpoint
+
+log = logging.getLogger(__name__)
+
+
+class WayOut:
+    """``route`` makes the host the gateway of networks."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        addresses: Addresses,
+        networks: IsolatedNetworks,
+        route: Callable[[Routed], Coroutine[object, object, None]],
+    ) -> None:
+        self._ports, self._addresses, self._networks, self._route = ports, addresses, networks, route
+        self._routed = Routed()
+        self.check = Check("the gateway of attached containers", self._route_networks)
+
+    def changed(self, change: Change) -> None:
+        """A container can also get its route when it is connected to the bridge again."""
+        if change.after is not None and _is_attached_with_route(change.after):
+            self.check.request()
+
+    async def present(self, endpoint: Endpoint) -> None:
+        """Lead a container out, if its default route leads to this host. Raises UserError and OSError."""
+        if endpoint.engine.routed:
+            await self._route_networks()
+            await asyncio.to_thread(restore, loopback_access(self._ports.bridge))
+        elif _is_attached_with_route(endpoint):
+            try:
+                await self._route_networks()
+            except (UserError, OSError) as error:
+                log.warning("attached containers reach other networks over IPv4 only: %s", error)
+
+    async def take_over(self, was_gateway: bool) -> None:
+        """Remain the gateway of containers that an earlier daemon connected."""
+        ours = [one for one in self._ports.endpoints if not one.engine.moves_interface]
+        if any(one.engine.routed or (was_gateway and one.ipv6) for one in ours):
+            await self._route_networks()
+
+    def describe(self) -> list[KernelObject]:
+        """What the reconciler restores."""
+        there = any(one.engine.routed for one in self._ports.endpoints)
+        return loopback_access(self._ports.bridge) if there else []
+
+    async def _route_networks(self) -> None:
+        every = self._networks.all()
+        open_ones = [
+            *(one.range for one in every if one.routed),
+            *filter(None, [self._addresses.default_subnet]),
+        ]
+        routed = Routed.of(open_ones, [one.range for one in every if not one.routed])
+        if routed != self._routed:
+            await uncancelled(self._route(routed))  # the firewall would count a half of it as done
+            self._routed = routed
+
+
+def _is_attached_with_route(endpoint: Endpoint) -> bool:
+    return endpoint.leads_out and not endpoint.engine.moves_interface

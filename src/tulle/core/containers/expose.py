@@ -1,0 +1,179 @@
+"""Gives the host itself addresses and a name in the network (``expose``)."""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from ipaddress import IPv4Address, IPv4Interface
+
+from tulle.core.dns.names import Names
+from tulle.core.ipam.addresses import Addresses
+from tulle.core.requests import ExposeRequest
+from tulle.errors import UserError
+from tulle.host import route_conflicts
+from tulle.host.containers.expose import Exposure
+from tulle.host.tasks import uncancelled
+from tulle.networks.address_arguments import AddressSpec, AutoAddress, ManualAddress
+from tulle.networks.container_reference import EXPOSED_HOST
+
+log = logging.getLogger(__name__)
+
+
+class Exposures:
+    """The commands ``expose`` and ``hide``."""
+
+    def __init__(
+        self, addresses: Addresses, names: Names, exposure: Exposure, peers: Callable[[], Iterable[str]]
+    ) -> None:
+        """``peers`` returns the addresses of connected hosts."""
+        self._peers = peers
+        self._addresses = addresses
+        self._names = names
+        self._exposure = exposure
+        self._lock = asyncio.Lock()
+        """Held while the addresses of the bridge change."""
+        self._waiting: dict[object, Sequence[AddressSpec]] = {}
+        """What the requests want that are not answered yet."""
+        self._unconfirmed: set[IPv4Interface] = set()
+        """Addresses that the bridge has only because of requests that have not succeeded, or not yet."""
+
+    async def adopt(self) -> None:
+        """Take over the addresses that an earlier daemon gave to the host.
+
+        Addresses that somebody removed from the bridge meanwhile are restored. If the bridge is new, they are
+        released.
+        """
+        there = await self._there()
+        held = self._addresses.held_by(EXPOSED_HOST)
+        for interface in held:
+            if interface in there:
+                continue
+            if self._exposure.adopted:
+                await self._exposure.expose(interface)
+            else:
+                self._release(interface)
+        for interface in there:
+            if interface not in held and self._addresses.default_subnet is not None:
+                self._addresses.claim_later(EXPOSED_HOST, interface)
+
+    async def expose(self, request: ExposeRequest, keep_masquerade: bool = False) -> list[IPv4Interface]:
+        """Give the host the requested addresses; without any, one of the default subnet.
+
+        ``keep_masquerade``: do not change it for addresses that the host has already.
+        """
+        ticket = object()
+        specs = self._waiting[ticket] = request.addresses or (AutoAddress(),)
+        try:
+            there = await self._there()
+            for spec in specs:
+                if isinstance(spec, ManualAddress) and spec.interface not in there:
+                    await self._check(spec.interface)
+            interfaces = [await self._addresses.obtain(EXPOSED_HOST, spec) for spec in specs]
+            self._waiting[ticket] = list(map(ManualAddress, interfaces))
+            await self._addresses.saved()
+            await uncancelled(self._add(interfaces, request, keep_masquerade))
+        except BaseException:
+            del self._waiting[ticket]
+            await uncancelled(self._remove_unwanted())
+            raise
+        del self._waiting[ticket]
+        self._unconfirmed.difference_update(interfaces)
+        self._addresses.on_changed(EXPOSED_HOST)
+        return interfaces
+
+    async def _add(
+        self, interfaces: Sequence[IPv4Interface], request: ExposeRequest, keep_masquerade: bool
+    ) -> None:
+        """Give the host these addresses, and the requested name."""
+        async with self._lock:
+            there = await self._there()
+            held = {one.ip for one in self._addresses.held_by(EXPOSED_HOST)}
+            released = [str(one) for one in interfaces if one.ip not in held]
+            if released and self._addresses.default_subnet is not None:
+                raise UserError(f"{released[0]} was hidden at the same time; repeat this command", 409)
+            for interface in interfaces:
+                if interface not in there:
+                    self._unconfirmed.add(interface)
+                if interface in self._unconfirmed or not keep_masquerade:
+                    await self._exposure.expose(interface, not request.without_masquerade)
+            if request.hostname is not None:
+                await self._names.add(EXPOSED_HOST, request.hostname, [one.ip for one in interfaces])
+            await self._withdraw_unconfirmed()  # a request that has failed may have left them for this one
+
+    async def _withdraw_unconfirmed(self) -> None:
+        """Remove what failed requests have added, unless another request wants it."""
+        for interface in sorted(self._unconfirmed):  # requests can confirm some while this waits
+            try:
+                if interface in self._unconfirmed and not self._is_wanted(interface):
+                    await self._withdraw(interface)
+            except (UserError, OSError) as error:
+                log.error("%s remains an address of this host: %s", interface, error)
+
+    async def _remove_unwanted(self) -> None:
+        """After a request has failed, also release what the bridge does not have and no request wants."""
+        async with self._lock:
+            await self._withdraw_unconfirmed()
+            there = await self._there()
+            for one in self._addresses.held_by(EXPOSED_HOST):
+                if one not in there and not self._is_wanted(one):
+                    self._release(one)
+
+    def _is_wanted(self, interface: IPv4Interface) -> bool:
+        return any(self._addresses.matches(interface, specs) for specs in self._waiting.values())
+
+    async def _check(self, wanted: IPv4Interface) -> None:
+        """Raise UserError if the host cannot use this address."""
+        if wanted.ip.is_link_local:
+            raise UserError(f"{wanted.ip} is a link-local address; choose a private address")
+        await route_conflicts.check_exposed(wanted, self._exposure.bridge, self._peers())
+        await self._exposure.check_unused(wanted.ip)
+
+    async def replace(self, address: IPv4Address) -> list[IPv4Interface]:
+        """Give the host another address in place of this one, with the same names and masquerading. Returns
+        it; nothing if the host does not have this one."""
+        names = [name for name, there in self._names.records_of(EXPOSED_HOST) if there == address]
+        for former in await self._exposure.exposed():
+            if former.address.ip == address and await self.hide((ManualAddress(former.address),)):
+                subnet = AutoAddress(former.address.network)
+                new = await self.expose(ExposeRequest((subnet,), without_masquerade=not former.masquerade))
+                for name in names:
+                    await self._names.add(EXPOSED_HOST, name, [one.ip for one in new])
+                return new
+        self._addresses.release(EXPOSED_HOST, address)
+        return []
+
+    async def hide(self, specs: Sequence[AddressSpec]) -> list[IPv4Interface]:
+        """Remove addresses from the host; no specs mean those of the default subnet."""
+        return await uncancelled(self._hide(lambda one: self._addresses.matches(one, specs)))
+
+    async def hide_all(self) -> None:
+        """Remove all addresses from the host."""
+        await self._hide(lambda _: True)
+
+    async def _hide(self, is_meant: Callable[[IPv4Interface], bool]) -> list[IPv4Interface]:
+        async with self._lock:
+            interfaces = list(filter(is_meant, await self._there()))
+            for interface in interfaces:
+                await self._withdraw(interface)
+        await self._addresses.saved()
+        return interfaces
+
+    async def _withdraw(self, interface: IPv4Interface) -> None:
+        """Remove an address from the host, and then release it. Raises UserError or OSError.
+
+        As long as the bridge has the address, no container may get it.
+        """
+        try:
+            await self._exposure.hide(interface)
+        except (UserError, OSError):
+            if interface in await self._there():
+                raise
+        self._release(interface)
+
+    async def _there(self) -> list[IPv4Interface]:
+        """The addresses that the bridge has."""
+        return [one.address for one in await self._exposure.exposed()]
+
+    def _release(self, interface: IPv4Interface) -> None:
+        self._unconfirmed.discard(interface)
+        self._names.address_gone(EXPOSED_HOST, interface.ip)
+        self._addresses.release(EXPOSED_HOST, interface.ip)

@@ -1,0 +1,114 @@
+"""Writes resolv.conf and hosts files for named network namespaces.
+
+``ip netns exec NAME`` mounts the files of ``/etc/netns/NAME`` over those of ``/etc``.
+"""
+
+import logging
+from collections.abc import Iterable, Sequence
+from ipaddress import IPv4Address, IPv4Interface
+from pathlib import Path
+
+from tulle.core.requests import AttachRequest, DnsService
+from tulle.errors import UserError
+from tulle.host.dns import resolv_conf
+from tulle.host.dns.resolv_conf import NETNS_DIRECTORY, ResolvConfFile
+from tulle.networks.container_reference import namespace_name
+
+log = logging.getLogger(__name__)
+
+_HOSTS_MARK = "# Written by tulle, and removed by it when this namespace is detached.\n"
+
+
+class ContainerFiles:
+    """Writes and removes the files of named namespaces; other containers have none."""
+
+    def __init__(self, dns: DnsService | None, host_conf: str) -> None:
+        self._dns = dns
+        self._host_conf = ResolvConfFile(Path(host_conf))
+
+    def write(self, request: AttachRequest, addresses: Sequence[IPv4Interface]) -> None:
+        """Write the files that the request asks for. Errors are only logged."""
+        name = namespace_name(request.container.id)
+        if name is None:
+            return
+        try:
+            if self._dns is not None and not request.without_dns:
+                self._write_resolv_conf(name, self._dns)
+            if request.rewrite_hosts or request.extra_hosts:
+                names = self._host_names(request.hostname or name)
+                own = [(names, one.ip) for one in addresses if request.rewrite_hosts]
+                _write_hosts(name, [*own, *request.extra_hosts])
+        except (OSError, UserError) as error:
+            log.warning("%s: the files for its names could not be written: %s", request.container.id, error)
+
+    def update(self, container_id: str) -> None:
+        """Correct a resolv.conf that an earlier daemon wrote, if the resolver moved or is now off."""
+        name = namespace_name(container_id)
+        if name is None or not resolv_conf.is_ours(name):
+            return
+        try:
+            if self._dns is None or self._dns.port != 53:
+                resolv_conf.remove_for_namespace(name)
+            else:
+                self._write_resolv_conf(name, self._dns)
+        except (OSError, UserError) as error:
+            log.warning("%s: its resolv.conf could not be updated: %s", container_id, error)
+
+    def readdress(self, container_id: str, former: IPv4Address, new: IPv4Address) -> None:
+        """Replace an address of a container in its hosts file. Raises OSError."""
+        name = namespace_name(container_id)
+        hosts = NETNS_DIRECTORY / (name or "") / "hosts"
+        if name is not None and _is_ours(hosts):
+            hosts.write_text(hosts.read_text().replace(f"\n{former}\t", f"\n{new}\t"))
+
+    def namespace_using_dns(self, container_id: str) -> str | None:
+        """The name of a namespace whose resolv.conf names our DNS server; None for other containers."""
+        name = namespace_name(container_id)
+        return name if name is not None and resolv_conf.is_ours(name) else None
+
+    def remove(self, container_id: str) -> None:
+        name = namespace_name(container_id)
+        if name is None:
+            return
+        try:
+            hosts = NETNS_DIRECTORY / name / "hosts"
+            had_hosts = _is_ours(hosts)
+            if had_hosts:
+                hosts.unlink()
+            had_resolv_conf = resolv_conf.remove_for_namespace(name)
+            if had_hosts and not had_resolv_conf and not any(hosts.parent.iterdir()):
+                hosts.parent.rmdir()
+        except (OSError, UserError) as error:
+            log.warning("%s: the files for its names could not be removed: %s", container_id, error)
+
+    def _host_names(self, hostname: str) -> str:
+        """The container's own names for its hosts file: the full name, and the name without our domain."""
+        short = hostname.rstrip(".")
+        if self._dns is None:
+            return short
+        domain = self._dns.domain.rstrip(".")
+        full = short if short.lower().endswith(f".{domain}") else f"{short}.{domain}"
+        return f"{full} {full[: -len(domain) - 1]}"
+
+    def _write_resolv_conf(self, name: str, dns: DnsService) -> None:
+        if dns.port != 53:
+            log.warning("%s gets no resolv.conf: such files cannot name port %s", name, dns.port)
+            return
+        text = resolv_conf.for_container(str(dns.address), dns.domain, self._host_conf.current())
+        if not resolv_conf.write_for_namespace(name, text):
+            log.warning("/etc/netns/%s/resolv.conf was not written by tulle; it stays as it is", name)
+
+
+def _write_hosts(name: str, entries: Iterable[tuple[str, IPv4Address]]) -> None:
+    path = NETNS_DIRECTORY / name / "hosts"
+    if path.exists() and not _is_ours(path):
+        log.warning("%s was not written by tulle; it stays as it is", path)
+        return
+    path.parent.mkdir(parents=True, exist_ok=True)
+    lines = ["127.0.0.1\tlocalhost", "::1\tlocalhost", *(f"{ip}\t{host}" for host, ip in entries)]
+    path.write_text(_HOSTS_MARK + "\n".join(lines) + "\n")
+
+
+def _is_ours(hosts: Path) -> bool:
+    """Whether this hosts file was written here. Others can have any encoding."""
+    return hosts.exists() and hosts.read_bytes().startswith(_HOSTS_MARK.encode())

@@ -1,0 +1,166 @@
+"""Answers which containers of this host a user means, or why one is not connected."""
+
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from ipaddress import IPv4Address
+
+import msgspec
+
+from tulle.core.node.questions import Questions
+from tulle.errors import UserError
+from tulle.host.containers import naming
+from tulle.mesh.peername import format_name
+from tulle.names.hostname import own_first
+from tulle.names.short_names import container_name, short_name
+from tulle.names.visible import UNHEALTHY
+from tulle.networks.address_arguments import is_ip
+from tulle.networks.container_reference import EXPOSED_HOST, is_engine_id, parse_container
+from tulle.networks.endpoints import PODMAN, Endpoints
+from tulle.node.node import Node
+from tulle.report.problems import waiting_for
+from tulle.report.schema import ContainerReport, Report
+from tulle.trace.facts import Found, Place
+
+NetworkOf = Callable[[str], Awaitable[str | None]]
+"""See ``Finder.network_of``."""
+HowToJoin = Callable[[str, str], Awaitable[str]]
+"""Returns the next command that connects a container of Docker to a network; "": the shared one."""
+
+
+class Places:
+    """Answers the subject ``trace-find`` of questions. The body is what the user wrote."""
+
+    def __init__(
+        self,
+        questions: Questions,
+        node: Node,
+        endpoints: Endpoints,
+        containers: Callable[[], Awaitable[Sequence[ContainerReport]]],
+        report: Callable[[], Awaitable[Report]],
+        network_of: NetworkOf | None,
+        how_to_join: HowToJoin | None = None,
+    ) -> None:
+        """``network_of`` and ``how_to_join`` None: there is no Docker."""
+        self._node = node
+        self._endpoints = endpoints
+        self._containers = containers
+        self._report = report
+        self._network_of = network_of
+        self._how_to_join = how_to_join
+        questions.answer("trace-find", self.find)
+        questions.answer("trace-join", self.join)
+
+    async def all(self) -> list[Place]:
+        """Each address of each container of this host."""
+        return [place for _, place in self._places(await self._containers())]
+
+    async def called(self, text: str) -> list[Place]:
+        """Those of them that are called so: by name, id, reference or address."""
+        places = self._places(await self._containers())
+        return [place for row, place in places if self._is_called(row, place, text)]
+
+    async def find(self, body: object) -> Found:
+        """The containers of this host that are called so, or whose network one of that name uses."""
+        text = msgspec.convert(body, str)
+        if found := await self.called(text):
+            return Found(places=found)
+        try:
+            owner = await self._owner_of_network(text)
+            if found := [one for one in await self.all() if one.container == owner] if owner else []:
+                return Found(places=found)
+            in_docker = exists = owner is not None
+            problem, advice = "", f"run `docker network connect tulle {text}`"
+        except UserError as error:
+            in_docker = exists = False
+            problem, _, advice = str(error).removeprefix(f"{text} ").partition("; ")
+        if naming.is_reference(text) and await naming.may_exist(parse_container(text).reference):
+            exists, advice = True, f"run `tulle attach {text}`"
+        if exists:
+            problem = "exists, but is not connected to the network"
+        return await self._explain(text, problem, advice, in_docker)
+
+    async def join(self, body: object) -> str:
+        """See ``HowToJoin``. Raises UserError if there is no Docker."""
+        container, network = msgspec.convert(body, tuple[str, str])
+        if self._how_to_join is None:
+            raise UserError("this host has no Docker")
+        return await self._how_to_join(container, network)
+
+    def _is_called(self, row: ContainerReport, place: Place, text: str) -> bool:
+        """Whether a user means this place. An address selects one, other words all of a container."""
+        if place.is_host:
+            return text in (EXPOSED_HOST, place.address)
+        if text in (row.container, row.container.removeprefix("netns:"), row.name, place.address):
+            return True
+        ident = row.engine_id or row.container
+        is_id = is_engine_id(ident) and len(text) >= 4 and ident.startswith(text)
+        return is_id or has_name(place.names, text, self._domain, place.network)
+
+    async def _owner_of_network(self, text: str) -> str | None:
+        """The Docker container whose network this one uses; None if Docker has none called so."""
+        if self._network_of is None or naming.is_reference(text) or is_ip(text):
+            return None
+        return await self._network_of(text)
+
+    async def _explain(self, text: str, problem: str, advice: str, in_docker: bool) -> Found:
+        """Add where that is, and whether requests for addresses wait on this host."""
+        host, ipam = self._node.mesh.config.nickname, self._node.ipam
+        if ipam is None:
+            return Found(problem=problem, advice=advice)
+        pending, waiting = [one.ident for one in ipam.status().pending_allocates], ""
+        if pending:
+            waiting = f"containers on {host} wait for an address: {waiting_for(await self._report())}"
+        if any(text in (one, one.removeprefix("netns:")) for one in pending):
+            problem, advice = "waits for an address", ""
+        return Found(
+            problem=problem and f"{problem} (on {host})",
+            advice=f"on {host}: {advice}" if problem and advice else "",
+            peer=format_name(self._node.mesh.self_name) if in_docker else "",
+            waiting=waiting,
+            full=bool(ipam.ring.entries) and not ipam.has_free(ipam.config.default_subnet),
+        )
+
+    def _places(self, rows: Sequence[ContainerReport]) -> Iterator[tuple[ContainerReport, Place]]:
+        """A place for each address of each container, and of the host itself."""
+        mesh, host = self._node.mesh, self._node.mesh.config.nickname
+        there = {str(address.ip): one for one in self._endpoints for address in one.addresses}
+        for row in rows:
+            is_host = row.container == EXPOSED_HOST
+            for address in (one.partition("/")[0] for one in row.addresses):
+                names, endpoint = self._names_at(address), there.get(address)
+                network = endpoint.network.name if endpoint is not None else ""
+                name = container_name(row.container, row.name, names, self._domain, network)
+                yield (
+                    row,
+                    Place(
+                        peer=format_name(mesh.self_name),
+                        host=host,
+                        name=host if is_host else name,
+                        container="" if is_host else row.container,
+                        address=address,
+                        network=network,
+                        names=names,
+                        engine="podman" if endpoint is not None and endpoint.engine == PODMAN else "",
+                    ),
+                )
+
+    @property
+    def _domain(self) -> str:
+        return self._node.names.domain if self._node.names is not None else ""
+
+    def _names_at(self, address: str) -> list[str]:
+        """The DNS names with which this host has registered one of its addresses."""
+        names, me = self._node.names, self._node.mesh.self_name
+        keys = names.directory.at(int(IPv4Address(address))) if names is not None else ()
+        return sorted((key.hostname for key in keys if key.origin == me), key=own_first)
+
+
+def begins_name(names: Sequence[str], text: str) -> bool:
+    """Whether a user may mean one of these complete names, in whatever domain they are."""
+    wanted = f"{text.lower().rstrip('.')}."
+    return any(f"{name.lower().removeprefix(f'{UNHEALTHY}.')}.".startswith(wanted) for name in names)
+
+
+def has_name(names: Sequence[str], text: str, domain: str, network: str = "") -> bool:
+    """Whether a container has this DNS name, which may be a short one."""
+    wanted = short_name(text, domain, network).lower()
+    return any(wanted == short_name(name, domain, network).lower() for name in names)

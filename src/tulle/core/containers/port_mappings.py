@@ -1,0 +1,201 @@
+"""Publishes ports of containers on their host, for engines that leave this to the plugin.
+
+They are published like those of all hosts, with one container behind them. But each container has tables of
+its own: these are written before it starts, also while a new daemon must leave the other table alone.
+"""
+
+import asyncio
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from ipaddress import IPv4Address, ip_address
+
+import msgspec
+
+from tulle.core.requests import Published
+from tulle.errors import UserError
+from tulle.events import Save
+from tulle.host.containers.ports import Ports
+from tulle.host.firewall import nft
+from tulle.host.firewall.ingress import ANY, FAMILIES, Forward, move_udp_clients, table
+from tulle.host.firewall.owned_table import OwnedTable
+from tulle.host.netlink import sysctl
+from tulle.host.reconcile.reconciler import Difference
+from tulle.host.store import Record
+from tulle.host.tasks import uncancelled
+from tulle.networks.endpoints import Endpoint
+from tulle.resources.ingress import Port, Target
+
+Addresses = dict[int, IPv4Address]
+"""The IP versions over which a container is reached, each with its IPv4 address."""
+
+FORMER = "published-ports"
+"""The kind of the records of earlier versions."""
+TABLE = "tulle-ports-"
+"""Before the name of the container's port on the bridge."""
+_PRIORITY = -101
+"""Before the port mappings of other programs."""
+_PROTOCOLS = ("tcp", "udp")
+_LOOPBACK_6 = "::1"
+_FILTERS_BRIDGED = "bridge/bridge-nf-call-ip6tables"
+"""If this is on, the kernel translates answers to ::1 before they arrive at the bridge, and drops them there.
+"""
+
+
+class PublishedPorts:
+    """The step of ``Containers`` that publishes ports.
+
+    If another program changes the tables, such as a firewall that starts again, or a container gets another
+    address, they are created again (``reconciler.Part``).
+    """
+
+    def __init__(
+        self, ports: Ports, records: Iterable[Record] = (), keep: Callable[[Save], None] = lambda record: None
+    ) -> None:
+        """``keep`` saves a record soon."""
+        self._ports, self._keep = ports, keep
+        self.former = {
+            key: tuple(msgspec.json.decode(value, type=list[Published]))
+            for kind, key, value in records
+            if kind == FORMER
+        }
+        """What an earlier version has stored, by the port of the container on the bridge."""
+        self._there: dict[str, tuple[Addresses, Sequence[Published]]] = {}
+        """What is published, by the same."""
+        self._tables: dict[str, dict[int, OwnedTable]] = {}
+        """By the same, and by IP version."""
+        self._changing = asyncio.Lock()
+
+    async def take_over(self, published: Mapping[str, Sequence[Published]]) -> None:
+        """Continue with the tables of these containers, and remove all others. Raises OSError."""
+        for port, ports in published.items():
+            if (endpoint := self._ports.endpoints.at(port)) is not None:
+                self._there[port] = self._reachable(endpoint), ports
+                for version, one in self._tables_of(port).items():
+                    one.expect(commands(port, version, *self._there[port]))
+        await remove_tables(but=self._there)
+        for port in self.former:
+            self._keep(Save(FORMER, port, None))
+        self.former.clear()
+
+    async def present(self, endpoint: Endpoint, ports: Sequence[Published]) -> None:
+        """Forward connections from exactly these ports of the host to a container. Raises UserError."""
+        if not ports:
+            await self.absent(endpoint.port)
+            return
+        wanted = self._reachable(endpoint), ports
+        if self._there.get(endpoint.port) == wanted:
+            return
+        for one in ports:
+            _check(one, wanted[0])
+        async with self._changing:
+            self._there[endpoint.port] = wanted
+            await uncancelled(self._apply(endpoint.port))
+
+    async def absent(self, port: str) -> None:
+        """Withdraw the ports of a container. Raises OSError."""
+        if port in self._there:
+            async with self._changing:
+                for one in self._tables_of(port).values():
+                    await asyncio.to_thread(one.remove)
+                del self._there[port], self._tables[port]
+
+    async def _apply(self, port: str) -> None:
+        addresses, ports = self._there[port]
+        try:
+            for version, one in self._tables_of(port).items():
+                await asyncio.to_thread(one.write, commands(port, version, addresses, ports))
+        except OSError as error:
+            reason = f"the kernel says {error.strerror}"
+            raise UserError(f"the ports cannot be published: {reason}", 500) from error
+        await move_udp_clients(
+            {
+                Port(protocol, one.host_port + offset): [Target(address, one.container_port + offset)]
+                for address in set(addresses.values())
+                for one in ports
+                for protocol in one.protocol.split(",")
+                for offset in range(one.range)
+            }
+        )
+
+    def _tables_of(self, port: str) -> dict[int, OwnedTable]:
+        new = {version: OwnedTable(TABLE + port, family) for version, family in FAMILIES.items()}
+        return self._tables.setdefault(port, new)
+
+    def _reachable(self, endpoint: Endpoint) -> Addresses:
+        """The addresses at which this host can reach a container. Over IPv6, answers need the gateway."""
+        versions = (4, 6) if endpoint.ipv6 and self._ports.has_gateway else (4,)
+        return {version: one.ip for one in endpoint.addresses[:1] for version in versions}
+
+    async def differences(self, complete: bool) -> list[Difference]:
+        """See ``reconciler.Part``."""
+        tables = [(port, one) for port, both in self._tables.items() for one in both.values() if complete]
+        changed = await asyncio.to_thread(_changed, tables) if tables else set()
+        found = []
+        for port, (addresses, _) in self._there.items():
+            endpoint = self._ports.endpoints.at(port)
+            if endpoint is None or endpoint.lacks_interface:
+                continue
+            wrong = "were changed" if port in changed else ""
+            if self._reachable(endpoint) != addresses:
+                wrong = "led to a former address"
+            if wrong:
+                what = f"the published ports of {endpoint.container.shown}"
+                found.append(Difference("firewall", what, wrong, partial(self._restore, port)))
+        return found
+
+    async def _restore(self, port: str) -> None:
+        async with self._changing:
+            endpoint = self._ports.endpoints.at(port)
+            if endpoint is not None and port in self._there:  # otherwise it has ended meanwhile
+                self._there[port] = self._reachable(endpoint), self._there[port][1]
+                await self._apply(port)
+
+
+def _changed(tables: Iterable[tuple[str, OwnedTable]]) -> set[str]:
+    return {port for port, one in tables if one.difference()}
+
+
+async def remove_tables(but: Container[str] = ()) -> None:
+    """Remove the tables of all containers, except those at these ports of the bridge. Raises OSError."""
+    for family in FAMILIES.values():
+        for name in await asyncio.to_thread(nft.table_names, family):
+            if name.startswith(TABLE) and name.removeprefix(TABLE) not in but:
+                await asyncio.to_thread(OwnedTable(name, family).remove)
+
+
+def commands(
+    container: str, version: int, addresses: Addresses, ports: Sequence[Published]
+) -> list[nft.Command]:
+    """What replaces a table of the container at this port of the bridge; nothing if it needs none."""
+    if version not in addresses:
+        return []
+    forwards = [found for one in ports for found in _forwards(one, addresses[version], version)]
+    return table(forwards, TABLE + container, FAMILIES[version], _PRIORITY)
+
+
+def _check(port: Published, versions: Container[int]) -> None:
+    """Raise UserError if a port cannot be published for a container with addresses of these IP versions."""
+    for protocol in port.protocol.split(","):
+        if protocol not in _PROTOCOLS:
+            raise UserError(f"ports of {protocol} cannot be published; only tcp and udp")
+    try:
+        is_reachable = not port.host_ip or ip_address(port.host_ip).version in versions
+    except ValueError:
+        raise UserError(f"{port.host_ip[:45]!r} is not an address of this host") from None
+    if not is_reachable:
+        raise UserError(f"no port can be published at {port.host_ip}: the container has no IPv6 here")
+    if port.host_ip == _LOOPBACK_6 and sysctl.read(_FILTERS_BRIDGED) == "1":
+        raise UserError(
+            f"no port can be published at {_LOOPBACK_6} while the kernel passes bridged packets to ip6tables"
+            f" (net/{_FILTERS_BRIDGED}), as for Docker; use 127.0.0.1"
+        )
+
+
+def _forwards(port: Published, address: IPv4Address, version: int) -> Iterator[Forward]:
+    """A range with the same ports inside needs one rule, also for thousands of ports, as for telephony."""
+    at = ip_address(port.host_ip) if port.host_ip else ANY[version]
+    number = port.range if port.host_port == port.container_port else 1
+    for protocol in port.protocol.split(",") if at.version == version else ():
+        for offset in range(0, port.range, number or 1):
+            target = Target(address, port.container_port + offset)
+            yield Forward(Port(protocol, port.host_port + offset), frozenset([target]), at, number)

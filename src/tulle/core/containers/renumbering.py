@@ -1,0 +1,35 @@
+"""Changes the MAC addresses of running containers whose isolated network has got another number."""
+
+import logging
+from collections.abc import Iterable
+from dataclasses import replace
+from functools import partial
+
+from tulle.core.containers.settle import Settler
+from tulle.errors import UserError
+from tulle.networks.endpoints import Endpoint
+
+log = logging.getLogger(__name__)
+
+
+async def renumber(containers: Settler, endpoints: Iterable[Endpoint]) -> None:
+    """Give these endpoints the MAC addresses of their networks. That fails while an engine moves one."""
+    outdated = [one.port for one in endpoints if containers.networks.outdated_mac(one) is not None]
+    await containers.ports.each(outdated, partial(_renumber, containers))
+
+
+async def _renumber(containers: Settler, endpoint: Endpoint) -> None:
+    mac = containers.networks.outdated_mac(endpoint)
+    if mac is None:
+        return
+    try:
+        containers.networks.guard.protect(replace(endpoint, mac=mac))  # its port takes only the new one now
+        containers.networks.forget_macs(endpoint.mac, mac)
+        await containers.ports.change_mac(endpoint, mac)
+    except (UserError, OSError) as error:
+        log.info(
+            "%s has no connection to the network %s until its MAC address can be changed: %s",
+            endpoint.container.shown or endpoint.port,
+            endpoint.network.name,
+            error,
+        )

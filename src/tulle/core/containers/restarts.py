@@ -1,0 +1,84 @@
+"""Containers that keep their record when they end, because Docker starts them again.
+
+The caller has the lock of the container.
+"""
+
+import logging
+from ipaddress import IPv4Interface
+
+from msgspec import structs
+
+from tulle.core.containers.attachments import Attachment
+from tulle.core.containers.settle import Settler
+from tulle.core.ipam.addresses import while_alive
+from tulle.errors import UserError
+from tulle.networks.address_arguments import AutoAddress, ManualAddress
+from tulle.networks.container_reference import is_engine_id
+from tulle.networks.endpoints import Container
+from tulle.networks.network import SHARED
+
+log = logging.getLogger(__name__)
+
+
+async def resume(containers: Settler, container: Container, name: str) -> Attachment | None:
+    """A container runs: it gets what its record says, if possible with the addresses from before.
+
+    ``name`` is its default name. Returns the record if it was connected now. Raises UserError.
+    """
+    record, there = containers.attachments.get(container.id, SHARED), containers.find(container.id)
+    if record is None:
+        return None
+    if there is not None and there.container.namespace == container.namespace:
+        _keep_name(containers, record, name)
+        return None
+    if there is not None:
+        await containers.pause(container.id)  # it was started again, and nobody has noticed that it ended
+        record = containers.attachments.get(container.id, SHARED) or record
+    async with containers.or_as_before(container.id):
+        wanted = _want_again(containers, structs.replace(record, container=container, names=(name,)))
+        record = await while_alive(container.reference, wanted)
+        await containers.attachments.saved()
+        await containers.settle(container.id, containers.attachments.of(container.id))
+    return record
+
+
+async def _want_again(containers: Settler, record: Attachment) -> Attachment:
+    """Write down what a container gets when it starts again: other addresses, if its own are taken."""
+    ident, found = record.container.id, []
+    for one in record.addresses:
+        try:
+            found.append(await containers.addresses.obtain(ident, ManualAddress(one)))
+        except UserError as error:
+            if one in record.chosen:
+                raise
+            log.warning("%s cannot have %s as before: %s", ident[:12], one, error)
+            found.append(await containers.addresses.obtain(ident, AutoAddress(one.network)))
+    record = structs.replace(record, addresses=tuple(dict.fromkeys(found)))
+    containers.attachments.put(record)
+    containers.register_names(record, SHARED, record.hostname, found)
+    containers.register_aliases(record)
+    return record
+
+
+def _keep_name(containers: Settler, record: Attachment, name: str) -> None:
+    """Let the default name of a running container follow the one in its engine."""
+    ident, renamed = record.container.id, structs.replace(record, names=(name,))
+    if record.names and record.names != renamed.names:
+        containers.names.rename(ident, record.names[0], name)
+    if record.hostname is None and not containers.names.records_of(ident):  # names were off until now
+        containers.register_names(renamed, SHARED, None, record.addresses)
+    containers.attachments.put(renamed)
+
+
+async def free(containers: Settler, container_id: str, *addresses: IPv4Interface) -> None:
+    """Release these addresses of a container that has ended; without any, all that no user chose."""
+    chosen = {one for record in containers.attachments.of(container_id) for one in record.chosen}
+    unchosen = (one for one in containers.addresses.held_by(container_id) if one not in chosen)
+    containers.release_addresses(container_id, addresses or [*unchosen])
+    await containers.attachments.saved()
+
+
+def engine_container_ids(containers: Settler) -> set[str]:
+    """The Docker containers with a record, addresses or names on this host."""
+    recorded = {record.container.id for record in containers.attachments}
+    return set(filter(is_engine_id, {*recorded, *containers.addresses.held(), *containers.names.holders()}))

@@ -1,0 +1,135 @@
+"""Continues with the containers that an earlier daemon connected, also if its state is lost or older."""
+
+import logging
+from collections.abc import Iterable
+from dataclasses import replace
+from functools import partial
+
+from msgspec import structs
+
+from tulle.core.containers.attachments import Attachment
+from tulle.core.containers.renumbering import renumber
+from tulle.core.containers.settle import Settler
+from tulle.errors import UserError
+from tulle.host.containers import naming
+from tulle.host.containers.applied_settings import AppliedSettings
+from tulle.networks.container_reference import parse_container
+from tulle.networks.endpoints import Endpoint
+
+log = logging.getLogger(__name__)
+
+
+async def take_over(
+    containers: Settler,
+    applied: AppliedSettings | None = None,
+    names_lost: bool = False,
+    names_were_off: bool = False,
+) -> None:
+    """Continue with the containers that an earlier daemon connected.
+
+    ``names_lost``: the saved names could not be read, so containers that use our DNS server get their
+    default names again. ``names_were_off``: all containers without a name get their default one.
+    """
+    await containers.ports.start(containers.networks.network_behind, applied)
+    for endpoint in containers.endpoints:
+        if not endpoint.engine.moves_interface:
+            _compare(containers, endpoint, names_lost, names_were_off)
+    for container_id in {one.container.id for one in containers.attachments}:
+        async with containers.ports.locks.of(container_id):
+            if containers.lacks_interface(container_id) and not await containers.end_if_gone(container_id):
+                containers.unsettled.add(container_id)
+    records = {
+        one.port: containers.attachments.get(one.container.id, one.network) for one in containers.endpoints
+    }
+    published = {port: one.published for port, one in records.items() if one and one.published}
+    await containers.published.take_over(published)
+    await compare_addresses(containers)
+    await renumber(containers, containers.endpoints)
+
+
+async def compare_again(containers: Settler) -> None:
+    """Compare what can change unnoticed, because notifications of the kernel can be lost."""
+    containers.ports.check()
+    await containers.ports.check_ipv6()
+    await compare_addresses(containers)
+    await renumber(containers, containers.endpoints)  # in case the kernel refused it before
+
+
+def _compare(containers: Settler, endpoint: Endpoint, names_lost: bool, names_were_off: bool) -> None:
+    """Compare an endpoint with its record. An earlier version has left none, or a crash an older one."""
+    ident = endpoint.container.id
+    containers.files.update(ident)
+    held = containers.addresses.held_by(ident)
+    ours = tuple(one for one in endpoint.addresses if one in held) or endpoint.addresses
+    if ours != endpoint.addresses:
+        containers.ports.put(replace(endpoint, addresses=ours))  # others were added inside
+    if endpoint.lacks_network:
+        return
+    record = containers.attachments.get(ident, endpoint.network)
+    is_former = record is not None and record.container.namespace not in ("", endpoint.container.namespace)
+    if record is None or (is_former and not endpoint.engine.keeps_addresses):
+        former = containers.published.former.get(endpoint.port, ())
+        record = structs.replace(Attachment.of(endpoint), published=former)
+    wanted = dict.fromkeys([*(one for one in record.addresses if one in held), *ours])
+    containers.attachments.put(structs.replace(record, addresses=tuple(wanted), container=endpoint.container))
+    if len(wanted) > len(ours):
+        containers.unsettled.add(ident)
+    default = containers.files.namespace_using_dns(ident) if names_lost else None
+    if names_were_off and not containers.names.records_of(ident) and naming.is_reference(ident):
+        default = parse_container(ident).hostname
+    if default is not None:
+        containers.register_names(structs.replace(record, names=(default,)), endpoint.network, None, ours)
+
+
+async def compare_addresses(containers: Settler) -> None:
+    """Claim the addresses of connected containers, and release what others hold that have ended."""
+    connected: dict[str, list[Endpoint]] = {}
+    for endpoint in containers.endpoints:
+        connected.setdefault(endpoint.container.id, []).append(endpoint)
+    for container_id, endpoints in connected.items():
+        if container_id and not containers.ports.locks.taken(container_id):
+            _adopt(containers, container_id, endpoints)
+    for container_id in {*containers.addresses.held(), *containers.names.holders()} - connected.keys():
+        if naming.is_reference(container_id) and not containers.ports.locks.taken(container_id):
+            async with containers.ports.locks.of(container_id):
+                has_record = bool(containers.attachments.of(container_id))
+                if not has_record and not await naming.may_exist(container_id):
+                    containers.release_all(container_id)
+
+
+def _adopt(containers: Settler, container_id: str, endpoints: Iterable[Endpoint]) -> None:
+    """Claim the addresses of a container if the saved allocations were lost."""
+    if containers.addresses.held_by(container_id) or containers.addresses.default_subnet is None:
+        return
+    for endpoint in endpoints:
+        if not endpoint.lacks_network:  # otherwise when it is known
+            _claim(containers, endpoint)
+
+
+async def networks_changed(containers: Settler) -> None:
+    """Find the networks of containers that ran when the state was lost, and update MAC addresses."""
+    unknown = [one.port for one in containers.endpoints if one.lacks_network]
+    await containers.ports.each(unknown, partial(_find_network, containers))
+    await renumber(containers, containers.endpoints)
+
+
+async def _find_network(containers: Settler, endpoint: Endpoint) -> None:
+    network = containers.networks.network_behind("", endpoint.mac, endpoint.addresses)
+    if not network.isolated:
+        return
+    found = replace(endpoint, network=network)
+    try:
+        containers.networks.guard.protect(found)
+    except (UserError, OSError) as error:
+        log.warning("the container at %s could use addresses of others: %s", found.port, error)
+    containers.ports.put(found)
+    if not found.engine.moves_interface:
+        known = containers.attachments.get(found.container.id, network)
+        containers.attachments.put(known or Attachment.of(found))
+        _claim(containers, found)
+
+
+def _claim(containers: Settler, endpoint: Endpoint) -> None:
+    for interface in endpoint.addresses:
+        log.info("claiming %s for %s, which already uses it", interface, endpoint.container.id)
+        containers.networks.addresses.adopt(endpoint.network, endpoint.container.id, interface)

@@ -1,0 +1,214 @@
+"""Registers and removes the DNS names of containers."""
+
+import logging
+from collections.abc import Collection, Iterable, Sequence
+from ipaddress import IPv4Address
+
+from tulle.core.node.runner import NodeRunner, now
+from tulle.core.requests import NameRequest
+from tulle.errors import StorageError, UserError
+from tulle.host.store import Record
+from tulle.names.hostname import is_of_port, of_container
+from tulle.names.nameserver import Nameserver
+from tulle.names.short_names import short_name
+from tulle.names.visible import UNHEALTHY
+from tulle.node.node import Node
+from tulle.node.records import saved_values
+from tulle.resources.channel import PublishedPort
+from tulle.resources.ingress import queued
+
+log = logging.getLogger(__name__)
+
+
+_KIND, _KEY = "daemon", "names-off"
+
+
+def names_record(off: bool) -> Record:
+    """The record that says whether DNS names are turned off in this run."""
+    return Record(_KIND, _KEY, b"1" if off else b"")
+
+
+def names_were_off(records: Iterable[tuple[str, str, bytes]]) -> bool:
+    """Whether DNS names were turned off in the last run."""
+    return any(saved_values(records, _KIND, _KEY))
+
+
+def learn_from_others(node: Node, others_named: bool) -> None:
+    """Wait for the names of other hosts, unless this host has never had any.
+
+    ``others_named``: whether this launch names others.
+    """
+    if node.names is None:
+        return
+    owners = frozenset() if node.ipam is None else node.ipam.ring.owners
+    if others_named or node.mesh.config.known_peers or owners - {node.mesh.self_name}:
+        node.names.learn(now())
+
+
+class Names:
+    """The nameserver for the HTTP API and for attached containers. With ``--no-dns``, most calls do
+    nothing."""
+
+    def __init__(self, runner: NodeRunner) -> None:
+        self._runner = runner
+        self.unnamed: dict[str, str] = {}
+        """Containers that could not have their own name in DNS, with the reason."""
+
+    @property
+    def nameserver(self) -> Nameserver:
+        """Raises UserError when names are off."""
+        if self._runner.node.names is None:
+            raise UserError("names are turned off here (--no-dns)", 404)
+        return self._runner.node.names
+
+    @property
+    def domain(self) -> str:
+        """The domain of all names, with its final dot; "" when names are off."""
+        return self._runner.node.names.domain if self._runner.node.names is not None else ""
+
+    async def add(self, container: str, hostname: str, addresses: Sequence[IPv4Address]) -> None:
+        """Give a container a name at each of these addresses. Raises UserError, or StorageError."""
+        new = self.put(container, hostname, addresses)
+        try:
+            await self._runner.saved()
+        except StorageError:
+            for address in new:
+                self.nameserver.remove(container, hostname, address, now())
+            self._runner.pump()
+            raise
+
+    def put(self, container: str, hostname: str, addresses: Sequence[IPv4Address]) -> list[IPv4Address]:
+        """Add a name, which is on disk after ``saved``. Returns the addresses for which it is new. Raises
+        UserError."""
+        nameserver = self.nameserver
+        new = []
+        for address in addresses:
+            before = nameserver.generation
+            nameserver.add(container, hostname, address, now())
+            if nameserver.generation != before:
+                new.append(address)
+        self.unnamed.pop(container, None)
+        self._runner.pump()
+        return new
+
+    def queued(self, name: str) -> str:
+        """A complete name that publishes a port, behind others that have it: see ``published_ports``."""
+        ports = self._runner.node.settings.of_kind(PublishedPort)
+        return queued(name, self.nameserver.directory, self.domain, ports)
+
+    async def saved(self) -> None:
+        """Wait until all names are on disk. Raises StorageError."""
+        if self._runner.node.names is not None:
+            await self._runner.saved()
+
+    async def remove(self, request: NameRequest) -> int:
+        """Remove the matching names of this host; returns their number. Raises UserError, or StorageError."""
+        nameserver = self._runner.node.names
+        if nameserver is None:
+            return 0
+        wanted: Sequence[IPv4Address | None] = request.addresses or (None,)
+        removed = sum(
+            nameserver.remove(request.container, request.hostname, address, now()) for address in wanted
+        )
+        await self._runner.saved()
+        return removed
+
+    def lookup(self, name: str) -> list[IPv4Address]:
+        """The addresses of a name."""
+        found = self.nameserver.lookup(name)
+        full = name if "." in name else f"{name}.{self.nameserver.domain}"
+        return list(found or self.nameserver.lookup(f"{UNHEALTHY}.{full}"))
+
+    def last_holder(self, address: IPv4Address, zone: str = "") -> tuple[str, str] | None:
+        """The container that has an address, or had it last, in words, and its host; None if unknown.
+
+        A stopped container keeps an address that a user chose. Its names are still known for a while.
+        ``zone``: see ``IsolatedNetworks.zone``.
+        """
+        nameserver = self._runner.node.names
+        last = nameserver.latest_at(address) if nameserver is not None else None
+        if nameserver is None or last is None:
+            return None
+        known = (one.key for one in (*nameserver.entries(), *nameserver.entries_without_daemon()))
+        hostnames = [key.hostname for key in known if key[1:] == last[1:]] or [last.hostname]
+        names = dict.fromkeys(short_name(name, zone.lstrip(".") or self.domain) for name in hostnames)
+        return f"the container {' or '.join(names)}", self._runner.node.mesh.label(last.origin)
+
+    def add_derived(self, container: str, hostname: str, addresses: Sequence[IPv4Address]) -> None:
+        """Give a container its default name in our domain. If that is not possible, ``unnamed`` has the
+        reason.
+
+        Does not wait for the disk: see ``saved``.
+        """
+        if self._runner.node.names is None:
+            return
+        try:
+            self.put(container, of_container(hostname, self.nameserver.domain), addresses)
+        except UserError as error:
+            self.unnamed[container] = f"{error}; give it one with --hostname"
+            log.warning("%s gets no name: %s", container, self.unnamed[container])
+
+    def remove_derived(self, container: str, hostname: str) -> None:
+        """Remove the default name of a container."""
+        if self._runner.node.names is not None:
+            self._runner.node.names.remove(container, hostname, None, now())
+            self._runner.pump()
+
+    def rename(self, container: str, former: str, hostname: str) -> None:
+        """Give a container another default name at each address where it has the former one."""
+        known = f"{former.rstrip('.')}.".lower()
+        full = known if known.endswith(f".{self.domain.lower()}") else f"{known}{self.domain}".lower()
+        there = [address for name, address in self.records_of(container) if name.lower() == full]
+        if there:
+            self.remove_derived(container, former)
+            self.add_derived(container, hostname, there)
+
+    def keep_only(self, container: str, records: Collection[tuple[str, IPv4Address]]) -> None:
+        """Remove the names of a container, except these at these addresses."""
+        for name, address in self.records_of(container):
+            if (name, address) not in records:
+                self.nameserver.remove(container, name, address, now())
+        self._runner.pump()
+
+    def publish(
+        self, container: str, names: Iterable[str], addresses: Sequence[IPv4Address], ready: bool = True
+    ) -> None:
+        """Let a container publish ports with these complete names, and with no others. Raises UserError."""
+        wanted = [("" if ready else f"{UNHEALTHY}.") + self.queued(name).lower() for name in names]
+        for name in wanted:
+            self.put(container, name, addresses)
+        there = self.records_of(container)
+        kept = [
+            (name, ip)
+            for name, ip in there
+            if not is_of_port(name) or (name.lower() in wanted and ip in addresses)
+        ]
+        self.keep_only(container, kept)
+
+    def container_gone(self, container: str) -> None:
+        """Remove every name of a container."""
+        self.unnamed.pop(container, None)
+        if self._runner.node.names is not None:
+            self._runner.node.names.container_gone(container, now())
+            self._runner.pump()
+
+    def address_gone(self, container: str, address: IPv4Address) -> None:
+        """Remove the names of a container at one address."""
+        if self._runner.node.names is not None:
+            self._runner.node.names.remove(container, None, address, now())
+            self._runner.pump()
+
+    def holders(self) -> Collection[str]:
+        """Every container that has a name here."""
+        names = self._runner.node.names
+        return names.containers() if names is not None else ()
+
+    def records_of(self, container: str) -> list[tuple[str, IPv4Address]]:
+        """Each name of a container, at each of its addresses."""
+        names = self._runner.node.names
+        return names.records_of(container) if names is not None else []
+
+    def of(self, container: str) -> list[str]:
+        """The names of a container, for ``ps`` and the report."""
+        names = self._runner.node.names
+        return names.names_of(container) if names is not None else []

@@ -1,0 +1,122 @@
+"""Starts the DNS server for containers, and redirects their queries to it."""
+
+import logging
+import secrets
+from contextlib import AsyncExitStack
+from ipaddress import IPv4Address
+from pathlib import Path
+from random import Random
+
+from tulle.config.options import DEFAULT_RESOLV_CONF, LaunchOptions
+from tulle.core.dns.views import DnsViews
+from tulle.core.kernel import Kernel
+from tulle.core.kernel_plan import own_resolver
+from tulle.core.requests import DnsService
+from tulle.host.containers.applied_settings import AppliedSettings
+from tulle.host.containers.bridge import DEFAULT_RESOLVER, RESOLVER_6
+from tulle.host.dns.reachability import Reachability
+from tulle.host.dns.redirected_queries import RedirectedQueries
+from tulle.host.dns.redirects import Redirects
+from tulle.host.dns.resolv_conf import LARGEST, THIS_MACHINE, read_text
+from tulle.host.dns.search_domains import SearchDomains
+from tulle.host.dns.server import DnsServer, PortInUse
+from tulle.host.firewall.ruleset import REDIRECTED_DNS
+from tulle.host.netlink.interfaces import has_ipv6, uses_ipv6
+from tulle.host.tasks import Tasks
+from tulle.names.network_answers import NetworkAnswers
+from tulle.node.node import Node
+
+log = logging.getLogger(__name__)
+
+
+def dns_service(options: LaunchOptions) -> DnsService | None:
+    """The address of the DNS server for containers; None with ``--no-dns``."""
+    if options.no_dns:
+        return None
+    listen = options.dns_listen_address
+    if listen is not None:
+        return DnsService(options.dns_domain, IPv4Address(str(listen.host)), listen.port)
+    resolver = own_resolver(options)
+    assert resolver is not None
+    return DnsService(options.dns_domain, resolver, 53)
+
+
+def missing_servers(options: LaunchOptions) -> list[str]:
+    """A warning if the file named with ``--resolv-conf`` names no DNS server."""
+    file = Path(options.resolv_conf)
+    if options.no_dns or options.resolv_conf == DEFAULT_RESOLV_CONF:
+        return []
+    try:
+        text = read_text(file)
+        if len(text) == LARGEST:
+            return [
+                f"{file} is too large for a resolv.conf, so only its beginning is read; see --resolv-conf"
+            ]
+        if file.is_fifo() or "nameserver" in text:
+            return []
+        reason = "names no DNS server"
+    except OSError as error:
+        reason = f"cannot be read ({error.strerror})"
+    return [
+        f"{file} {reason}, so {THIS_MACHINE} is asked for names outside of this network; see --resolv-conf"
+    ]
+
+
+async def start_dns(options: LaunchOptions, node: Node, views: DnsViews, kernel: Kernel) -> DnsServer | None:
+    """Start the DNS server for containers; None if it is off."""
+    dns = dns_service(options)
+    if dns is None or node.names is None:
+        return None
+    if node.networks is not None and uses_ipv6(options.mtu):
+        node.names.directory.has_ipv6 = node.networks.hosts.has_ipv6
+    rng = Random(secrets.randbits(64))
+    server = DnsServer(
+        views.answering(NetworkAnswers(node.names, options.dns_ttl, rng)),
+        (str(dns.address), dns.port),
+        Path(options.resolv_conf),
+        options.dns_fallback_timeout,
+    )
+    try:
+        await server.start()
+    except PortInUse:
+        if options.dns_listen_address is not None:
+            raise
+        log.info("another DNS server has port 53 of this host; containers use port %d", REDIRECTED_DNS)
+    if server.is_open:
+        address = DEFAULT_RESOLVER if dns.address.is_unspecified else dns.address
+        kernel.client_tunnels.dns = str(address), dns.port
+    return server
+
+
+async def redirect_dns(
+    options: LaunchOptions,
+    node: Node,
+    kernel: Kernel,
+    views: DnsViews,
+    server: DnsServer | None,
+    applied: AppliedSettings,
+    cleanup: AsyncExitStack,
+) -> None:
+    """Redirect the DNS queries of containers to this daemon, whichever server they are sent to."""
+    address = own_resolver(options)
+    if address is None or server is None or node.names is None:
+        return
+    rng = Random(secrets.randbits(64))
+    answers = views.answering(NetworkAnswers(node.names, options.dns_ttl, rng, first=True))
+    redirects = Redirects(options.bridge, address, server.is_open, applied)
+    server.name_of = redirects.name_of
+    server.search = SearchDomains(redirects.locate)
+    for resolver in (address, RESOLVER_6) if has_ipv6(options.mtu) else (address,):
+        queries = RedirectedQueries(resolver, answers, server.upstream, redirects.locate, options.plugin_v2)
+        await queries.start()
+        cleanup.push_async_callback(queries.stop)
+    kernel.ports.prepare_with(redirects.prepare)
+    kernel.ports.listeners.append(redirects.changed)
+    await redirects.start()
+    cleanup.push_async_callback(redirects.stop)
+    ports = [*([53] if options.dns_listen_address is None and server.is_open else []), REDIRECTED_DNS]
+    reachability = Reachability(address, ports, node.names.domain, options.bridge, redirects.containers)
+    kernel.reconciler.add(reachability)
+    tasks = Tasks()
+    cleanup.push_async_callback(tasks.stop)
+    tasks.spawn(reachability.run())

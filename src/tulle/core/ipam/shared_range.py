@@ -1,0 +1,84 @@
+"""Remembers on the bridge that other hosts have a part of the address range.
+
+A host that has lost its state would otherwise divide the range a second time. The others would refuse it, and
+addresses would be used twice. The bridge exists as long as the machine runs, or until ``tulle reset``.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from ipaddress import IPv4Network
+
+from tulle.config.options import LaunchOptions
+from tulle.core.node.runner import NodeRunner
+from tulle.host.checks import Check
+from tulle.host.netlink import interfaces
+from tulle.host.netlink.aliases import alias_of, set_alias
+from tulle.host.store import Record
+from tulle.ipam.allocator import Allocator
+from tulle.ipam.config import Consensus, Observer
+from tulle.ipam.stored_addresses import RING
+from tulle.node.node import Node
+
+CHECK_INTERVAL, REPAIR_INTERVAL = 2.0, 60.0
+"""Seconds between two checks before and after the bridge has its mark."""
+ALONE = Consensus(1)
+"""With this option, the user says that there is no other host to ask."""
+
+
+async def is_lost(options: LaunchOptions, records: Sequence[Record]) -> bool:
+    """Whether this host was in a network with others, but no longer knows who has which addresses."""
+    if options.ipalloc_range is None or options.ipalloc_init == ALONE:
+        return False
+    known = any(record.kind == RING for record in records)
+    return not known and await alias_of(options.bridge) == bridge_mark(options.ipalloc_range)
+
+
+def without_division(options: LaunchOptions) -> LaunchOptions:
+    """The options for a host that waits until another one sends the division of the range."""
+    return replace(options, ipalloc_init=Observer())
+
+
+class SharedRange:
+    """Keeps the mark on the bridge. ``lost``: see ``is_lost``."""
+
+    def __init__(self, runner: NodeRunner, bridge: str, lost: bool) -> None:
+        self._runner = runner
+        self._bridge = bridge
+        self.lost = lost
+        self._marked: int | None = None
+        """The index of the bridge that has the mark."""
+        self.check = Check("the mark on the bridge", self._mark)
+        """Also due for each new container, whose address the next daemon could give away again."""
+
+    async def _mark(self) -> float:
+        """Mark the bridge once others know of the range, and again when somebody has replaced it."""
+        ipam = self._runner.node.ipam
+        if ipam is not None and _is_shared(self._runner.node, ipam):
+            if (index := interfaces.index_of(self._bridge)) != self._marked:
+                await set_alias(self._bridge, bridge_mark(ipam.config.allocation_range))
+            self._marked = index
+        return CHECK_INTERVAL if self._marked is None else REPAIR_INTERVAL
+
+    def warnings(self) -> list[str]:
+        """What to do while no other host has told who has which addresses."""
+        ipam = self._runner.node.ipam
+        if not self.lost or ipam is None or ipam.ring.owners:
+            return []
+        return [
+            "the state of this host is lost, and only other hosts know which addresses are free: run"
+            " `tulle stop` and `tulle launch PEER` with one of them; containers stay connected. If no other"
+            " host is left, launch with --ipalloc-init consensus=1"
+        ]
+
+
+def bridge_mark(whole: IPv4Network) -> str:
+    """The mark names the range: one that all hosts have changed since may be divided again.
+
+    It must not begin like the alias of a container's port (``host.containers.alias``).
+    """
+    return f"tulle-bridge shares {whole} with other hosts"
+
+
+def _is_shared(node: Node, ipam: Allocator) -> bool:
+    owners = ipam.ring.owners
+    return bool(owners) and bool(owners - {node.mesh.self_name} or node.mesh.routes.unicast_all)

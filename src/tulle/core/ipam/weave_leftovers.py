@@ -1,0 +1,74 @@
+"""Warns about containers that are still connected by Weave Net, and reserves their addresses.
+
+Without that, other containers could receive the same addresses.
+"""
+
+import asyncio
+from ipaddress import IPv4Interface
+
+from tulle.core.ipam.addresses import Addresses
+from tulle.host.containers.weave_ports import WeavePort, list_weave_ports
+from tulle.host.tasks import Tasks
+
+HOLDER = "weave-net:"
+"""The prefix of the holders of these addresses."""
+
+SHOWN = 3
+"""Containers that the warning names."""
+
+
+class WeaveLeftovers:
+    """The containers that Weave Net connected. ``bridge`` is tulle's."""
+
+    def __init__(self, addresses: Addresses, bridge: str) -> None:
+        self._addresses = addresses
+        self._bridge = bridge
+        self._ports: list[WeavePort] = []
+        self._tasks = Tasks()
+        self._claims: dict[str, list[asyncio.Task[None]]] = {}
+
+    async def update(self) -> None:
+        """Find these containers again, claim new addresses, and release those of containers that are gone.
+
+        The addresses may belong to the peer that Weave Net was on this host, which never answers. They can be
+        used again here nevertheless.
+        """
+        before, self._ports = self._ports, await list_weave_ports()
+        if self._addresses.default_subnet is None:
+            return
+        there = {HOLDER + port.name for port in self._ports}
+        for port in before:
+            if HOLDER + port.name not in there:
+                self._addresses.inherited.update(interface.ip for interface in port.addresses)
+                for claim in self._claims.pop(HOLDER + port.name, []):
+                    claim.cancel()
+        for port in self._ports:
+            ident = HOLDER + port.name
+            if ident not in self._claims:
+                self._claims[ident] = [
+                    self._tasks.spawn(self._addresses.claim_and_log(ident, one)) for one in port.addresses
+                ]
+        for ident in [one for one in self._addresses.held() if one.startswith(HOLDER) and one not in there]:
+            self._addresses.release(ident, None)
+
+    async def release_if_unused(self, holder: str, interface: IPv4Interface) -> None:
+        """See ``Addresses.release_handlers``."""
+        if holder.startswith(HOLDER):
+            await self.update()
+
+    def warnings(self) -> list[str]:
+        """A warning that names some of these containers; none if there are none."""
+        if not self._ports:
+            return []
+        some = ", ".join(
+            f"{port.name} ({' '.join(str(one) for one in port.addresses) or 'no address'})"
+            for port in self._ports[:SHOWN]
+        )
+        more = f" and {len(self._ports) - SHOWN} more" if len(self._ports) > SHOWN else ""
+        others = sorted({port.bridge for port in self._ports} - {self._bridge})
+        reach = f"; those on the bridge {others[0]} reach no container of this network" if others else ""
+        return [
+            f"containers are still connected by Weave Net, as `weave reset` was not run: {some}{more}{reach}."
+            " Their addresses stay reserved. For each, run `ip link delete PORT`, then attach the container"
+            " with its address (`tulle attach ADDRESS CONTAINER`)"
+        ]

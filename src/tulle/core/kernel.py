@@ -1,0 +1,466 @@
+"""Creates, updates and removes everything that the daemon needs in the kernel."""
+
+import asyncio
+import errno
+import logging
+import math
+from collections.abc import Callable, Iterator, Sequence, Set
+from contextlib import AsyncExitStack, contextmanager
+from dataclasses import dataclass, field, replace
+from functools import partial
+from ipaddress import IPv4Network, IPv6Network
+
+from tulle.datapath.tables import CarrierKind, Tables
+from tulle.datapath.wireguard import WireguardPeer, is_inside
+from tulle.errors import UserError
+from tulle.host.bpf.libbpf import BpfUnavailable
+from tulle.host.checks import Check
+from tulle.host.containers.bridge import Bridge, BridgeConfig, ensure_bridge, remove_bridge
+from tulle.host.containers.bridge import describe as describe_bridge
+from tulle.host.containers.expose import Exposure
+from tulle.host.containers.ports import Ports
+from tulle.host.containers.reannounce import Reannouncer
+from tulle.host.containers.veth import MAX_GSO_SIZE, SLEEVE_GSO_SIZE, VethConfig
+from tulle.host.firewall import host_access, nft
+from tulle.host.firewall import ingress as published_ports
+from tulle.host.firewall.default_gateway import Routed
+from tulle.host.firewall.forwarding import Forwarding, NoRouter, turn_off
+from tulle.host.firewall.ingress import PublishedPorts
+from tulle.host.firewall.ruleset import FirewallConfig, OtherHosts
+from tulle.host.firewall.table import Firewall
+from tulle.host.full_tables import FullTables
+from tulle.host.netlink import interfaces, sysctl
+from tulle.host.netlink.requests import KernelRefused
+from tulle.host.reconcile.objects import KernelObject, restore
+from tulle.host.reconcile.reconciler import Difference, KernelObjects, Reconciler
+from tulle.host.sleeve.pm_qos import PmQos
+from tulle.host.sleeve.sleeve import Sleeve
+from tulle.host.tasks import Tasks
+from tulle.host.userspace.path import DataPath, UserSpacePath
+from tulle.host.vxlan.device import KernelPath, mark_device, mark_of_device, remove_device
+from tulle.host.vxlan.multicast_snooping import GroupWatch, Joined
+from tulle.host.wireguard.device import Wireguard, remove_wireguard
+from tulle.host.wireguard.vpn import ClientTunnels, remove_client_rules
+from tulle.mesh.config import is_within
+
+log = logging.getLogger(__name__)
+
+CHECK_INTERVAL = 4.0
+"""Seconds between two checks of the traffic with each neighbour."""
+
+NO_EBPF = "this host has no eBPF, as `tulle status` explains"
+
+_EARLIER = "earlier daemon"
+"""The user of ``Kernel.route`` for the networks that the firewall had at the start."""
+
+SENDER_GRACE = 30.0
+"""Seconds for which frames of a former neighbour are still accepted: it uses its old forwarding tables until
+it learns of the change."""
+
+
+@dataclass(frozen=True, slots=True)
+class WireguardUse:
+    """``key``: this host's private key; None if WireGuard is not used, for this ``reason`` ("" if there is no
+    password). ``has_device``: whether a device exists, will be created, or existed when the tables that an
+    earlier daemon left were written.
+    """
+
+    key: bytes | None = field(repr=False)
+    reason: str
+    has_device: bool
+
+    def without(self, reason: str) -> "WireguardUse":
+        """A copy for a host that cannot use WireGuard for this reason."""
+        return replace(self, key=None, reason=reason) if self.key is not None else self
+
+
+NO_WIREGUARD = WireguardUse(None, "", False)
+
+
+class Kernel:
+    """Bridge, data path, firewall, container ports and host addresses of one daemon."""
+
+    def __init__(
+        self,
+        plan: "Plan",
+        bridge: Bridge,
+        path: DataPath,
+        firewall: Firewall,
+        ports: Ports,
+        exposure: Exposure,
+        sleeve: Sleeve,
+        wireguard: Wireguard | None = None,
+        wireguard_use: WireguardUse = NO_WIREGUARD,
+    ) -> None:
+        self.bridge = bridge
+        self.path = path
+        self.ports = ports
+        self.exposure = exposure
+        self.sleeve = sleeve
+        self.wireguard = wireguard
+        """The WireGuard device; None if it is not used, for the reason in ``wireguard_use``."""
+        self.wireguard_use = wireguard_use
+        self.on_wireguard_device: Callable[[str], None] = lambda missing: None
+        """Called with the reason why the WireGuard device is missing, and with "" when it exists again."""
+        self._wireguard_missing = ""
+        self.ephemeral = not bridge.adopted
+        """Whether ``end`` removes everything. While the daemon starts, unless an earlier one left a
+        bridge."""
+        self.was_gateway = bool(firewall.routed.networks)
+        """Whether an earlier daemon had made this host the gateway of containers."""
+        self.reannouncer = Reannouncer(bridge.name)
+        self._plan = plan
+        self._firewall = firewall
+        self.published = PublishedPorts(firewall, bridge.name)
+        self.client_tunnels = ClientTunnels(firewall, bridge.name)
+        self._on_frame: Callable[[bytes], None] | None = None
+        self.reconciler = Reconciler(
+            [self, KernelObjects(self.describe), firewall, self.published, self.client_tunnels, NoRouter()]
+        )
+        """Restores what other programs change on this machine."""
+        self.full_tables = FullTables()
+        self._routed = {_EARLIER: firewall.routed}
+        self._routing = asyncio.Lock()
+        self._uses_sleeve = False
+        self._held: Tables | None = None
+        """The latest tables, while they are not used yet."""
+        self._senders: dict[str, float] = {}
+        self._wanted_peers: frozenset[str] | None = None
+        self._members: frozenset[str] | None = None
+        """The addresses of members inside WireGuard; None if not known yet."""
+        self._peers = Check("the firewall for peers", self._set_peers)
+        self._tasks = Tasks()
+        self._tasks.spawn(self._peers.run(at_once=False))
+        traffic = Check("the choice of data paths", self._follow_traffic, CHECK_INTERVAL)
+        self._tasks.spawn(traffic.run(at_once=False))
+
+    @classmethod
+    async def open(cls, plan: "Plan", missing: tuple[str, ...] = ()) -> "Kernel":
+        """Create everything, or take over what an earlier daemon left. Raises UserError.
+
+        ``missing``: the kernel features that the kernel data path lacks. The firewall starts before the data
+        path, so that no port is ever open that should be closed.
+        """
+        async with AsyncExitStack() as undo:
+            bridge = await ensure_bridge(plan.bridge)
+            if not bridge.adopted:
+                undo.push_async_callback(remove_bridge, bridge.name)
+                undo.push_async_callback(asyncio.to_thread, remove_wireguard, bridge.name)
+                undo.push_async_callback(remove_device, bridge.name)
+            firewall = Firewall(plan.firewall)
+            undo.push_async_callback(firewall.stop if bridge.adopted else firewall.remove)
+            exposure = Exposure(bridge, firewall)
+            publishes = await asyncio.to_thread(nft.exists, published_ports.TABLE)
+            await firewall.start(await exposure.exposed(), publishes)
+            wireguard, wireguard_use = await _open_wireguard(plan)
+            path = await _open_path(plan, missing)
+            undo.callback(path.close)
+            if not path.in_kernel:
+                wireguard, wireguard_use = None, wireguard_use.without(NO_EBPF)
+            if wireguard is None and wireguard_use.has_device:
+                await asyncio.to_thread(remove_wireguard, bridge.name)
+            await exposure.start(path.names.vxlan)
+            sleeve = Sleeve(plan.port, plan.host, pm_qos=PmQos() if plan.pm_qos else None)
+            undo.pop_all()
+        ports = Ports(plan.veth, path.names.vxlan)
+        kernel = cls(plan, bridge, path, firewall, ports, exposure, sleeve, wireguard, wireguard_use)
+        kernel.reannouncer.device = path.names.vxlan
+        kernel.reannouncer.sources += [ports.announcements, exposure.announcements]
+        await kernel.reconciler.adapt()
+        kernel.reconciler.start()
+        return kernel
+
+    def on_frame(self, deliver: Callable[[bytes], None]) -> None:
+        """Call ``deliver`` from now on for each frame for the daemon itself."""
+        self._on_frame = deliver
+        self.path.tap.on_frame(deliver)
+
+    def set_other_hosts(self, others: Callable[[], OtherHosts]) -> None:
+        """Block the control ports of these hosts for containers."""
+        self._firewall.others = others
+
+    def drain_frames(self, deliver: Callable[[bytes], None]) -> None:
+        """Read all waiting frames for the daemon, and all waiting datagrams of the sleeve."""
+        self.path.tap.drain(deliver)
+        self.sleeve.receive()
+
+    @property
+    def blocked_by(self) -> Sequence[str]:
+        """The firewall chains of other programs that drop all packets between containers."""
+        return self._firewall.blocked_by
+
+    def forget_path_mtus(self) -> None:
+        """Remove the path MTUs from the kernel's routing cache, so that it measures them again. Those of IPv6
+        cannot be removed."""
+        try:
+            sysctl.trigger("ipv4/route/flush")
+        except UserError as error:
+            log.warning("%s; tunnels will use a larger path MTU only after ten minutes", error)
+
+    async def route(self, routed: Routed, user: str = "docker") -> None:
+        """Make this host the gateway of these networks, instead of those that this ``user`` named before.
+
+        Raises UserError.
+        """
+        async with self._routing:
+            wanted = {**self._routed, user: routed}
+            networks = [one for routed in wanted.values() for one in routed.networks]
+            without = [one for routed in wanted.values() for one in routed.without]
+            await self._firewall.set_routed(Routed.of(networks, without))
+            self._routed = wanted
+            if networks:
+                await asyncio.to_thread(restore, [Forwarding(self.bridge.name)])
+
+    async def forget_earlier_routed(self) -> None:
+        """Stop routing the networks of the earlier daemon that no user has named again. Raises UserError."""
+        await self.route(Routed(), _EARLIER)
+
+    def watch_groups(self, on_change: Callable[[Joined], None]) -> None:
+        """Call ``on_change`` from now on with the multicast groups that have members on this host."""
+        self._tasks.spawn(GroupWatch(self.bridge.name, self.path.names.vxlan, on_change).run())
+
+    def use_wireguard(self, peers: frozenset[WireguardPeer], members: frozenset[str]) -> None:
+        """Set the WireGuard peers. ``members``: the addresses of all hosts that may be one."""
+        if self.wireguard is None:
+            return
+        if members != self._members:
+            self._members = members
+            self._peers.request()
+        try:
+            self.wireguard.use(peers)  # as fast as passing it to a thread
+        except OSError as error:
+            log.warning("WireGuard rejected a peer; this is tried again: %s", error)
+
+    def use_tables(self, tables: Tables) -> None:
+        """Set the forwarding tables, and accept tunnelled frames from their neighbours only."""
+        if self._held is not None:
+            self._held = tables
+            return
+        change = self.path.apply(tables)
+        if change.drop_routes:
+            self.path.forget_peers(change.drop_routes)
+        hops = [hop for hops in (tables.direct, tables.routes) for hop in hops.values()]
+        self._uses_sleeve = any(hop.carrier is CarrierKind.SLEEVE for hop in hops)
+        self._allow_senders(frozenset(hop.remote_ip for hop in hops if hop.carrier is CarrierKind.VXLAN))
+
+    def hold_tables(self) -> None:
+        """Exchange no frames of containers with other hosts until ``release_tables``."""
+        self._held = self.path.tables
+
+    def release_tables(self) -> None:
+        """Use the latest tables."""
+        held, self._held = self._held, None
+        if held is not None:
+            self.use_tables(held)
+
+    def _allow_senders(self, addresses: Set[str]) -> None:
+        """Accept frames from these addresses, and for a while from those that were allowed before."""
+        leaving_at = asyncio.get_running_loop().time() + SENDER_GRACE
+        self._senders = {
+            address: min(until, leaving_at) for address, until in self._senders.items()
+        } | dict.fromkeys(addresses, math.inf)
+        self._expire_senders()
+
+    def refuse_senders(self, addresses: Set[str]) -> None:
+        """Accept no more frames from these addresses until they are in the tables again."""
+        self._senders = {one: until for one, until in self._senders.items() if one not in addresses}
+        self._expire_senders()
+
+    def _expire_senders(self) -> None:
+        now = asyncio.get_running_loop().time()
+        self._senders = {address: until for address, until in self._senders.items() if until > now}
+        if self._senders.keys() != self._wanted_peers:
+            self._wanted_peers = frozenset(self._senders)
+            self._peers.request()
+
+    def describe(self) -> list[KernelObject]:
+        """All kernel objects that tulle owns, except the firewall's, in their desired state."""
+        is_changing = self._routing.locked() or self.published.is_changing  # they turn it on themselves
+        forwarding = [Forwarding(self.bridge.name)] if self._firewall.forwards and not is_changing else []
+        return [
+            *describe_bridge(self._plan.bridge, self.bridge.index),
+            *(self.wireguard.describe() if self.wireguard is not None else ()),
+            *self.path.describe(),
+            *self.exposure.describe(),
+            *forwarding,
+        ]
+
+    async def differences(self, _complete: bool) -> list[Difference]:
+        """See ``reconciler.Part``: missing devices, which need more than one request to be restored."""
+        exists = interfaces.name_of(self.bridge.index) is not None
+        missing = [*([] if exists else [self.bridge.name]), *self.path.missing()]
+        if not missing:
+            return []
+        what, wrong = ("the device", "was removed") if len(missing) == 1 else ("the devices", "were removed")
+        return [Difference("link", f"{what} {' and '.join(missing)}", wrong, self.recreate_devices)]
+
+    async def recreate_devices(self) -> None:
+        """Create missing devices again, and connect the containers to them. Raises UserError."""
+        bridge = await ensure_bridge(self._plan.bridge)
+        with _explained(self._plan.tunnel_port):
+            self.path = await self.path.recreate(self._plan.tunnel_port, self._plan.bridge.mtu)
+            await mark_device(self._plan.bridge.name, self._plan.mark)
+        self.path.set_resolver(self._plan.bridge.resolver)
+        self.sleeve.use_tap(self.path.tap)
+        if self._on_frame is not None:
+            self.path.tap.on_frame(self._on_frame)
+        if not bridge.adopted:
+            self.exposure.restore(bridge)
+        self.bridge = bridge
+        await self.rejoin()
+
+    async def rejoin(self) -> None:
+        """Connect all containers to the bridge again, with its current settings."""
+        for error in await self.ports.rejoin():
+            log.warning("a container could not be connected to the bridge again: %s", error)
+
+    async def end(self) -> None:
+        """Leave everything to the next daemon, or remove it if it is ``ephemeral``."""
+        await (self.remove() if self.ephemeral else self.close())
+
+    async def close(self) -> None:
+        """Stop, and leave everything in place: containers stay connected."""
+        await self._stop_tasks()
+        self.ports.stop()
+        self.exposure.stop()
+        self.sleeve.close()
+        await self._firewall.stop()
+        self.path.close()
+
+    async def remove(self) -> None:
+        """Remove everything."""
+        await self._stop_tasks()
+        await self.ports.remove_all()
+        self.ports.stop()
+        self.exposure.stop()
+        self.sleeve.close()
+        await self.path.remove()
+        await asyncio.to_thread(remove_wireguard, self.bridge.name)
+        await remove_bridge(self.bridge.name)
+        await self._firewall.remove()
+        await remove_ways()
+
+    async def _set_peers(self) -> None:
+        """Update the firewall and WireGuard to the newest peers."""
+        peers = {
+            address
+            for address in self._wanted_peers or ()
+            if not is_inside(address) or self._members is None or address in self._members
+        }
+        await self._firewall.set_peers(peers)
+        if self.wireguard is not None:
+            await asyncio.to_thread(self.wireguard.forget_others, peers)
+
+    async def _follow_traffic(self) -> None:
+        """Adapt the data path to the traffic with each neighbour."""
+        if self.wireguard is not None:
+            is_there = interfaces.index_of(self.wireguard.name) is not None
+            missing = "" if is_there else await asyncio.to_thread(self.wireguard.missing)
+            if missing != self._wireguard_missing:
+                self._wireguard_missing = missing
+                self.on_wireguard_device(missing)
+        self._expire_senders()
+        self.full_tables.check(asyncio.get_running_loop().time())
+        await self.ports.set_gso_size(SLEEVE_GSO_SIZE if self._uses_sleeve else MAX_GSO_SIZE)
+        self.path.refresh()  # last, because the kernel may reject it
+
+    async def _stop_tasks(self) -> None:
+        await self.reconciler.stop()
+        await self.reannouncer.stop()
+        await self._tasks.stop()
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What a daemon wants on this machine."""
+
+    bridge: BridgeConfig
+    firewall: FirewallConfig
+    veth: VethConfig
+    port: int
+    """The port of the mesh and the sleeve. Tunnels use the next one."""
+    host: str
+    """The address of this host that the sleeve uses; "" for all."""
+    open_subnets: tuple[IPv4Network | IPv6Network, ...]
+    """Where the kernel may send frames unencrypted."""
+    wireguard: WireguardUse
+    bypass: bool
+    """Whether frames go past the bridge."""
+    pm_qos: bool
+    """Whether the processors stay awake for small frames."""
+    mark: str
+    """See ``password_mark``. Tunnels of a daemon with another mark are closed."""
+    keep_open: bool = False
+    """Whether unencrypted tunnels stay for a moment, because the network was just closed."""
+
+    @property
+    def tunnel_port(self) -> int:
+        return self.port + 1
+
+    def allowed_tables(self, found: Tables, mark: str) -> Tables:
+        """The part of an earlier daemon's forwarding tables that may still be used. ``mark`` is its mark."""
+        if self.keep_open:
+            return found
+        return found.without_unencrypted(
+            lambda address: (
+                (self.wireguard.key is not None and is_inside(address))
+                or (mark == self.mark and is_within(address, self.open_subnets))
+            )
+        )
+
+
+async def _open_path(plan: Plan, missing: tuple[str, ...]) -> DataPath:
+    """The data path in the kernel, or the one in user space if the kernel lacks something."""
+    problem = "; ".join(missing)
+    if not problem:
+        try:
+            return await _open_kernel_path(plan)
+        except (BpfUnavailable, PermissionError) as error:
+            problem = str(error)
+    path = await UserSpacePath.ensure(plan.bridge.name, plan.bridge.mtu, problem)
+    path.set_resolver(plan.bridge.resolver)
+    return path
+
+
+async def _open_wireguard(plan: Plan) -> tuple[Wireguard | None, WireguardUse]:
+    """The WireGuard device, if it is used and can be created."""
+    use = plan.wireguard
+    if use.key is None:
+        return None, use
+    wireguard = Wireguard(plan.bridge.name, use.key, plan.port, plan.bridge.mtu)
+    try:
+        await asyncio.to_thread(wireguard.start)
+    except UserError as error:
+        log.warning("%s; encrypted traffic goes through the daemon, which is slower", error)
+        return None, use.without(str(error))
+    return wireguard, use
+
+
+async def _open_kernel_path(plan: Plan) -> KernelPath:
+    bridge = plan.bridge.name
+    with _explained(plan.tunnel_port):
+        keep = partial(plan.allowed_tables, mark=await mark_of_device(bridge))
+        path = await KernelPath.ensure(bridge, plan.tunnel_port, plan.bridge.mtu, keep, bypass=plan.bypass)
+        await mark_device(bridge, plan.mark)
+    path.set_resolver(plan.bridge.resolver)
+    return path
+
+
+@contextmanager
+def _explained(port: int) -> Iterator[None]:
+    """Turn errors of the kernel about this UDP port into UserError."""
+    try:
+        yield
+    except KernelRefused as error:
+        if error.errno == errno.EADDRINUSE:
+            text = f"UDP port {port} is in use; stop what uses it, or choose another with --port (one less)"
+            raise UserError(text, 409) from error
+        raise UserError(f"the kernel rejects the data path: {error.strerror}", 503) from error
+
+
+async def remove_ways() -> None:
+    """Remove what lets clients, laptops and programs of this host in, and what forwards their packets."""
+    await published_ports.remove()
+    await asyncio.to_thread(host_access.remove)
+    await remove_client_rules()
+    await asyncio.to_thread(turn_off)

@@ -1,0 +1,63 @@
+"""What the daemon wants in the kernel, by its options."""
+
+from ipaddress import IPv4Address, IPv4Network, IPv6Network
+
+from tulle.api.listen import TcpAddress
+from tulle.config.options import LaunchOptions
+from tulle.core.kernel import NO_WIREGUARD, Plan, WireguardUse
+from tulle.host.containers.bridge import DEFAULT_RESOLVER, BridgeConfig
+from tulle.host.containers.veth import VethConfig
+from tulle.host.firewall.default_gateway import Gateway
+from tulle.host.firewall.ruleset import FirewallConfig
+from tulle.host.netlink import interfaces
+from tulle.host.wireguard.device import device_name
+from tulle.mesh.peername import PeerName, bridge_mac
+
+_EVERYWHERE = (IPv4Network("0.0.0.0/0"), IPv6Network("::/0"))
+
+
+def kernel_plan(
+    options: LaunchOptions, name: PeerName, mark: str = "", wireguard: WireguardUse = NO_WIREGUARD
+) -> Plan:
+    """The plan for these options and this peer name."""
+    resolver, mac = own_resolver(options), bridge_mac(name)
+    return Plan(
+        bridge=BridgeConfig(options.bridge, mac, options.mtu, resolver),
+        firewall=FirewallConfig(
+            options.bridge,
+            options.port,
+            closed_ports(options),
+            resolver,
+            gateway=None
+            if resolver is None
+            else Gateway(options.bridge, mac, resolver, options.ipalloc_range),
+            wireguard=device_name(options.bridge) if wireguard.has_device else "",
+        ),
+        veth=VethConfig(
+            bridge=options.bridge,
+            interface=options.interface,
+            mtu=options.mtu,
+            resolver=resolver,
+            resolver_mac=mac if resolver is not None else None,
+            ipv6=interfaces.uses_ipv6(options.mtu),
+        ),
+        port=options.port,
+        host=options.host or "",
+        open_subnets=options.trusted_subnets if options.password else _EVERYWHERE,
+        wireguard=wireguard,
+        bypass=not options.no_bypass,
+        pm_qos=not options.no_pm_qos,
+        mark=mark,
+    )
+
+
+def own_resolver(options: LaunchOptions) -> IPv4Address | None:
+    """The address of the DNS server on the bridge; None if it is off. Redirected queries of containers arrive
+    there, also if the DNS server listens on another address."""
+    return None if options.no_dns else DEFAULT_RESOLVER
+
+
+def closed_ports(options: LaunchOptions) -> tuple[int, ...]:
+    """The TCP ports of the HTTP API, which are blocked for containers."""
+    addresses = (options.http_addr, options.status_addr, options.metrics_addr)
+    return tuple(sorted({address.port for address in addresses if isinstance(address, TcpAddress)}))

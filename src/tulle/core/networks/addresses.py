@@ -1,0 +1,188 @@
+"""Allocates addresses on isolated networks.
+
+Most are allocated through the part of the ring that stands for the network (``networks.addresses``). Their
+container holds two addresses: its own, and the one that represents it in the ring.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from ipaddress import IPv4Address, IPv4Interface
+
+from tulle.core.ipam.addresses import Addresses
+from tulle.errors import UserError
+from tulle.mesh.peername import PeerName
+from tulle.networks.address_choice import Shares, Window, stand_ins
+from tulle.networks.channel import NetworkChannel
+from tulle.networks.network import SHARED, Network
+
+ON = "@"
+"""Separates the holder of an address from the id of the network that the address is on."""
+
+RELEASE_TRIES, RELEASE_PAUSE = 10, 0.3
+"""How often to check whether another host has released an address, and the seconds between."""
+
+
+class NetworkAddresses:
+    """The addresses of this host's containers on isolated networks."""
+
+    def __init__(
+        self, addresses: Addresses, networks: Callable[[], NetworkChannel], label: Callable[[PeerName], str]
+    ) -> None:
+        """``networks`` returns the channel, or raises UserError if allocation is off. ``label``: how to name
+        a host."""
+        self._addresses = addresses
+        self._networks = networks
+        self._label = label
+        self._shown: dict[str, tuple[Sequence[IPv4Interface], list[IPv4Interface]]] = {}
+        """The last results of ``held`` by holder, with what the allocator had. Docker's driver asks often."""
+
+    def networks_changed(self) -> None:
+        """Forget which addresses represent others."""
+        self._shown.clear()
+
+    async def allocate(self, network: Network, ident: str) -> IPv4Interface:
+        """A free address of a network; ``ident`` holds it until it releases all that it has."""
+        await self._addresses.prime()
+        window, had = self._window(network), self._addresses.held_by(ident)
+        if not self._addresses.allocator.has_free(window.ring):
+            share = await self._allocate_share(network, ident)
+            if share is not None:
+                return share
+        while True:
+            try:
+                held = await self._addresses.allocate(ident, window.ring)
+            except UserError as error:
+                raise _reworded(error, window.ring, f"the upper half of {network.range}") from None
+            found = window.on_network(held.ip)
+            if found.ip not in network.shared_addresses and str(found.ip) != network.gateway:
+                break
+            self._addresses.release(ident, held.ip)
+            await self._addresses.claim(f"network:{network.id}", held)  # never allocate it again
+        await self._note(ident, held, found, had)
+        return found
+
+    async def _allocate_share(self, network: Network, ident: str) -> IPv4Interface | None:
+        """An address from this host's shares of the network; None if none is free."""
+        allocator = self._addresses.allocator
+        shares = Shares.of(network, allocator.config.allocation_range)
+        reserved = {*network.shared_addresses, *map(IPv4Address, filter(None, [network.gateway]))}
+        for address, piece in shares.of_owner(allocator.ring.owned_ranges(allocator.config.peer)):
+            if address in reserved or allocator.holder(address) or not allocator.has_free(piece):
+                continue
+            if self._networks().hosts.holder(network, address) is not None:
+                continue
+            found = IPv4Interface((address, network.range.prefixlen))
+            await self._addresses.claim(ident, found)
+            try:
+                await self._addresses.allocate(ident, piece)
+            except BaseException:
+                self._addresses.release(ident, address)
+                raise
+            return found
+        return None
+
+    async def claim(self, network: Network, ident: str, address: IPv4Address) -> IPv4Interface:
+        """Allocate exactly this address of a network. Raises UserError if another host is known to use it."""
+        found = IPv4Interface((address, network.range.prefixlen))
+        if address not in network.range:
+            raise UserError(f"{address} is not inside {network.range}, the subnet of {network.name}")
+        if address in (network.range.network_address, network.range.broadcast_address):
+            raise UserError(f"no container can have {address}, the first or last address of {network.range}")
+        window = self._window(network)
+        if window.deals(address):
+            held, had = window.in_ring(address), self._addresses.held_by(ident)
+            try:
+                await self._addresses.claim(ident, held)
+            except UserError as error:
+                raise _reworded(error, f"{held} for {ident}", found) from None
+            await self._note(ident, held, found, had)
+        else:
+            await self._check_free(network, address)
+            await self._addresses.claim(ident, found)
+        self._addresses.on_changed(ident)
+        return found
+
+    def adopt(self, network: Network, ident: str, interface: IPv4Interface) -> None:
+        """Claim an address that a running container has, and what represents it, in the background."""
+        claims = [interface]
+        if network.isolated and (window := self._window(network)).deals(interface.ip):
+            claims.append(window.in_ring(interface.ip))
+        for one in {claim.ip: claim for claim in claims}.values():
+            self._addresses.claim_later(ident, one)
+
+    async def _check_free(self, network: Network, address: IPv4Address) -> None:
+        """Raises UserError if another host uses the address and does not release it in time."""
+        tries = RELEASE_TRIES
+        while (holder := self._networks().hosts.holder(network, address)) is not None:
+            if not tries:
+                host = self._label(holder)
+                raise UserError(f"{address} belongs to a container on {host}", 409)
+            tries -= 1
+            await asyncio.sleep(RELEASE_PAUSE)
+
+    def outside_of_ring(self, network: Network, addresses: Iterable[IPv4Interface]) -> list[IPv4Address]:
+        """Those addresses of a network that are not allocated through its window."""
+        window = self._window(network)
+        return [one.ip for one in addresses if one.ip in network.range and not window.deals(one.ip)]
+
+    async def _note(
+        self, ident: str, held: IPv4Interface, found: IPv4Interface, had: Sequence[IPv4Interface]
+    ) -> None:
+        """Record the address itself besides the one that stands for it in the ring.
+
+        If the holder ``had`` that one before, it also stands for an address on another network.
+        """
+        if held.ip != found.ip:
+            try:
+                await self._addresses.claim(ident, found)
+            except BaseException:
+                if held.ip not in (one.ip for one in had):
+                    self._addresses.release(ident, held.ip)
+                raise
+
+    def _window(self, network: Network) -> Window:
+        return Window.of(network, self._addresses.allocator.config.allocation_range)
+
+    def held_for(self, network: Network, held: Iterable[IPv4Interface]) -> list[IPv4Interface]:
+        """The addresses of a container among ``held`` that it has only for this network."""
+        held = list(held)
+        inside = {one for one in held if one.network == network.range}
+        whole = self._addresses.allocator.config.allocation_range
+        elsewhere = self._stand_ins([one for one in held if one not in inside])
+        only_here = inside | (stand_ins(network, whole, held) - elsewhere)
+        return [one for one in held if one in only_here]
+
+    def held(self) -> dict[str, list[IPv4Interface]]:
+        """The addresses in use on this host, by holder, without those that only represent others."""
+        before, self._shown = self._shown, {}
+        for ident, held in self._addresses.held().items():
+            known, shown = before.get(ident, ((), []))
+            if known != held:
+                hidden = self._stand_ins(held) if len(held) > 1 else ()
+                shown = [one for one in held if one not in hidden]
+            self._shown[ident] = held, shown
+        return {ident: shown for ident, (_, shown) in self._shown.items()}
+
+    def _stand_ins(self, held: Sequence[IPv4Interface]) -> set[IPv4Interface]:
+        """Those addresses of one holder that only represent its addresses on isolated networks."""
+        whole = self._addresses.allocator.config.allocation_range
+        networks = (network for one in held for network in self._networks().with_subnet(one.network))
+        return {one for network in networks for one in stand_ins(network, whole, held)}
+
+    def by_network(self, held: Iterable[IPv4Interface]) -> list[tuple[Network, list[IPv4Interface]]]:
+        """The addresses that a container holds, for each of its networks."""
+        found: list[tuple[Network, list[IPv4Interface]]] = []
+        rest = list(held)
+        possible = {one.id: one for each in rest for one in self._networks().with_subnet(each.network)}
+        for network in sorted(possible.values(), key=lambda one: (one.name, one.id)):
+            ours = self.held_for(network, rest)
+            on_network = [one for one in ours if one.ip in network.range]
+            if on_network:
+                found.append((network, on_network))
+                rest = [one for one in rest if one not in ours]
+        return [(SHARED, rest), *found] if rest else found
+
+
+def _reworded(error: UserError, ring: object, shown: object) -> UserError:
+    """The same error, with ``shown`` in place of what represents it in the shared range."""
+    return UserError(str(error).replace(str(ring), str(shown)), error.status, error.kind)

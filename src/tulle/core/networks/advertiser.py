@@ -1,0 +1,76 @@
+"""Tells the other hosts what they must know of the containers here. See ``networks.host_advertisements``."""
+
+from collections.abc import Iterable, Iterator
+from ipaddress import IPv4Interface, IPv4Network
+
+from tulle.core.ipam.addresses import Addresses
+from tulle.core.networks.addresses import ON, NetworkAddresses
+from tulle.core.node.runner import NodeRunner
+from tulle.networks.container_reference import EXPOSED_HOST
+from tulle.networks.endpoints import Change, Endpoint
+from tulle.networks.host_advertisements import (
+    Fact,
+    has_ipv6_beside,
+    has_isolated_address,
+    has_route,
+    has_shared_address,
+    uses_network,
+)
+from tulle.networks.network import Network
+
+
+class Advertiser:
+    """Tells it with each change. Without address allocation, there is nothing to tell."""
+
+    def __init__(self, runner: NodeRunner, addresses: Addresses, on_networks: NetworkAddresses) -> None:
+        """``on_networks``: the addresses on isolated networks."""
+        self._runner = runner
+        self._addresses = addresses
+        self._on_networks = on_networks
+        addresses.on_changed = self.held_changed
+
+    def start(self) -> None:
+        """Tell what is held for stopped containers and the host."""
+        for ident in self._addresses.held():
+            if ident == EXPOSED_HOST or ON in ident:
+                self.held_changed(ident)
+
+    def changed(self, change: Change) -> None:
+        """A container was connected, disconnected or changed."""
+        before, after = change.before, change.after
+        if after is not None:
+            self._tell(after.port, after.network, self._facts(after))
+        elif before is not None:
+            self._tell(before.port, before.network, ())
+
+    def held_changed(self, ident: str) -> None:
+        """The addresses of a stopped container, or of the host itself, have changed."""
+        networks, held = self._runner.node.networks, self._addresses.held_by(ident)
+        if ident == EXPOSED_HOST:
+            self._tell(ident, None, map(has_shared_address, held))
+        elif ON in ident and networks is not None:
+            network = networks.live.get(ident.rpartition(ON)[2])
+            self._tell(ident, None, self._chosen(network, held) if network is not None else ())
+
+    def routes_changed(self, routes: Iterable[IPv4Network]) -> None:
+        """This host has routes to other private subnets than before."""
+        self._tell("routes", None, map(has_route, routes))
+
+    def _tell(self, source: str, used: Network | None, facts: Iterable[Fact]) -> None:
+        if self._runner.node.networks is not None:
+            self._runner.node.networks.tell(source, used, facts)
+            self._runner.pump()
+
+    def _facts(self, endpoint: Endpoint) -> Iterator[Fact]:
+        """What other hosts must know of a container."""
+        yield from (has_ipv6_beside(one.ip) for one in endpoint.addresses if endpoint.ipv6)
+        if endpoint.network.isolated:
+            yield uses_network(endpoint.network)
+            yield from self._chosen(endpoint.network, endpoint.addresses)
+        else:
+            yield from map(has_shared_address, endpoint.addresses)
+
+    def _chosen(self, network: Network, addresses: Iterable[IPv4Interface]) -> Iterator[Fact]:
+        """Addresses of an isolated network that others do not know from the ring."""
+        for address in self._on_networks.outside_of_ring(network, addresses):
+            yield has_isolated_address(network.id, address)

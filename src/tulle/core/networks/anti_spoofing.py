@@ -1,0 +1,91 @@
+"""Port checks: containers can use only their own hardware and IP addresses."""
+
+import asyncio
+import logging
+import socket
+from collections.abc import Callable, Mapping
+
+from tulle.errors import UserError
+from tulle.host.userspace.path import DataPath
+from tulle.host.vxlan.device import KernelPath
+from tulle.networks.endpoints import Change, Endpoint, Endpoints
+from tulle.networks.host_advertisements import AddressBlock
+
+log = logging.getLogger(__name__)
+
+
+class AntiSpoofing:
+    """Sets the kernel's checks (``host.maps.anti_spoofing``) at the ports of containers."""
+
+    def __init__(self, path: Callable[[], DataPath], endpoints: Endpoints) -> None:
+        """``path`` returns the current data path."""
+        self._path = path
+        self._endpoints = endpoints
+
+    def protect(self, endpoint: Endpoint) -> None:
+        """Let a container use only its own hardware and IP addresses, before its port is up. Raises OSError.
+
+        On the shared network, errors are only logged.
+        """
+        path, network = self._path(), endpoint.network
+        if isinstance(path, KernelPath):
+            try:
+                path.bypass.install(endpoint.index)
+                self._permit(path, endpoint, (endpoint,))
+            except OSError as error:
+                if network.isolated:
+                    raise
+                log.warning("the container at %s could use addresses of others: %s", endpoint.port, error)
+        elif network.isolated:
+            raise UserError(f"this host cannot isolate the network {network.name}: {path.reason}", 503)
+
+    def changed(self, change: Change) -> None:
+        """Let a container with several interfaces on the shared network use all its addresses on each.
+
+        It sends replies through the interface of its first route.
+        """
+        path, after = self._path(), change.after
+        if not isinstance(path, KernelPath):
+            return
+        containers = {one.container for one in change.endpoints if not one.network.isolated}
+        there = [one for container in containers for one in self._endpoints.beside(container)]
+        ours = {one.port: one for one in there if one.index and not one.network.isolated}
+        if after is not None and after.index and not after.network.isolated:
+            ours[after.port] = after
+        for endpoint in ours.values():
+            try:
+                self._permit(path, endpoint, tuple(ours.values()))
+            except OSError as error:
+                log.warning("a container could use addresses of others: the kernel says %s", error)
+
+    @staticmethod
+    def _permit(path: KernelPath, endpoint: Endpoint, owners: tuple[Endpoint, ...]) -> None:
+        """Allow the addresses of all ``owners`` at the port of one of them."""
+        addresses = [address.ip for one in owners for address in one.addresses]
+        path.guard.protect(endpoint.index, endpoint.mac, endpoint.network.range, addresses)
+
+    async def forget_ports(self) -> None:
+        """Remove ports that no longer exist from the kernel's checks."""
+        path = self._path()
+        if isinstance(path, KernelPath):
+            guarded = path.guard.ports()  # read before the existing ones, as new ones may be added meanwhile
+            existing = await asyncio.to_thread(socket.if_nameindex)
+            gone = guarded.difference(index for index, _ in existing)
+            path.guard.forget(gone)
+            path.rules.forget(gone)
+
+    def renew_addresses(self, blocks: Mapping[int, AddressBlock]) -> None:
+        """Write all addresses of containers to the kernel's checks, and remove old ones."""
+        path = self._path()
+        if isinstance(path, KernelPath):
+            path.guard.set_owned(blocks)
+            path.guard.keep_blocks(blocks.keys())
+
+    def set_owned(self, blocks: Mapping[int, AddressBlock]) -> None:
+        """Prevent containers from using the addresses of others, on this or another host."""
+        path = self._path()
+        if isinstance(path, KernelPath):
+            try:
+                path.guard.set_owned(blocks)
+            except OSError as error:
+                log.warning("containers could use addresses of others: the kernel says %s", error)

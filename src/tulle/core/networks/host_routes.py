@@ -1,0 +1,77 @@
+"""Keeps the subnets of this host and of others apart.
+
+The other hosts learn which private subnets this host has routes to. Theirs are reserved here, so that Docker
+chooses none of them.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import closing
+from functools import partial
+from ipaddress import IPv4Network
+
+from tulle.core.networks.advertiser import Advertiser
+from tulle.errors import UserError
+from tulle.host import route_conflicts
+from tulle.host.checks import Check
+from tulle.host.containers.bridge import bridge_index
+from tulle.host.netlink.notifications import ROUTES, ROUTING, Notifications
+from tulle.host.netlink.requests import KernelRefused
+from tulle.host.netlink.reserved_subnets import reserve
+from tulle.networks.subnets import private_part
+from tulle.node.node import Node
+
+log = logging.getLogger(__name__)
+
+INTERVAL, PAUSE = 30.0, 1.0
+"""Seconds until the next check of this host's routes without changes, and at least between two checks."""
+
+
+class HostRoutes:
+    """See the module."""
+
+    def __init__(self, node: Node, bridge: str, advertiser: Advertiser) -> None:
+        self._node = node
+        self._bridge = bridge
+        self._advertiser = advertiser
+        self._routes: frozenset[IPv4Network] = frozenset()
+        self.problem: str | None = None
+        """A warning about a route of this host into the range of the containers."""
+        self.on_routes: Callable[[list[route_conflicts.HostRoute]], None] = lambda routes: None
+
+    def reserve(self) -> None:
+        """Reserve the subnets that are used on other hosts."""
+        if self._node.networks is None:
+            return
+        try:
+            reserve(bridge_index(self._bridge), self._node.networks.taken(), self._routes)
+        except (UserError, KernelRefused) as error:
+            log.warning("Docker may choose subnets that other hosts use: %s", error)
+
+    async def watch(self) -> None:
+        """Follow the routes of this host forever.
+
+        At once after each change: Docker may choose a subnet on any host at any moment.
+        """
+        if self._node.ipam is None:
+            return
+        update = partial(self._update, self._node.ipam.config.allocation_range)
+        check = Check("the list of this host's routes", update, INTERVAL, pace=PAUSE)
+
+        def notified(data: bytes) -> None:
+            if route_conflicts.changes_subnet(data):
+                check.request()
+
+        with closing(Notifications(ROUTING, ROUTES, notified, check.request)):
+            await check.run()
+
+    async def _update(self, whole: IPv4Network) -> None:
+        routes = await asyncio.to_thread(route_conflicts.host_routes)
+        self.problem = route_conflicts.describe_hidden(whole, self._bridge, routes)
+        self.on_routes([route for route in routes if route.device != self._bridge])
+        found = private_part(route.network for route in routes if route.device != self._bridge)
+        if found != self._routes:
+            self._routes = found
+            self._advertiser.routes_changed(found)
+        self.reserve()

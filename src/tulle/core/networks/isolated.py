@@ -1,0 +1,280 @@
+"""Creates, finds and removes isolated networks."""
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+
+from tulle.core.ipam.addresses import Addresses
+from tulle.core.networks.addresses import NetworkAddresses
+from tulle.core.networks.anti_spoofing import AntiSpoofing
+from tulle.core.node.runner import NodeRunner, now
+from tulle.core.requests import NetworkReport, NetworkRequest
+from tulle.errors import UserError
+from tulle.host import route_conflicts
+from tulle.host.containers.veth import random_mac
+from tulle.host.userspace.path import DataPath
+from tulle.host.vxlan.device import KernelPath
+from tulle.mesh.peername import format_name
+from tulle.networks.channel import NetworkChannel
+from tulle.networks.endpoints import Change, Endpoint, Endpoints
+from tulle.networks.mac_address import SHARED as SHARED_NUMBER
+from tulle.networks.mac_address import isolated_mac, mac_bytes, network_of
+from tulle.networks.network import SHARED, Network, check_size
+from tulle.networks.subnets import check_apart
+from tulle.networks.zones import zone_of
+
+log = logging.getLogger(__name__)
+
+RESTART_TIME = 5.0
+"""Seconds for which a network still counts as used here after its last container has ended. A container that
+restarts would not start if its network were created again in the engine meanwhile."""
+
+
+class IsolatedNetworks:
+    """The isolated networks, for the HTTP API, Docker and attached containers."""
+
+    def __init__(
+        self,
+        runner: NodeRunner,
+        addresses: Addresses,
+        path: Callable[[], DataPath],
+        bridge: str,
+        endpoints: Endpoints,
+    ) -> None:
+        """``path`` returns the current data path, ``endpoints`` are the containers of this host."""
+        self._runner = runner
+        self._path = path
+        self._bridge = bridge
+        self._endpoints = endpoints
+        self._just_ended: dict[str, asyncio.TimerHandle] = {}
+        """Networks whose last container here ended less than ``RESTART_TIME`` ago, by id."""
+        self.listeners: list[Callable[[], None]] = []
+        """Called when networks were created or removed, and when one is no longer ``used``."""
+        self.addresses = NetworkAddresses(addresses, lambda: self.channel, runner.node.mesh.label)
+        self.guard = AntiSpoofing(path, endpoints)
+        runner.on_networks = self._changed
+        runner.on_addresses.append(self.guard.set_owned)
+
+    @property
+    def channel(self) -> NetworkChannel:
+        """Raises UserError when address allocation is off: then there is only the shared network."""
+        if self._runner.node.networks is None:
+            raise UserError("isolated networks need address allocation, which is off (--ipalloc-range)", 404)
+        return self._runner.node.networks
+
+    @property
+    def own_name(self) -> str:
+        """The name of this host, with which a network names the engine that allocates its addresses."""
+        return format_name(self._runner.node.mesh.self_name)
+
+    # -- networks
+
+    def all(self) -> list[Network]:
+        """Every network, by name; none if address allocation is off."""
+        return _by_name(self.channel) if self._runner.node.networks is not None else []
+
+    def get(self, name: str) -> Network:
+        """The network of this name or id. Raises UserError."""
+        found = self.channel.find(name)
+        if found is None:
+            raise UserError(f"there is no network {name[:60]}; `tulle network ls` lists them", 404)
+        return found
+
+    def with_id(self, ident: str) -> Network:
+        """The isolated network with this id; the shared one without an id. Raises UserError."""
+        if not ident:
+            return SHARED
+        found = self.channel.live.get(ident)
+        if found is None:
+            raise UserError(f"the network {ident} was removed", 404)
+        return found
+
+    def create(self, wanted: Network) -> Network:
+        """Create a network on all hosts. Raises UserError."""
+        made = self.channel.create(wanted, now())
+        self._runner.pump()
+        return made
+
+    def remove(self, network: Network, pruned: bool = False) -> None:
+        """Remove a network from all hosts. Raises UserError while containers are on it.
+
+        ``pruned``: only as long as no host needs it for stopped containers.
+        """
+        self.channel.remove(network, now(), pruned)
+        self._runner.pump()
+
+    def restore(self, ident: str) -> None:
+        """Create a network again that another host has pruned, but is needed here."""
+        self.channel.restore(ident)
+        self._runner.pump()
+
+    async def check_subnet(self, subnet: IPv4Network) -> None:
+        """Raise UserError if a network cannot have this subnet, or this host uses it itself."""
+        check_size(subnet)
+        await route_conflicts.check_subnet(subnet, self._bridge)
+
+    async def make(self, wanted: NetworkRequest) -> Network:
+        """Create the network that a request describes. Raises UserError."""
+        if wanted.subnet is not None:
+            await self.check_subnet(wanted.subnet)
+            check_apart(wanted.subnet, self.all())
+        return self.create(
+            Network(
+                name=wanted.name,
+                subnet=str(wanted.subnet or ""),
+                internal=wanted.internal,
+                gateway=wanted.gateway,
+                shared=tuple(map(str, wanted.shared_addresses)),
+                options=dict(wanted.options),
+                labels=dict(wanted.labels),
+            )
+        )
+
+    def reports(self) -> list[NetworkReport]:
+        """All networks by name, for the HTTP API. Raises UserError."""
+        return [self.report(network) for network in _by_name(self.channel)]
+
+    def report(self, network: Network, ids: Mapping[str, str] | None = None) -> NetworkReport:
+        """One network, for the HTTP API. ``ids`` are those of containers in their engines, by MAC address."""
+        containers = {}
+        for one in self._endpoints.on(network):
+            container = (ids or {}).get(one.mac) or one.container.id or one.port
+            containers[container] = " ".join(str(address.ip) for address in one.addresses)
+        return NetworkReport(
+            name=network.name,
+            id=network.id,
+            subnet=network.subnet,
+            internal=network.internal,
+            closed=network.closed,
+            gateway=network.gateway,
+            shared_addresses=list(network.shared),
+            options=network.options,
+            labels=network.labels,
+            hosts=[self._runner.node.mesh.label(peer) for peer in self.channel.hosts.users(network)],
+            containers=containers,
+        )
+
+    # -- containers of this host
+
+    def network_behind(self, ident: str, mac: str, addresses: Sequence[IPv4Interface]) -> Network:
+        """The network of a container that an earlier daemon connected; see ``alias.FindNetwork``.
+
+        Its MAC address may have a number that the network had before: see ``outdated_mac``.
+        """
+        channel, number = self._runner.node.networks, network_of(mac)
+        if channel is None or number == SHARED_NUMBER:
+            return SHARED
+        if ident in channel.live:
+            return channel.live[ident]
+        networks = [one for one in channel.live.values() if number in channel.numbers_until_now(one)]
+        inside = {one.id for one in networks if any(address.ip in one.range for address in addresses)}
+        networks.sort(key=lambda one: (one.id not in inside, channel.number(one) != number))
+        return next(iter(networks), SHARED)
+
+    def zone(self, network: Network) -> str:
+        """The DNS suffix for names of containers on a network; empty for the shared one."""
+        names = self._runner.node.names
+        if names is None or not network.isolated:
+            return ""
+        return f".{zone_of(network.name)}.{names.domain.rstrip('.')}"
+
+    def mac(self, network: Network, address: IPv4Address) -> str:
+        """The MAC address for a container with this address: on the shared network, a random one."""
+        return isolated_mac(self.channel.number(network), address) if network.isolated else random_mac()
+
+    def outdated_mac(self, endpoint: Endpoint) -> str | None:
+        """The MAC address that a container must get because its network has another number now, or None."""
+        if not endpoint.network.isolated or not endpoint.addresses:
+            return None
+        wanted = self.mac(endpoint.network, endpoint.addresses[0].ip)
+        return None if wanted == endpoint.mac else wanted
+
+    def forget_macs(self, *macs: str) -> None:
+        """Forget where these MAC addresses were."""
+        self._path().forget_macs(mac_bytes(one) for one in macs)
+
+    def changed(self, change: Change) -> None:
+        """A container was connected, disconnected or changed."""
+        before, after = change.before, change.after
+        if after is not None and after.network.isolated:  # an earlier container with this address had its MAC
+            self.forget_macs(after.mac)
+        left = before.network if after is None and before is not None else SHARED
+        if left.isolated and not self._endpoints.is_used(left.id):
+            self._wait_for_restart(left.id)
+
+    def _wait_for_restart(self, ident: str) -> None:
+        if ident in self._just_ended:
+            self._just_ended[ident].cancel()
+        self._just_ended[ident] = asyncio.get_running_loop().call_later(
+            RESTART_TIME, self._not_restarted, ident
+        )
+
+    def _not_restarted(self, ident: str) -> None:
+        del self._just_ended[ident]
+        self._tell_listeners()
+
+    def used(self, ident: str) -> bool:
+        """Whether a container of this host is on the network with this id, or was until a moment ago."""
+        return ident in self._just_ended or self._endpoints.is_used(ident)
+
+    def problems(self) -> list[str]:
+        """What keeps containers here and on other hosts from reaching each other, a line for each problem."""
+        overlaps = self.channel.overlaps() if self._runner.node.networks is not None else ()
+        return [
+            *self._used_twice(),
+            *self._created_twice(),
+            *(
+                f"the networks {one.name} ({one.subnet}) and {other.name} ({other.subnet}) overlap, so a host"
+                " may be unable to start containers of both; remove one, and create it with another --subnet"
+                for one, other in overlaps
+            ),
+        ]
+
+    def _used_twice(self) -> list[str]:
+        """Chosen addresses of isolated networks that a container on another host has, too."""
+        chosen = {
+            (network.name, address.ip): self.channel.hosts.holder(network, address.ip)
+            for network in self._endpoints.networks()
+            for one in self._endpoints.on(network)
+            for address in one.addresses
+            if address.ip not in network.shared_addresses
+        }
+        return [
+            f"{address} on the network {name} belongs to a container here and to one on"
+            f" {self._runner.node.mesh.label(holder)}; remove one of them, and create it with another address"
+            for (name, address), holder in sorted(chosen.items())
+            if holder is not None
+        ]
+
+    def _created_twice(self) -> list[str]:
+        """A line if containers here are on other networks than those of other hosts, with the same names."""
+        joined = {one.id: one.name for one in self._endpoints.networks()}
+        apart = []
+        for name in sorted(set(joined.values())):
+            preferred = self.channel.find(name)
+            if preferred is not None and preferred.id not in joined and self.channel.hosts.users(preferred):
+                apart.append(name)
+        if not apart:
+            return []
+        return [
+            f"containers here do not reach those of other hosts on the network {', '.join(apart)}, which was"
+            " created twice, for example during a partition. Stop all its containers on this host for 10"
+            " seconds, and start them again"
+        ]
+
+    def _changed(self) -> None:
+        self.addresses.networks_changed()
+        path = self._path()
+        if isinstance(path, KernelPath):
+            sharing = (network for network in self.channel.live.values() if network.shared)
+            path.guard.share({self.channel.number(one): one.shared_addresses for one in sharing})
+        self._tell_listeners()
+
+    def _tell_listeners(self) -> None:
+        for listener in self.listeners:
+            listener()
+
+
+def _by_name(channel: NetworkChannel) -> list[Network]:
+    return sorted(channel.live.values(), key=lambda network: (network.name, network.id))

@@ -1,0 +1,313 @@
+"""Runs a node: passes events to it, and executes what it returns.
+
+Everything runs in one event loop. Whoever calls the node calls ``pump`` afterwards. ``pump`` executes the
+node's events until there are no more, and then sets one timer to the node's next deadline. For events that
+arrive in large numbers, such as frames and messages of peers, this happens once for all of them.
+"""
+
+import asyncio
+import contextlib
+import logging
+import socket
+import time
+from collections.abc import Callable, Coroutine, Iterable, Mapping
+from typing import Any
+
+from tulle.core.kernel import Kernel
+from tulle.core.node.connections import Links
+from tulle.core.node.disk_writer import DiskWriter
+from tulle.core.node.overload import Overload
+from tulle.core.node.pending_requests import Tickets
+from tulle.datapath.sleeve.commands import ReceivedMessage, SendRefused
+from tulle.errors import StorageError
+from tulle.events import Log, Save
+from tulle.host.socket_addresses import from_socket
+from tulle.host.store import Change
+from tulle.host.tasks import Tasks, log_error
+from tulle.host.vxlan.multicast_snooping import Joined
+from tulle.instant import Instant
+from tulle.ipam.allocator_events import Done, Failed
+from tulle.mesh.mesh_events import Address, CloseLink, Dial, LinkId, Resolve, Writable
+from tulle.mesh.views import DialFailure
+from tulle.networks.host_advertisements import AddressBlock
+from tulle.node.node import Node
+from tulle.node.node_events import (
+    AddressesGiven,
+    ForgetPathMtus,
+    Frame,
+    HostsBack,
+    NetworksChanged,
+    NewPassword,
+    NodeEvent,
+    RefuseSenders,
+    RunSleeveCommand,
+    ServicesChanged,
+    UseGroups,
+    UseTables,
+    UseWireguard,
+)
+from tulle.node.question_channel import Question
+from tulle.node.reach import Interface, Reach
+
+log = logging.getLogger("tulle")
+LEVELS = {name: getattr(logging, name.upper()) for name in ("debug", "info", "warning", "error")}
+PAUSE_AFTER_ERROR = 1.0
+"""Seconds until the next tick after an internal error."""
+LAST_WRITE = 5.0
+"""Seconds for a slow disk to write the remaining records when the daemon stops."""
+LATE = 0.05
+"""Seconds. If the timer is later than this, frames may be waiting that the event loop has not read yet."""
+
+
+def now() -> Instant:
+    """The monotonic and the wall clock of this machine."""
+    return Instant(time.monotonic(), time.time())
+
+
+class NodeRunner:
+    """One node with its TCP connections, its timer, and the requests that wait for its answers."""
+
+    def __init__(self, node: Node, kernel: Kernel, disk: DiskWriter | None = None) -> None:
+        """``disk`` writes the node's records in the background; None: they are written at once."""
+        self.node = node
+        self._kernel = kernel
+        self._disk = disk
+        if disk is not None:
+            disk.on_written = self.pump
+        self.links = Links(self)
+        self.tickets = Tickets(self._withdraw, self.pump)
+        self.on_networks: Callable[[], None] = lambda: None
+        """Called when the isolated networks have changed."""
+        self.on_password: Callable[[], None] = lambda: None
+        """Called when the password has changed."""
+        self.on_services: Callable[[], None] = lambda: None
+        """Called when names, or the settings of all hosts, have changed."""
+        self.on_addresses: list[Callable[[Mapping[int, AddressBlock]], None]] = []
+        """Called with blocks of the shared network in which containers have other addresses than before."""
+        self.on_question: Callable[[Question], object] = lambda question: None
+        """Called when another host asks something."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_set_at = 0.0
+        self.overload = Overload()
+        self._soon: asyncio.Handle | None = None
+        self._called = True
+        """See ``Node.collect``."""
+        self._pumping = False
+        self._closed = False
+        self._tasks = Tasks()
+        self._handlers: dict[type, Callable[[Any], object]] = {
+            Dial: lambda event: self.links.dial(event.target),
+            CloseLink: lambda event: self.links.close_link(event.link, event.final_message),
+            Writable: lambda event: self.links.writable(event.link),
+            Resolve: lambda event: self.spawn(self._resolve(event.host)),
+            Frame: lambda event: kernel.path.tap.write(event.data),
+            RunSleeveCommand: lambda event: kernel.sleeve.do(event.order),
+            UseTables: lambda event: kernel.use_tables(event.tables),
+            RefuseSenders: lambda event: kernel.refuse_senders(event.addresses),
+            UseGroups: lambda event: kernel.path.groups.apply(event.tables),
+            UseWireguard: lambda event: kernel.use_wireguard(event.peers, event.members),
+            ForgetPathMtus: lambda _: kernel.forget_path_mtus(),
+            HostsBack: lambda event: kernel.reannouncer.hosts_are_back(event.since),
+            NetworksChanged: lambda _: self.on_networks(),
+            NewPassword: lambda _: self.on_password(),
+            ServicesChanged: lambda _: self.on_services(),
+            AddressesGiven: lambda event: [tell(event.blocks) for tell in self.on_addresses],
+            Question: lambda event: self.on_question(event),
+            Done: lambda answer: self.tickets.done(answer.ticket, answer.result),
+            Failed: lambda answer: self.tickets.failed(answer.ticket, answer.error),
+            Log: lambda event: log.log(LEVELS[event.level], "%s", event.text),
+        }
+
+    def pump(self) -> None:
+        """Execute the node's events until there are no more. Any part of the node may have been called."""
+        self._called = True
+        self._execute_all()
+
+    def _execute_all(self) -> None:
+        if self._pumping or self._closed:
+            return
+        self._pumping = True
+        self._cancel_soon()
+        try:
+            while events := self._collect():
+                for event in events:
+                    self._execute(event)
+        finally:
+            self._pumping = False
+        self._set_timer()
+
+    def _collect(self) -> list[NodeEvent]:
+        called, self._called = self._called, False
+        return self.node.collect(now(), called=called)
+
+    def _execute(self, event: NodeEvent) -> None:
+        """Execute one event. An internal error in it must not affect the others."""
+        try:
+            self._handlers[type(event)](event)
+        except Exception as error:
+            log_error(f"{type(event).__name__} was not executed", error)
+
+    def commit(self, changes: Iterable[Change]) -> None:
+        """Save these records soon; ``saved`` waits for that. Raises StorageError after a failed write."""
+        self.node.raise_unsaved()
+        for one in changes:
+            self.node.keep(Save(one.kind, one.key, one.value))
+        self._pump_soon()
+
+    async def saved(self) -> None:
+        """Wait until all records until now are on disk. Raises StorageError."""
+        self.pump()
+        for _ in range(2):  # the batch that is being written, and the next one
+            turn = self.node.current_write
+            while self._disk is not None and turn is not None and self.node.current_write == turn:
+                await self._disk.next()
+        self.node.raise_unsaved()
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run ``work`` in the background, and log its errors."""
+        self._tasks.spawn(work)
+
+    async def close(self) -> None:
+        """Write all records, and stop the timer, background tasks and connections."""
+        if self._kernel.ephemeral or (self.node.ipam is not None and self.node.ipam.leaving):
+            await self._leave()
+        if self.node.names is not None:
+            self.node.names.save_others(now())
+        with contextlib.suppress(StorageError, TimeoutError):  # already logged
+            async with asyncio.timeout(LAST_WRITE):
+                await self.saved()
+        self._closed = True
+        self._cancel_soon()
+        if self._timer is not None:
+            self._timer.cancel()
+        await self._tasks.stop()
+        await self.links.close()
+
+    async def _leave(self) -> None:
+        """Tell the other hosts that this one leaves the network. They confirm it by closing connections."""
+        self.node.leave(now())
+        self.pump()
+        self.node.mesh.leave(now())
+        self.pump()
+        await self.links.closed()
+
+    def frame_received(self, frame: bytes) -> None:
+        """The data path delivered a frame for the daemon."""
+        self.node.frame(frame, now())
+        self._pump_soon(called=False)
+
+    def sleeve_reported(self, report: ReceivedMessage | SendRefused) -> None:
+        """The sleeve received a message, or could not send one."""
+        if isinstance(report, ReceivedMessage):
+            self.node.arrived(report, now())
+        else:
+            self.node.refused(report, now())
+        self._pump_soon(called=False)
+
+    def groups_joined(self, joined: Joined) -> None:
+        """The multicast groups with members on this host have changed."""
+        self.node.multicast.channel.want(joined.groups, joined.everything, now())
+        self.pump()
+
+    def wireguard_device_changed(self, missing: str) -> None:
+        """This host has no WireGuard device now for the reason ``missing``, or has one again ("")."""
+        self.node.wireguard_device_changed(missing, now())
+        self.pump()
+
+    def host_addresses_changed(self, addresses: Mapping[Interface, Reach]) -> None:
+        """See ``Node.addresses_changed``."""
+        self.node.addresses_changed(addresses, now())
+        self.pump()
+
+    # LinkHandler
+
+    def link_accepted(self, link: LinkId, remote: Address, local: Address) -> bool:
+        """A peer connected."""
+        taken = self.node.mesh.accepted(link, remote, local, now())
+        self.pump()
+        return taken
+
+    def link_dialled(self, link: LinkId, target: Address, local: Address) -> None:
+        """A connection to a peer was established."""
+        self.node.mesh.dialled(link, target, local, now())
+        self._pump_soon()
+
+    def link_dial_failed(self, target: Address, reason: str, failure: DialFailure) -> None:
+        """A connection to a peer failed."""
+        self.node.mesh.dial_failed(target, reason, now(), failure)
+        self._pump_soon()
+
+    def link_received(self, link: LinkId, data: bytes) -> None:
+        """Data from a peer."""
+        self.node.mesh.received(link, data, now())
+        self._pump_soon()
+
+    def link_closed(self, link: LinkId, reason: str) -> None:
+        """The other end or the network closed a connection."""
+        self.node.mesh.closed(link, reason, now())
+        self._pump_soon()
+
+    def link_pull(self, link: LinkId) -> bytes:
+        """The next data to send. Pending events run first: data may only be sent after its records are
+        saved."""
+        if self._soon is not None:
+            self._execute_all()
+        self._called = True
+        return self.node.mesh.pull(link, now())
+
+    def _withdraw(self, ticket: int) -> None:
+        self.node.questions.cancel(ticket)
+        if self.node.ipam is not None:
+            self.node.ipam.cancel(ticket)
+            self.pump()
+
+    def _pump_soon(self, *, called: bool = True) -> None:
+        self._called |= called
+        if self._soon is None and not self._pumping and not self._closed:
+            self._soon = asyncio.get_running_loop().call_soon(self._execute_all)
+
+    def _cancel_soon(self) -> None:
+        if self._soon is not None:
+            self._soon.cancel()
+            self._soon = None
+
+    def _set_timer(self) -> None:
+        deadline = self.node.next_deadline()
+        if self._timer is not None:
+            if self._timer.when() == deadline and not self._timer.cancelled():
+                return
+            self._timer.cancel()
+            self._timer = None
+        if deadline != float("inf"):
+            self._timer_set_at = now().mono
+            self._timer = asyncio.get_running_loop().call_at(deadline, self._tick)
+
+    def _tick(self) -> None:
+        delay = 0.0 if self._timer is None else now().mono - self._timer.when()
+        late = delay > LATE
+        # What was already due when the timer was set has not waited for a processor.
+        self.overload.waited(min(delay, now().mono - self._timer_set_at), now().mono)
+        self._timer = None
+        try:
+            if late:
+                self._kernel.drain_frames(lambda frame: self.node.frame(frame, now()))
+            if self._soon is not None:
+                self._execute_all()  # send pending messages before the counters are read
+            self.node.counted(self._kernel.sleeve.changed_counts(), now())
+            if relayed := self._kernel.sleeve.relayed():
+                self.node.relayed(relayed, now())
+            self.node.tick(now())
+            self._execute_all()
+        except Exception as error:
+            log_error(f"the mesh is not updated, and this is tried again in {PAUSE_AFTER_ERROR:.0f} s", error)
+            self._timer = asyncio.get_running_loop().call_later(PAUSE_AFTER_ERROR, self._tick)
+
+    async def _resolve(self, host: str) -> None:
+        loop = asyncio.get_running_loop()
+        try:
+            found = await loop.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        except OSError as error:
+            log.warning("peer %s: its name does not resolve (%s)", host, error.strerror)
+            found = []
+        self.node.mesh.resolved(host, [from_socket(entry[4])[0] for entry in found], now())
+        self.pump()

@@ -1,0 +1,172 @@
+"""Reports the connections of this host, and how peers without one are reached."""
+
+from collections.abc import Sequence
+from itertools import takewhile
+
+from tulle.datapath.carrier import CarrierState, CarrierStatus
+from tulle.datapath.tables import ShortId
+from tulle.host.userspace.path import DataPath
+from tulle.mesh.mesh import Mesh
+from tulle.mesh.peer_addresses import format_address
+from tulle.mesh.peername import PeerName, format_name
+from tulle.mesh.views import LinkState, LinkView, TargetState, TargetView
+from tulle.node.nat_traversal.encounter import Path
+from tulle.node.node import Node
+from tulle.node.shortcuts import ShortcutView
+from tulle.report.schema import (
+    CarrierAttempt,
+    ConnectionAttrs,
+    ConnectionReport,
+    ShortcutReport,
+    Traffic,
+    established_info,
+)
+
+_ATTEMPT = {
+    CarrierState.ESTABLISHED: "standby",
+    CarrierState.TRYING: "probing",
+    CarrierState.LOST: "failed",
+    CarrierState.UNUSABLE: "unusable",
+}
+"""The state of a carrier that is not in use."""
+
+
+def link_report(node: Node, path: DataPath, link: LinkView, now: float) -> ConnectionReport:
+    address = format_address(link.remote)
+    if link.peer is None or link.state in (LinkState.HANDSHAKE, LinkState.DUPLICATE):
+        return ConnectionReport(
+            address=address, outbound=link.outbound, state="connecting", info="handshake under way"
+        )
+    peer = node.mesh.peers().get(link.peer)
+    statuses = node.carrier_status(link.link, now)
+    best = node.carrier(link.link) or ""
+    better = takewhile(lambda one: one[0] != best, statuses)
+    reason = "; ".join(f"{name}: {status.reason}" for name, status in better)
+    encrypted = link.encrypted and not link.both_trusted
+    shown = encrypted if node.mesh.config.password is not None else None
+    return ConnectionReport(
+        address=address,
+        outbound=link.outbound,
+        state="established" if link.state is LinkState.ESTABLISHED else "pending",
+        info=established_info(best, format_name(link.peer), link.nickname, shown),
+        peer=format_name(link.peer),
+        attrs=_attributes(best, dict(statuses).get(best), encrypted, reason, _attempts(best, statuses)),
+        traffic=_traffic(path, peer.short_id if peer else None),
+    )
+
+
+def _attempts(best: str, statuses: Sequence[tuple[str, CarrierStatus]]) -> list[CarrierAttempt]:
+    return [
+        CarrierAttempt(
+            name=name,
+            state="in use" if name == best else _ATTEMPT[status.state],
+            reason=status.reason,
+        )
+        for name, status in statuses
+    ]
+
+
+def target_reports(node: Node, now: float) -> list[ConnectionReport]:
+    """Targets without a connection, except peers that are reported as a shortcut."""
+    shown = {link.remote for link in node.mesh.links()}
+    covered = {view.encounter.peer for view in node.shortcuts() if view.encounter.tries}
+    waiting = [
+        view
+        for view in node.mesh.target_views()
+        if view.state
+        in (TargetState.WAITING, TargetState.CONNECTING, TargetState.RETRYING, TargetState.FAILED)
+        and view.address not in shown
+        and (view.configured or view.peer not in covered)
+    ]
+    return [
+        ConnectionReport(
+            address=format_address(view.address) if view.address else view.target,
+            outbound=True,
+            state=view.state.value if view.state is not TargetState.WAITING else "retrying",
+            info=_next_attempt(view, now),
+            peer="" if view.peer is None else format_name(view.peer),
+            reason=view.reason or "",
+            failure=view.failure or "",
+            retry_in=_retry_in(view, now),
+            final=view.never,
+        )
+        for view in waiting
+    ]
+
+
+def _next_attempt(view: TargetView, now: float) -> str:
+    """Why there is no connection, and when the next attempt is made."""
+    reason, seconds = view.reason or "", _retry_in(view, now)
+    if view.never:
+        return f"{reason}, retry: never"
+    return reason if seconds is None else f"{reason}, retry in {seconds} s".lstrip(", ")
+
+
+def _retry_in(view: TargetView, now: float) -> int | None:
+    return None if view.never or view.retry_at is None else max(0, round(view.retry_at - now))
+
+
+def shortcut_reports(node: Node, path: DataPath, now: float) -> list[ShortcutReport]:
+    """All peers without a connection to which a direct path was tried."""
+    return [_shortcut(node, path, view, now) for view in node.shortcuts() if view.encounter.tries]
+
+
+def _shortcut(node: Node, path: DataPath, view: ShortcutView, now: float) -> ShortcutReport:
+    mesh = node.mesh
+    encounter, direct = view.encounter, view.encounter.path is Path.MET
+    encrypted, retry_at = mesh.config.password is not None, encounter.retry_at
+    peer = mesh.peers().get(encounter.peer)
+    return ShortcutReport(
+        peer=format_name(encounter.peer),
+        nick_name=mesh.nickname(encounter.peer),
+        state=encounter.path.value,
+        address="" if view.endpoint is None else format_address(view.endpoint),
+        via="" if direct else _relay(mesh, encounter.peer),
+        sealed=not direct and node.encrypts_end_to_end(encounter.peer),
+        reason=encounter.reason,
+        tries=encounter.tries,
+        retry_in=None if retry_at is None else max(0.0, round(retry_at - now, 1)),
+        attrs=_attributes(view.carrier, view.status, encrypted),
+        traffic=_traffic(path, peer.short_id if peer and direct else None),
+    )
+
+
+def _relay(mesh: Mesh, peer: PeerName) -> str:
+    """The nickname or name of the neighbour that forwards frames to this peer."""
+    relay = mesh.routes.unicast.get(peer)
+    return "" if relay is None or relay == peer else mesh.nickname(relay) or format_name(relay)
+
+
+def _attributes(
+    name: str,
+    status: CarrierStatus | None,
+    encrypted: bool,
+    reason: str = "",
+    carriers: Sequence[CarrierAttempt] = (),
+) -> ConnectionAttrs:
+    """The carrier in use. ``encrypted``: whether traffic will be encrypted, while no carrier works yet."""
+    if status is None:
+        return ConnectionAttrs(name=name, encrypted=encrypted, reason=reason, carriers=list(carriers))
+    return ConnectionAttrs(
+        name=name,
+        mtu=status.mtu,
+        encrypted=status.encrypted,
+        path_mtu=status.path_mtu,
+        rtt=None if status.rtt is None else round(status.rtt * 1000, 3),
+        loss=None if status.loss is None else round(status.loss, 5),
+        reason=reason,
+        carriers=list(carriers),
+    )
+
+
+def _traffic(path: DataPath, short_id: int | None) -> Traffic | None:
+    """The packets and bytes exchanged with a peer over the data path."""
+    if short_id is None:
+        return None
+    counted = path.traffic(ShortId(short_id))
+    return Traffic(
+        sent_packets=counted.tx_packets,
+        sent_bytes=counted.tx_bytes,
+        received_packets=counted.rx_packets,
+        received_bytes=counted.rx_bytes,
+    )

@@ -1,0 +1,300 @@
+"""Creates the report (``report.schema``) from the state of the daemon."""
+
+import time
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime
+from ipaddress import IPv4Address, IPv4Interface
+from typing import Any
+
+from tulle.daemon.status.connections import link_report, shortcut_reports, target_reports
+from tulle.datapath.multicast.record import address_of
+from tulle.host.userspace.path import DataPath
+from tulle.host_keys.admitted_by import Origin
+from tulle.host_keys.channel import MembersChannel
+from tulle.host_keys.host_key import fingerprint
+from tulle.host_keys.members import KnownHost
+from tulle.host_keys.session import VERSION
+from tulle.ipam.allocator import Allocator
+from tulle.mesh.links.problems import ProblemKind
+from tulle.mesh.mesh import Mesh
+from tulle.mesh.outages import ABSENCE
+from tulle.mesh.peer_addresses import format_address, parse_address
+from tulle.mesh.peername import UNKNOWN_PEER, PeerName, format_name
+from tulle.mesh.wire_protocol.weave import session as weave
+from tulle.names.nameserver import Nameserver
+from tulle.node.node import Node
+from tulle.node.versions import PeerVersions
+from tulle.report.schema import (
+    AddressConflict,
+    BroadcastRoute,
+    DnsEntry,
+    DnsReport,
+    IpamEntry,
+    IpamReport,
+    MacReport,
+    MemberReport,
+    MulticastInterest,
+    PaxosReport,
+    PeerConnection,
+    PeerReport,
+    PendingClaim,
+    RouterReport,
+    UnicastRoute,
+    UnreachableReport,
+)
+
+
+def router_report(
+    node: Node, path: DataPath, now: float, started: float, sleeve: dict[str, int]
+) -> RouterReport:
+    """Mesh and data path. ``started``: when this daemon did. ``sleeve`` are the counters of that carrier."""
+    mesh = node.mesh
+    config = mesh.config
+    return RouterReport(
+        protocol_max_version=weave.VERSION if config.password is None else VERSION,
+        host_key=fingerprint(config.host_key) if config.host_key else "",
+        encryption=config.password is not None,
+        peer_discovery=config.discovery,
+        name=format_name(config.name),
+        nick_name=config.nickname,
+        port=config.port,
+        peers=_peers(mesh, node.versions),
+        unicast_routes=_unicast_routes(mesh),
+        broadcast_routes=[
+            BroadcastRoute(
+                source=format_name(source), via=_names(mesh.routes.trees.position(source).children)
+            )
+            for source in sorted(mesh.peers())
+        ],
+        connections=[
+            *(link_report(node, path, link, now) for link in mesh.links()),
+            *target_reports(node, now),
+        ],
+        shortcuts=shortcut_reports(node, path, now),
+        termination_count=mesh.terminations,
+        targets=mesh.targets(),
+        trusted_subnets=[str(subnet) for subnet in config.trusted_subnets],
+        interface=f"{path.names.vxlan} ({'kernel VXLAN' if path.in_kernel else 'user space'})",
+        data_path="kernel" if path.in_kernel else "user space",
+        data_path_reason=path.reason,
+        macs=_macs(mesh, path),
+        carrier_changes=dict(node.carrier_changes),
+        counters={counter.name.lower(): count for counter, count in path.counters().items()} | sleeve,
+        multicast_interests=_interests(node),
+        unreachable=_unreachable(node, now, started),
+        awaited=_awaited(node, now, started),
+        refused=mesh.problems(ProblemKind.STRANGERS, now),
+        open_at="" if config.password is not None else mesh.public_address(),
+    )
+
+
+def ipam_report(
+    allocator: Allocator, held: Mapping[str, Sequence[IPv4Interface]], incompatible: Sequence[str] = ()
+) -> IpamReport:
+    """Address allocation. ``held``: the addresses in use on this host, by holder. ``incompatible``: hosts
+    that were rejected because of another address range."""
+    config, status = allocator.config, allocator.status()
+    paxos = status.paxos
+    return IpamReport(
+        paxos=PaxosReport(elector=paxos.elector, known_nodes=paxos.known, quorum=paxos.quorum)
+        if paxos
+        else None,
+        range=str(config.allocation_range),
+        range_num_ips=config.allocation_range.num_addresses,
+        active_ips=sum(map(len, held.values())),
+        default_subnet=str(config.default_subnet),
+        entries=[
+            IpamEntry(
+                token=str(entry.token),
+                size=entry.size,
+                peer=format_name(entry.peer),
+                nickname=entry.nickname,
+                is_known_peer=entry.known,
+                version=entry.version,
+                free=entry.free,
+            )
+            for entry in status.entries
+        ],
+        pending_claims=[
+            PendingClaim(ident=claim.ident, cidr=str(claim.interface)) for claim in status.pending_claims
+        ],
+        pending_allocates=[request.ident for request in status.pending_allocates],
+        conflicts=[
+            AddressConflict(
+                address=str(conflict.address),
+                container=conflict.ident,
+                owner=format_name(conflict.owner),
+                owner_nickname=conflict.nickname,
+            )
+            for conflict in status.conflicts
+        ],
+        incompatible=list(incompatible),
+        leaving=status.leaving,
+    )
+
+
+def dns_report(
+    names: Nameserver,
+    address: str,
+    ttl: int,
+    upstream: Sequence[str],
+    upstream_reason: str = "",
+    on_this_host: str = "",
+) -> DnsReport:
+    """DNS server and names."""
+    return DnsReport(
+        domain=names.domain,
+        upstream=list(upstream),
+        upstream_reason=upstream_reason,
+        on_this_host=on_this_host,
+        address=address,
+        ttl=ttl,
+        entries=[
+            DnsEntry(
+                hostname=entry.key.hostname,
+                origin=format_name(entry.key.origin),
+                container_id=entry.key.container,
+                address=str(IPv4Address(entry.key.address)),
+                version=entry.version,
+                tombstone=entry.tombstone,
+            )
+            for entry in (*names.entries(), *names.entries_without_daemon())
+        ],
+    )
+
+
+def member_reports(members: MembersChannel | None) -> list[MemberReport]:
+    """All hosts with a key; empty in a network without a password."""
+    if members is None:
+        return []
+    view, origins = members.view, members.origins()
+    outdated = view.outdated()
+    hosts = [
+        MemberReport(
+            name=format_name(view.hosts[key].name),
+            nick_name=view.hosts[key].nickname,
+            key=fingerprint(key),
+            state=state,
+            **_origin(view.hosts, origins.get(key)),
+        )
+        for keys, state in (
+            (view.present - outdated, "member"),
+            (view.present & outdated, "outdated"),
+            (view.sets.known - view.sets.members - view.sets.revoked.keys(), "excluded"),
+            (view.sets.revoked.keys(), "revoked"),
+        )
+        for key in keys
+        if key in view.hosts
+    ]
+    return sorted(hosts, key=lambda host: (host.nick_name, host.name, host.key))
+
+
+def _origin(hosts: Mapping[bytes, KnownHost], origin: Origin | None) -> dict[str, Any]:
+    if origin is None:
+        return {}
+    by = hosts[origin.by]
+    when = datetime.fromtimestamp(origin.at).astimezone().isoformat() if origin.at else ""
+    return {
+        "admitted_by": by.nickname or format_name(by.name),
+        "admitted_at": when,
+        "invited": origin.invited,
+    }
+
+
+def timestamp(wall: float) -> str:
+    """A Unix time in the format of RFC 3339, in UTC."""
+    return datetime.fromtimestamp(wall, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+def _names(names: Sequence[PeerName]) -> list[str]:
+    return [format_name(name) for name in names]
+
+
+def _peers(mesh: Mesh, versions: PeerVersions | None) -> list[PeerReport]:
+    return [
+        PeerReport(
+            name=format_name(peer.name),
+            nick_name=peer.nickname,
+            uid=peer.uid,
+            short_id=peer.short_id,
+            version=peer.version,
+            tulle_version=versions.version_of(peer.name) if versions is not None else "",
+            connections=[
+                PeerConnection(
+                    name=format_name(link.name),
+                    nick_name=mesh.nickname(link.name),
+                    address=_shown_address(link.address),
+                    outbound=link.outbound,
+                    established=link.established,
+                )
+                for link in peer.connections
+            ],
+        )
+        for _, peer in sorted(mesh.peers().items())
+    ]
+
+
+def _shown_address(reported: str) -> str:
+    """The address of a connection, in the format of all others. Only that of IPv6 differs in gossip."""
+    address = parse_address(reported) if "#" in reported else None
+    return reported if address is None else format_address(address)
+
+
+def _unicast_routes(mesh: Mesh) -> list[UnicastRoute]:
+    ours = UnicastRoute(dest=format_name(mesh.self_name), via=format_name(UNKNOWN_PEER))
+    return [
+        ours,
+        *(
+            UnicastRoute(dest=format_name(peer), via=format_name(hop))
+            for peer, hop in sorted(mesh.routes.unicast.items())
+        ),
+    ]
+
+
+def _unreachable(node: Node, now: float, started: float) -> list[UnreachableReport]:
+    forwarding, wall = node.without_daemon(now), time.time()
+    away = dict.fromkeys(forwarding - node.mesh.routes.unicast_all.keys(), started) | node.last_reached()
+    return [
+        UnreachableReport(
+            name=format_name(peer),
+            last_reached=timestamp(wall - (now - reached)),
+            forwarding=peer in forwarding,
+        )
+        for peer, reached in sorted(away.items())
+    ]
+
+
+def _awaited(node: Node, now: float, started: float) -> list[str]:
+    """The hosts that cannot be reached, but may only be restarting."""
+    owners, reached = node.ipam.ring.owners if node.ipam is not None else frozenset(), node.last_reached()
+    members = node.members.view.keys.keys() if node.members is not None else frozenset()
+    away = (owners | reached.keys() | members) - {node.mesh.self_name} - node.mesh.routes.unicast_all.keys()
+    return [format_name(peer) for peer in sorted(away) if now - reached.get(peer, started) < ABSENCE]
+
+
+def _interests(node: Node) -> list[MulticastInterest]:
+    return [
+        MulticastInterest(
+            peer=format_name(name),
+            groups=[str(address_of(group)) for group in sorted(interest.groups)],
+            everything=interest.everything,
+        )
+        for name, interest in sorted(node.multicast.channel.interests.items())
+    ]
+
+
+def _macs(mesh: Mesh, path: DataPath) -> list[MacReport]:
+    owners = mesh.short_ids
+    seen = path.last_seen()
+    rows = []
+    for mac, where in sorted(path.macs().items()):
+        peer = mesh.self_name if where is None else owners.get(where, UNKNOWN_PEER)
+        rows.append(
+            MacReport(
+                mac=mac.hex(":"),
+                name=format_name(peer),
+                nick_name=mesh.nickname(peer),
+                last_seen=timestamp(seen[mac]) if mac in seen else "",
+            )
+        )
+    return rows

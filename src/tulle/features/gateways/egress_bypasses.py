@@ -1,0 +1,77 @@
+"""Finds containers of this host that should use a gateway, but whose routes lead past tulle."""
+
+from collections.abc import Sequence
+
+from tulle.core.node.runner import now
+from tulle.errors import UserError
+from tulle.host.containers import naming
+from tulle.host.probes.ways_out import mac_towards
+from tulle.names.nameserver import Nameserver
+from tulle.names.short_names import short_name, some_of
+from tulle.networks.endpoints import Endpoint, Endpoints
+from tulle.resources.channel import Gateway
+from tulle.resources.egress import contains
+
+PAUSE, PAUSE_FOR_EACH = 2.0, 0.1
+"""Seconds between two looks, and further ones for each container: engines change routes without a word."""
+
+
+class GatewayBypasses:
+    """See the module."""
+
+    def __init__(self, endpoints: Endpoints, names: Nameserver | None) -> None:
+        self._endpoints = endpoints
+        self._names = names
+        self._found: dict[Gateway, list[Endpoint]] = {}
+        self._due = 0.0
+
+    async def look(self, gateways: Sequence[Gateway]) -> None:
+        """Look into the containers, if it is time. Raises OSError."""
+        if gateways and now().mono < self._due:
+            return
+        found: dict[Gateway, list[Endpoint]] = {}
+        for endpoint in self._endpoints:
+            own = [one for one in gateways if one.network == endpoint.network.name]
+            for gateway, mac in zip(own, await _macs_towards(endpoint, own), strict=False):
+                if mac not in ("", endpoint.mac) and mac not in self._macs_to(gateway, endpoint, gateways):
+                    found.setdefault(gateway, []).append(endpoint)
+        self._found = found
+        self._due = now().mono + PAUSE + PAUSE_FOR_EACH * len(self._endpoints)
+
+    def _macs_to(self, to: Gateway, endpoint: Endpoint, gateways: Sequence[Gateway]) -> set[str]:
+        """The interfaces of a container on networks that have a gateway to these addresses."""
+        networks = {one.network for one in gateways if contains(one.subnet, to.subnet)}
+        return {one.mac for one in self._endpoints.beside(endpoint.container) if one.network.name in networks}
+
+    def problems(self) -> list[str]:
+        """A line for each gateway that containers do not use."""
+        return [
+            f"packets {gateway.way} do not use the gateway if they come from {self._listed(found)}: the route"
+            " there leads through another network, as for attached containers and those with -p. Start them"
+            " only on networks of tulle, and publish their ports with `tulle publish`"
+            for gateway, found in self._found.items()
+        ]
+
+    def _listed(self, endpoints: Sequence[Endpoint]) -> str:
+        return some_of(sorted(set(map(self._name, endpoints))))
+
+    def _name(self, endpoint: Endpoint) -> str:
+        if self._names is not None:
+            for address in endpoint.addresses:
+                if name := self._names.directory.reverse(address.ip):
+                    return short_name(name, self._names.domain, endpoint.network.name)
+        return endpoint.container.shown
+
+
+async def _macs_towards(endpoint: Endpoint, gateways: Sequence[Gateway]) -> list[str]:
+    """See ``mac_towards``; none if the container has not started, or has ended."""
+    if not gateways or not endpoint.container.reference:
+        return []
+    try:
+        return await naming.run_inside(
+            endpoint.container, lambda: [mac_towards(one.subnet) for one in gateways]
+        )
+    except UserError as error:
+        if not naming.means_gone(error):
+            raise
+        return []

@@ -1,0 +1,61 @@
+"""Checks the ways out for which this host is a gateway, and tells the other hosts."""
+
+import asyncio
+from collections import deque
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, closing
+from ipaddress import ip_address
+
+from tulle.host.probes.ways_out import NextHops, Ping, attached_subnets
+from tulle.mesh.peername import PeerName
+from tulle.resources.channel import Gateway
+from tulle.resources.gateway_reports import GatewayReports
+
+PATIENCE = 1.0
+"""Seconds for the answer to a ping."""
+AGREEING = 3
+"""Results in a row that change the report. Each change of the gateway ends the connections through it."""
+
+
+class GatewayChecks:
+    """See the module. ``obstacle``: why this host leads no containers out at all; "" if it does."""
+
+    def __init__(self, me: PeerName, reports: GatewayReports, obstacle: str) -> None:
+        self._obstacle = obstacle
+        self._me = me
+        self._reports = reports
+        self._next_hops: Mapping[Gateway, NextHops] = {}
+        self._results: Mapping[Gateway, deque[str]] = {}
+
+    async def check(self, gateways: Sequence[Gateway]) -> None:
+        """Check each of these once. Raises OSError."""
+        watched = [one for one in gateways if not one.check]
+        self._next_hops = {one: self._next_hops.get(one) or NextHops(one.subnet) for one in watched}
+        self._results = {one: self._results.get(one, deque(maxlen=AGREEING)) for one in gateways}
+        found = await asyncio.to_thread(self._ask_next_hops) if watched else {}
+        found |= await _ping([one for one in gateways if one.check])
+        for gateway, problem in found.items():
+            self._note(gateway, self._obstacle or problem)
+
+    def _ask_next_hops(self) -> dict[Gateway, str]:
+        attached = attached_subnets()
+        return {gateway: hops.problem(attached) for gateway, hops in self._next_hops.items()}
+
+    def _note(self, gateway: Gateway, problem: str) -> None:
+        results, subject = self._results[gateway], gateway.subject(self._me)
+        results.append(problem)
+        told = self._reports.about(subject)
+        if results.count(problem) == AGREEING and problem != (told.problem if told else ""):
+            self._reports.tell(subject, self._me, problem)
+
+
+async def _ping(gateways: Sequence[Gateway]) -> dict[Gateway, str]:
+    if not gateways:
+        return {}
+    with ExitStack() as opened:
+        pings = {one: opened.enter_context(closing(Ping(ip_address(one.check)))) for one in gateways}
+        await asyncio.sleep(PATIENCE)
+        return {
+            one: "" if ping.is_answered() else f"{one.check} does not answer ping"
+            for one, ping in pings.items()
+        }

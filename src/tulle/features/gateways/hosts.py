@@ -1,0 +1,88 @@
+"""What this host knows of the hosts that are gateways, also while they have no daemon."""
+
+from collections.abc import Collection, Mapping
+from ipaddress import IPv4Network
+
+from tulle.core.node.runner import now
+from tulle.datapath.tables import ShortId
+from tulle.mesh.peername import PeerName, format_name
+from tulle.networks.network import Network
+from tulle.node.node import Node
+
+GRACE = 3.0
+"""Seconds for the kernel of a host to show that only its daemon has ended."""
+INTRODUCTION = 10.0
+"""Seconds in which a new host announces its version, unless it is too old for that."""
+
+
+def number_of(node: Node, network: Network) -> int:
+    """The number of a network in the kernel's maps."""
+    return node.networks.number(network) if node.networks is not None and network.isolated else 0
+
+
+def subnet_of(node: Node, network: Network) -> IPv4Network | None:
+    """The addresses of a network; None for the shared one on a host that allocates none."""
+    if network.isolated:
+        return network.range
+    return node.ipam.config.allocation_range if node.ipam is not None else None
+
+
+class GatewayHosts:
+    """See the module. ``update`` looks at the mesh."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self.me = node.mesh.self_name
+        self._ids: dict[PeerName, ShortId] = {}
+        """Of the hosts that can be gateways."""
+        self._names: dict[PeerName, str] = {}
+        self._reached: Collection[PeerName] = ()
+        self._without_version: Mapping[PeerName, float] = {}
+        """Since when."""
+
+    def update(self) -> None:
+        """Remember which hosts can be gateways, and find out which are reachable now."""
+        node, mono = self._node, now().mono
+        owners = node.mesh.short_ids
+        self._ids = {host: one for host, one in self._ids.items() if owners.get(one, host) == host}
+        for one, host in owners.items():
+            if (is_able := self.is_able(host)) is False:
+                self._ids.pop(host, None)
+            elif is_able:
+                self._ids[host], self._names[host] = ShortId(one), node.mesh.nickname(host)
+        just_left = [host for host, left in node.last_reached().items() if mono < left + GRACE]
+        connected = {self.me, *node.mesh.routes.unicast_all}
+        self._reached = {*connected, *node.without_daemon(mono), *just_left}
+        silent = [host for host in connected if self.is_able(host) is None]
+        self._without_version = {host: self._without_version.get(host, mono) for host in silent}
+
+    def id_of(self, host: PeerName) -> ShortId | None:
+        """The short id of a host that can be a gateway; None if it cannot, or was not heard of yet."""
+        return self._ids.get(host)
+
+    def is_reachable(self, host: PeerName) -> bool:
+        """Whether packets reach this host, and it can be a gateway."""
+        return host in self._ids and host in self._reached
+
+    def is_unknown(self, short_id: ShortId) -> bool:
+        """Whether no host with this id has said if it can be a gateway."""
+        host = self._node.mesh.short_ids.get(short_id)
+        return host is None or self.is_able(host) is None
+
+    def is_able(self, host: PeerName) -> bool | None:
+        """See ``PeerVersions.shares_gateways``."""
+        versions = self._node.versions
+        return versions.shares_gateways(host) if versions is not None else None
+
+    def unable(self) -> list[str]:
+        """The connected hosts whose containers cannot use the gateways of others."""
+        connected, mono = {self.me, *self._node.mesh.routes.unicast_all}, now().mono
+        old = [host for host, since in self._without_version.items() if mono > since + INTRODUCTION]
+        return sorted(self.name(host) for host in connected if host in old or self.is_able(host) is False)
+
+    def name(self, host: PeerName) -> str:
+        """What people call a host."""
+        members = self._node.members
+        member = members.view.hosts.get(members.view.keys.get(host, b"")) if members is not None else None
+        known = self._node.mesh.nickname(host), self._names.get(host), member.nickname if member else ""
+        return next(filter(None, known), format_name(host))

@@ -1,0 +1,234 @@
+"""Adds and removes laptops and phones: ``tulle client``.
+
+A client is a setting of all hosts. It belongs to the host that added it, which holds its address, and ends
+when that host is no member any more. ``client_presence`` lets it in.
+"""
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from ipaddress import IPv4Interface
+
+import msgspec
+
+from tulle.core.ipam.addresses import Addresses
+from tulle.core.networks.isolated import IsolatedNetworks
+from tulle.core.node.runner import NodeRunner, now
+from tulle.errors import UserError
+from tulle.features.gateways.hosts import GatewayHosts, subnet_of
+from tulle.features.gateways.vpn_servers import ClientGateway, ClientGateways
+from tulle.host.firewall.vpn import dns_address
+from tulle.host_keys.channel import MembersChannel
+from tulle.mesh.peername import PeerName
+from tulle.networks.container_reference import CLIENT
+from tulle.networks.network import SHARED, Network
+from tulle.networks.zones import zone_of
+from tulle.node.wireguard_keys import PUBLISHED
+from tulle.resources.channel import ID_SIZE
+from tulle.resources.gateway_reports import GatewayReports
+from tulle.resources.vpn import Client, check_client_name, holder_of
+
+log = logging.getLogger(__name__)
+
+MOST_CLIENTS = 1024
+ADDRESS_WAIT = 10.0
+"""Seconds for other hosts to give this one addresses."""
+CERTAIN = 60.0
+"""Seconds until the clients of a former member, which are locked out at once, are removed for good.
+Statements about members arrive in any order, so a host can seem to be none for a moment."""
+OPEN = "clients need a closed network, as only that knows its members: close this one with `tulle lock`"
+
+
+class NewClient(msgspec.Struct, frozen=True):
+    """What the configuration of a new client says, for the HTTP API. ``mtu``: that of the containers."""
+
+    address: str
+    subnet: str
+    dns: str
+    domain: str
+    mtu: int
+    gateways: list[ClientGateway]
+
+
+class ClientReport(msgspec.Struct, frozen=True):
+    """A client, for the HTTP API. ``through``: the gateway to which it is connected now; "" if to none."""
+
+    name: str
+    address: str
+    network: str
+    gateways: list[str]
+    through: str
+    added_by: str
+    problem: str
+
+
+class Clients:
+    """See the module. ``mtu``: that of the shared network."""
+
+    def __init__(
+        self,
+        runner: NodeRunner,
+        hosts: GatewayHosts,
+        reports: GatewayReports,
+        gateways: ClientGateways,
+        addresses: Addresses,
+        networks: IsolatedNetworks,
+        mtu: int,
+    ) -> None:
+        self._runner = runner
+        self._node = runner.node
+        self._hosts = hosts
+        self._reports = reports
+        self._gateways = gateways
+        self._addresses = addresses
+        self._networks = networks
+        self._mtu = mtu
+        self._changing = asyncio.Lock()
+        self._claimed: set[str] = set()
+        self._former: dict[bytes, float] = {}
+        """Since when the host with each key is no member."""
+
+    async def add(self, name: str, key: bytes, network: str = "", through: Sequence[str] = ()) -> NewClient:
+        """Add the client with this public key. ``through``: see ``ClientGateways.choose``.
+
+        Raises UserError and StorageError.
+        """
+        check_client_name(name)
+        members, names = self._node.members, self._node.names
+        if members is None:
+            raise UserError(OPEN, 409)
+        if members.problem or names is None:
+            raise UserError(
+                members.problem or "this host runs without DNS: add the client on another one", 409
+            )
+        found = self._networks.get(network) if network else SHARED
+        async with self._changing:
+            self._check_new(members, name, key, found)
+            gateways = await self._gateways.choose(members, through)
+            try:
+                address = await self._allocate(found, holder_of(key))
+                client = Client(name, key, str(address), found.id if found.isolated else "", tuple(gateways))
+                client = client.signed(members.own)
+                self._node.settings.add(client.digest(ID_SIZE), client)
+            finally:
+                self._release_unused()
+        await self._runner.saved()
+        return NewClient(
+            address=str(address.ip),
+            subnet=str(address.network),
+            dns=str(dns_address(address.network)),
+            domain=names.domain.rstrip("."),
+            mtu=found.mtu or self._mtu,
+            gateways=list(gateways.values()),
+        )
+
+    def _check_new(self, members: MembersChannel, name: str, key: bytes, network: Network) -> None:
+        known, names = self.all(), self._node.names
+        if any(one.name == name for one in known):
+            raise UserError(
+                f"there is a client {name}; choose another name, or run `tulle client rm {name}`", 409
+            )
+        if names is not None and names.lookup(f"{name}.{zone_of(network.name)}" if network.name else name):
+            raise UserError(f"a container is called {name}; choose another name for the client", 409)
+        if key in _keys_of_hosts(members) or any(one.key == key for one in known):
+            raise UserError("a host or another client has this key; make a new one", 409)
+        if len(known) >= MOST_CLIENTS:
+            raise UserError(f"there are {MOST_CLIENTS} clients; remove some first", 409)
+
+    async def _allocate(self, network: Network, holder: str) -> IPv4Interface:
+        try:
+            async with asyncio.timeout(ADDRESS_WAIT):
+                if network.isolated:
+                    return await self._networks.addresses.allocate(network, holder)
+                return await self._addresses.allocate(holder, self._addresses.allocator.config.default_subnet)
+        except TimeoutError:
+            raise UserError("this host has no address to give now; `tulle status` says why", 503) from None
+
+    async def remove(self, name: str) -> None:
+        """Lock a client out on all hosts. Raises UserError and StorageError."""
+        found = [one for one in self._node.settings.of_kind(Client) if one.name == name]
+        if not found:
+            raise UserError(f"there is no client {name[:70]}; `tulle client ls` lists all", 404)
+        for one in found:
+            self._node.settings.remove(one)
+        await self._runner.saved()
+
+    def all(self) -> list[Client]:
+        """Those that members have added. None has the key of a host, whose tunnel it would replace."""
+        members, clients = self._node.members, self._node.settings.of_kind(Client)
+        if members is None or not clients or members.own.public not in members.view.present:
+            return []
+        taken = _keys_of_hosts(members)
+        added = [one for one in clients if one.added_by in members.view.present and one.key not in taken]
+        return list(filter(self._is_inside, added))
+
+    def _is_inside(self, client: Client) -> bool:
+        """With an address outside of its network, it would get the packets for another machine."""
+        network = self.network_of(client)
+        whole = None if network is None else subnet_of(self._node, network)
+        return whole is None or client.interface.network.subnet_of(whole)
+
+    def network_of(self, client: Client) -> Network | None:
+        """None if it was removed."""
+        if not client.network:
+            return SHARED
+        return self._node.networks.live.get(client.network) if self._node.networks is not None else None
+
+    def settle(self) -> None:
+        """Remove the clients of former members, and hold the addresses of those that this host added."""
+        members = self._node.members
+        if members is None or members.own.public not in members.view.present or self._changing.locked():
+            return
+        former, mono = members.view.sets.known - members.view.present, now().mono
+        self._former = {key: self._former.get(key, mono) for key in former}
+        for one in self._node.settings.of_kind(Client):
+            if mono > self._former.get(one.added_by, mono) + CERTAIN:
+                log.warning("the client %s was removed with the host that added it", one.name)
+                self._node.settings.remove(one)
+            elif one.added_by == members.own.public:
+                self._claim(one)
+        self._release_unused()
+
+    def _claim(self, client: Client) -> None:
+        """The address is free if this host has lost its state, and heard of the client from others."""
+        network = self.network_of(client)
+        if network is not None and self._node.ipam is not None and client.holder not in self._claimed:
+            self._claimed.add(client.holder)
+            if not self._addresses.held_by(client.holder):
+                self._networks.addresses.adopt(network, client.holder, client.interface)
+
+    def _release_unused(self) -> None:
+        used = {one.holder for one in self._node.settings.of_kind(Client)}
+        for holder in [one for one in self._addresses.held() if one.startswith(CLIENT) and one not in used]:
+            self._addresses.release(holder, None)
+
+    def reports(self) -> list[ClientReport]:
+        """All clients, for the HTTP API."""
+        return list(map(self._report, self.all()))
+
+    def _report(self, client: Client) -> ClientReport:
+        members, network = self._node.members, self.network_of(client)
+        owner = members.view.hosts.get(client.added_by) if members is not None else None
+        seen = self._reports.about(client.holder)
+        at = PeerName(seen.host) if seen is not None and not seen.problem else None
+        return ClientReport(
+            name=client.name,
+            address=str(client.interface.ip),
+            network=client.network if network is None else network.name,
+            gateways=[self._hosts.name(PeerName(host)) for host in client.hosts],
+            through=self._hosts.name(at) if at is not None and self._hosts.is_reachable(at) else "",
+            added_by="" if owner is None else self._hosts.name(owner.name),
+            problem="its network was removed" if network is None else "",
+        )
+
+    def problems(self) -> list[str]:
+        """The clients on networks that no longer exist."""
+        return [
+            f"the network of the client {one.name} was removed; run `tulle client rm {one.name}`"
+            for one in self.all()
+            if self.network_of(one) is None
+        ]
+
+
+def _keys_of_hosts(members: MembersChannel) -> set[bytes | None]:
+    return {members.published(host, PUBLISHED) for host in members.view.keys}

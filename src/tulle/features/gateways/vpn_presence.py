@@ -1,0 +1,114 @@
+"""Lets clients in on their gateways, and tells the kernel of each host at which gateway a client is.
+
+A client has one address, whichever gateway it uses. The gateway that hears from it reports that
+(``gateway_reports``). Kernels also learn it from its packets, which needs no daemon.
+"""
+
+import asyncio
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from tulle.core.node.runner import now
+from tulle.datapath.tables import ShortId
+from tulle.features.gateways.hosts import GatewayHosts, number_of
+from tulle.host.firewall.vpn import Segment
+from tulle.host.maps.egress import NOBODY, ClientAddress
+from tulle.host.vxlan.device import KernelPath
+from tulle.host.wireguard.netlink import Peer
+from tulle.host.wireguard.vpn import ClientTunnels, Tunnel
+from tulle.mesh.peername import PeerName
+from tulle.names.hostname import of_container
+from tulle.networks.container_reference import CLIENT
+from tulle.networks.network import Network
+from tulle.networks.zones import zone_of
+from tulle.node.node import Node
+from tulle.resources.gateway_reports import GatewayReports, Report
+from tulle.resources.vpn import Client
+
+SILENCE = 60.0
+"""Seconds without a packet after which a client is not connected. Otherwise it sends more often."""
+
+
+class _Heard(NamedTuple):
+    """What the kernel knew of a client, and since when."""
+
+    peer: Peer
+    since: float
+
+
+class ClientPresence:
+    """See the module."""
+
+    def __init__(
+        self, node: Node, hosts: GatewayHosts, reports: GatewayReports, tunnels: ClientTunnels
+    ) -> None:
+        self._node = node
+        self._hosts = hosts
+        self._reports = reports
+        self._tunnels = tunnels
+        self._heard: Mapping[bytes, _Heard] | None = None
+        """None before the first look, which shows only what has happened at some time."""
+        self._applied: Mapping[ClientAddress, Report | None] = {}
+
+    async def let_in(self, clients: Mapping[Client, Network]) -> None:
+        """Be the gateway of exactly these clients. Raises OSError and UserError."""
+        await self._tunnels.use(
+            [Tunnel(one.key, one.interface.ip, self._segment(one, on)) for one, on in clients.items()]
+        )
+        self._name(clients)
+        peers = await asyncio.to_thread(self._tunnels.peers) if clients else {}
+        self._heard = {one.key: self._report(one, peers[one.key]) for one in clients if one.key in peers}
+
+    def _segment(self, client: Client, network: Network) -> Segment:
+        """Networks can overlap, and this host reaches its containers on all of them."""
+        subnet, networks = client.interface.network, self._node.networks
+        isolated = networks.live.values() if networks is not None else ()
+        others = {one.range for one in isolated if one.name != network.name and one.range.overlaps(subnet)}
+        return Segment(number_of(self._node, network), subnet, tuple(sorted(others)))
+
+    def _name(self, clients: Mapping[Client, Network]) -> None:
+        """Each gateway registers the name, so it exists as long as one of them does."""
+        names = self._node.names
+        if names is None:
+            return
+        holders = {one.holder for one in clients}
+        for holder in [one for one in names.containers() if one.startswith(CLIENT) and one not in holders]:
+            names.container_gone(holder, now())
+        for one, network in clients.items():
+            if not names.records_of(one.holder):
+                name = f"{one.name}.{zone_of(network.name)}" if network.isolated else one.name
+                names.add(one.holder, of_container(name, names.domain), one.interface.ip, now())
+
+    def _report(self, client: Client, peer: Peer) -> _Heard:
+        """Each handshake is reported, as the client may have been at a gateway without a daemon meanwhile."""
+        mono, me, told = now().mono, self._hosts.me, self._reports.about(client.holder)
+        if self._heard is None:
+            return _Heard(peer, mono)
+        before = self._heard.get(client.key) or _Heard(Peer(peer.key, peer.address, None), mono)
+        is_here = told is not None and (told.host, told.problem) == (me, "")
+        if peer.received != before.peer.received:
+            if not is_here or peer.handshake != before.peer.handshake:
+                self._reports.tell(client.holder, me, "")
+            return _Heard(peer, mono)
+        if is_here and mono > before.since + SILENCE:
+            self._reports.tell(client.holder, me, "it is not connected")
+        return before
+
+    def lead_to(self, clients: Mapping[Client, Network], path: KernelPath) -> None:
+        """Tell the kernel the gateway of each of these clients. Raises OSError."""
+        known = {
+            ClientAddress(number_of(self._node, on), one.interface.ip): one for one, on in clients.items()
+        }
+        reports = {at: self._reports.about(one.holder) for at, one in known.items()}
+        written = path.ways.clients.written
+        wanted = {at: self._gateway(one, reports[at], written.get(at, NOBODY)) for at, one in known.items()}
+        path.ways.clients.apply(wanted, {at for at, one in reports.items() if one != self._applied.get(at)})
+        self._applied = reports
+
+    def _gateway(self, client: Client, report: Report | None, before: ShortId) -> ShortId:
+        """Without a report, the gateway stays that which an earlier daemon knew, or is the first one."""
+        if report is not None and report.host in client.hosts:
+            found = self._hosts.id_of(PeerName(report.host))
+        else:
+            found = self._hosts.id_of(PeerName(client.hosts[0])) if before == NOBODY else None
+        return before if found is None else found

@@ -1,0 +1,110 @@
+"""Chooses the gateways for a new client, and asks each of them what the client must know."""
+
+import asyncio
+from base64 import b64encode
+from collections.abc import Awaitable, Callable, Sequence
+from ipaddress import ip_address
+from typing import Any
+
+import msgspec
+
+from tulle.core.kernel import Kernel
+from tulle.errors import UserError
+from tulle.features.gateways.hosts import GatewayHosts
+from tulle.host.netlink.host_addresses import own_addresses
+from tulle.host_keys.channel import MembersChannel
+from tulle.mesh.peer_addresses import format_address, parse_host_address, parse_target
+from tulle.mesh.peername import PeerName
+from tulle.node.node import Node
+from tulle.node.wireguard_keys import PUBLISHED
+
+SUBJECT = "client-gateway"
+Ask = Callable[[PeerName, str, object], Awaitable[Any]]
+"""See ``Questions.ask``."""
+_ASKED = 8
+"""Other hosts that are considered if the user names none."""
+
+
+class ClientGateway(msgspec.Struct, frozen=True):
+    """A gateway, as the configuration of WireGuard names it. ``is_public``: the internet may reach it."""
+
+    host: str
+    public_key: str
+    endpoint: str
+    is_public: bool
+
+
+class ClientGateways:
+    """See the module. ``port``: that of the mesh."""
+
+    def __init__(self, node: Node, kernel: Kernel, hosts: GatewayHosts, ask: Ask, port: int) -> None:
+        self._node = node
+        self._kernel = kernel
+        self._hosts = hosts
+        self._ask = ask
+        self._port = port
+
+    async def tell(self, _: object) -> str:
+        """Where clients reach this host. Raises UserError if they cannot."""
+        if self._kernel.wireguard is None:
+            raise UserError(f"it uses no WireGuard ({self._kernel.wireguard_use.reason})")
+        if self._kernel.client_tunnels.dns is None:
+            raise UserError("its DNS server is off, or another program has port 53 (--dns-listen-address)")
+        own = await asyncio.to_thread(own_addresses, self._kernel.bridge.name)
+        for ip in (self._node.mesh.public_address(), *(str(one.ip) for one in own)):
+            if parse_host_address(address := format_address((ip, self._port))):
+                return address
+        raise UserError("it has no IP address")
+
+    async def choose(self, members: MembersChannel, named: Sequence[str]) -> dict[PeerName, ClientGateway]:
+        """The hosts ``named`` as HOST or HOST=ADDRESS, or else this one and another. Raises UserError."""
+        wanted = [one.partition("=") for one in named]
+        addresses = {self._node.mesh.find_peer(host): address for host, _, address in wanted}
+        found = {}
+        for host, address in (addresses or {self._hosts.me: ""}).items():
+            gateway = await self._describe(members, host)
+            if isinstance(gateway, str):
+                raise UserError(await self._refusal(members, host, gateway), 409)
+            found[host] = _at(gateway, address) if address else gateway
+        if not named:
+            found |= dict((await self._able(members, without=self._hosts.me))[:1])
+        return found
+
+    async def _refusal(self, members: MembersChannel, host: PeerName, reason: str) -> str:
+        able = [gateway.host for _, gateway in await self._able(members, without=host)]
+        advice = f"{able[0]} can: add --through {able[0]}" if able else "No other reachable host can either"
+        return f"{self._hosts.name(host)} cannot be a gateway for clients: {reason}. {advice}"
+
+    async def _able(self, members: MembersChannel, without: PeerName) -> list[tuple[PeerName, ClientGateway]]:
+        """Other hosts that can be gateways, first those with public addresses."""
+        reachable = {self._hosts.me, *self._node.mesh.routes.unicast_all} - {without}
+        with_key = [host for host in reachable if members.published(host, PUBLISHED)]
+        asked = sorted(
+            with_key, key=lambda host: (not self._is_known_as_public(host), self._hosts.name(host))
+        )
+        answers = await asyncio.gather(*(self._describe(members, host) for host in asked[:_ASKED]))
+        able = [(host, one) for host, one in zip(asked, answers, strict=False) if not isinstance(one, str)]
+        return sorted(able, key=lambda one: not one[1].is_public)
+
+    def _is_known_as_public(self, host: PeerName) -> bool:
+        address = self._node.mesh.address_of(host)
+        return address is not None and ip_address(address[0]).is_global
+
+    async def _describe(self, members: MembersChannel, host: PeerName) -> ClientGateway | str:
+        """A host as a gateway, or why it cannot be one. Its key is the one that it has signed."""
+        try:
+            address = parse_host_address(str(await self._ask(host, SUBJECT, None)))
+        except UserError as error:
+            return str(error)
+        key = members.published(host, PUBLISHED)
+        if key is None or address is None:
+            return "it has not announced its key and address yet"
+        name, is_public = self._hosts.name(host), ip_address(address[0]).is_global
+        return ClientGateway(name, b64encode(key).decode(), format_address(address), is_public)
+
+
+def _at(gateway: ClientGateway, address: str) -> ClientGateway:
+    """The same at an address or name that a user knows better. Raises UserError."""
+    target = parse_target(address)
+    port = target.port or int(gateway.endpoint.rpartition(":")[2])
+    return msgspec.structs.replace(gateway, endpoint=format_address((target.host, port)), is_public=True)

@@ -1,0 +1,124 @@
+"""What a host tells others for their map: its problems, the paths to its peers, and its containers.
+
+Gossip brings the rest. A host answers such a question of any member, so this is the format of a message:
+only add fields with default values.
+"""
+
+from collections.abc import Iterable
+
+import msgspec
+
+from tulle.features.traffic.schema import HostTraffic
+from tulle.names.short_names import short_name
+from tulle.networks.container_reference import EXPOSED_HOST
+from tulle.report.problems import about_paths, find_problems
+from tulle.report.schema import ConnectionAttrs, ContainerReport, Report
+from tulle.resources.policy import NOBODY
+
+
+class PathView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The path to a peer. ``carrier``: "" if no frames pass directly. ``via``: the host that relays them.
+
+    ``rtt`` is in milliseconds, ``loss`` a share from 0 to 1. ``reason``: why it is not better. ``traffic``:
+    bytes per second in both directions.
+    """
+
+    peer: str
+    carrier: str = ""
+    encrypted: bool = False
+    rtt: float | None = None
+    loss: float | None = None
+    reason: str = ""
+    via: str = ""
+    traffic: int = 0
+
+
+class ContainerView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A container. ``name``: as its engine calls it. ``names``: in DNS, without the domain.
+
+    ``rules``: who may connect; "": everybody. ``refused``: the packets that they have refused.
+    """
+
+    id: str
+    name: str = ""
+    image: str = ""
+    addresses: list[str] = []
+    names: list[str] = []
+    rules: str = ""
+    refused: int = 0
+
+
+class HostView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What a host tells of itself."""
+
+    problems: list[str] = []
+    paths: list[PathView] = []
+    containers: list[ContainerView] = []
+
+
+def host_view(report: Report) -> HostView:
+    """What other hosts cannot know, without traffic. Paths show their problems themselves."""
+    of_paths = about_paths(report)
+    problems = [text for text in find_problems(report) if text not in of_paths]
+    return HostView(problems=problems, paths=_paths(report), containers=_containers(report))
+
+
+def with_traffic(view: HostView, traffic: HostTraffic) -> HostView:
+    """The same with the present traffic."""
+    rates = {one.name: one.total_bytes for one in traffic.peers}
+    paths = [msgspec.structs.replace(one, traffic=rates.get(one.peer, 0)) for one in view.paths]
+    return msgspec.structs.replace(view, paths=paths)
+
+
+def _paths(report: Report) -> list[PathView]:
+    router = report.router
+    linked = [
+        _path(one.peer, one.attrs if one.state == "established" else ConnectionAttrs(reason=one.attrs.reason))
+        for one in router.connections
+        if one.peer and one.state in ("established", "pending")
+    ]
+    reached = {one.peer for one in linked if one.carrier}
+    others = [
+        _path(one.peer, one.attrs)
+        if one.state == "direct"
+        else PathView(peer=one.peer, via=one.via, reason=one.reason)
+        for one in router.shortcuts
+        if one.peer not in reached
+    ]
+    return [*linked, *others]
+
+
+def _path(peer: str, attrs: ConnectionAttrs) -> PathView:
+    return PathView(
+        peer=peer,
+        carrier=attrs.name,
+        encrypted=attrs.encrypted,
+        rtt=attrs.rtt,
+        loss=attrs.loss,
+        reason=attrs.reason if attrs.degraded or not attrs.name else "",
+    )
+
+
+def _containers(report: Report) -> list[ContainerView]:
+    """A container on several networks has a row for each in the report."""
+    found: dict[str, list[ContainerReport]] = {}
+    domain = "" if report.dns is None else report.dns.domain
+    for row in report.containers:
+        if row.container != EXPOSED_HOST:
+            found.setdefault(row.container, []).append(row)
+    return [
+        ContainerView(
+            id=ident,
+            name=rows[0].name,
+            image=rows[0].image,
+            addresses=_unique(address.partition("/")[0] for row in rows for address in row.addresses),
+            names=_unique(short_name(name, domain) for row in rows for name in row.names),
+            rules=next((", ".join(row.allow) or NOBODY for row in rows if row.allow is not None), ""),
+            refused=sum(row.refused for row in rows),
+        )
+        for ident, rows in found.items()
+    ]
+
+
+def _unique(words: Iterable[str]) -> list[str]:
+    return list(dict.fromkeys(words))

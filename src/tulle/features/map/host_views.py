@@ -1,0 +1,93 @@
+"""What other hosts tell of themselves for the map. They are asked only while somebody looks at it."""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
+
+import msgspec
+
+from tulle.core.node.questions import Questions
+from tulle.core.node.runner import NodeRunner
+from tulle.errors import UserError
+from tulle.features.map.host_view import HostView, host_view, with_traffic
+from tulle.features.traffic.meter import TrafficMeter
+from tulle.mesh.peername import PeerName, format_name
+from tulle.report.schema import Report
+
+SUBJECT = "host"
+IN_USE = 10.0
+"""Seconds for which the others are asked after somebody has looked."""
+
+ROUND, PAUSE = 2.0, 0.1
+"""Seconds in which all hosts are asked once, and at least between two questions: a hundred hosts take 10."""
+
+FIRST_PAUSE = 0.01
+"""Seconds between two questions when somebody begins to look."""
+
+SHARE, LONGEST = 0.01, 10.0
+"""The share of a processor that answers may take, and the seconds for which one is used again at most."""
+
+
+class HostViews:
+    """Asks the others, and answers them. ``report`` is that of this daemon."""
+
+    def __init__(
+        self,
+        runner: NodeRunner,
+        questions: Questions,
+        report: Callable[[], Awaitable[Report]],
+        traffic: TrafficMeter,
+    ) -> None:
+        self._runner = runner
+        self._questions = questions
+        self._report = report
+        self._traffic = traffic
+        self._views: dict[PeerName, HostView | str] = {}
+        self._in_use_until = 0.0
+        self._asking = False
+        self._answer: object = None
+        self._answer_until = 0.0
+        questions.answer(SUBJECT, self._tell)
+
+    def latest(self) -> Mapping[str, HostView | str]:
+        """What each host that can be reached has told, or why it has not. Returns at once."""
+        self._in_use_until = time.monotonic() + IN_USE
+        if not self._asking:
+            self._asking = True
+            self._runner.spawn(self._ask_all())
+        return {format_name(peer): view for peer, view in self._views.items()}
+
+    async def _ask_all(self) -> None:
+        pause = FIRST_PAUSE
+        try:
+            while time.monotonic() < self._in_use_until:
+                peers = self._runner.node.mesh.routes.unicast_all.keys() - {self._runner.node.mesh.self_name}
+                self._views = {peer: view for peer, view in self._views.items() if peer in peers}
+                for peer in sorted(peers):
+                    self._runner.spawn(self._ask(peer))
+                    await asyncio.sleep(pause)
+                await asyncio.sleep(max(0.0, ROUND - pause * len(peers)))
+                pause = PAUSE
+        finally:
+            self._asking = False
+            self._views.clear()
+
+    async def _ask(self, peer: PeerName) -> None:
+        view: HostView | str
+        try:
+            view = await self._questions.ask_for(peer, SUBJECT, None, HostView)
+        except UserError as error:
+            view = str(error)
+        if self._asking and view != self._views.get(peer):
+            self._views[peer] = view
+
+    async def _tell(self, _: Any) -> object:
+        """The view of this host."""
+        if time.monotonic() >= self._answer_until:
+            traffic = (await self._traffic.measure(False)).hosts[0]
+            before = time.thread_time()
+            self._answer = msgspec.to_builtins(with_traffic(host_view(await self._report()), traffic))
+            pause = (time.thread_time() - before) / SHARE
+            self._answer_until = time.monotonic() + min(pause, LONGEST)
+        return self._answer

@@ -1,0 +1,162 @@
+"""Builds the data of the map in sections, each of which changes by itself.
+
+It is for ``map.js``; docs/http-api.md describes the format. Hosts have numbers, which never change.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from tulle.core.requests import NetworkReport
+from tulle.features.map.host_view import ContainerView, HostView, PathView
+from tulle.names.hostname import own_first
+from tulle.names.short_names import container_name, short_name
+from tulle.names.visible import UNHEALTHY
+from tulle.networks.container_reference import CLIENT, EXPOSED_HOST, EXTERNAL
+from tulle.report.schema import Report, nicknames
+from tulle.report.shares import shares
+
+Views = Mapping[str, HostView | str]
+"""What each host has told of itself by its name, or why it has not answered."""
+
+
+class MapHost(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A host. ``state`` is "here", "connected", "no daemon" or "unreachable".
+
+    ``address``: where others reach it. ``last_reached``: RFC 3339, if known. ``unknown``: why it has told
+    nothing of itself.
+    """
+
+    number: int
+    id: str
+    name: str
+    state: str
+    address: str = ""
+    version: str = ""
+    last_reached: str = ""
+    unknown: str = ""
+
+
+class MapNetwork(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A network. ``name`` "": the shared one, which is the first."""
+
+    name: str
+    subnet: str
+    internal: bool = False
+
+
+Numbers = dict[str, int]
+"""The number of each host by its name."""
+
+
+def hosts(report: Report, views: Views, numbers: Numbers) -> list[MapHost]:
+    """All hosts that are known, also those that cannot be reached. New ones get a number."""
+    router = report.router
+    called = nicknames(report) | {one.name: one.nick_name for one in report.members if one.nick_name}
+    versions = {peer.name: peer.tulle_version for peer in router.peers}
+    reached = {route.dest for route in router.unicast_routes}
+    unreachable = {one.name: one for one in router.unreachable}
+    addresses = {link.name: _host_of(link.address) for peer in router.peers for link in peer.connections}
+    addresses |= {one.peer: _host_of(one.address) for one in router.connections if one.peer}
+
+    def describe(name: str) -> MapHost:
+        away, view = unreachable.get(name), views.get(name)
+        state = "connected" if name in reached else "unreachable"
+        if state == "unreachable" and away is not None and away.forwarding:
+            state = "no daemon"
+        return MapHost(
+            number=numbers.setdefault(name, len(numbers)),
+            id=name,
+            name=called.get(name) or addresses.get(name) or name,
+            address=addresses.get(name, ""),
+            state="here" if name == router.name else state,
+            version=versions.get(name, ""),
+            last_reached=away.last_reached if away is not None and name not in reached else "",
+            unknown=view if isinstance(view, str) else "",
+        )
+
+    members = {one.name for one in report.members if one.state in ("member", "outdated")}
+    known = {router.name, *versions, *addresses, *members, *(share.peer for share in shares(report))}
+    return list(map(describe, sorted(known)))
+
+
+def _host_of(address: str) -> str:
+    """The address without the port."""
+    return address.rpartition(":")[0].strip("[]")
+
+
+def unhealthy(report: Report) -> list[str]:
+    """The addresses of containers whose health check has not passed. All hosts tell that by DNS names."""
+    entries = report.dns.entries if report.dns is not None else ()
+    return sorted(
+        {one.address for one in entries if not one.tombstone and one.hostname.startswith(f"{UNHEALTHY}.")}
+    )
+
+
+def networks(report: Report, isolated: Sequence[NetworkReport]) -> list[MapNetwork]:
+    """The shared network, then the isolated ones."""
+    shared = MapNetwork(name="", subnet="" if report.ipam is None else report.ipam.range)
+    return [
+        shared,
+        *(MapNetwork(name=one.name, subnet=one.subnet, internal=one.internal) for one in isolated),
+    ]
+
+
+def told(view: HostView, numbers: Numbers) -> dict[str, Any]:
+    """What a host has told of itself, in a short form."""
+    return {
+        "problems": view.problems,
+        "paths": [_path(one, numbers[one.peer]) for one in view.paths if one.peer in numbers],
+        "containers": list(map(_container, view.containers)),
+    }
+
+
+def _path(one: PathView, number: int) -> list[Any]:
+    """``[number, carrier, encrypted, rtt, loss, reason, via, traffic]``, the last three only if necessary."""
+    row = [number, one.carrier, int(one.encrypted), _rounded(one.rtt), _rounded(one.loss)]
+    if one.reason or one.via or one.traffic:
+        row += [one.reason, one.via, int(_rounded(one.traffic) or 0)]
+    return row
+
+
+def heard(report: Report, hosts: Collection[str], numbers: Numbers) -> dict[str, dict[str, Any]]:
+    """The same for hosts that have told nothing, from gossip: connections, and containers with names.
+
+    The carrier is None, as it is unknown, and "" if no frames pass.
+    """
+    found: dict[str, dict[str, Any]] = {
+        host: {"problems": [], "paths": [], "containers": []} for host in hosts
+    }
+    for peer in report.router.peers:
+        if peer.name in found:
+            found[peer.name]["paths"] = [
+                [numbers[link.name], None if link.established else ""]
+                for link in peer.connections
+                if link.name in numbers
+            ]
+    named: dict[tuple[str, str], tuple[dict[str, None], dict[str, None]]] = {}
+    domain = "" if report.dns is None else report.dns.domain
+    for entry in report.dns.entries if report.dns is not None else ():
+        if entry.origin in found and not entry.tombstone:
+            names, addresses = named.setdefault((entry.origin, entry.container_id), ({}, {}))
+            names[entry.hostname] = addresses[entry.address] = None
+    for (host, container), (names, addresses) in named.items():
+        if container not in (EXPOSED_HOST, EXTERNAL) and not container.startswith(CLIENT):
+            short = [short_name(name, domain) for name in sorted(names, key=own_first)]
+            one = ContainerView(id=container, names=short, addresses=list(addresses))
+            found[host]["containers"].append(_container(one))
+    return found
+
+
+def _container(one: ContainerView) -> list[Any]:
+    """``[name, addresses, image, other names, rules, refused packets]``."""
+    shown = container_name(one.id, one.name, one.names)
+    others = " ".join(name for name in one.names if name != shown)
+    rules = [one.rules, int(_rounded(one.refused) or 0)] if one.rules else []
+    return [shown, one.addresses, *([one.image, others] if one.image or others or rules else []), *rules]
+
+
+def _rounded(value: float | None) -> float | None:
+    """With two digits: more would change all the time."""
+    return None if value is None else float(f"{value:.2g}")

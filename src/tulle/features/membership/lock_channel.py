@@ -1,0 +1,56 @@
+"""The messages with which one host closes an open network, and the others agree.
+
+These change what hosts do, unlike questions (``core.node.questions``).
+"""
+
+import asyncio
+from typing import Any
+
+import msgspec
+
+from tulle.instant import Instant
+from tulle.mesh.channel import OnlyUnicasts, Unicast
+from tulle.mesh.gossip.packed_message import pack, unpack
+from tulle.mesh.peername import PeerName
+
+OFFER, ANSWER, BEGIN = range(3)
+"""Kinds of messages: the state of the closed network; "" or why a host does not accept it; to use it now."""
+
+_FORMAT = 1
+
+
+class _Message(msgspec.Struct, frozen=True, array_like=True):
+    """``number`` identifies the attempt."""
+
+    kind: int
+    number: int
+    body: Any = None
+
+
+class Received(msgspec.Struct, frozen=True):
+    """A message of the host ``peer``."""
+
+    peer: PeerName
+    kind: int
+    number: int
+    body: Any
+
+
+class LockChannel(OnlyUnicasts):
+    """The channel "tulle-lock"."""
+
+    name = "tulle-lock"
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.messages: asyncio.Queue[Received] = asyncio.Queue()
+
+    def send(self, peer: PeerName, kind: int, number: int, body: object = None) -> None:
+        """Send a message, over any number of hops."""
+        self.outbox.append(Unicast(peer, pack(_FORMAT, _Message(kind, number, body))))
+
+    def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
+        """See ``Channel``. Raises BadMessage."""
+        message: _Message | None = unpack(payload, _FORMAT, _Message, "a message about closing the network")
+        if message is not None:
+            self.messages.put_nowait(Received(src, message.kind, message.number, message.body))

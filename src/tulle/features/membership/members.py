@@ -1,0 +1,186 @@
+"""Changes the password of all hosts, and revokes hosts."""
+
+import asyncio
+import logging
+import random
+from base64 import b64decode
+from binascii import Error
+from collections.abc import Iterable
+from pathlib import Path
+
+from msgspec import structs
+
+from tulle.core.node.runner import NodeRunner
+from tulle.core.requests import PasswordChange, RevokeTerms
+from tulle.errors import UserError
+from tulle.host.private_file import write_private
+from tulle.host_keys.channel import NOT_JOINED, MembersChannel
+from tulle.host_keys.host_key import PUBLIC_SIZE
+from tulle.host_keys.lookup import find_host
+from tulle.host_keys.owner_key import parse_owner_key
+from tulle.host_keys.password_manager import new_password
+from tulle.mesh.peername import PeerName, format_name
+
+log = logging.getLogger(__name__)
+
+FILE = "password"
+"""In the state directory: the password in force, for new hosts."""
+
+MAX_WAIT, _PAUSE = 3.0, 0.05
+"""Seconds that a command waits until all reachable hosts have the change, and seconds between two checks."""
+
+NO_PASSWORD = (
+    "this network has no password, so nothing identifies its hosts; launch all of them with the same"
+    " --password-file first"
+)
+
+
+class Members:
+    """The hosts with a key, and the password, for the HTTP API."""
+
+    def __init__(self, runner: NodeRunner, state_dir: str) -> None:
+        self._runner = runner
+        self._file = Path(state_dir, FILE)
+        self._writing = asyncio.Lock()
+        runner.on_password = lambda: runner.spawn(self.write_file())
+        runner.on_password()
+
+    @property
+    def channel(self) -> MembersChannel:
+        """Raises UserError in a network without a password."""
+        if self._runner.node.members is None:
+            raise UserError(NO_PASSWORD, 409)
+        return self._runner.node.members
+
+    async def rotate(self, password: str | None, force: bool) -> PasswordChange:
+        """Change the password of all hosts to this one, or to a random one."""
+        members = self.channel
+        disconnected = self._without_key(force, except_for=None)
+        chosen = _password_or_random(password)
+        members.rotate(chosen)
+        change = await self._distribute(members, disconnected)
+        return structs.replace(change, overtaken=members.changed_password not in (chosen, None))
+
+    async def revoke(
+        self, host: str, password: str | None, force: bool, terms: RevokeTerms
+    ) -> PasswordChange:
+        """Lock a host out, and change the password of all others to this one, or to a random one."""
+        members = self.channel
+        key = find_host(members.view, host)
+        owner = None if terms.owner_key is None else parse_owner_key(terms.owner_key)
+        revoking = members.revoking(key, terms.since, owner)
+        change = PasswordChange(
+            password_file=str(self._file),
+            outdated=[],
+            disconnected=[],
+            guests=self._names(revoking.guests - revoking.excluded),
+            excluded=self._names(revoking.excluded),
+            restored=self._names(revoking.restored),
+            kept_out=self._names(revoking.kept_out - {key}),
+            senior=owner is None and members.outranks(key),
+        )
+        if terms.preview:
+            return change
+        disconnected = self._without_key(force, except_for=members.view.hosts[key].name)
+        members.revoke(key, _password_or_random(password), terms.since, owner)
+        sent = await self._distribute(members, disconnected)
+        # Others may have locked some of them out, too.
+        restored = self._names(revoking.restored & members.view.present)
+        return structs.replace(change, outdated=sent.outdated, disconnected=disconnected, restored=restored)
+
+    async def set_owner_key(self, public: str) -> None:
+        """See ``DaemonApi``."""
+        try:
+            key = b64decode(public, validate=True)
+        except (Error, ValueError):
+            key = b""
+        if len(key) != PUBLIC_SIZE:
+            raise UserError("the public part of an owner key has 32 bytes, in Base64")
+        self.channel.set_owner(key)
+        self._runner.pump()
+        await self._runner.saved()
+
+    async def forget_key(self, host: str) -> None:
+        """Forget the key of a host, so that it can connect with the password alone or with a new key."""
+        members = self.channel
+        key = find_host(members.view, host)
+        if key == members.own.public:
+            raise UserError("this is the key of this host: run the command on another one")
+        if key not in members.view.present:
+            raise UserError(f"the key of {host} is not valid any more, and its name is free", 409)
+        members.remove(members.view.hosts[key].name)
+        self._runner.pump()
+        await self._runner.saved()
+
+    async def leave(self) -> None:
+        """Tell the other hosts that this one leaves the network."""
+        if self._runner.node.members is not None:
+            self._runner.node.members.leave()
+            self._runner.pump()
+
+    async def write_file(self) -> None:
+        """Write the password file, if the password was ever changed by ``rotate`` or ``revoke``."""
+        members = self._runner.node.members
+        password = members.changed_password if members is not None else None
+        if password is None:
+            return
+        try:
+            async with self._writing:
+                await asyncio.to_thread(write_private, self._file, password + b"\n")
+        except OSError as error:
+            log.warning("the password could not be written to %s: %s", self._file, error.strerror)
+
+    def warnings(self) -> list[str]:
+        """Problems with the membership of this host."""
+        members, mesh = self._runner.node.members, self._runner.node.mesh
+        if members is None:
+            return []
+        alone = not members.has_joined and not mesh.target_views()
+        return [*filter(None, [members.problem]), *([NOT_JOINED] if alone else [])]
+
+    def _without_key(self, force: bool, except_for: PeerName | None) -> list[str]:
+        """The hosts without a key, which a new password disconnects. Raises UserError without ``force``.
+
+        Hosts that were just revoked may be connected for a moment.
+        """
+        mesh, view = self._runner.node.mesh, self.channel.view
+        out = {view.hosts[key].name for key in (view.sets.known - view.sets.members) & view.hosts.keys()}
+        old = sorted(mesh.peers() - view.keys.keys() - out - {mesh.self_name, except_for})
+        names = [mesh.label(name) for name in old]
+        if names and not force:
+            raise UserError(
+                f"a new password would disconnect {', '.join(names)}: Weave Net and older versions of tulle"
+                " know the password alone. Upgrade them first, or repeat this with --force and launch them"
+                " again with the new password",
+                409,
+            )
+        return names
+
+    async def _distribute(self, members: MembersChannel, disconnected: list[str]) -> PasswordChange:
+        """Save the change, and wait a moment until all reachable hosts have it."""
+        self._runner.pump()
+        await self._runner.saved()
+        await self.write_file()
+        for _ in range(int(MAX_WAIT / _PAUSE)):
+            if not self._is_pending(members):
+                break
+            await asyncio.sleep(_PAUSE)
+        outdated = self._names(members.view.outdated())
+        return PasswordChange(password_file=str(self._file), outdated=outdated, disconnected=disconnected)
+
+    def _names(self, keys: Iterable[bytes]) -> list[str]:
+        hosts = self.channel.view.hosts
+        return sorted(hosts[key].nickname or format_name(hosts[key].name) for key in keys)
+
+    def _is_pending(self, members: MembersChannel) -> bool:
+        """Whether a reachable host does not have the change yet."""
+        view, reachable = members.view, self._runner.node.mesh.routes.unicast_all
+        return any(view.hosts[key].name in reachable for key in view.outdated())
+
+
+def _password_or_random(password: str | None) -> bytes:
+    if password is None:
+        return new_password(random.SystemRandom())
+    if not password:
+        raise UserError("the password is empty")
+    return password.encode()

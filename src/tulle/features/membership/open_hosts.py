@@ -1,0 +1,138 @@
+"""Remembers the keys of the hosts in an open network, so that it can be closed, also while some are off.
+
+An open host follows the others if they have closed the network while it was away: they know its key then, and
+it knows theirs. So a host tells its key only when it has on disk what it needs to find the one that asks.
+"""
+
+import asyncio
+import contextlib
+import secrets
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Set
+from random import Random, SystemRandom
+
+import msgspec
+
+from tulle.core.node.runner import NodeRunner, now
+from tulle.errors import BadMessage, UserError
+from tulle.events import Save
+from tulle.host.store import Record
+from tulle.host_keys.channel import MembersChannel, ThisHost
+from tulle.host_keys.closing import follow
+from tulle.host_keys.host_key import PUBLIC_SIZE
+from tulle.host_keys.session import HostKeySession
+from tulle.mesh.mesh_events import Address
+from tulle.mesh.peername import PeerName, format_name, parse_name
+
+KEYS = "open-host-key"
+"""The kind of the records: the key of a host, and then its address in MessagePack."""
+
+PAUSE, RETRY = 0.5, 30.0
+"""Seconds between two looks, and until a host that did not tell its key is asked again."""
+
+AWAY = 5.0
+"""Seconds for which a host must be out of reach before this one looks whether it has closed the network."""
+
+_AT_ONCE, _PATIENCE = 4, 5.0
+
+
+class OpenHosts:
+    """See the module. ``ask`` returns the key of a host. Raises UserError."""
+
+    def __init__(
+        self,
+        runner: NodeRunner,
+        me: ThisHost,
+        ask: Callable[[PeerName], Awaitable[bytes]],
+        records: Iterable[Record],
+    ) -> None:
+        saved = {parse_name(name): value for kind, name, value in records if kind == KEYS}
+        self.keys = {peer: value[:PUBLIC_SIZE] for peer, value in saved.items()}
+        self._addresses = {peer: _address(value[PUBLIC_SIZE:]) for peer, value in saved.items()}
+        """Where hosts were when they told their keys. The mesh saves that only some seconds later."""
+        self._runner = runner
+        self._me = me
+        self._ask = ask
+        self._ask_again: dict[PeerName, float] = {}
+        self._left_at: dict[PeerName, float] = {}
+        self._owners: Set[PeerName] = frozenset()
+        self._rng: Random = SystemRandom()
+
+    async def remember(self, keys: Mapping[PeerName, bytes]) -> None:
+        """Save the keys of these hosts with their addresses. Raises StorageError."""
+        for peer, key in keys.items():
+            address = self._address_of(peer)
+            if (self.keys.get(peer), self._addresses.get(peer)) != (key, address):
+                self._runner.commit([Save(KEYS, format_name(peer), key + msgspec.msgpack.encode(address))])
+                self.keys[peer], self._addresses[peer] = key, address
+        await self._runner.saved()
+
+    def _address_of(self, peer: PeerName) -> Address | None:
+        return self._runner.node.mesh.address_of(peer) or self._addresses.get(peer)
+
+    async def watch(self) -> list[Save]:
+        """Learn keys, until the others have closed the network. Returns the state with which to follow."""
+        while True:
+            await asyncio.sleep(PAUSE)
+            reachable = self._runner.node.mesh.routes.unicast_all.keys()
+            self._forget_removed(reachable)
+            await self._learn(reachable)
+            if await self._were_closed_out(reachable):
+                return follow(self._me, self.keys, self._rng, now())
+
+    def _forget_removed(self, reachable: Set[PeerName]) -> None:
+        """Forget hosts that have left, and those that a user has removed: others have their addresses."""
+        ipam = self._runner.node.ipam
+        owners, before = (ipam.ring.owners if ipam is not None else frozenset()), self._owners
+        self._owners = owners
+        for peer in (before - owners - reachable | self._runner.node.departed) & self.keys.keys():
+            del self.keys[peer], self._addresses[peer]
+            self._runner.commit([Save(KEYS, format_name(peer), None)])
+
+    async def _learn(self, reachable: Set[PeerName]) -> None:
+        at = now().mono
+        unknown = reachable - self.keys.keys() - {self._me.name}
+        due = [peer for peer in unknown if self._ask_again.get(peer, 0.0) <= at]
+        self._ask_again = {peer: when for peer, when in self._ask_again.items() if when > at}
+        for peer, answer in zip(due, await asyncio.gather(*map(self._key_of, due)), strict=True):
+            if answer is None:
+                self._ask_again[peer] = at + RETRY
+            else:
+                await self.remember({peer: answer})
+
+    async def _key_of(self, peer: PeerName) -> bytes | None:
+        try:
+            key = await self._ask(peer)
+        except UserError:
+            return None
+        return key if len(key) == PUBLIC_SIZE else None
+
+    async def _were_closed_out(self, reachable: Set[PeerName]) -> bool:
+        """Whether a host that is out of reach has closed the network, and knows this one."""
+        at = now().mono
+        self._left_at = {peer: self._left_at.get(peer, at) for peer in self.keys if peer not in reachable}
+        away = [peer for peer, since in self._left_at.items() if at >= since + AWAY]
+        chosen = self._rng.sample(away, min(len(away), _AT_ONCE))
+        members = MembersChannel(self._me, self._rng)
+        for peer in chosen:
+            members.admit(peer, self.keys[peer])
+        found = map(self._address_of, chosen)
+        return any(await asyncio.gather(*(self._knows_us(one, members) for one in found if one is not None)))
+
+    async def _knows_us(self, address: Address, members: MembersChannel) -> bool:
+        features: Mapping[str, str] = {"Name": format_name(self._me.name)}
+        session = HostKeySession(True, features, members, secrets.token_bytes(32))
+        with contextlib.suppress(OSError, TimeoutError, BadMessage):
+            async with asyncio.timeout(_PATIENCE):
+                reader, writer = await asyncio.open_connection(*address)
+                with contextlib.closing(writer):
+                    writer.write(session.start())
+                    while not session.is_known and (data := await reader.read(1 << 16)):
+                        session.receive(data)
+                        if not session.is_known:
+                            writer.write(session.data_to_send())
+        return session.is_known
+
+
+def _address(saved: bytes) -> Address | None:
+    address: Address | None = msgspec.msgpack.decode(saved, type=Address | None) if saved else None
+    return address

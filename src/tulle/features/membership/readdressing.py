@@ -1,0 +1,121 @@
+"""Gives running containers of this host other addresses, if theirs belong to containers of other hosts."""
+
+import asyncio
+import logging
+import secrets
+import time
+from collections.abc import Awaitable, Callable
+from ipaddress import IPv4Address, IPv4Interface
+
+from tulle.core.containers import Containers
+from tulle.core.containers.expose import Exposures
+from tulle.core.containers.renumbering import renumber
+from tulle.errors import StorageError, UserError
+from tulle.names.short_names import container_name
+from tulle.networks.container_reference import EXPOSED_HOST
+from tulle.networks.endpoints import CNI, Endpoint
+from tulle.networks.network import Network
+
+log = logging.getLogger(__name__)
+
+PAUSE = 0.05
+PATIENCE = 10.0
+"""Seconds in which the owner of an address can say that it is free."""
+LONGEST = 30.0
+"""Seconds for a new address."""
+
+
+class Readdressing:
+    """``by_engine`` connects a container again that only its engine can connect, and returns the new address.
+
+    ``stored``: called with a container, its former and its new address.
+    """
+
+    def __init__(
+        self,
+        containers: Containers,
+        exposures: Exposures,
+        by_engine: Callable[[Endpoint], Awaitable[str]],
+        stored: Callable[[str, IPv4Interface, IPv4Interface], Awaitable[None]],
+    ) -> None:
+        self._containers = containers
+        self._addresses, self._names = containers.addresses, containers.names
+        self._exposures = exposures
+        self._by_engine = by_engine
+        self._stored = stored
+
+    async def settle(self) -> list[str]:
+        """Wait until each address in use here is ours or replaced. Returns a line for each replaced one."""
+        began = time.monotonic()
+        lines: list[str] = []
+        tried: set[IPv4Address] = set()
+        while conflicts := [one for one in self._addresses.reclaim() if one.address not in tried]:
+            for conflict in conflicts:
+                if conflict.denied or time.monotonic() - began > PATIENCE:
+                    tried.add(conflict.address)
+                    lines += await self._try(conflict.ident, conflict.address)
+            await asyncio.sleep(PAUSE)
+        return lines
+
+    async def _try(self, holder: str, address: IPv4Address) -> list[str]:
+        """Replace an address; returns what people should know."""
+        try:
+            async with asyncio.timeout(LONGEST):
+                lines = await self._replace(holder, address)
+        except (UserError, StorageError, OSError) as error:
+            reason = str(error) or "no address could be had in time"
+            lines = [f"{holder}: {address} is used twice, and could not be replaced: {reason}"]
+        for line in lines:
+            log.info("new address: %s", line)
+        return lines
+
+    async def _replace(self, holder: str, address: IPv4Address) -> list[str]:
+        if holder == EXPOSED_HOST:
+            return [f"this host: {address} -> {new.ip}" for new in await self._exposures.replace(address)]
+        found = self._find(holder, address)
+        if found is None:  # nobody uses it now
+            self._addresses.release(holder, address)
+            return []
+        endpoint, shown = found
+        names, network = self._names.of(holder), endpoint.network.name
+        name = container_name(endpoint.container.id or holder, "", names, self._names.domain, network)
+        if endpoint.engine.moves_interface:
+            new = await self._by_engine(endpoint)
+        else:
+            new = str((await self._change(endpoint, shown)).ip)
+            self._addresses.release(holder, address)  # on an isolated network, it stood for the other
+        name += f" on {network}" if endpoint.network.isolated else ""
+        restart = "; restart it if it publishes ports" if endpoint.engine == CNI else ""
+        return [f"{name}: {shown.ip} -> {new}{restart}"]
+
+    def _find(self, holder: str, address: IPv4Address) -> tuple[Endpoint, IPv4Interface] | None:
+        """The endpoint that has an address, and what its container sees of it."""
+        networks, held = self._containers.networks.addresses, self._addresses.held_by(holder)
+        for network, there in networks.by_network(held):
+            behind = networks.held_for(network, held) if network.isolated else there
+            if address in (one.ip for one in behind):
+                shown = next((one for one in there if one.ip == address), there[0])
+                for endpoint in self._containers.endpoints.on(network):
+                    if shown in endpoint.addresses:
+                        return endpoint, shown
+        return None
+
+    async def _change(self, endpoint: Endpoint, former: IPv4Interface) -> IPv4Interface:
+        """Give a container a free address in place of this one, while it runs. Its names follow."""
+        container_id = endpoint.container.id
+        free = await self._free_address(endpoint.network, former)
+        new = await self._containers.replace_address(container_id, endpoint.network, former, free)
+        await renumber(self._containers, self._containers.endpoints.of(container_id))
+        self._containers.files.readdress(container_id, former.ip, new.ip)
+        await self._stored(container_id, former, new)
+        return new
+
+    async def _free_address(self, network: Network, former: IPv4Interface) -> IPv4Interface:
+        """An address that another holder could get now: the container itself would get its former one."""
+        other = f"replacement:{secrets.token_hex(4)}"
+        if network.isolated:
+            found = await self._containers.networks.addresses.allocate(network, other)
+        else:
+            found = await self._addresses.allocate(other, former.network)
+        self._addresses.release(other, None)
+        return found

@@ -1,0 +1,98 @@
+"""Who is behind the names in rules, and which senders are known."""
+
+import time
+from ipaddress import IPv4Address
+from itertools import islice
+
+from tulle.host.maps.policy import RuleMaps
+from tulle.mesh.peername import bridge_mac
+from tulle.names.hostname import is_hostname, wire_form
+from tulle.names.short_names import short_name
+from tulle.names.visible import UNHEALTHY
+from tulle.networks.mac_address import mac_bytes
+from tulle.networks.network import Network
+from tulle.networks.zones import zone_of
+from tulle.node.node import Node
+
+SETTLE = 1.0
+"""Seconds after the last new name of an address until all count as known: they arrive one by one."""
+_AT_ONCE = 5000
+"""Addresses that are written to the kernel in one step."""
+
+
+class Senders:
+    """Follows the names of all hosts while containers here have rules."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._unsettled: dict[int, float] = {}
+        """When the names of each address have changed, the latest last."""
+
+    @property
+    def are_incomplete(self) -> bool:
+        """Whether other hosts may have names that this one has not heard of since its start."""
+        return self._node.names is not None and self._node.names.is_learning
+
+    def short(self, name: str) -> str:
+        """A name without the domain."""
+        return short_name(name, self._node.names.domain if self._node.names is not None else "").lower()
+
+    def addresses(self, network: Network, name: str) -> set[int]:
+        """The addresses of all containers with this name on a network, healthy or not."""
+        names, networks, short = self._node.names, self._node.networks, self.short(name)
+        if names is None:
+            return set()
+        zones = ("", f".{zone_of(network.name)}") if network.isolated else ("",)
+        forms = [f"{ill}{short}{zone}.{names.domain}" for ill in ("", f"{UNHEALTHY}.") for zone in zones]
+        keys = [key for one in filter(is_hostname, forms) for key in names.directory.named(wire_form(one))]
+        if networks is None or not network.isolated:
+            return {key.address for key in keys}
+        strangers = networks.strangers(network)
+        return {key.address for key in keys if key.ip in network.range and key.origin not in strangers}
+
+    def name_at(self, network: Network, address: IPv4Address) -> str:
+        """The shortest name with which a rule can allow this address; "" if it has none."""
+        names = self._node.names
+        keys = names.directory.at(int(address)) if names is not None else []
+        found = {short_name(self.short(key.hostname), "", network.name) for key in keys}
+        right = (one for one in found if one[:1] != "_" and int(address) in self.addresses(network, one))
+        return min(right, key=lambda one: (len(one), one), default="")
+
+    def follow(self, maps: RuleMaps) -> None:
+        """Notice changes of names from now on."""
+        names = self._node.names
+        if names is not None and names.directory.changes is None:
+            names.directory.changes = set()
+            there = [*maps.named, *names.directory.named_addresses()]
+            self._unsettled = dict.fromkeys(there, time.monotonic())
+
+    def changed_names(self, maps: RuleMaps) -> set[str]:
+        """The names whose addresses may have changed since the last call, in all forms that rules have."""
+        changes = self._node.names.directory.changes if self._node.names is not None else None
+        found: set[str] = set()
+        while changes:
+            key = changes.pop()
+            self._unsettled.pop(key.address, None)
+            self._unsettled[key.address] = time.monotonic()
+            short = self.short(key.hostname)
+            found.update((short, short.rpartition(".")[0]))
+            maps.set_named(key.address, False)
+        return found
+
+    def settle(self, maps: RuleMaps) -> None:
+        """Tell the kernel which senders are known by now, and which are hosts. Raises OSError."""
+        maps.set_hosts({mac_bytes(bridge_mac(peer)) for peer in self._node.mesh.peers()})
+        names, limit = self._node.names, time.monotonic() - SETTLE
+        for address, since in list(islice(self._unsettled.items(), _AT_ONCE)):
+            if names is None or names.is_learning or since > limit:
+                return
+            del self._unsettled[address]
+            maps.set_named(address, bool(names.directory.at(address)))
+
+    def stop(self, maps: RuleMaps) -> None:
+        """No container here has rules any more."""
+        if self._node.names is not None:
+            self._node.names.directory.changes = None
+        self._unsettled.clear()
+        for address in list(maps.named):
+            maps.set_named(address, False)

@@ -1,0 +1,32 @@
+"""Asks hosts for typed answers about a trace."""
+
+from typing import TypeVar
+
+from tulle.core.node.questions import Questions
+from tulle.errors import UserError
+from tulle.mesh.peername import parse_name
+
+T = TypeVar("T")
+
+SOON = 1.5
+"""Seconds for an answer that needs no packets."""
+
+
+class Asking:
+    """Hosts are named by their peer names, as text."""
+
+    def __init__(self, questions: Questions) -> None:
+        self._questions = questions
+
+    async def ask(self, peer: str, subject: str, body: object, kind: type[T], seconds: float = SOON) -> T:
+        """The answer of a host. Raises UserError if there is none, with the reason."""
+        return await self._questions.ask_for(parse_name(peer), f"trace-{subject}", body, kind, seconds)
+
+    async def attempt(
+        self, peer: str, subject: str, body: object, kind: type[T], seconds: float = SOON
+    ) -> tuple[T | None, str]:
+        """The answer, or None and the reason why there is none."""
+        try:
+            return await self.ask(peer, subject, body, kind, seconds), ""
+        except UserError as error:
+            return None, str(error)

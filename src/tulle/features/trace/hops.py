@@ -1,0 +1,153 @@
+"""Tells how this host sends frames to another one, or why it cannot."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from ipaddress import ip_address
+from itertools import takewhile
+
+import msgspec
+
+from tulle.core.node.questions import Questions
+from tulle.errors import UserError
+from tulle.host.firewall.drops import find_drops
+from tulle.host.probes import packets
+from tulle.host.threads import run_in_new_thread
+from tulle.mesh.mesh import Mesh
+from tulle.mesh.mesh_events import Address
+from tulle.mesh.peername import format_name, parse_name
+from tulle.mesh.views import DialFailure
+from tulle.node.nat_traversal.rendezvous import NO_COMMON_FAMILY
+from tulle.report.schema import ConnectionAttrs, Report, nicknames
+from tulle.trace.facts import Hop, PortAnswer
+
+LOCKED_OUT = ("revoked", "excluded")
+"""The states of hosts that are no members any more."""
+SECONDS = 1.0
+"""For an answer of another host, and to see which firewall rules drop packets."""
+
+
+class Hops:
+    """Answers the subjects ``trace-hop`` and ``trace-host``, whose body is the name of the other host, and
+    ``trace-drops``."""
+
+    def __init__(self, questions: Questions, mesh: Mesh, report: Callable[[], Awaitable[Report]]) -> None:
+        self._mesh = mesh
+        self._report = report
+        questions.answer("trace-hop", self.hop)
+        questions.answer("trace-host", self.host)
+        questions.answer("trace-drops", self.drops)
+
+    async def hop(self, body: object) -> Hop:
+        """The next hop on the way to this host."""
+        peer, report = _peer(body), await self._report()
+        router, names = report.router, nicknames(report)
+        here, there = router.nick_name, names.get(peer) or peer
+        links = {one.peer: one for one in router.connections if one.peer}
+        link = links.get(peer)
+        if link is not None and link.state == "established":
+            return _direct(here, there, link.attrs)
+        shortcut = next((one for one in router.shortcuts if one.peer == peer), None)
+        if shortcut is not None and shortcut.state == "direct":
+            return _direct(here, there, shortcut.attrs)
+        reason = shortcut.reason if shortcut is not None else ""
+        if link is not None:
+            reason = link.attrs.reason or link.reason or link.info or reason
+        via = next((one.via for one in router.unicast_routes if one.dest == peer), peer)
+        advice = f"let UDP ports {router.port} and {router.port + 1} pass between {here} and {there}"
+        advice += f": {reason}" if reason else ""
+        if reason == NO_COMMON_FAMILY:
+            advice = f"for a direct way, give {here} and {there} addresses of the same IP version"
+        if via == peer and link is not None and link.state == "pending":
+            problem = "the daemons are connected, but no packets of containers get through"
+            return Hop(at=here, to=there, problem=problem, advice=advice)
+        if via == peer:
+            rejected = link is not None and link.failure == DialFailure.REJECTED
+            return await self._unreachable(report, peer, there, reason, rejected)
+        hop = _direct(here, there, links[via].attrs if via in links else ConnectionAttrs())
+        return msgspec.structs.replace(hop, via=names.get(via) or via, via_peer=via, advice=advice)
+
+    async def host(self, body: object) -> Hop:
+        """Why a connected host does not answer questions; no problem is known of those behind a relay."""
+        peer, report = _peer(body), await self._report()
+        there = nicknames(report).get(peer) or peer
+        if not _is_connected(report, peer):
+            return Hop(at=report.router.nick_name, to=there)
+        return await self._unreachable(report, peer, there, "")
+
+    async def drops(self, _: object) -> list[str]:
+        """The chains of other programs on this host that may drop packets now."""
+        return await run_in_new_thread(lambda: find_drops(SECONDS))
+
+    async def _unreachable(
+        self, report: Report, peer: str, there: str, reason: str, rejected: bool = False
+    ) -> Hop:
+        """Why a host does not take part, and what to do.
+
+        ``reason``: what its connection says. ``rejected``: one of the two daemons does not accept the other.
+        """
+        here, states = report.router.nick_name, {one.name: one.state for one in report.members}
+        address = self._mesh.address_of(parse_name(peer))
+        out = next((name for name in (peer, report.router.name) if states.get(name) in LOCKED_OUT), None)
+        if out is not None:
+            name = there if out == peer else here
+            problem = f"{name} was locked out of the network with `revoke`"
+            before = f"run `tulle reset --force` on {name}, and " if states[out] == "revoked" else ""
+            advice = f"if {name} should return, {before}launch it with the current password or an invitation"
+        elif rejected:
+            problem, advice = f"{there} answers, but the two do not connect: {reason}", ""
+        elif address is None:
+            problem = f"{there} cannot be reached, and its address is not known"
+            advice = _start(report, there)
+        else:
+            pinged, state = await _knock(address)
+            if state == "open" or (_is_connected(report, peer) and state == "closed"):  # behind NAT
+                problem = f"the daemon of {there} accepts connections, but does not take part in the network"
+                why = reason or "it may hang, or have too much to do"
+                advice = f"see `tulle status` on {there}, and its log: {why}"
+            elif state == "closed":
+                problem, advice = f"no daemon runs on {there}", _start(report, there)
+            elif pinged:
+                port = f"TCP port {address[1]}"
+                problem = f"{there} answers ping, but not on {port}: a firewall drops it"
+                advice = f"open {port} to {there}"
+            else:
+                where = f"{there} ({address[0]})"
+                problem = f"{here} gets no answer from {where}: it is off, or the network between them is cut"
+                advice = "what is on the other side cannot be known from here; run `tulle trace` there, too"
+                return Hop(at=here, to=there, problem=problem, advice=advice, is_silent=True)
+        return Hop(at=here, to=there, problem=problem, advice=advice)
+
+
+def _start(report: Report, host: str) -> str:
+    """How to start the daemon of a host. Where hosts have keys, none can run Weave Net."""
+    return f"run `tulle launch` on {host}" + ("" if report.members else ", or `weave launch` for Weave Net")
+
+
+async def _knock(address: Address) -> tuple[bool, PortAnswer]:
+    """Whether a host answers ping, and its daemon's port."""
+    ip, port = ip_address(address[0]), address[1]
+    return await asyncio.gather(
+        run_in_new_thread(lambda: packets.ping_host(ip, SECONDS)),
+        run_in_new_thread(lambda: packets.connect(ip, port, False, SECONDS)),
+    )
+
+
+def _is_connected(report: Report, peer: str) -> bool:
+    return any(
+        one.peer == peer and one.state in ("established", "pending") for one in report.router.connections
+    )
+
+
+def _peer(body: object) -> str:
+    """The name of a host in a question. Raises UserError."""
+    try:
+        return format_name(parse_name(msgspec.convert(body, str)))
+    except ValueError as error:
+        raise UserError(str(error)) from None
+
+
+def _direct(here: str, there: str, attrs: ConnectionAttrs) -> Hop:
+    better = takewhile(lambda one: one.name != attrs.name, attrs.carriers)
+    is_slow = any(one.state in ("failed", "probing") for one in better)
+    advice = f"for a faster carrier than {attrs.name}: {attrs.reason}" if is_slow else ""
+    return Hop(at=here, to=there, carrier=attrs.name, rtt=attrs.rtt, loss=attrs.loss, advice=advice)

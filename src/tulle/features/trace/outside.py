@@ -1,0 +1,97 @@
+"""Traces ways that begin or end outside of the containers. ``trace.entrances`` draws the conclusions."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+
+import msgspec
+
+from tulle.core.containers.lookup import begins_name
+from tulle.features.ingress.controller import PortStatus
+from tulle.features.trace.asking import Asking
+from tulle.features.trace.probes import Probe
+from tulle.features.trace.search import Search
+from tulle.host.containers.bridge import DEFAULT_RESOLVER
+from tulle.report.schema import Report, nicknames
+from tulle.resources.ingress import Port, Target
+from tulle.trace.entrances import through_port, unpublished
+from tulle.trace.facts import Answers, Entrance, Exit, Interface, Place, Trace
+from tulle.trace.way import End, Way
+
+MOST = 8
+"""Hosts and containers that are asked about a published port."""
+SECONDS = 3.0
+"""For an answer that needs packets."""
+
+
+class Outside:
+    """``published`` returns the published ports, as this host knows them."""
+
+    def __init__(self, asking: Asking, published: Callable[[], Sequence[PortStatus]]) -> None:
+        self._asking, self._published = asking, published
+
+    async def from_client(
+        self, report: Report, client: str, ends: Sequence[Place], number: int | None, udp: bool
+    ) -> Trace:
+        """Through the published port with this number on the hosts, or else in the containers."""
+        protocol = "udp" if udp else "tcp"
+        theirs = [one for one in self._published() if any(_leads_to(one, end) for end in ends)]
+        fitting = [
+            *(one for one in theirs if one.port == (protocol, number)),
+            *(one for one in theirs if one.port.protocol == protocol and number in _inner_ports(one)),
+        ]
+        if not fitting:
+            wanted = "" if number is None else str(Port(protocol, number))
+            return unpublished(ends[0], wanted, [str(one.port) for one in theirs])
+        port, targets = fitting[0].port, sorted(fitting[0].service.targets)[:MOST]
+        me, known = report.router.name, nicknames(report)
+        peers = sorted((one.name for one in report.router.peers), key=lambda one: (one != me, known[one]))
+        said, served = await asyncio.gather(
+            asyncio.gather(*(self._entrance(peer, client, port) for peer in peers[:MOST])),
+            asyncio.gather(
+                *(self._served(Search(self._asking, report), client, one, udp) for one in targets)
+            ),
+        )
+        at = {known[peer] or peer: one for peer, one in zip(peers, said, strict=False)}
+        return through_port(client, str(port), at, [one for some in served for one in some])
+
+    async def _entrance(self, peer: str, client: str, port: Port) -> Entrance | str:
+        found, error = await self._asking.attempt(peer, "entrance", [client, *port], Entrance, SECONDS)
+        return found or error
+
+    async def _served(self, search: Search, client: str, target: Target, udp: bool) -> list[tuple[End, int]]:
+        places = (await search.find(str(target.address))).places
+        return [(await self.listening(one, client, target.port, udp), target.port) for one in places[:1]]
+
+    async def listening(self, place: Place, client: str, port: int | None, udp: bool) -> End:
+        other = (
+            client if client and ":" not in client else str(DEFAULT_RESOLVER)
+        )  # rules name no addresses of IPv6
+        probe = Probe(address=place.address, other=other, port=port, udp=udp, outside=True)
+        return End(place, (await self._asking.attempt(place.peer, "interface", probe, Interface))[0])
+
+    async def from_host(self, way: Way) -> Way | None:
+        """The way with the answers to a program of a host; None if that cannot send packets for a trace."""
+        end = way.end.place
+        probe = Probe(address=end.address, port=way.port, udp=way.udp)
+        (answers, _), there = await asyncio.gather(
+            self._asking.attempt(way.start.place.peer, "reach", probe, Answers, SECONDS),
+            self.listening(end, "", way.port, way.udp),
+        )
+        return None if answers is None else replace(way, end=there, answers=answers)
+
+    async def exit(self, report: Report, start: Place, address: str) -> Exit | None:
+        """The gateway of a container for an address; None if there is none, or its host does not tell."""
+        probe = Probe(address=start.address, other=address)
+        found, _ = await self._asking.attempt(start.peer, "exit", probe, Exit)
+        return found and msgspec.structs.replace(found, host=nicknames(report).get(found.peer) or found.peer)
+
+
+def _leads_to(status: PortStatus, end: Place) -> bool:
+    """Also if the container is not healthy."""
+    is_target = any(str(one.address) == end.address for one in status.service.targets)
+    return is_target or begins_name(end.names, status.service.name)
+
+
+def _inner_ports(status: PortStatus) -> set[int]:
+    return {one.port for one in status.service.targets}

@@ -1,0 +1,282 @@
+"""Answers what only this host knows about its containers, for traces that any host makes.
+
+Every answer is for one address of this host. Packets are only sent to other containers.
+"""
+
+import asyncio
+import os
+import time
+from collections.abc import Awaitable, Callable
+from ipaddress import IPv4Address, IPv4Interface
+from typing import Annotated, TypeVar
+
+import msgspec
+
+from tulle.core.kernel import Kernel
+from tulle.core.node.questions import Questions
+from tulle.core.requests import DnsService
+from tulle.errors import UserError
+from tulle.features.policy.enforcer import AccessRules
+from tulle.host.containers import naming
+from tulle.host.dns import resolv_conf
+from tulle.host.dns.server import DnsServer
+from tulle.host.firewall.drops import find_drops
+from tulle.host.netlink.links import find_link
+from tulle.host.netlink.requests import Rtnl
+from tulle.host.probes import interface, packets, sightings
+from tulle.host.threads import run_in_new_thread
+from tulle.mesh.peer_addresses import parse_ip_address
+from tulle.names.hostname import of_container
+from tulle.networks.endpoints import Endpoint
+from tulle.networks.ipv6 import with_prefix
+from tulle.node.node import Node
+from tulle.resources.policy import OUTSIDE, PING, TCP, UDP, accepts, format_rules
+from tulle.trace.facts import Answers, Interface, Names, PortAnswer, Sightings
+
+T = TypeVar("T")
+
+MOST = 8
+"""Answers to work on at the same time, as most need threads."""
+ENOUGH = 1.0
+"""Seconds in which a ping is answered, if the other end answers TCP."""
+UPSTREAM_SECONDS = 1.0
+"""For the DNS servers of this host."""
+
+
+class Probe(msgspec.Struct, frozen=True, kw_only=True):
+    """A request: from this ``address``, to or about the ``other`` one. ``name``: a DNS name to look up.
+
+    A name outside of the network ends with a dot. ``ipv6``: both have IPv6 addresses, so test these, too.
+    ``outside``: the packets of the other end come from a host.
+    """
+
+    address: str
+    other: str = ""
+    port: Annotated[int, msgspec.Meta(ge=1, le=65535)] | None = None
+    udp: bool = False
+    seconds: Annotated[float, msgspec.Meta(ge=0, le=5)] = 2.0
+    name: str = ""
+    ipv6: bool = False
+    outside: bool = False
+
+
+class Probes:
+    """Answers such requests. Implements the subjects ``trace-...`` of questions."""
+
+    def __init__(
+        self,
+        questions: Questions,
+        node: Node,
+        kernel: Kernel,
+        dns: DnsService | None,
+        dns_server: DnsServer | None,
+        rules: AccessRules,
+    ) -> None:
+        self._rules = rules
+        self._node = node
+        self._kernel = kernel
+        self._dns = dns
+        self._dns_server = dns_server
+        self._limit = asyncio.Semaphore(MOST)
+        for subject, work in (
+            ("interface", self.interface),
+            ("send", self.send),
+            ("names", self.names),
+            ("watch", self.watch),
+        ):
+            questions.answer(f"trace-{subject}", self.limited(work))
+
+    def limited(self, work: Callable[[Probe], Awaitable[T]]) -> Callable[[object], Awaitable[T]]:
+        """A handler of questions that checks them, and works on few at a time."""
+
+        async def answer(body: object) -> T:
+            probe = msgspec.convert(body, Probe)
+            ends = map(parse_ip_address, filter(None, (probe.address, probe.other)))
+            if not all(isinstance(one, IPv4Address) for one in ends):
+                raise UserError("this is no address of a container")
+            async with self._limit:
+                return await work(probe)
+
+        return answer
+
+    def at(self, address: str) -> Endpoint | None:
+        """The container with this address; None: it may be the host itself."""
+        wanted = IPv4Address(address)
+        return next(
+            (one for one in self._kernel.ports.endpoints if any(wanted == own.ip for own in one.addresses)),
+            None,
+        )
+
+    async def _inside(self, address: str, work: Callable[[], T]) -> T:
+        """Run this in a thread in the container with this address, or in the host if it is exposed there."""
+        endpoint = self.at(address)
+        if endpoint is not None:
+            return await naming.run_inside(endpoint.container, work)
+        await self._own(address)
+        return await run_in_new_thread(work)
+
+    async def _own(self, address: str) -> IPv4Interface:
+        """This address of the host. Raises UserError if it has none such on the container network."""
+        for one in await self._kernel.exposure.exposed():
+            if one.address.ip == IPv4Address(address):
+                return one.address
+        raise UserError(f"nothing here has the address {address} any more", 404)
+
+    async def interface(self, probe: Probe) -> Interface:
+        """The state of a container's interface, or of the bridge if the host itself has the address."""
+        endpoint, bridge = self.at(probe.address), self._kernel.bridge
+        other, port, udp = IPv4Address(probe.other), probe.port, probe.udp
+        if endpoint is None:
+            await self._own(probe.address)
+            return await run_in_new_thread(
+                lambda: interface.describe(bridge.index, bridge.mac, other, port, udp)
+            )
+
+        def describe() -> Interface:
+            with Rtnl() as host:
+                link = find_link(host, endpoint.port)
+            if link is None:
+                return Interface()
+            with naming.inside(endpoint.container):
+                found = interface.describe(link.peer, endpoint.mac, other, port, udp)
+            renamed = endpoint.interface not in ("", found.name) and bool(found.name)
+            return msgspec.structs.replace(found, renamed_from=endpoint.interface if renamed else "")
+
+        found, rules = await run_in_new_thread(describe), self._rules.rules_at(endpoint)
+        return msgspec.structs.replace(
+            found,
+            taken_over=self._is_taken_over(probe.address),
+            ipv6=endpoint.ipv6,
+            clock=time.time(),
+            blocked_by=[*self._kernel.blocked_by],
+            rules="" if rules is None else format_rules(rules),
+            needs_rule=self._missing_rule(endpoint, probe),
+        )
+
+    def _missing_rule(self, endpoint: Endpoint, probe: Probe) -> str:
+        """The rule that would let the other end in; "" if the kernel does so."""
+        allowed, other = self._rules.permits_at(endpoint), IPv4Address(probe.other)
+        protocol = PING if probe.port is None else UDP if probe.udp else TCP
+        if allowed is None or accepts(allowed, probe.outside, other, protocol, probe.port or 0):
+            return ""
+        who = OUTSIDE if probe.outside else self._rules.senders.name_at(endpoint.network, other) or str(other)
+        return who if probe.port is None else f"{who}:{probe.port}{'/udp' * probe.udp}"
+
+    def _is_taken_over(self, address: str) -> bool:
+        """Whether the address belongs to another host now, which may give it to another container."""
+        conflicts = self._node.ipam.status().conflicts if self._node.ipam is not None else ()
+        return any(str(one.address) == address for one in conflicts)
+
+    async def send(self, probe: Probe) -> Answers:
+        """Send packets to another container. Raises UserError if it is none."""
+        target, mtu = await self._target(probe), (await self.interface(probe)).mtu
+        pinging = asyncio.ensure_future(
+            self._inside(probe.address, lambda: packets.ping(target, mtu, probe.seconds))
+        )
+        over_ipv6 = asyncio.ensure_future(
+            self._inside(probe.address, lambda: _answers_ipv6(target)) if probe.ipv6 else asyncio.sleep(0)
+        )
+        state: PortAnswer = ""
+        if probe.port is None:  # any answer to TCP shows that a container only ignores pings
+            await asyncio.wait([pinging], timeout=probe.seconds / 4)
+        if probe.port is not None or not (pinging.done() and pinging.result().answered):
+            port, udp = probe.port or packets.DISCARD, probe.udp and probe.port is not None
+            state = await self._inside(
+                probe.address, lambda: packets.connect(target, port, udp, probe.seconds / 2)
+            )
+        if state in ("open", "closed"):
+            await asyncio.wait([pinging], timeout=ENOUGH)
+        found = packets.Pinged(False)
+        if pinging.done() or state not in ("open", "closed"):
+            found = await pinging
+        pinging.cancel()
+        return Answers(
+            ping=found.answered,
+            error=found.error,
+            sent=found.sent,
+            lost=found.lost,
+            size=found.size,
+            full_size=mtu,
+            port=state,
+            ipv6=await over_ipv6,
+        )
+
+    async def _target(self, probe: Probe) -> IPv4Address:
+        """Other hosts may not let containers send to whatever they like."""
+        endpoint, target = self.at(probe.address), IPv4Address(probe.other)
+        own = endpoint.addresses if endpoint is not None else [await self._own(probe.address)]
+        ranges = [one.network for one in own]
+        if self._node.ipam is not None:
+            ranges.append(self._node.ipam.config.allocation_range)
+        if not any(target in one for one in ranges):
+            raise UserError(f"{target} is not an address of a container")
+        return target
+
+    # -- names -----------------------------------------------------------------------------------------------
+
+    async def names(self, probe: Probe) -> Names:
+        """Look up a name as the container would, and ask the DNS servers of this host whether they work."""
+        names, server = self._node.names, self._dns_server
+        if names is None or server is None or self._dns is None:
+            return Names()
+        endpoint = self.at(probe.address)
+        asked = _dns_server_of(endpoint) or str(self._dns.address)
+        complete = of_container(probe.name, names.domain)
+        silent, found = await asyncio.gather(
+            server.upstream.silent(UPSTREAM_SECONDS),
+            self._inside(probe.address, lambda: packets.look_up(asked, complete, probe.seconds)),
+        )
+        return Names(server=asked, answered=found is not None, addresses=found or [], silent=silent)
+
+    # -- where packets are seen ------------------------------------------------------------------------------
+
+    async def watch(self, probe: Probe) -> Sightings:
+        """Watch for packets between the two addresses, in the container and on this host."""
+        one, other = IPv4Address(probe.address), IPv4Address(probe.other)
+        endpoint = self.at(probe.address)
+
+        def watch() -> set[sightings.Sighting]:
+            return sightings.watch(one, other, probe.seconds)
+
+        def drops() -> list[str]:
+            return find_drops(probe.seconds)
+
+        inside, here, rules, host_rules = await asyncio.gather(
+            self._inside(probe.address, watch),
+            run_in_new_thread(watch),
+            self._inside(probe.address, drops),
+            run_in_new_thread(drops),
+        )
+        path = self._kernel.path.names
+        places = dict.fromkeys((path.vxlan, path.tap), "tunnel")
+        places[self._kernel.bridge.name if endpoint is None else endpoint.port] = "port"
+        seen = {(seen.source, places[seen.interface]) for seen in here if seen.interface in places}
+        seen |= {
+            (seen.source, "container") for seen in inside if endpoint is not None or seen.interface in places
+        }
+        return Sightings(
+            sent=sorted(place for source, place in seen if source == one),
+            received=sorted(place for source, place in seen if source == other),
+            rules=rules if endpoint is not None else [],
+            host_rules=host_rules,
+        )
+
+
+def _answers_ipv6(target: IPv4Address) -> bool:
+    """Whether the container with this address answers over IPv6; one packet may get lost."""
+    return any(packets.ping_host(with_prefix(target), ENOUGH) for _ in range(2))
+
+
+def _dns_server_of(endpoint: Endpoint | None) -> str:
+    """The first server in the container's resolv.conf, which can be anything; "" if it is not known."""
+    if endpoint is None:
+        return ""
+    namespace = naming.parse_reference(endpoint.container.reference)
+    file = resolv_conf.NETNS_DIRECTORY / namespace.name / "resolv.conf"
+    if namespace.match("/proc/*/ns/net"):
+        file = namespace.parents[1] / "root/etc/resolv.conf"
+    try:
+        servers = resolv_conf.read(file, os.O_NOFOLLOW).servers if file.exists() else ()
+    except OSError:
+        return ""
+    return next((one for one in servers if ":" not in one), "")

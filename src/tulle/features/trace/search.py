@@ -1,0 +1,191 @@
+"""Finds out which host has a container that a user names, and why none has it."""
+
+import asyncio
+from collections.abc import Collection, Sequence
+from difflib import get_close_matches
+from ipaddress import IPv4Address, IPv6Address
+
+import msgspec
+
+from tulle.api.validation import parse_port
+from tulle.core.containers.lookup import has_name
+from tulle.features.trace.asking import Asking
+from tulle.host.containers import naming
+from tulle.mesh.peer_addresses import parse_ip_address, split_port
+from tulle.mesh.peername import called
+from tulle.names.short_names import short_name
+from tulle.networks.address_arguments import is_ip, parse_ip
+from tulle.networks.container_reference import EXPOSED_HOST, EXTERNAL, parse_container
+from tulle.networks.ipv6 import without_prefix
+from tulle.report.problems import others
+from tulle.report.schema import Report, nicknames
+from tulle.trace.facts import Found, Hop, Place
+
+_MOST_ABSENT = 5
+"""Hosts that cannot be reached of which the reason is found out, if no other has the container."""
+_PROBING = 2.0
+"""Seconds for this."""
+
+
+def parse_end(text: str) -> tuple[str, int | None]:
+    """One form for each way to write an address or a network namespace, and the port if there is one, as in
+    ``db:5432``. Raises UserError."""
+    if naming.is_reference(text):
+        return parse_container(text).id, None
+    host, port = split_port(text.partition("/")[0])
+    if port is not None and not port.isdecimal():
+        return text, None  # such as weave:expose
+    address = parse_ip_address(host)
+    if address is None and is_ip(host) and ":" not in host:  # with colons, it may be the name of a host
+        address = parse_ip(host)
+    ipv4 = without_prefix(address) if isinstance(address, IPv6Address) else None
+    return str(ipv4 or address or host), None if port is None else parse_port(port)
+
+
+class Search:
+    """Searches all hosts. ``report`` is the current one of this host."""
+
+    def __init__(self, asking: Asking, report: Report) -> None:
+        self._asking = asking
+        self._report = report
+
+    async def find(self, text: str) -> Found:
+        """The containers or the host called so.
+
+        This host is asked first, then those that DNS names, then all. For hosts that do not answer, DNS
+        counts.
+        """
+        report, me = self._report, self._report.router.name
+        everybody = {peer.name for peer in report.router.peers}
+        if (own := await self._asking.ask(me, "find", text, Found)).places:
+            return own
+        if named := _from_names(report, text):
+            return await self._first({place.peer for place in named}, text, {}) or Found(places=named)
+        if (host := _host(report, text)) is not None:
+            if found := await self._first({host.peer}, EXPOSED_HOST, denials := {}):
+                return found
+            return Found(places=[msgspec.structs.replace(host, is_silent=host.peer not in denials)])
+        denials = {me: own}
+        if found := await self._first(everybody - {me}, text, denials):
+            return found
+        if (owner := _owner(report, text)) is not None and owner.peer not in denials:
+            return Found(places=[owner])
+        all_are_full = everybody == denials.keys() and all(one.full for one in denials.values())
+        return msgspec.structs.replace(max(denials.values(), key=_tells_most), full=all_are_full)
+
+    async def _first(self, peers: Collection[str], text: str, denials: dict[str, Found]) -> Found | None:
+        """The answer of the first of these hosts that has such a container. ``denials`` gets the others."""
+
+        async def ask(peer: str) -> tuple[str, Found | None]:
+            return peer, (await self._asking.attempt(peer, "find", text, Found))[0]
+
+        asked = [asyncio.ensure_future(ask(peer)) for peer in sorted(peers)]
+        try:
+            for answer in asyncio.as_completed(asked):
+                peer, found = await answer
+                if found is not None and found.places:
+                    return found
+                if found is not None:
+                    denials[peer] = found
+            return None
+        finally:
+            for one in asked:
+                one.cancel()
+
+    def similar(self, text: str) -> list[str]:
+        """Names of containers and hosts that a user may have meant."""
+        names, dns = {*nicknames(self._report).values()}, self._report.dns
+        if dns is not None:
+            names |= {short_name(one.hostname, dns.domain) for one in dns.entries if not one.tombstone}
+        return get_close_matches(text.lower(), names)
+
+    async def others(self) -> Sequence[Hop]:
+        """Why other hosts cannot be reached, which may have the container."""
+        report = self._report
+        owners = [one.peer for one in report.ipam.entries] if report.ipam is not None else []
+        known = {*owners, *(one.name for one in report.members)}
+        absent = sorted(known - {peer.name for peer in report.router.peers})[:_MOST_ABSENT]
+        me = report.router.name
+        asked = (self._asking.ask(me, "hop", peer, Hop, _PROBING) for peer in absent)
+        found = [*await asyncio.gather(*asked), *_refused(report)[:_MOST_ABSENT]]
+        return found if found or len(report.router.peers) > 1 else [_alone(report)]
+
+
+def _tells_most(found: Found) -> tuple[bool, bool, bool]:
+    """The order of answers of hosts without such a container: one for which it waits says most."""
+    return bool(found.problem and found.waiting), bool(found.problem), bool(found.waiting)
+
+
+def _from_names(report: Report, text: str) -> list[Place]:
+    """The containers with this DNS name or address, as DNS knows them."""
+    known, dns = nicknames(report), report.dns
+    if dns is None:
+        return []
+    return [
+        Place(
+            peer=one.origin,
+            host=known.get(one.origin) or one.origin,
+            name=short_name(one.hostname, dns.domain),
+            container=one.container_id,
+            address=one.address,
+            names=[one.hostname],
+        )
+        for one in dns.entries
+        if not one.tombstone
+        and one.container_id not in (EXPOSED_HOST, EXTERNAL)
+        and (one.address == text or has_name([one.hostname], text, dns.domain))
+    ]
+
+
+def _host(report: Report, text: str) -> Place | None:
+    """The host with this nickname, name or address, also if it cannot be reached."""
+    known = nicknames(report) | {one.name: one.nick_name for one in report.members}
+    found = called(text, {peer: (peer, nickname) for peer, nickname in known.items()}) or _at(report, text)
+    if not found:
+        return None
+    name = known[found[0]] or found[0]
+    return Place(peer=found[0], host=name, name=name)
+
+
+def _at(report: Report, address: str) -> list[str]:
+    """The host with this address outside of the container network; several may share one behind NAT."""
+    links = (link for peer in report.router.peers for link in peer.connections)
+    found = {link.name for link in links if split_port(link.address)[0] == address}
+    return [*found] if len(found) == 1 else []
+
+
+def _owner(report: Report, text: str) -> Place | None:
+    """A container with this address on the host to whose range it belongs, as far as one can guess."""
+    address = parse_ip_address(text)
+    if report.ipam is None or not isinstance(address, IPv4Address):
+        return None
+    for one in report.ipam.entries:
+        if 0 <= int(address) - int(IPv4Address(one.token)) < one.size:
+            name = one.nickname or one.peer
+            return Place(peer=one.peer, host=name, name=text, container=text, address=text)
+    return None
+
+
+def _alone(report: Report) -> Hop:
+    """Hosts that were launched without a peer each have a network of their own."""
+    here = report.router.nick_name
+    advice = f"if there are others, run `tulle join HOST` on {here}, with the address of one of them"
+    return Hop(at=here, to="other hosts", problem=f"{here} is the only host of its network", advice=advice)
+
+
+def _refused(report: Report) -> list[Hop]:
+    """Why other hosts are not in the network, such as another password."""
+    here = report.router.nick_name
+    advice = f"see `tulle status connections` on {here}"
+    found = [
+        Hop(at=here, to=one.address, problem=one.reason or one.info, advice=advice)
+        for one in others(report)
+        if not one.peer and one.state in ("failed", "retrying")
+    ]
+    connected = {split_port(one.address)[0] for one in report.router.connections if one.peer}
+    incompatible = report.ipam.incompatible if report.ipam is not None else []
+    for line in (*incompatible, *report.router.refused):
+        who, _, reason = line.partition(": ")
+        if who not in connected:
+            found.append(Hop(at=here, to=who, problem=reason))
+    return found

@@ -1,0 +1,296 @@
+"""Traces the way between two containers or hosts of the network, from any host.
+
+The hosts of both ends are asked what only they know, and that of the start sends packets from inside. If no
+answer comes, both watch where further packets stop. ``tulle.trace.diagnosis`` draws the conclusions.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from ipaddress import ip_network
+
+import msgspec
+
+from tulle.core.containers.lookup import begins_name
+from tulle.core.node.questions import Questions
+from tulle.errors import UserError
+from tulle.features.gateways.vpn import ClientReport
+from tulle.features.ingress.controller import PortStatus
+from tulle.features.trace.asking import SOON, Asking
+from tulle.features.trace.outside import Outside
+from tulle.features.trace.probes import Probe
+from tulle.features.trace.search import Search, parse_end
+from tulle.mesh.peer_addresses import parse_ip_address
+from tulle.names.hostname import is_under
+from tulle.networks.address_arguments import is_ip
+from tulle.node.question_channel import SILENT
+from tulle.report.schema import Report, nicknames
+from tulle.trace.diagnosis import diagnose
+from tulle.trace.entrances import from_host, from_laptop, isolated, through_gateway
+from tulle.trace.facts import Answers, Found, Hop, Interface, Names, Place, Sightings, Step, Trace
+from tulle.trace.missing import missing, outside
+from tulle.trace.way import End, Silence, Way
+
+SENDING, WATCHING = 1.8, 1.2
+"""Seconds for an answer to packets, and for a second look if there was none."""
+MORE = 2.0
+"""Seconds for further tests after the first answer, and for the way to the host that sends."""
+MOST_HOPS = 8
+MOST_NAMESAKES = 4
+"""Other containers with the name of the end that are tested, too."""
+
+
+class Tracer:
+    """See the module. ``report`` returns the current report of this host."""
+
+    def __init__(
+        self,
+        questions: Questions,
+        report: Callable[[], Awaitable[Report]],
+        published: Callable[[], Sequence[PortStatus]],
+        clients: Callable[[], Sequence[ClientReport]],
+    ) -> None:
+        """``published``: see ``Outside``. ``clients`` returns the laptops and phones."""
+        self._clients = clients
+        self._asking = Asking(questions)
+        self._outside = Outside(self._asking, published)
+        self._report = report
+
+    async def trace(self, start: str, end: str, port: int | None, udp: bool) -> Trace:
+        """Trace from one container, address or host to another one. Raises UserError."""
+        (start, _), (end, written), report = parse_end(start), parse_end(end), await self._report()
+        port = port or written
+        search = Search(self._asking, report)
+        starts, ends = await asyncio.gather(search.find(start), search.find(end))
+        for client in self._clients():
+            if start in (client.name, client.address) and ends.places:
+                return await self._from_laptop(report, client, ends.places, port, udp)
+            if end in (client.name, client.address):
+                raise UserError(f"{end} is a client; trace the way from it: `tulle trace {end} {start}`")
+        if starts.places and not ends.places and _is_outside_name(report, end):
+            return await self._look_up(report, starts.places[0], end)
+        if starts.places and not ends.places and (steps := await self._leave(report, starts.places, end)):
+            return Trace(reached=False, steps=steps, start=starts.places[0])
+        if (
+            not starts.places
+            and _is_outside_address(report, start)
+            and ends.places
+            and not ends.places[0].is_host
+        ):
+            return await self._outside.from_client(report, start, ends.places, port, udp)
+        for text, found, others in ((start, starts, ends), (end, ends, starts)):
+            if not found.places:
+                found = await self._with_command(report, text, found, others)
+                return missing(
+                    text, found, [] if found.problem else await search.others(), search.similar(text)
+                )
+        one, other = _on_one_network(starts.places, ends.places)
+        if (one.peer, one.address) == (other.peer, other.address):
+            raise UserError(f"{start} and {end} are the same; name two containers or hosts")
+        one, other = _as_written(one, start), _as_written(other, end)
+        way = Way(start=End(one), end=End(other), port=port, udp=udp, wanted_name=_dns_name(other, end))
+        me = report.router.name
+        way, (hops, drops), join = await asyncio.gather(
+            self._test(me, way), self._between(me, one, other), self._join(way)
+        )
+        way = replace(way, hops=hops, drops=drops, join=join)
+        if one.is_host and not (one.address or one.is_silent or other.is_host):
+            if other.network:
+                return isolated(way)
+            if (tested := await self._outside.from_host(way)) is not None:
+                return from_host(tested)
+        return diagnose(way)
+
+    async def _from_laptop(
+        self, report: Report, client: ClientReport, ends: Sequence[Place], port: int | None, udp: bool
+    ) -> Trace:
+        end = min(ends, key=lambda one: one.network != client.network)
+        if end.is_host:
+            raise UserError(f"{client.name} is a client, and reaches no hosts; name a container")
+        peer = next((peer for peer, host in nicknames(report).items() if host == client.through), "")
+        gateway = Place(peer=peer, host=client.through, name=client.through)
+        there, hops = await asyncio.gather(
+            self._outside.listening(end, client.address, port, udp),
+            self._hops(report.router.name, gateway, end),
+        )
+        start = msgspec.structs.replace(
+            gateway, name=client.name, address=client.address, network=client.network
+        )
+        return from_laptop(
+            start, client.gateways, Way(start=End(gateway), end=there, port=port, udp=udp, hops=hops)
+        )
+
+    async def _leave(self, report: Report, starts: Sequence[Place], address: str) -> list[Step]:
+        """The way from a container to an address behind a gateway; none if there is no gateway for it."""
+        ways: list[list[Step]] = []
+        for start in starts if is_ip(address) else ():
+            if not start.is_host and (found := await self._outside.exit(report, start, address)):
+                gateway = Place(peer=found.peer or start.peer, host=found.host, name=found.host)
+                hops = await self._hops(report.router.name, start, gateway)
+                ways.append([*through_gateway(start, address, found, hops)])
+        return max(ways, key=len, default=[])
+
+    async def _with_command(self, report: Report, text: str, found: Found, others: Found) -> Found:
+        """Name the command that connects a container of Docker to the network of the other end."""
+        if not (found.peer and others.places):
+            return found
+        question = [text, others.places[0].network]
+        command, _ = await self._asking.attempt(found.peer, "join", question, str)
+        host = nicknames(report).get(found.peer) or found.peer
+        return msgspec.structs.replace(found, advice=f"on {host}: run `{command}`") if command else found
+
+    async def _join(self, way: Way) -> str:
+        """See ``Way.join``."""
+        joins, network = way.joining
+        if way.on_one_network or joins.engine != "docker":
+            return ""
+        question = [joins.place.name, network]
+        return (await self._asking.attempt(joins.place.peer, "join", question, str))[0] or ""
+
+    async def _look_up(self, report: Report, start: Place, name: str) -> Trace:
+        """Look up a name that is outside of this network, and the gateway for it."""
+        if start.is_host:
+            raise UserError(f"{name} is outside of this network; name a container that should find it")
+        probe = Probe(address=start.address, name=f"{name.rstrip('.')}.")
+        found = await self._asking.ask(start.peer, "names", probe, Names, SENDING + MORE)
+        return outside(
+            start, name, found, await self._leave(report, [start], min(found.addresses, default=""))
+        )
+
+    async def _test(self, me: str, way: Way) -> Way:
+        """Ask the hosts of both ends, send packets, and if there is no answer, watch them."""
+        start, end = way.start.place, way.end.place
+        if not (start.address and end.address):
+            return way
+        there = Probe(address=start.address, other=end.address, port=way.port, udp=way.udp)
+        back = msgspec.structs.replace(there, address=end.address, other=start.address, outside=start.is_host)
+        (at_start, start_error), (at_end, end_error) = await asyncio.gather(
+            self._asking.attempt(start.peer, "interface", there, Interface),
+            self._asking.attempt(end.peer, "interface", back, Interface),
+        )
+        way, start_silence, end_silence = await asyncio.gather(
+            self._send(replace(way, start=End(start, at_start), end=End(end, at_end)), there, back),
+            self._why_silent(me, start, start_error),
+            self._why_silent(me, end, end_error),
+        )
+        return replace(
+            way,
+            start=replace(way.start, silence=start_silence),
+            end=replace(way.end, silence=end_silence),
+        )
+
+    async def _why_silent(self, me: str, place: Place, error: str) -> Silence | None:
+        """Why the host of an end did not answer a question, after this error; None without an error."""
+        if SILENT in error:
+            hop, _ = await self._asking.attempt(me, "host", place.peer, Hop, MORE)
+            if hop is not None and hop.problem:
+                return Silence(hop.problem, hop.advice, hop.is_silent)
+        return Silence(error.replace(place.peer, place.host)) if error else None
+
+    async def _send(self, way: Way, there: Probe, back: Probe) -> Way:
+        """Send packets from the start, or from the end if only its host can be asked."""
+        start, end = way.start, way.end
+        if not way.on_one_network or (start.interface is None and end.interface is None):
+            return way
+        if start.interface is None:
+            probe = msgspec.structs.replace(back, port=None, udp=False)
+            return replace(way, answers=await self._sent(end.place, probe), returned=True)
+        ipv6 = start.interface.ipv6 and end.interface is not None and end.interface.ipv6
+        there = msgspec.structs.replace(there, ipv6=ipv6)
+        answers, names = await asyncio.gather(self._sent(start.place, there), self._names(way, there))
+        way = replace(way, answers=answers, names=names)
+        way = replace(way, namesakes=await self._namesakes(way, there))
+        if end.interface is None or way.is_clear:
+            return way
+        start_seen, end_seen, again = await asyncio.gather(
+            self._watch(start.place, there),
+            self._watch(end.place, back),
+            self._sent(start.place, msgspec.structs.replace(there, seconds=WATCHING - 0.2), after=0.2),
+        )
+        return replace(
+            way,
+            start=replace(start, seen=start_seen),
+            end=replace(end, seen=end_seen),
+            answers=again or answers,
+        )
+
+    async def _watch(self, place: Place, probe: Probe) -> Sightings | None:
+        """Where the host of one end sees further packets."""
+        probe = msgspec.structs.replace(probe, seconds=WATCHING)
+        return (await self._asking.attempt(place.peer, "watch", probe, Sightings, WATCHING + SOON))[0]
+
+    async def _sent(self, place: Place, probe: Probe, after: float = 0.0) -> Answers | None:
+        """The answers to packets from this end."""
+        await asyncio.sleep(after)
+        return (await self._asking.attempt(place.peer, "send", probe, Answers, probe.seconds + MORE))[0]
+
+    async def _names(self, way: Way, probe: Probe) -> Names | None:
+        """What the start finds in DNS; without a name of the end, only whether DNS works."""
+        start, end = way.start.place, way.end.place
+        name = next(filter(None, [way.wanted_name, *end.names, *start.names]), "")
+        if not name or start.is_host:
+            return None
+        asked = msgspec.structs.replace(probe, name=name)
+        return (await self._asking.attempt(start.peer, "names", asked, Names, SENDING + MORE))[0]
+
+    async def _namesakes(self, way: Way, there: Probe) -> dict[str, Answers]:
+        """The answers of other containers to which the name of the end leads."""
+        found = way.names.addresses if way.names is not None and way.wanted_name else []
+        others = [one for one in found if one != there.other][:MOST_NAMESAKES]
+        probes = (msgspec.structs.replace(there, other=one, seconds=WATCHING, ipv6=False) for one in others)
+        answers = await asyncio.gather(*(self._sent(way.start.place, probe) for probe in probes))
+        return {other: answer for other, answer in zip(others, answers, strict=True) if answer is not None}
+
+    async def _between(self, me: str, start: Place, end: Place) -> tuple[Sequence[Hop], dict[str, list[str]]]:
+        """The way from host to host, and if it is not direct, the chains on both that may drop packets."""
+        hops = await self._hops(me, start, end)
+        if not any(hop.problem or hop.via for hop in hops):
+            return hops, {}
+        peers = {one.host: one.peer for one in (start, end)}
+        asked = (self._asking.attempt(peer, "drops", None, list[str], MORE) for peer in peers.values())
+        found = [chains for chains, _ in await asyncio.gather(*asked)]
+        return hops, {host: chains for host, chains in zip(peers, found, strict=True) if chains}
+
+    async def _hops(self, me: str, start: Place, end: Place) -> Sequence[Hop]:
+        """The way from host to host, as far as they answer; if the first one does not, the way to it."""
+        hops: list[Hop] = []
+        at = start.peer if start.peer != end.peer else ""
+        while at and len(hops) < MOST_HOPS:
+            hop, _ = await self._asking.attempt(at, "hop", end.peer, Hop, MORE)
+            if hop is None:
+                break
+            hops.append(hop)
+            at = hop.via_peer
+        if hops or start.peer == me:
+            return hops
+        hop, _ = await self._asking.attempt(me, "hop", start.peer, Hop, MORE)
+        return [hop] if hop is not None and (hop.problem or end.peer == me) else []
+
+
+def _on_one_network(starts: Sequence[Place], ends: Sequence[Place]) -> tuple[Place, Place]:
+    """The first addresses of both that are on the same network, or else the first ones."""
+    pairs = [(one, other) for one in starts for other in ends]
+    return next((pair for pair in pairs if pair[0].network == pair[1].network), pairs[0])
+
+
+def _dns_name(place: Place, text: str) -> str:
+    """What a user has written, if it is a DNS name of this container."""
+    return text if not place.is_host and begins_name(place.names, text) else ""
+
+
+def _as_written(place: Place, text: str) -> Place:
+    """A container may have several names: show the one that the user knows."""
+    return msgspec.structs.replace(place, name=_dns_name(place, text) or place.name)
+
+
+def _is_outside_address(report: Report, text: str) -> bool:
+    """Whether this is an address that is not one of the shared network."""
+    address = parse_ip_address(text)
+    return address is not None and (report.ipam is None or address not in ip_network(report.ipam.range))
+
+
+def _is_outside_name(report: Report, text: str) -> bool:
+    """Whether this is a DNS name that is not of this network."""
+    return (
+        report.dns is not None and "." in text and not is_ip(text) and not is_under(text, report.dns.domain)
+    )

@@ -1,0 +1,192 @@
+"""Says who talks to whom, from the kernel's counters, when somebody asks."""
+
+import asyncio
+import math
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from heapq import nlargest
+from time import monotonic
+
+import msgspec
+from msgspec.structs import asdict
+
+from tulle.core.kernel import Kernel
+from tulle.core.node.questions import Questions
+from tulle.core.node.runner import NodeRunner
+from tulle.datapath.tables import ShortId
+from tulle.errors import UserError
+from tulle.features.traffic.partners import Partners, name_of
+from tulle.features.traffic.schema import ContainerTraffic, HostTraffic, PeerTraffic, TrafficReport
+from tulle.features.traffic.totals import TrafficTotals, Volume
+from tulle.host.maps.traffic import Pair, PairTraffic
+from tulle.mesh.peername import PeerName, format_name
+from tulle.networks.mac_address import mac_bytes
+from tulle.networks.network import SHARED
+from tulle.report.schema import ContainerReport
+
+INTERVAL = 1.0
+"""Seconds for which traffic is measured if nobody has asked before."""
+SHORTEST, LONGEST = 0.5, 5.0
+"""Seconds between two requests: sooner, both get the same answer; later, the traffic is measured again."""
+FORGOTTEN = 60.0
+"""Seconds after which nobody is expected to ask again."""
+MOST_PARTNERS = 1000
+"""How many rows about partners an answer has. Sums include the others."""
+
+
+class TrafficMeter:
+    """The traffic of this host, for the HTTP API and for other hosts."""
+
+    def __init__(
+        self,
+        runner: NodeRunner,
+        kernel: Kernel,
+        questions: Questions,
+        containers: Callable[[], Awaitable[Sequence[ContainerReport]]],
+        shared_network: str,
+    ) -> None:
+        """``shared_network`` is the name for it in answers."""
+        self._runner = runner
+        self._kernel = kernel
+        self._questions = questions
+        self._container_rows = containers
+        self.totals = TrafficTotals(runner.node, kernel.ports, shared_network, self.read)
+        self._lock = asyncio.Lock()
+        self._since = -math.inf
+        self._pairs: dict[Pair, PairTraffic] = {}
+        """What was counted since then. Empty if nobody has asked for long."""
+        self._peers_before: dict[PeerName, Volume] = {}
+        self._latest = HostTraffic(name="", nickname="")
+        self._asking = asyncio.Lock()
+        self._asked = -math.inf
+        self._everywhere = TrafficReport(hosts=[])
+        questions.answer("traffic", self._answer)
+
+    async def measure(self, everywhere: bool) -> TrafficReport:
+        """The present traffic of this host, or of all reachable ones."""
+        if not everywhere:
+            return TrafficReport(hosts=[await self._here()])
+        async with self._asking:
+            if monotonic() - self._asked >= SHORTEST:
+                mesh = self._runner.node.mesh
+                others = sorted(set(mesh.routes.unicast_all) - {mesh.self_name})
+                hosts = await asyncio.gather(self._here(), *map(self._there, others))
+                self._everywhere, self._asked = TrafficReport(hosts=hosts), monotonic()
+            return self._everywhere
+
+    def read(self) -> None:
+        """Add what the kernel has counted since the last time."""
+        new = self._kernel.path.new_traffic()
+        self.totals.add(new)
+        if monotonic() - self._since > FORGOTTEN:
+            self._pairs = {}
+            return
+        for pair, traffic in new.items():
+            self._pairs[pair] = traffic.plus(self._pairs.get(pair))
+
+    async def _answer(self, _body: object) -> object:
+        return msgspec.to_builtins(await self._here())
+
+    async def _there(self, peer: PeerName) -> HostTraffic:
+        """The traffic of another host, under the name that it has here."""
+        name, nickname = format_name(peer), self._runner.node.mesh.nickname(peer)
+        try:
+            answer = await self._questions.ask_for(peer, "traffic", None, HostTraffic)
+        except UserError as error:
+            return HostTraffic(name=name, nickname=nickname, problem=str(error))
+        return msgspec.structs.replace(answer, name=name, nickname=nickname)
+
+    async def _here(self) -> HostTraffic:
+        async with self._lock:
+            if monotonic() - self._since > LONGEST:
+                self._counted()
+                await asyncio.sleep(INTERVAL)
+            if monotonic() - self._since >= SHORTEST:
+                self._latest = self._describe(await self._container_rows(), *self._counted())
+            return self._latest
+
+    def _counted(self) -> tuple[dict[Pair, PairTraffic], dict[PeerName, Volume], float]:
+        """What was exchanged since the last call, by pair and with each peer, and for how many seconds."""
+        self.read()
+        pairs, self._pairs = self._pairs, {}
+        before, self._peers_before = self._peers_before, self._peers()
+        began, self._since = self._since, monotonic()
+        peers = {name: now.since(before.get(name, Volume())) for name, now in self._peers_before.items()}
+        return pairs, peers, self._since - began
+
+    def _peers(self) -> dict[PeerName, Volume]:
+        """What this host has exchanged with each other one."""
+        mesh = self._runner.node.mesh
+        found = {}
+        for short_id, name in mesh.short_ids.items():
+            if name in mesh.routes.unicast_all and name != mesh.self_name:
+                counted = self._kernel.path.traffic(ShortId(short_id))
+                found[name] = Volume(
+                    sent_bytes=counted.tx_bytes,
+                    sent_packets=counted.tx_packets,
+                    received_bytes=counted.rx_bytes,
+                    received_packets=counted.rx_packets,
+                )
+        return found
+
+    def _describe(
+        self,
+        rows: Sequence[ContainerReport],
+        pairs: Mapping[Pair, PairTraffic],
+        peers: Mapping[PeerName, Volume],
+        seconds: float,
+    ) -> HostTraffic:
+        mesh = self._runner.node.mesh
+        return HostTraffic(
+            name=format_name(mesh.self_name),
+            nickname=mesh.nickname(mesh.self_name),
+            peers=[
+                PeerTraffic(name=format_name(name), nickname=mesh.nickname(name), **_rates(volume, seconds))
+                for name, volume in peers.items()
+                if _bytes(volume)
+            ],
+            containers=self._containers(rows, pairs, seconds),
+        )
+
+    def _containers(
+        self, rows: Sequence[ContainerReport], pairs: Mapping[Pair, PairTraffic], seconds: float
+    ) -> list[ContainerTraffic]:
+        """The containers of this host with their partners, those with the most traffic first."""
+        here = {mac_bytes(row.mac): row for row in rows}
+        volumes, sums = defaultdict[Pair, Volume](Volume), defaultdict[bytes, Volume](Volume)
+        addresses: dict[bytes, bytes] = {}
+        for pair, traffic in pairs.items():
+            if pair.source in here:
+                volumes[pair].add_sent(traffic)
+                sums[pair.source].add_sent(traffic)
+            if pair.target in here:
+                volumes[Pair(pair.target, pair.source)].add_received(traffic)
+                sums[pair.target].add_received(traffic)
+            ends = (pair.source, traffic.source_address), (pair.target, traffic.target_address)
+            addresses.update(end for end in ends if any(end[1]))
+        networks = {mac_bytes(one.mac): one.network for one in self._kernel.ports.endpoints}
+        partners = Partners(self._runner.node, self._kernel.path, self._kernel.bridge.mac, here)
+        found = {
+            mac: ContainerTraffic(
+                container=here[mac].container,
+                name=name_of(here[mac], self._runner.node, networks.get(mac, SHARED)),
+                network=self.totals.name_of(networks.get(mac, SHARED)),
+                partners=[],
+                **_rates(volume, seconds),
+            )
+            for mac, volume in sums.items()
+        }
+        for (mac, other), volume in nlargest(
+            MOST_PARTNERS, volumes.items(), key=lambda item: _bytes(item[1])
+        ):
+            partner = partners.describe(other, addresses.get(other, bytes(4)), networks.get(mac, SHARED))
+            found[mac].partners.append(msgspec.structs.replace(partner, **_rates(volume, seconds)))
+        return sorted(found.values(), key=lambda one: (-one.total_bytes, one.name))
+
+
+def _bytes(volume: Volume) -> int:
+    return volume.sent_bytes + volume.received_bytes
+
+
+def _rates(volume: Volume, seconds: float) -> dict[str, int]:
+    return {name: math.ceil(amount / seconds) for name, amount in asdict(volume).items()}

@@ -1,0 +1,78 @@
+"""Names whoever is behind a MAC address: a container, a host, or many of them."""
+
+from collections.abc import Mapping
+from socket import inet_ntoa
+
+from tulle.features.traffic.schema import PartnerTraffic
+from tulle.host.maps.traffic import ANY_GROUP
+from tulle.host.userspace.path import DataPath
+from tulle.mesh.peername import PeerName, bridge_mac, format_name
+from tulle.names.hostname import is_under, own_first
+from tulle.names.short_names import container_name, short_name
+from tulle.networks.container_reference import EXPOSED_HOST
+from tulle.networks.network import Network
+from tulle.networks.zones import zone_of
+from tulle.node.node import Node
+from tulle.report.schema import ContainerReport
+from tulle.runtimes.docker.plugin.ipam_driver import HOLDER
+
+
+def name_of(row: ContainerReport, node: Node, network: Network) -> str:
+    """The name of a container of this host on a network."""
+    domain = node.names.domain if node.names is not None else ""
+    return container_name(row.container, row.name, row.names, domain, network.name)
+
+
+class Partners:
+    """``own_bridge``: the MAC address of this host's bridge. ``here``: its containers, by MAC address."""
+
+    def __init__(
+        self, node: Node, path: DataPath, own_bridge: str, here: Mapping[bytes, ContainerReport]
+    ) -> None:
+        self._node = node
+        self._path = path
+        self._own_bridge = own_bridge
+        self._here = here
+
+    def describe(self, mac: bytes, address: bytes, network: Network) -> PartnerTraffic:
+        """Whoever has this MAC address on a network. ``address`` is an IPv4 address, or zeros."""
+        if mac == ANY_GROUP:
+            return PartnerTraffic(kind="group", name="broadcasts")
+        peer, text = self._peer_of(mac), mac.hex(":")
+        host, nickname = (format_name(peer), self._node.mesh.nickname(peer)) if peer else ("", "")
+        if text == self._own_bridge or (peer and text == bridge_mac(peer)):
+            return PartnerTraffic(
+                kind="host", name=nickname or host, container=EXPOSED_HOST, host=host, nickname=nickname
+            )
+        ip = inet_ntoa(address) if any(address) else ""
+        if mac in self._here:
+            container, name = self._here[mac].container, name_of(self._here[mac], self._node, network)
+        else:
+            container, name = self._in_dns(peer, address, network)
+        return PartnerTraffic(
+            kind="container",
+            name=name or ip or text,
+            container=container,
+            address=ip,
+            host=host,
+            nickname=nickname,
+        )
+
+    def _peer_of(self, mac: bytes) -> PeerName | None:
+        """The host with this MAC address; None if it is not known any more."""
+        short_id = self._path.peer_of(mac)
+        return self._node.mesh.self_name if short_id is None else self._node.mesh.short_ids.get(short_id)
+
+    def _in_dns(self, peer: PeerName | None, address: bytes, network: Network) -> tuple[str, str]:
+        """The id and the name of the container that a host has registered with this address, or ""."""
+        names = self._node.names
+        if names is None:
+            return "", ""
+        inside = f"{zone_of(network.name)}.{names.domain}" if network.isolated else names.domain
+        for key in sorted(
+            names.directory.at(int.from_bytes(address)), key=lambda one: own_first(one.hostname)
+        ):
+            if key.origin == peer and is_under(key.hostname, inside):
+                container = "" if key.container.startswith(HOLDER) else key.container
+                return container, short_name(key.hostname, names.domain, network.name)
+        return "", ""

@@ -1,0 +1,111 @@
+"""Adds up what the containers of this host have exchanged since the daemon started, for the metrics."""
+
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from itertools import islice
+
+import msgspec
+from msgspec.structs import asdict, astuple
+
+from tulle.features.traffic.partners import name_of
+from tulle.host.containers.ports import Ports
+from tulle.host.maps.traffic import Pair, PairTraffic
+from tulle.networks.endpoints import Change, Endpoint
+from tulle.networks.network import Network
+from tulle.node.node import Node
+from tulle.report.schema import MOST_COUNTED, ContainerReport, ContainerTotals, NetworkTotals
+
+MOST_ENDED = 1000
+"""How many ended endpoints are remembered until their last traffic is read."""
+
+
+class Volume(msgspec.Struct):
+    """What somebody has sent and received, with the fields of ``report.schema.Traffic``."""
+
+    sent_packets: int = 0
+    sent_bytes: int = 0
+    received_packets: int = 0
+    received_bytes: int = 0
+
+    def add_sent(self, traffic: PairTraffic) -> None:
+        self.sent_packets += traffic.packets
+        self.sent_bytes += traffic.size
+
+    def add_received(self, traffic: PairTraffic) -> None:
+        self.received_packets += traffic.packets
+        self.received_bytes += traffic.size
+
+    def since(self, earlier: "Volume") -> "Volume":
+        """The difference. What is less than before was counted from zero again."""
+        return Volume(
+            *(max(0, now - then) for now, then in zip(astuple(self), astuple(earlier), strict=True))
+        )
+
+    def add(self, other: "Volume") -> None:
+        self.sent_packets += other.sent_packets
+        self.sent_bytes += other.sent_bytes
+        self.received_packets += other.received_packets
+        self.received_bytes += other.received_bytes
+
+
+class TrafficTotals:
+    """The totals by network and by container. They never decrease while a network or container exists."""
+
+    def __init__(self, node: Node, ports: Ports, shared_network: str, read: Callable[[], None]) -> None:
+        """``shared_network`` is the name for it. ``read`` gets new traffic and calls ``add``."""
+        self._node = node
+        self._endpoints = ports.endpoints
+        self._shared_network = shared_network
+        self._read = read
+        self._by_network = defaultdict[str, Volume](Volume)
+        self._by_port = defaultdict[str, Volume](Volume)
+        self._ended: dict[str, Endpoint] = {}
+        """Endpoints that have ended since the last reading, by MAC address."""
+        ports.listeners.append(self._changed)
+
+    def add(self, new: Mapping[Pair, PairTraffic]) -> None:
+        """Count what the kernel has counted since the last call."""
+        here = self._ended | {one.mac: one for one in self._endpoints}
+        self._ended = {}
+        for pair, traffic in new.items():
+            for mac, add in ((pair.source, Volume.add_sent), (pair.target, Volume.add_received)):
+                endpoint = here.get(mac.hex(":"))
+                if endpoint is not None:
+                    add(self._by_network[self.name_of(endpoint.network)], traffic)
+                    add(self._by_port[endpoint.port], traffic)
+        for port in self._by_port.keys() - {one.port for one in self._endpoints}:
+            del self._by_port[port]
+
+    def name_of(self, network: Network) -> str:
+        """The name of a network in metrics and answers."""
+        return network.name or self._shared_network
+
+    def by_network(self) -> list[NetworkTotals]:
+        """The totals of all networks that exist and have had containers here."""
+        channel = self._node.networks
+        existing = {self._shared_network, *(one.name for one in (channel.live.values() if channel else ()))}
+        used = {self.name_of(one.network) for one in self._endpoints}
+        names = sorted((self._by_network.keys() | used) & existing)
+        self._by_network = defaultdict(Volume, {name: self._by_network[name] for name in names})
+        return [NetworkTotals(network=name, **asdict(self._by_network[name])) for name in names]
+
+    def by_container(self, rows: Sequence[ContainerReport]) -> list[ContainerTotals]:
+        """The totals of the MOST_COUNTED oldest containers on networks. ``rows`` are all containers."""
+        known = {row.mac: row for row in rows}
+        found = defaultdict[tuple[str, str, str], Volume](Volume)
+        for endpoint in islice(self._endpoints, MOST_COUNTED):
+            row = known.get(endpoint.mac)
+            if row is not None:
+                name = name_of(row, self._node, endpoint.network)
+                who = row.container, name, self.name_of(endpoint.network)
+                found[who].add(self._by_port[endpoint.port])
+        return [
+            ContainerTotals(container=container, name=name, network=network, **asdict(volume))
+            for (container, name, network), volume in found.items()
+        ]
+
+    def _changed(self, change: Change) -> None:
+        if change.after is None and change.before is not None:
+            self._ended[change.before.mac] = change.before
+            if len(self._ended) > MOST_ENDED:
+                self._read()

@@ -1,0 +1,96 @@
+"""Forwards connections to published ports: those whose destination some program has replaced by a container.
+
+The host needs no address on the container's network. Clients can be anywhere, and the container sees their
+address: its answers find the way back through this host, also from another one (``host/bpf/gateway.h``). Only
+clients in containers, and programs that use a loopback address, get the address of the gateway. So do clients
+of UDP ports that other programs forward: many servers let the kernel choose the source of an answer, and that
+depends on the client's address.
+"""
+
+from collections.abc import Iterable
+from ipaddress import IPv4Network
+
+from tulle.host.containers.bridge import RESOLVER_6
+from tulle.host.firewall import marks
+from tulle.host.firewall.default_gateway import ROUTED, ROUTED_6, UNROUTED, UNROUTED_6, Gateway, Routed
+from tulle.host.firewall.expressions import (
+    ACCEPT,
+    DROP,
+    RETURN,
+    Expression,
+    bits,
+    connection,
+    field,
+    match,
+    meta,
+    prefix,
+)
+from tulle.host.firewall.nft import Rule
+
+_DESTINATION_REPLACED = 1 << 5
+TRANSLATED = match(bits(connection("status"), _DESTINATION_REPLACED), _DESTINATION_REPLACED)
+
+
+def rules(
+    gateway: Gateway | None, routed: Routed, exposed: Iterable[IPv4Network] = (), publishes: bool = False
+) -> list[Rule]:
+    """The rules; none without networks whose gateway the host is, unless it ``publishes`` ports of containers
+    on any host.
+
+    ``exposed``: networks on which the host has an address. For clients outside of them, the rules for these
+    decide what containers see. So other programs can also forward a port to a host of an earlier version.
+    """
+    if gateway is None or not (routed.networks or publishes):
+        return []
+    arriving = match(meta("iifname"), gateway.bridge)
+    begun, reply = (match(connection("direction"), one) for one in ("original", "reply"))
+    away, forwarded = marks.give(marks.PACKET, marks.ROUTED), marks.give(marks.PACKET, marks.PUBLISHED)
+    published = marks.has(marks.CONNECTION, marks.PUBLISHED)
+    found: list[Rule] = [
+        ("translated", "answers", [arriving, reply, away]),
+        ("translated", "published ports", [begun, published, forwarded]),
+        ("input", "published ports lead to no program of this host", [begun, published, DROP]),
+        ("answers", "published ports", [published, forwarded]),
+        ("forward", "published ports", [marks.has(marks.PACKET, marks.PUBLISHED), away, ACCEPT]),
+        *(
+            (
+                "hidden",
+                f"other clients of {one}",
+                [match(meta("oifname"), gateway.bridge), *_into(one), RETURN],
+            )
+            for one in exposed
+        ),
+    ]
+    for protocol, networks, without, loopback, address in (
+        ("ip", ROUTED, UNROUTED, prefix(IPv4Network("127.0.0.0/8")), gateway.address),
+        ("ip6", ROUTED_6, UNROUTED_6, "::1", RESOLVER_6),
+    ):
+        source, own = field(protocol, "saddr"), {"family": protocol, "addr": str(address)}
+        inside, to_inside = f"@{networks}", match(field(protocol, "daddr"), f"@{networks}")
+        to_container = [arriving, begun, marks.has(marks.PACKET, marks.PUBLISHED), TRANSLATED]
+        to_bridge = [match(meta("oifname"), gateway.bridge), TRANSLATED]
+        unknown = [marks.has(marks.CONNECTION, marks.PUBLISHED, "!="), match(meta("l4proto"), "udp")]
+        found += [
+            *(
+                (chain, "to containers", [TRANSLATED, to_inside, forwarded])
+                for chain in ("translated", "sent")
+            ),
+            (
+                "translated",
+                "containers that pose as clients",
+                [*to_container, match(source, inside, "!="), DROP],
+            ),
+            ("translated", "networks without a way out", [*to_container, match(source, f"@{without}"), DROP]),
+            *(
+                ("hidden", "containers and this host", [*to_bridge, match(source, one), {"snat": own}])
+                for one in (inside, loopback)
+            ),
+            ("hidden", "clients of UDP ports of others", [*to_bridge, *unknown, {"snat": own}]),
+        ]
+    return found
+
+
+def _into(network: IPv4Network) -> list[Expression]:
+    """Match packets from outside of a network."""
+    inside = prefix(network)
+    return [match(field("ip", "daddr"), inside), match(field("ip", "saddr"), inside, "!=")]

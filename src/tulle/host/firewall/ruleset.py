@@ -1,0 +1,333 @@
+"""The rules of tulle's nftables table on the host.
+
+All rules are in one table, which is replaced in one transaction. Each rule has a comment with its purpose.
+"""
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+
+from tulle.host.containers.bridge import RESOLVER_6
+from tulle.host.firewall import default_gateway as gateway
+from tulle.host.firewall import dnat_rules as port_forwarding
+from tulle.host.firewall import marks, nft
+from tulle.host.firewall.default_gateway import NOBODY, Gateway, Routed
+from tulle.host.firewall.expressions import (
+    ACCEPT,
+    DROP,
+    MASQUERADE,
+    TCP_UDP,
+    Expression,
+    any_of,
+    connection,
+    field,
+    match,
+    meta,
+    prefix,
+)
+from tulle.host.firewall.nft import Chain, Command, Rule
+from tulle.host.firewall.wireguard_rules import CHAINS as WIREGUARD_CHAINS
+from tulle.host.firewall.wireguard_rules import client_rules, wireguard_rules
+
+REDIRECTED_DNS = 5354
+"""The DNS server's port for redirected queries, which containers sent to other servers
+(``host.dns.redirected_queries``)."""
+
+OWN_TABLE = "tulle"
+PEERS = {4: "peers4", 6: "peers6"}
+"""The sets with the addresses of peers, by IP version."""
+_ALL_MULTICAST = IPv4Network("224.0.0.0/4")
+_FOR_HOST = marks.give(marks.PACKET, marks.FOR_HOST)
+"""For the input chains of other programs: see ``tulle.host.firewall.foreign_chains``."""
+
+
+@dataclass(frozen=True, slots=True)
+class FirewallConfig:
+    """The settings of the firewall. ``port`` is the mesh port; the kernel's tunnels use the next two.
+
+    These ports and ``closed_ports`` (HTTP) are blocked for containers, also on Docker's bridge. ``resolver``:
+    the DNS server's address, where containers can use DNS and ping. ``gateway`` None: the host cannot be a
+    gateway. ``wireguard``: the name of the WireGuard device; "": none.
+    """
+
+    bridge: str
+    port: int = 6783
+    closed_ports: tuple[int, ...] = ()
+    resolver: IPv4Address | None = None
+    gateway: Gateway | None = None
+    wireguard: str = ""
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Exposed:
+    """An address of this host on the container network. ``masquerade``: also for forwarded packets."""
+
+    address: IPv4Interface
+    masquerade: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class OtherHosts:
+    """The IP addresses of other hosts, and the ports that any of them blocks for containers."""
+
+    addresses: frozenset[str] = frozenset()
+    ports: frozenset[int] = frozenset()
+
+
+@dataclass(frozen=True, slots=True)
+class Wanted:
+    """The host's addresses on the container network, and the networks whose gateway it is.
+
+    ``uplinks``: bridges that lead out of this host. ``others``: hosts that cannot distinguish masqueraded
+    packets of containers from those of this host, so their ports are blocked here. ``drops_output``: another
+    program drops outgoing packets by default.
+    ``publishes``: connections to ports of this host go to containers on any host. ``has_clients``: laptops or
+    phones enter through this host.
+    """
+
+    exposed: Sequence[Exposed] = ()
+    routed: Routed = NOBODY
+    uplinks: Sequence[str] = ()
+    others: OtherHosts = OtherHosts()
+    drops_output: bool = False
+    publishes: bool = False
+    has_clients: bool = False
+
+
+def whole_table(config: FirewallConfig, peers: Collection[str], wanted: Wanted) -> list[Command]:
+    """The commands that create the table, or replace an existing one."""
+    sets = [
+        nft.Set(name, f"ipv{version}_addr", sorted(one for one in peers if _version(one) == version))
+        for version, name in PEERS.items()
+    ]
+    for name, networks in wanted.routed.sets().items():
+        kind = "ipv6_addr" if name in (gateway.ROUTED_6, gateway.UNROUTED_6) else "ipv4_addr"
+        sets.append(nft.Set(name, kind, list(map(prefix, networks)), {"flags": ["interval"]}))
+    return nft.whole_table(OWN_TABLE, _CHAINS, all_rules(config, wanted), sets)
+
+
+_CHAINS = (
+    Chain("spoofed", "prerouting", "filter", -305),
+    Chain("marked", "prerouting", "filter", -150),
+    Chain("translated", "prerouting", "filter", -99),
+    Chain("before_routing", "prerouting", "filter", 300),
+    Chain("answers", "output", "route", -150),
+    Chain("sent", "output", "route", -99),
+    Chain("input", "input", "filter", -5),
+    Chain("forward", "forward", "filter", -5),
+    Chain("output", "output", "filter", -5),
+    Chain("hidden", "postrouting", "nat", 99),
+    Chain("postrouting", "postrouting", "nat", 100),
+    Chain("delivered", "input", "filter", 300),
+    Chain("leaving", "postrouting", "filter", 300),
+    *WIREGUARD_CHAINS,
+)
+"""The first chain sees packets before address translation and the raw table of iptables."""
+
+
+def all_rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
+    """Every rule, in order: chain, comment, expressions."""
+    return [
+        *_bridged(config),
+        *_spoofed(config),
+        *(client_rules(config.wireguard, config.bridge) if config.wireguard and wanted.has_clients else ()),
+        *wireguard_rules(config.wireguard, config.port),
+        *_tunnels(config),
+        *_closed(config, wanted.others),
+        *port_forwarding.rules(config.gateway, wanted.routed, _networks_of(wanted.exposed), wanted.publishes),
+        *_services(config, wanted.exposed),
+        *_forwarded(config, wanted),
+        *(_let_out(config) if wanted.drops_output else ()),
+        *_masquerade(config, wanted.exposed),
+        *gateway.routed_rules(config.gateway, wanted.routed, wanted.uplinks),
+        ("delivered", "no mark for what a tunnel contains", marks.remove()),
+        *([("leaving", "no mark for tunnels", marks.remove())] if _marks_leaving(wanted) else ()),
+    ]
+
+
+def _marks_leaving(wanted: Wanted) -> bool:
+    """Whether packets that leave this host can have a mark."""
+    return bool(wanted.routed.networks) or wanted.publishes or wanted.has_clients or wanted.drops_output
+
+
+def _bridged(config: FirewallConfig) -> list[Rule]:
+    """Mark bridged packets, which the IP layer sees if ``bridge-nf-call-iptables`` is on, for the prerouting
+    chains of other programs: see ``tulle.host.firewall.foreign_chains``.
+
+    Do not track their connections, which would cost much time.
+    """
+    if config.gateway is None:
+        return []
+    passing = [
+        match(meta("iifname"), config.bridge),
+        match(field("ether", "daddr"), config.gateway.mac, "!="),
+    ]
+    tracked = match(meta("pkttype"), "host")
+    bridged = marks.has(marks.PACKET, marks.BRIDGED)
+    return [
+        ("spoofed", "bridged packets", [*passing, marks.give(marks.PACKET, marks.BRIDGED)]),
+        ("spoofed", "no tracking of bridged packets", [bridged, tracked, {"notrack": None}, ACCEPT]),
+        ("before_routing", "bridged packets leave as they came", [bridged, marks.give(marks.PACKET, 0)]),
+    ]
+
+
+def _spoofed(config: FirewallConfig) -> list[Rule]:
+    """Drop packets with loopback addresses from outside, as local services rely on it.
+
+    From containers, whatever the port is: for ports that Podman publishes, ``route_localnet`` is on, so the
+    kernel does not drop them.
+    """
+    inside, outside = match(meta("iifname"), config.bridge), match(meta("iifname"), "lo", "!=")
+    rules: list[Rule] = []
+    for word, name in (("source", "saddr"), ("destination", "daddr")):
+        loopback = match(field("ip", name), prefix(IPv4Network("127.0.0.0/8")))
+        rules += [
+            ("spoofed", f"loopback as {word} from containers", [inside, loopback, DROP]),
+            ("spoofed", f"loopback as {word} from outside", [outside, loopback, _ports(config), DROP]),
+        ]
+    return rules
+
+
+def _tunnels(config: FirewallConfig) -> list[Rule]:
+    """Accept tunnelled packets only from connected peers, because tunnels have no authentication."""
+    tunnel = match(field("udp", "dport"), config.port + 1)
+    return [
+        (
+            "input",
+            f"tunnels only from {name}",
+            [tunnel, match(field(protocol, "saddr"), f"@{name}", "!="), DROP],
+        )
+        for protocol, name in (("ip", PEERS[4]), ("ip6", PEERS[6]))
+    ]
+
+
+def _closed(config: FirewallConfig, others: OtherHosts) -> list[Rule]:
+    """Block tulle's ports for containers, on this host and on other ones."""
+    rules = [
+        ("input", f"no control from {name}", [match(meta("iifname"), name), TCP_UDP, _ports(config), DROP])
+        for name in (config.bridge, "docker0")
+    ]
+    outwards = [match(meta("iifname"), config.bridge), match(meta("oifname"), config.bridge, "!=")]
+    ports = match(field("th", "dport"), any_of([config.port, config.port + 1]))
+    rules += [
+        ("input", "other hosts", [TCP_UDP, ports, _FOR_HOST]),
+        ("forward", "no control of others", [*outwards, TCP_UDP, ports, DROP]),
+    ]
+    closed_ports = sorted(others.ports | {*config.closed_ports})
+    at_ports = match(field("th", "dport"), any_of(closed_ports))
+    for protocol, version in (("ip", 4), ("ip6", 6)):
+        addresses = sorted(address for address in others.addresses if _version(address) == version)
+        if addresses and closed_ports:
+            to_them = match(field(protocol, "daddr"), any_of(addresses))
+            name = "no API of others" + " over IPv6" * (version == 6)
+            rules.append(("forward", name, [*outwards, to_them, TCP_UDP, at_ports, DROP]))
+    return rules
+
+
+def _let_out(config: FirewallConfig) -> list[Rule]:
+    """For the output chains of others, which drop what they do not know."""
+    ports = any_of([config.port, config.port + 1])
+    return [
+        ("output", "to containers", [match(meta("oifname"), config.bridge), _FOR_HOST]),
+        ("output", "to other hosts", [TCP_UDP, match(field("th", "dport"), ports), _FOR_HOST]),
+        ("output", "answers to other hosts", [TCP_UDP, match(field("th", "sport"), ports), _FOR_HOST]),
+    ]
+
+
+def _services(config: FirewallConfig, exposed: Sequence[Exposed]) -> list[Rule]:
+    """The services of this host for containers: DNS and ping, and neighbour discovery.
+
+    If the host is the gateway of the containers, they can also reach its other services. If it is exposed,
+    over IPv4.
+    """
+    inside = match(meta("iifname"), config.bridge)
+    ipv4, ipv6 = match(meta("nfproto"), "ipv4"), match(meta("nfproto"), "ipv6")
+    uninvited = marks.has(marks.PACKET, marks.ROUTED, "!=")
+    past = match(meta("oifname"), config.bridge, "!=")
+    routers = match(field("icmpv6", "type"), any_of(["nd-router-advert", "nd-redirect"]))
+    redirect = match(field("icmp", "type"), "redirect")
+    reply = match(connection("direction"), "reply")
+    rules: list[Rule] = [
+        ("input", "no routers among containers", [inside, routers, DROP]),
+        ("input", "no redirects by containers", [inside, redirect, DROP]),
+        ("input", "answers to this host", [inside, reply, _FOR_HOST, ACCEPT]),
+        ("input", "neighbours and multicast groups", [inside, match(meta("l4proto"), "ipv6-icmp"), ACCEPT]),
+    ]
+    if config.resolver is not None:
+        to_resolver_6 = [match(field("ip6", "daddr"), str(RESOLVER_6)), TCP_UDP]
+        port = match(field("th", "dport"), REDIRECTED_DNS)
+        rules.append(("input", "names over IPv6", [inside, *to_resolver_6, port, _FOR_HOST, ACCEPT]))
+    rules += [
+        ("input", "nothing else over IPv6", [inside, ipv6, uninvited, DROP]),
+        ("forward", "no forwarding of IPv6 from containers", [inside, past, ipv6, uninvited, DROP]),
+    ]
+    if config.resolver is not None:
+        to_resolver = [inside, match(field("ip", "daddr"), str(config.resolver))]
+        names = [TCP_UDP, match(field("th", "dport"), any_of([53, REDIRECTED_DNS]))]
+        rules += [
+            ("input", "names", [*to_resolver, *names, _FOR_HOST, ACCEPT]),
+            ("input", "ping", [*to_resolver, match(meta("l4proto"), "icmp"), _FOR_HOST, ACCEPT]),
+            ("input", "nothing else of the resolver", [*to_resolver, DROP]),
+        ]
+    if not exposed:
+        rules += [
+            ("input", "nothing else over IPv4", [inside, ipv4, uninvited, DROP]),
+            ("forward", "no forwarding from containers", [inside, past, ipv4, uninvited, DROP]),
+        ]
+    return rules
+
+
+def _forwarded(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
+    """The packets that an exposed host does not forward.
+
+    This chain may also see bridged packets. Only packets to the bridge's own MAC address are routed.
+    """
+    if not wanted.exposed:
+        return []
+    inside, to_inside = match(meta("iifname"), config.bridge), match(meta("oifname"), config.bridge)
+    others = match(meta("iifname"), any_of(sorted({config.bridge, *wanted.uplinks})), "!=")
+    begun = match(connection("direction"), "original")
+    rules: list[Rule] = [
+        ("forward", "no forwarding from other bridges",
+         [to_inside, match(meta("iifkind"), "bridge"), others, begun, DROP]),
+    ]  # fmt: skip
+    if config.gateway is not None:
+        by_host = match(field("ether", "daddr"), config.gateway.mac)
+        rules.append(("forward", "no routing between subnets", [inside, to_inside, by_host, DROP]))
+    return rules
+
+
+def _networks_of(exposed: Sequence[Exposed]) -> list[IPv4Network]:
+    return sorted({one.address.network for one in exposed})
+
+
+def _masquerade(config: FirewallConfig, exposed: Sequence[Exposed]) -> list[Rule]:
+    """Replace source addresses: of containers for packets to others, and of others for packets to
+    containers."""
+    rules = []
+    for network in _networks_of([one for one in exposed if one.masquerade]):
+        inside, multicast = prefix(network), prefix(_ALL_MULTICAST)
+        leaving = [
+            match(meta("oifname"), config.bridge, "!="),
+            match(field("ip", "saddr"), inside),
+            match(field("ip", "daddr"), inside, "!="),
+            match(field("ip", "daddr"), multicast, "!="),
+        ]
+        coming = [
+            match(meta("oifname"), config.bridge),
+            marks.has(marks.CONNECTION, marks.PUBLISHED, "!="),
+            match(field("ip", "saddr"), inside, "!="),
+            match(field("ip", "daddr"), inside),
+        ]
+        rules.append(("postrouting", f"from {network}", [*leaving, MASQUERADE]))
+        rules.append(("postrouting", f"to {network}", [*coming, MASQUERADE]))
+    return rules
+
+
+def _ports(config: FirewallConfig) -> Expression:
+    ports = sorted({config.port, config.port + 1, *config.closed_ports})
+    return match(field("th", "dport"), any_of(ports))
+
+
+def _version(address: str) -> int:
+    return 6 if ":" in address else 4

@@ -1,0 +1,137 @@
+"""The eBPF maps of who may connect to each container, and of what was refused (``bpf/rules.h``).
+
+They continue without the daemon, like the programs that use them.
+"""
+
+import struct
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Set
+from ipaddress import IPv4Address, IPv6Address
+from typing import Any, NamedTuple
+
+from tulle.host.bpf.layout import MAC, TICK_SECONDS
+from tulle.host.bpf.map import Codec, Layout, Map, fields, number
+from tulle.resources.policy import Permit
+
+_PERMIT = struct.Struct("=II?B2s4s")
+_BEFORE_ADDRESS = 64
+"""Bits of a key that must be equal."""
+_EXCHANGE = struct.Struct("=16sI2x2s2sB?")
+_IPV4 = b"\x08\x00"
+
+
+class Attempt(NamedTuple):
+    """Packets to the container at the port with this ``ifindex``. ``outside``: they came from a host."""
+
+    ifindex: int
+    sender: IPv4Address | IPv6Address
+    outside: bool
+    protocol: int
+    port: int
+
+
+class _Count(NamedTuple):
+    packets: int
+    ticks: int
+
+
+def _pack_permit(key: tuple[int, Permit]) -> bytes:
+    index, one = key
+    length = _BEFORE_ADDRESS + one.prefixlen
+    return _PERMIT.pack(length, index, one.outside, one.protocol, one.port.to_bytes(2), one.first.to_bytes(4))
+
+
+def _unpack_permit(raw: bytes) -> tuple[int, Permit]:
+    length, index, outside, protocol, port, first = _PERMIT.unpack(raw)
+    numbers = int.from_bytes(port), int.from_bytes(first), length - _BEFORE_ADDRESS
+    return index, Permit(outside, protocol, *numbers)
+
+
+def _unpack_attempt(raw: bytes) -> Attempt:
+    other, index, port, ethertype, protocol, outside = _EXCHANGE.unpack(raw)
+    sender = IPv4Address(other[12:]) if ethertype == _IPV4 else IPv6Address(other)
+    return Attempt(index, sender, outside, protocol, int.from_bytes(port))
+
+
+_PRESENT = number("B", int)
+_ADDRESS = Codec[int](
+    8, lambda one: struct.pack("=I", 32) + one.to_bytes(4), lambda raw: int.from_bytes(raw[4:])
+)
+ALLOWED = Layout("allowed", Codec(_PERMIT.size, _pack_permit, _unpack_permit), _PRESENT)
+NAMED = Layout("named", _ADDRESS, _PRESENT)
+HOST_MACS = Layout("host_macs", MAC, _PRESENT)
+REFUSALS = Layout("refusals", Codec[bytes](_EXCHANGE.size, bytes, bytes), fields("II", _Count))
+REFUSED = Layout("refused", number("I", int), number("Q", int))
+RULE_MAPS = (ALLOWED.name, NAMED.name, HOST_MACS.name, REFUSALS.name, REFUSED.name, "exchanges")
+
+
+class RuleMaps:
+    """The open maps. At first they have the content of an earlier daemon. Changes raise OSError."""
+
+    def __init__(self, open_map: Callable[[Layout[Any, Any]], Map[Any, Any]]) -> None:
+        """``open_map`` also closes them at the end."""
+        self._allowed: Map[tuple[int, Permit], int] = open_map(ALLOWED)
+        self._named: Map[int, int] = open_map(NAMED)
+        self._host_macs: Map[bytes, int] = open_map(HOST_MACS)
+        self._refusals: Map[bytes, _Count] = open_map(REFUSALS)
+        self._refused: Map[int, int] = open_map(REFUSED)
+        self._permits = defaultdict[int, set[Permit]](set, {one: set() for one, _ in self._refused.items()})
+        for index, permit in self._allowed.keys():  # noqa: SIM118
+            self._permits[index].add(permit)
+        self.named = set(self._named.keys())
+        """The addresses whose names are known. Do not change it."""
+        self._hosts = set(self._host_macs.keys())
+
+    def permits(self, index: int) -> Set[Permit]:
+        """Who may connect to the container at a port."""
+        return self._permits.get(index, frozenset())
+
+    def allow(self, index: int, wanted: Set[Permit]) -> None:
+        """Let exactly these connect. Others are removed first, in case the map is full."""
+        if index not in self._permits:
+            self._refused.set(index, 0)
+        there = self._permits[index]
+        for permit in there - wanted:
+            self._allowed.delete((index, permit))
+            there.discard(permit)
+        for permit in wanted - there:
+            self._allowed.set((index, permit), 1)
+            there.add(permit)
+
+    def forget(self, indexes: Iterable[int]) -> None:
+        """Remove the entries of these ports."""
+        for index in self._permits.keys() & indexes:
+            self.allow(index, frozenset())
+            self._refused.delete(index)
+            del self._permits[index]
+
+    def set_named(self, address: int, is_named: bool) -> None:
+        """Set whether the names of an address are known, so that it is told if it may not connect."""
+        if is_named and address not in self.named:
+            self._named.set(address, 1)
+            self.named.add(address)
+        elif not is_named and address in self.named:
+            self._named.delete(address)
+            self.named.discard(address)
+
+    def set_hosts(self, macs: Set[bytes]) -> None:
+        """Set the MAC addresses of the bridges of other hosts."""
+        for mac in self._hosts - macs:
+            self._host_macs.delete(mac)
+            self._hosts.discard(mac)
+        for mac in macs - self._hosts:
+            self._host_macs.set(mac, 1)
+            self._hosts.add(mac)
+
+    def refused(self, index: int) -> int:
+        """The number of packets that the rules at a port have refused."""
+        return (self._refused.get(index) or 0) if index in self._permits else 0
+
+    def refusals(self) -> list[tuple[Attempt, int, float]]:
+        """The latest refused attempts, each with its number of packets and the seconds since the last one."""
+        ticks = time.monotonic() // TICK_SECONDS
+        return [
+            (_unpack_attempt(key), count.packets, max(0.0, ticks - count.ticks) * TICK_SECONDS)
+            for key, count in self._refusals.items()
+        ]

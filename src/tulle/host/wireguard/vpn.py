@@ -1,0 +1,155 @@
+"""Lets clients into their networks, through the WireGuard device that the hosts use among themselves.
+
+So clients need no further port, and the key of each gateway is already signed and revoked with its host.
+Peers, routes and rules stay when the daemon stops.
+"""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv4Network
+from typing import Any, ClassVar, NamedTuple
+
+from tulle.host.containers.bridge import RESOLVER_TABLE
+from tulle.host.firewall import vpn as rules
+from tulle.host.firewall.forwarding import Forwarding
+from tulle.host.firewall.owned_table import OwnedTable
+from tulle.host.firewall.table import Firewall
+from tulle.host.firewall.vpn import Segment
+from tulle.host.netlink import interfaces
+from tulle.host.netlink import requests as netlink
+from tulle.host.netlink.requests import MAIN_TABLE, Request, Rtnl
+from tulle.host.netlink.reserved_subnets import METRIC
+from tulle.host.reconcile.objects import KernelObject, differences, restore
+from tulle.host.reconcile.reconciler import Difference
+from tulle.host.wireguard.device import device_name
+from tulle.host.wireguard.netlink import Peer, WireguardSocket
+
+
+class Tunnel(NamedTuple):
+    """A client with its public key."""
+
+    key: bytes
+    address: IPv4Address
+    segment: Segment
+
+
+class ClientTunnels:
+    """The clients whose gateway this host is. A ``reconciler.Part``."""
+
+    def __init__(self, firewall: Firewall, bridge: str) -> None:
+        self.dns: tuple[str, int] | None = None
+        """The address and port of this host's DNS server; None without one."""
+        self._firewall = firewall
+        self._bridge, self._device = bridge, device_name(bridge)
+        self._tunnels: Sequence[Tunnel] | None = None
+        """None: those of an earlier daemon."""
+        self._table = OwnedTable(rules.TABLE)
+        self._lock = asyncio.Lock()
+
+    async def use(self, tunnels: Sequence[Tunnel]) -> None:
+        """Let exactly these clients in. Raises OSError and UserError."""
+        async with self._lock:
+            if tunnels != self._tunnels:
+                await self._apply(tunnels)
+                self._tunnels = tunnels
+
+    def peers(self) -> Mapping[bytes, Peer]:
+        """What the kernel knows of the clients, by key. Blocking. Raises OSError."""
+        return _client_peers(self._device)
+
+    async def differences(self, complete: bool) -> list[Difference]:
+        """See ``reconciler.Part``."""
+        async with self._lock:
+            if not self._tunnels:
+                return []
+            if await asyncio.to_thread(self._differs, self._tunnels):
+                return [Difference("route", "the ways to clients", "were changed", self._restore)]
+            return await self._table.differences(complete, self._restore)
+
+    def _differs(self, tunnels: Sequence[Tunnel]) -> bool:
+        with Rtnl() as rtnl:
+            return bool(differences(self._describe(tunnels), rtnl))
+
+    async def _restore(self) -> None:
+        async with self._lock:
+            await self._apply(self._tunnels or ())
+
+    async def _apply(self, tunnels: Sequence[Tunnel]) -> None:
+        clients: dict[Segment, list[IPv4Address]] = {}
+        for one in tunnels:
+            clients.setdefault(one.segment, []).append(one.address)
+        await asyncio.to_thread(self._table.write, rules.table(clients, self._device, self._bridge, self.dns))
+        await self._firewall.set_has_clients(bool(tunnels))
+        await asyncio.to_thread(restore, self._describe(tunnels))
+
+    def _describe(self, tunnels: Sequence[Tunnel]) -> list[KernelObject]:
+        """Marked packets and DNS answers use one routing table, checks of addresses the other."""
+        if interfaces.index_of(self._device) is None:
+            return []
+        addresses = frozenset(one.address for one in tunnels)
+        return [
+            _Peers(self._device, {one.key: str(one.address) for one in tunnels}),
+            *(_Routes(self._device, addresses, table) for table in (RESOLVER_TABLE, MAIN_TABLE)),
+            *([Forwarding(self._bridge), Forwarding(self._bridge, self._device)] if tunnels else []),
+        ]
+
+
+def _client_peers(device: str) -> dict[bytes, Peer]:
+    if interfaces.index_of(device) is None:
+        return {}
+    with WireguardSocket() as wireguard:
+        found = wireguard.read(device)
+    return {key: peer for key, peer in found.peers.items() if peer.is_client} if found else {}
+
+
+@dataclass(frozen=True, slots=True)
+class _Peers:
+    """Exactly these clients, with their addresses by key: a ``KernelObject``."""
+
+    device: str
+    addresses: Mapping[bytes, str]
+    kind: ClassVar[str] = "link"
+
+    def difference(self, rtnl: Rtnl) -> str:
+        there = {key: peer.address for key, peer in _client_peers(self.device).items()}
+        return "" if there == self.addresses else "were changed"
+
+    def restore(self, rtnl: Rtnl) -> None:
+        gone = _client_peers(self.device).keys() - self.addresses.keys()
+        wanted = [Peer(key, address, None) for key, address in self.addresses.items()]
+        with WireguardSocket() as wireguard:
+            wireguard.change_peers(self.device, wanted, gone)
+
+
+@dataclass(frozen=True, slots=True)
+class _Routes:
+    """Routes to exactly these clients in a table: a ``KernelObject``."""
+
+    device: str
+    addresses: frozenset[IPv4Address]
+    table: int
+    kind: ClassVar[str] = "route"
+
+    def difference(self, rtnl: Rtnl) -> str:
+        return "" if self._there(rtnl).keys() == self.addresses else "were changed"
+
+    def restore(self, rtnl: Rtnl) -> None:
+        there = self._there(rtnl)
+        rtnl.send([netlink.delete_route(there[one]) for one in there.keys() - self.addresses])
+        rtnl.send([self._addition(one) for one in self.addresses - there.keys()])
+
+    def _there(self, rtnl: Rtnl) -> dict[IPv4Address, Any]:
+        found = rtnl.dump(netlink.list_routes(self.table, interfaces.index_of(self.device) or 0))
+        ours = [one for one in found if one.get_attr("RTA_PRIORITY") == METRIC]
+        return {IPv4Address(one.get_attr("RTA_DST")): one for one in ours}
+
+    def _addition(self, address: IPv4Address) -> Request:
+        index = interfaces.index_of(self.device) or 0
+        route = netlink.on_link_route(index, IPv4Network(address), table=self.table)
+        return Request(route.kind, route.flags, route.fields, [*route.attributes, ("RTA_PRIORITY", METRIC)])
+
+
+async def remove_client_rules() -> None:
+    """Remove the table, if there is one. Peers and routes are removed with the device. Raises OSError."""
+    await asyncio.to_thread(OwnedTable(rules.TABLE).remove)

@@ -1,0 +1,297 @@
+"""Finds problems in the report. Each is one line: what is wrong, what it means, and what to do."""
+
+from collections import Counter
+from ipaddress import IPv4Address, IPv4Network
+
+from tulle.mesh.views import DialFailure
+from tulle.names.short_names import some_of
+from tulle.networks.container_reference import EXTERNAL
+from tulle.report.schema import (
+    ConnectionReport,
+    IpamReport,
+    Report,
+    label,
+    nicknames,
+)
+from tulle.report.shares import Share, shares
+from tulle.trace.diagnosis import MUCH_LOSS
+
+DOCKER_STATES = ("running", "starting", "turned off")
+"""Of the network driver and the API proxy, unless they have failed."""
+
+
+def find_problems(report: Report) -> list[str]:
+    """All problems: first the warnings of the daemon, then those that the report shows."""
+    problems = list(report.warnings)
+    problems += _about_docker(report)
+    if any(one.name == report.router.name and one.state in ("revoked", "excluded") for one in report.members):
+        return problems  # this host is out: what it lacks are the other hosts, and nothing is wrong with them
+    problems += _about_connections(report)
+    problems += _about_members(report)
+    problems += _about_domains(report)
+    if report.ipam is not None:
+        problems += _about_addresses(report, report.ipam)
+    return problems
+
+
+def waiting_for(report: Report) -> str:
+    """What requests for addresses wait for, and what to do about it; "" if none waits."""
+    ipam = report.ipam
+    if ipam is None or ipam.leaving:
+        return ipam_status(report)
+    if not ipam.entries:
+        return _no_ring(ipam) if ipam.paxos is not None else ""
+    away = ", ".join(label(share.peer, share.nickname) for share in shares(report) if not share.reachable)
+    out_of_reach = f"; out of reach: {away}" if away else ""
+    if ipam.pending_claims:
+        wanted = ", ".join(claim.cidr for claim in ipam.pending_claims)
+        return f"the owner of {wanted} must answer first{out_of_reach}"
+    return ipam_status(report) + out_of_reach if ipam.pending_allocates else ""
+
+
+def ipam_status(report: Report) -> str:
+    """The state of address allocation as a clause; "" if it is turned off."""
+    ipam = report.ipam
+    if ipam is None:
+        return ""
+    if ipam.leaving:
+        return "leaving"
+    if ipam.entries:
+        lost = [share for share in shares(report) if share.addresses and not share.reachable]
+        if len(lost) == len([share for share in shares(report) if share.addresses]):
+            if any(share.peer in report.router.awaited for share in lost):
+                return "all IP ranges owned by unreachable peers"
+            return "all IP ranges owned by unreachable peers - use 'rmpeer' if they are dead"
+        return "waiting for IP range grant from peers" if ipam.pending_allocates else "ready"
+    if ipam.paxos is None:
+        return "idle"
+    if ipam.paxos.elector:
+        return f"awaiting consensus (quorum: {ipam.paxos.quorum}, known: {ipam.paxos.known_nodes})"
+    return "priming"
+
+
+def unconnected(report: Report) -> str:
+    """The hosts to which this one cannot connect, each with the reason."""
+    failed = (one for one in others(report) if one.state != "established")
+    return "; ".join(f"{one.address}: {one.reason or one.state}" for one in failed)
+
+
+def others(report: Report) -> list[ConnectionReport]:
+    """The connections, without targets that are this host: all hosts may be launched with one list."""
+    return [one for one in report.router.connections if one.failure != DialFailure.ITSELF]
+
+
+def _about_docker(report: Report) -> list[str]:
+    """Failures of the network driver and the API proxy. An engine that does not run is no problem."""
+    if report.docker is None:
+        return []
+    offered = {"network driver": report.docker.driver, "API proxy": report.docker.proxy}
+    failed = [(name, state) for name, state in offered.items() if state not in DOCKER_STATES]
+    return [f"the {name} for Docker has {state}" for name, state in failed]
+
+
+def _about_members(report: Report) -> list[str]:
+    nicknames = Counter(one.nick_name for one in report.members)
+    late = [one for one in report.members if one.state == "outdated"]
+    if not late:
+        return []
+    hosts = ", ".join(
+        one.nick_name if one.nick_name and nicknames[one.nick_name] == 1 else one.name for one in late
+    )
+    gone = ", and `tulle rmpeer --force` removes those that never will"
+    return [
+        f"the latest password and revocations have not reached {hosts} yet; hosts that are off receive them"
+        f" when they return{'' if any(one.name in report.router.awaited for one in late) else gone}"
+    ]
+
+
+def _about_domains(report: Report) -> list[str]:
+    """Hosts with another DNS domain: none of their names is in the domain of this host."""
+    if report.dns is None:
+        return []
+    ours = f".{report.dns.domain.lower()}"
+    called = {peer.name: peer.nick_name for peer in report.router.peers}
+    names: dict[str, list[str]] = {}
+    for entry in report.dns.entries:
+        if not entry.tombstone and entry.origin in called:
+            names.setdefault(entry.origin, []).append(entry.hostname.lower())
+    others = [peer for peer, known in names.items() if not any(name.endswith(ours) for name in known)]
+    if not others:
+        return []
+    hosts = ", ".join(label(peer, called[peer]) for peer in sorted(others))
+    return [
+        f"containers here do not find the names of {hosts}: those are not in the domain"
+        f" {report.dns.domain}; launch all hosts with the same --dns-domain"
+    ]
+
+
+def _about_connections(report: Report) -> list[str]:
+    """Connections that are down, except those of hosts that ``_about_addresses`` names."""
+    lost = {share.peer for share in shares(report) if not share.reachable}
+    found = [one for one in others(report) if one.peer not in lost]
+    problems = []
+    explained = " ".join(report.ipam.incompatible) if report.ipam is not None else ""  # has its own lines
+    down = [one for one in found if one.state in ("failed", "retrying")]
+    for never, outlook in (
+        (False, "down and will be tried again"),
+        (True, "refused and will not be tried again"),
+    ):
+        these = [one for one in down if one.final == never]
+        if these:
+            noun, gone = "connections are", "; `tulle forget` gives up hosts that are gone"
+            if len(these) == 1:
+                noun, gone = (
+                    "connection is",
+                    f"; `tulle forget {these[0].address}` gives up a host that is gone",
+                )
+            reasons = ["" if one.reason in explained else one.reason for one in these]
+            returning = [
+                one.failure == DialFailure.REJECTED or one.peer in report.router.awaited for one in these
+            ]
+            remedy = "" if all(returning) else gone
+            problems.append(f"{len(these)} {noun} {outlook}{_main_reason(reasons)}{remedy}")
+    return problems + about_paths(report)
+
+
+def about_paths(report: Report) -> list[str]:
+    """Connections that are slow, lose frames or carry none."""
+    found = others(report)
+    known, problems = nicknames(report), []
+    names = {one.address: known.get(one.peer) or one.address for one in found}
+    mute = [one for one in found if one.state == "pending" and one.attrs.reason]
+    if mute:
+        noun = "peer is" if len(mute) == 1 else "peers are"
+        problems.append(
+            f"{len(mute)} {noun} connected, but no frames get through; `tulle status connections` says what"
+            f" is in the way to {some_of(names[one.address] for one in mute)}"
+        )
+    slow = [one for one in found if one.state == "established" and one.attrs.degraded]
+    if slow:
+        noun = "connection does" if len(slow) == 1 else "connections do"
+        problems.append(
+            f"{len(slow)} {noun} not use the fastest carrier; `tulle status connections` says what is in"
+            f" the way to {some_of(names[one.address] for one in slow)}"
+        )
+    lossy = [
+        f"{one.attrs.loss:.0%} to {names[one.address]}"
+        for one in found
+        if one.state == "established" and one.attrs.loss is not None and one.attrs.loss >= MUCH_LOSS
+    ]
+    if lossy:
+        problems.append(f"the network between the hosts loses packets: {some_of(lossy)}")
+    return problems
+
+
+def _main_reason(reasons: list[str]) -> str:
+    """The reason of most of these connections, or where to find all."""
+    reason, number = Counter(reasons).most_common(1)[0]
+    if not reason or number <= len(reasons) / 2:
+        return "; `tulle status connections` says why"
+    return f"{'' if number == len(reasons) else ', mostly'}: {reason}"
+
+
+def _about_addresses(report: Report, ipam: IpamReport) -> list[str]:
+    lost = [share for share in shares(report) if not share.reachable]
+    nicknames = Counter([*{peer.nick_name for peer in report.router.peers}, *[one.nickname for one in lost]])
+    problems = [_missing(report, ipam, share, nicknames[share.nickname] == 1) for share in lost]
+    if not ipam.entries and ipam.paxos is not None:
+        problems.append(_no_ring(ipam))
+    elif ipam.entries and ipam.pending_allocates:
+        waiting = len(ipam.pending_allocates)
+        verb = "request waits" if waiting == 1 else "requests wait"
+        problems.append(
+            f"{waiting} {verb} for an address: our part of the range is used up and no peer that can be "
+            "reached has given us more"
+        )
+    if ipam.leaving:
+        problems.append(
+            "this host is leaving the network and allocates no addresses; `tulle reset` finishes that,"
+            " `tulle stop` and `tulle launch` let it stay"
+        )
+    problems += ipam.incompatible
+    problems += [
+        f"{conflict.address} of {conflict.container} now belongs to another peer,"
+        f" {label(conflict.owner, conflict.owner_nickname)}; detach and attach that container to give it a"
+        " new address"
+        for conflict in ipam.conflicts
+        if conflict.owner not in {share.peer for share in lost}
+    ]
+    return problems + _used_elsewhere(report, ipam)
+
+
+def _used_elsewhere(report: Report, ipam: IpamReport) -> list[str]:
+    """Addresses that belong to containers here, but according to DNS also to a container on another host."""
+    lost = {conflict.address for conflict in ipam.conflicts}
+    ours = {
+        address.partition("/")[0]: one.container for one in report.containers for address in one.addresses
+    }
+    nicknames = {peer.name: peer.nick_name for peer in report.router.peers}
+    others = {
+        (entry.address, entry.container_id, entry.origin)
+        for entry in (report.dns.entries if report.dns is not None else ())
+        if entry.address in ours
+        and entry.address not in lost
+        and entry.origin != report.router.name
+        and entry.container_id != EXTERNAL
+        and not entry.tombstone
+        and IPv4Address(entry.address) in IPv4Network(ipam.range)
+    }
+    return [
+        f"{address} of {ours[address]} is used by {container} on {label(origin, nicknames.get(origin, ''))}"
+        " too; detach and attach that one to give it a new address"
+        for address, container, origin in sorted(others)
+    ]
+
+
+def _missing(report: Report, ipam: IpamReport, share: Share, unique: bool) -> str:
+    """A host that cannot be reached. ``unique``: no other one has its nickname, for example the same host
+    after it lost its state."""
+    who = label(share.peer, share.nickname)
+    owned = f"{share.addresses * 100 / max(ipam.range_num_ips, 1):.1f}% of the addresses"
+    remedy = f"`tulle rmpeer --force {share.nickname if share.nickname and unique else share.peer}`"
+    state = next((one.state for one in report.members if one.name == share.peer), "")
+    if state == "revoked":
+        return f"{who} was revoked and still owns {owned}; run {remedy} on one host to free them"
+    if state == "excluded":
+        return (
+            f"{who} was locked out with a revoked host and still owns {owned}: launch it with the current"
+            f" password or an invitation to admit it again, or run {remedy} on one host to free them"
+        )
+    failed = [one for one in report.router.connections if one.peer == share.peer]
+    rejected = next((one for one in failed if one.failure == DialFailure.REJECTED), None)
+    reason = next((f" ({one.reason})" for one in failed if one.reason), "")
+    start = "Start it with `tulle launch`, or `systemctl start tulle` for a service"
+    if unique and any(one.name == share.peer and one.forwarding for one in report.router.unreachable):
+        if any(one.failure != DialFailure.CLOSED for one in failed):
+            return (
+                f"the daemon of {who} cannot be reached{reason}, but its containers can. Start it if it does"
+                f" not run; otherwise let TCP port {report.router.port} pass between the hosts"
+            )
+        return (
+            f"the daemon of {who} does not run; its containers continue, but nothing changes there. {start}"
+        )
+    if rejected is not None:
+        return f"peer {who} does not connect and owns {owned}: {rejected.reason}"
+    if any(one.failure == DialFailure.CLOSED for one in failed):
+        return f"peer {who} owns {owned}, and its host answers, but no daemon runs there. {start}"
+    if share.peer in report.router.awaited:
+        return (
+            f"peer {who} cannot be reached since a short time and owns {owned}{reason}; it may be restarting"
+        )
+    return (
+        f"peer {who} cannot be reached and owns {owned}{reason}; if it is gone for good, run {remedy} on one"
+        " host"
+    )
+
+
+def _no_ring(ipam: IpamReport) -> str:
+    assert ipam.paxos is not None
+    if not ipam.paxos.elector:
+        return (
+            "no addresses can be allocated yet: this host is an observer; connect it to another one"
+            " (`tulle connect HOST`)"
+        )
+    return (
+        f"no addresses can be allocated yet: {ipam.paxos.quorum} hosts must be connected first (now:"
+        f" {ipam.paxos.known_nodes}); launch the others, or `tulle connect` to one of them"
+    )

@@ -1,0 +1,24 @@
+"""Computes how much of the address range each peer owns."""
+
+from typing import NamedTuple
+
+from tulle.report.schema import Report
+
+
+class Share(NamedTuple):
+    """The number of addresses that a peer owns."""
+
+    peer: str
+    nickname: str
+    addresses: int
+    reachable: bool
+
+
+def shares(report: Report) -> list[Share]:
+    """The shares of all owners, first this host, then sorted by name. Empty before the range is divided."""
+    found: dict[str, Share] = {}
+    for entry in report.ipam.entries if report.ipam else ():
+        before = found.get(entry.peer)
+        size = entry.size + (before.addresses if before else 0)
+        found[entry.peer] = Share(entry.peer, entry.nickname, size, entry.is_known_peer)
+    return sorted(found.values(), key=lambda share: (share.peer != report.router.name, share.peer))

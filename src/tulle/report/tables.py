@@ -1,0 +1,388 @@
+"""Formats the report as text: the summary of ``status``, and its tables. The layout is that of Weave Net."""
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+
+from tulle.names.short_names import short_id
+from tulle.networks.container_reference import EXPOSED_HOST
+from tulle.report.openness import openness
+from tulle.report.problems import find_problems, ipam_status
+from tulle.report.schema import (
+    CONNECTION_STATES,
+    SHORTCUT_STATES,
+    ConnectionAttrs,
+    ConnectionReport,
+    ContainerReport,
+    DnsReport,
+    MemberReport,
+    PeerReport,
+    Report,
+    RouterReport,
+    ShortcutReport,
+    Traffic,
+    established_info,
+    label,
+    nicknames,
+)
+from tulle.report.shares import shares
+
+_SHOWN = 10
+"""Maximum number of containers that the summary names."""
+_LEAST_SHARE = 0.0001
+
+
+def status(report: Report) -> str:
+    """The summary: whether everything is well, the problems, and a section for each service."""
+    problems = attention(report)
+    first = "\n".join(filter(None, [_overview(report, bool(problems)), openness(report)]))
+    return f"{first}\n{problems}\n{sections(report)}"
+
+
+def attention(report: Report) -> str:
+    """The problems, each with what to do; "" if there are none."""
+    problems = find_problems(report)
+    return "\nAttention:\n" + _lines(f" * {problem}" for problem in problems) if problems else ""
+
+
+def _overview(report: Report, has_problems: bool) -> str:
+    """How many hosts and containers there are, in one line."""
+    connected = {report.router.name, *(peer.name for peer in report.router.peers)}
+    revoked = {one.name for one in report.members if one.state == "revoked"}
+    known = connected | {share.peer for share in shares(report)} - revoked
+    hosts = f"{len(connected)} of {len(known)} hosts" if known > connected else f"{len(connected)} hosts"
+    attached = len({one.container for one in report.containers} - {EXPOSED_HOST})
+    words = [
+        f"{hosts} connected" if len(known) > 1 else "no other hosts",
+        f"{attached} container{'' if attached == 1 else 's'} attached here",
+        *([] if has_problems else ["no problems"]),
+    ]
+    return ", ".join(words)
+
+
+def sections(report: Report) -> str:
+    """A section for each service."""
+    found = [[("Version", report.version)], _router_section(report)]
+    if report.ipam is not None:
+        found.append(
+            [
+                ("Service", "ipam"),
+                ("Status", ipam_status(report)),
+                ("Range", report.ipam.range),
+                ("DefaultSubnet", report.ipam.default_subnet),
+            ]
+        )
+    if report.dns is not None:
+        live = sum(1 for entry in report.dns.entries if not entry.tombstone)
+        found.append(
+            [
+                ("Service", "dns"),
+                ("Domain", report.dns.domain),
+                ("Upstream", _upstream(report.dns)),
+                ("TTL", str(report.dns.ttl)),
+                ("Entries", str(live)),
+                *([("OnThisHost", report.dns.on_this_host)] if report.dns.on_this_host else []),
+            ]
+        )
+    found.append(_container_section(report))
+    return "\n".join(_section(rows) for rows in found)
+
+
+def _upstream(dns: DnsReport) -> str:
+    servers = ", ".join(dns.upstream) or "none"
+    return f"{servers} ({dns.upstream_reason})" if dns.upstream_reason else servers
+
+
+def _container_section(report: Report) -> list[tuple[str, str]]:
+    by_id = {one.container: one for one in report.containers}  # one may be on several networks
+    attached = [one for one in by_id.values() if one.container != EXPOSED_HOST]
+    names = ", ".join(one.name or short_id(one.engine_id or one.container) for one in attached[:_SHOWN])
+    more = ", ..." if len(attached) > _SHOWN else ""
+    rows = [
+        ("Service", "containers"),
+        ("Attached", f"{len(attached)}" + (f" ({names}{more})" if names else "")),
+    ]
+    rows += [("Rules", note) for note in report.rule_notes]
+    if report.plugins:
+        rows.append(("Plugins", ", ".join(report.plugins)))
+    rows += report.plugin_advice.items()
+    if report.docker is None:
+        return [*rows, ("Docker", "turned off")]
+    docker = report.docker
+    return [*rows, ("Docker", docker.engine), ("NetworkDriver", docker.driver), ("Proxy", docker.proxy)]
+
+
+def _router_section(report: Report) -> list[tuple[str, str]]:
+    router = report.router
+    versions = sorted({router.protocol_min_version, router.protocol_max_version})
+    states = Counter(connection.state for connection in router.connections)
+    links = Counter(
+        "established" if connection.established else "pending"
+        for peer in router.peers
+        for connection in peer.connections
+    )
+    counted = _counts(states, CONNECTION_STATES)
+    linked = _counts(links, ("established", "pending"))
+    return [
+        ("Service", "router"),
+        ("Protocol", f"{router.protocol} {'..'.join(map(str, versions))}"),
+        ("Name", label(router.name, router.nick_name)),
+        *([("HostKey", router.host_key)] if router.host_key else []),
+        ("Encryption", _switch(router.encryption)),
+        ("PeerDiscovery", _switch(router.peer_discovery)),
+        ("Targets", str(len(router.targets))),
+        ("Connections", f"{len(router.connections)}" + (f" ({counted})" if counted else "")),
+        ("Peers", f"{len(router.peers)}" + (f" (with {linked} connections)" if linked else "")),
+        *_shortcut_rows(router.shortcuts),
+        ("DataPath", _data_path(router)),
+        ("TrustedSubnets", ", ".join(router.trusted_subnets) or "none"),
+    ]
+
+
+def _data_path(router: RouterReport) -> str:
+    if not router.data_path_reason:
+        return router.data_path
+    return (
+        f"{router.data_path}{'' if router.data_path == 'kernel' else ' (slower)'}: {router.data_path_reason}"
+    )
+
+
+def _shortcut_rows(shortcuts: Sequence[ShortcutReport]) -> list[tuple[str, str]]:
+    states = Counter(shortcut.state for shortcut in shortcuts)
+    return [("Shortcuts", f"{len(shortcuts)} ({_counts(states, SHORTCUT_STATES)})")] if shortcuts else []
+
+
+def targets(report: Report) -> str:
+    """The addresses to which this host connects, one per line."""
+    return _lines(report.router.targets)
+
+
+SHORTCUT = "~>"
+"""Marks shortcuts, in the column with the direction of connections."""
+
+
+def connections(report: Report) -> str:
+    """Connections of this host, targets without one, and peers that are reached without a connection."""
+    router = report.router
+    rows = [*map(_connection, router.connections), *(_shortcut(one, report) for one in router.shortcuts)]
+    return _lines(rows)
+
+
+def _connection(connection: ConnectionReport) -> str:
+    attrs = connection.attrs
+    begin = f"{_arrow(connection.outbound)} {connection.address:<21} {connection.state:<11} {connection.info}"
+    words = [begin, *_measures(attrs, connection.traffic)]
+    if attrs.reason:
+        words.append(f"({attrs.reason})")
+    return " ".join(words).rstrip()
+
+
+def _shortcut(shortcut: ShortcutReport, report: Report) -> str:
+    begin = f"{SHORTCUT} {shortcut.address or '-':<21} {shortcut.state:<11}"
+    shield = shortcut.attrs.encrypted if report.router.encryption else None
+    info = established_info(shortcut.attrs.name, shortcut.peer, shortcut.nick_name, shield)
+    if shortcut.state == "direct":
+        measures = _measures(shortcut.attrs, shortcut.traffic)
+        return " ".join((begin, info, *measures, "(direct path without a control connection)"))
+    over = f"over {shortcut.via}" if shortcut.via else "not reached"
+    if shortcut.via and report.router.encryption:
+        over += ", encrypted end to end" if shortcut.sealed else ", which can read it"
+    when = "" if shortcut.retry_in is None else f", next try in {shortcut.retry_in:.0f} s"
+    return f"{begin} {info} {over} ({shortcut.reason}{when})"
+
+
+def _measures(attrs: ConnectionAttrs, traffic: Traffic | None) -> list[str]:
+    words = []
+    if attrs.mtu is not None:
+        words.append(f"mtu={attrs.mtu}")
+    if attrs.path_mtu is not None:
+        words.append(f"path-mtu={attrs.path_mtu}")
+    if attrs.rtt is not None:
+        words.append(f"rtt={_rounded(attrs.rtt, 3)}ms")
+    if attrs.loss is not None:
+        words.append(f"loss={percentage(attrs.loss)}")
+    if traffic is not None and (traffic.sent_bytes or traffic.received_bytes):
+        words += _traffic(traffic)
+    return words
+
+
+def _traffic(traffic: Traffic) -> list[str]:
+    return [f"sent={size(traffic.sent_bytes)}", f"received={size(traffic.received_bytes)}"]
+
+
+def percentage(share: float) -> str:
+    """A share with two significant digits: ``0%``, ``0.13%``, ``12%``."""
+    return f"{_rounded(share * 100, 2)}%" if share >= _LEAST_SHARE else "0%"
+
+
+def _rounded(value: float, digits: int) -> str:
+    """A number with so many significant digits, never in the form 1e+03."""
+    return f"{float(f'{value:.{digits}g}'):g}"
+
+
+def size(count: int) -> str:
+    """A number of bytes with three significant digits: ``0B``, ``1.23MB``."""
+    value = float(count)
+    for unit in ("B", "kB", "MB", "GB"):
+        if value < 999.5:
+            return f"{value:.3g}{unit}"
+        value /= 1000
+    return f"{value:.3g}TB" if value < 999.5 else f"{value:.0f}TB"
+
+
+def peers(report: Report) -> str:
+    """All peers with version and connections. This host is first, also with its shortcuts."""
+    router = report.router
+    ordered = sorted(router.peers, key=lambda peer: (peer.name != router.name, peer.name))
+    direct = [shortcut for shortcut in router.shortcuts if shortcut.state == "direct"]
+    return "".join(_peer(peer, direct if peer.name == router.name else []) for peer in ordered)
+
+
+def _peer(peer: PeerReport, shortcuts: Sequence[ShortcutReport]) -> str:
+    version = f" tulle {peer.tulle_version}" if peer.tulle_version else ""
+    rows = [label(peer.name, peer.nick_name) + version]
+    for link in peer.connections:
+        other = label(link.name, link.nick_name)
+        state = "established" if link.established else "pending"
+        rows.append(f"   {_arrow(link.outbound)} {link.address:<21} {other:<37} {state}")
+    for shortcut in shortcuts:
+        other = label(shortcut.peer, shortcut.nick_name)
+        rows.append(f"   {SHORTCUT} {shortcut.address:<21} {other:<37} {shortcut.state}")
+    return _lines(rows)
+
+
+def dns(report: Report) -> str:
+    """DNS names: name, address, container, and the peer that registered it."""
+    if report.dns is None:
+        return "the DNS server is turned off (launched with --no-dns)\n"
+    suffix = "." + report.dns.domain.lower()
+    known = nicknames(report)
+    in_engine = {one.container: one.engine_id for one in report.containers if one.engine_id}
+    rows = [
+        (
+            entry.hostname[: -len(suffix)] if entry.hostname.lower().endswith(suffix) else entry.hostname,
+            entry.address,
+            short_id(in_engine.get(entry.container_id, entry.container_id)),
+            label(entry.origin, known.get(entry.origin, "")),
+        )
+        for entry in report.dns.entries
+        if not entry.tombstone
+    ]
+    return _table(sorted(rows), (12, 15, 12))
+
+
+def ipam(report: Report) -> str:
+    """The share of each peer in the address range, first this host; then waiting requests and conflicts."""
+    status_of = report.ipam
+    if status_of is None:
+        return "address allocation is turned off (launched with an empty --ipalloc-range)\n"
+    rows = [_share_line(report, *share) for share in shares(report)] or [ipam_status(report)]
+    rows += [f"waiting for an address: {ident}" for ident in status_of.pending_allocates]
+    rows += [f"waiting to claim {claim.cidr}: {claim.ident}" for claim in status_of.pending_claims]
+    rows += [
+        f"conflict: {conflict.address} is used by {conflict.container} here but belongs to "
+        f"{label(conflict.owner, conflict.owner_nickname)}"
+        for conflict in status_of.conflicts
+    ]
+    rows += [f"refused: {text}" for text in status_of.incompatible]
+    return _lines(rows)
+
+
+def _share_line(report: Report, peer: str, nickname: str, addresses: int, reachable: bool) -> str:
+    assert report.ipam is not None
+    percent = addresses * 100 / max(report.ipam.range_num_ips, 1)
+    note = f"({report.ipam.active_ips} active)" if peer == report.router.name else ""
+    if not reachable:
+        note = "- unreachable!"
+    owner = label(peer, nickname)
+    return f"{owner:<37} {addresses:8d} IPs ({percent:04.1f}% of total) {note}".rstrip()
+
+
+def groups(report: Report) -> str:
+    """Multicast groups with their peers, then the peers that receive all groups."""
+    router = report.router
+    labels = {peer.name: label(peer.name, peer.nick_name) for peer in router.peers}
+    listening: dict[str, list[str]] = {}
+    selective = set()
+    for interest in router.multicast_interests:
+        if not interest.everything:
+            selective.add(interest.peer)
+        for group in interest.groups:
+            listening.setdefault(group, []).append(labels.get(interest.peer, interest.peer))
+    rows = [(group, ", ".join(peers)) for group, peers in sorted(listening.items())]
+    everything = [shown for name, shown in labels.items() if name not in selective]
+    if everything:
+        rows.append(("all groups", ", ".join(everything)))
+    return _table(rows, (15,))
+
+
+def members(report: Report) -> str:
+    """Hosts with a key: nickname, name, fingerprint, who admitted them when, state."""
+    rows = ((one.nick_name, one.name, one.key, _origin(one), one.state) for one in report.members)
+    return _table(rows, (12, 17, 39, 30))
+
+
+def _origin(member: MemberReport) -> str:
+    if not member.admitted_by:
+        return "first host"
+    how = "invited by" if member.invited else "password, by"
+    when = member.admitted_at[:16].replace("T", " ")
+    return f"{how} {member.admitted_by} {when}".rstrip()
+
+
+def ps(containers: Iterable[ContainerReport]) -> str:
+    """Attached containers: id, MAC, addresses, and name in the engine."""
+    rows = [
+        " ".join(
+            [
+                short_id(container.engine_id or container.container),
+                container.mac or "-",
+                *container.addresses,
+                *([f"({container.name})"] if container.name else []),
+            ]
+        )
+        for container in containers
+    ]
+    return _lines(rows)
+
+
+TABLES = {
+    "targets": targets,
+    "connections": connections,
+    "peers": peers,
+    "dns": dns,
+    "ipam": ipam,
+    "groups": groups,
+    "members": members,
+}
+"""The tables of ``status NAME``, by name."""
+
+
+def _section(rows: Sequence[tuple[str, str]]) -> str:
+    return _lines(f"{key:>15}: {value}" for key, value in rows)
+
+
+def _counts(counter: Counter[str], order: Sequence[str]) -> str:
+    keys = [*order, *sorted(counter.keys() - set(order))]
+    return ", ".join(f"{counter[key]} {key}" for key in keys if counter[key])
+
+
+def _table(rows: Iterable[tuple[str, ...]], least: Sequence[int]) -> str:
+    """Columns with the width of their longest word, and at least ``least``. The last one is not padded."""
+    known = list(rows)
+    widths = [max([low, *(len(row[column]) for row in known)]) for column, low in enumerate(least)]
+    return _lines(
+        " ".join([*(word.ljust(width) for word, width in zip(row, widths, strict=False)), row[-1]])
+        for row in known
+    )
+
+
+def _arrow(outbound: bool) -> str:
+    return "->" if outbound else "<-"
+
+
+def _switch(enabled: bool) -> str:
+    return "enabled" if enabled else "disabled"
+
+
+def _lines(rows: Iterable[str]) -> str:
+    return "".join(f"{row}\n" for row in rows)

@@ -1,0 +1,49 @@
+"""The columns of Weave Net's tables: for the command ``weave``, as scripts read its lines to their end."""
+
+from collections.abc import Callable, Iterable
+
+from msgspec.structs import replace
+
+from tulle.networks.container_reference import EXPOSED_HOST
+from tulle.report import tables as status_tables
+from tulle.report.schema import ConnectionAttrs, ConnectionReport, ContainerReport, PeerReport, Report
+
+NAME = "weave"
+"""The value of the parameter ``columns`` in requests for these tables."""
+
+
+def summary(report: Report) -> str:
+    """The summary in Weave Net's order: the services first, then the problems."""
+    return status_tables.sections(report) + status_tables.attention(report)
+
+
+def table(view: Callable[[Report], str], report: Report) -> str:
+    """This table, from a report without what Weave Net does not know."""
+    router = report.router
+    reduced = replace(
+        router,
+        connections=[_connection(one) for one in router.connections],
+        peers=[] if view is status_tables.dns else [_peer(one) for one in router.peers],
+        shortcuts=[],
+    )
+    ipam = report.ipam
+    if ipam is not None and view is status_tables.dns:
+        ipam = replace(ipam, entries=[])  # nicknames of hosts come from there, too
+    return view(replace(report, router=reduced, ipam=ipam))
+
+
+def ps(containers: Iterable[ContainerReport], bridge_mac: str) -> str:
+    """Attached containers: id, MAC and addresses. The host comes first, also if it is not exposed."""
+    rows = [replace(one, name="") for one in containers]
+    if bridge_mac and not any(one.container == EXPOSED_HOST for one in rows):
+        rows.insert(0, ContainerReport(container=EXPOSED_HOST, mac=bridge_mac))
+    return status_tables.ps(rows)
+
+
+def _connection(connection: ConnectionReport) -> ConnectionReport:
+    attrs = ConnectionAttrs(name=connection.attrs.name, mtu=connection.attrs.mtu)
+    return replace(connection, attrs=attrs, traffic=None)
+
+
+def _peer(peer: PeerReport) -> PeerReport:
+    return replace(peer, tulle_version="")

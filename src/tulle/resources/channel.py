@@ -1,0 +1,256 @@
+"""The gossip channel for what users set on all hosts at once: published ports, gateways and clients.
+
+An entry never changes, and has an id that nobody else gives. Removing it leaves only the id, so a host that
+was away cannot bring it back. If both sides of a partition set the same, there are two entries. Whoever
+removes a setting removes all its entries. Entries that cannot be are left out, whoever sends them.
+"""
+
+from collections.abc import Iterable, Sequence
+from functools import cached_property, lru_cache
+from typing import NamedTuple, TypeVar
+
+import msgspec
+
+from tulle.errors import BadMessage, UserError
+from tulle.events import Save
+from tulle.instant import Instant
+from tulle.mesh.channel import Broadcast, Keys, Merged, Outgoing
+from tulle.mesh.gossip.numbers import is_peer
+from tulle.mesh.gossip.packed_message import pack, unpack
+from tulle.mesh.peername import PeerName
+from tulle.names.hostname import is_hostname
+from tulle.networks.network import check_name
+from tulle.resources.egress import Subnet, parse_check, parse_outside, shown
+from tulle.resources.vpn import Client
+
+FORMAT = 1
+KIND = "setting"
+"""Of stored records; the key is the id in hexadecimal digits."""
+MOST_SETTINGS = 4096
+"""More are refused."""
+MOST_REMOVED = 1 << 16
+"""Ids of removed settings that are remembered. Those that existed here always are."""
+MOST_HOSTS = 16
+"""Of one gateway or client."""
+ID_SIZE = 8
+_LARGEST = 1024
+_HIGHEST_PORT = 65535
+
+
+class PublishedPort(msgspec.Struct, frozen=True, tag="port", array_like=True, order=True):
+    """Connections to ``port`` of each host go to the port ``target`` of the containers called ``name``.
+
+    ``network`` is the name of an isolated one, "" for the shared one.
+    """
+
+    protocol: str
+    port: int
+    name: str
+    target: int
+    network: str = ""
+
+
+class Gateway(msgspec.Struct, frozen=True, tag="gateway", array_like=True, order=True, dict=True):
+    """Containers of all hosts reach these addresses through the first of these hosts that works.
+
+    The hosts are peer names. ``network``: see above. ``check``: the address that they ping; "": none.
+    """
+
+    prefix: str
+    hosts: tuple[int, ...]
+    network: str = ""
+    check: str = ""
+
+    @cached_property
+    def subnet(self) -> Subnet:
+        """Raises UserError if it is not valid."""
+        return parse_outside(self.prefix)
+
+    @property
+    def way(self) -> str:
+        """For sentences about packets."""
+        return f"from {self.network or 'the shared network'} to {shown(self.subnet)}"
+
+    def subject(self, host: PeerName) -> str:
+        """That of the report of one of its hosts: see ``gateway_reports``."""
+        return f"gateway {host} {self.prefix} {self.network}"
+
+
+Setting = PublishedPort | Gateway | Client
+S = TypeVar("S", bound=Setting)
+
+
+class _Message(NamedTuple):
+    """Ids with the encoded setting; without one, it was removed."""
+
+    entries: Sequence[tuple[bytes, bytes]] = ()
+
+
+class SettingsChannel:
+    """The channel "tulle-settings". ``restored`` are the stored records; those of others are ignored."""
+
+    name = "tulle-settings"
+
+    def __init__(self, restored: Iterable[tuple[str, str, bytes]] = ()) -> None:
+        self.outbox: list[Outgoing] = []
+        self.generation = 0
+        """Increases with each change."""
+        self._bodies: dict[bytes, bytes] = {}
+        """By id. Settings of a later version are kept, but not understood."""
+        self._known: dict[bytes, Setting] = {}
+        self._sorted: Sequence[Setting] | None = None
+        self._removed: dict[bytes, None] = {}
+        self._unsaved: dict[bytes, Save] = {}
+        for kind, key, value in restored:
+            if kind == KIND and _is_possible(bytes.fromhex(key), value):
+                self._store(bytes.fromhex(key), value)
+        self._unsaved.clear()
+
+    def all(self) -> Sequence[Setting]:
+        """Each setting once, in order."""
+        if self._sorted is None:
+            self._sorted = sorted(set(self._known.values()), key=lambda one: (type(one).__name__, one))
+        return self._sorted
+
+    def of_kind(self, kind: type[S]) -> list[S]:
+        """The same for one type."""
+        return [one for one in self.all() if isinstance(one, kind)]
+
+    def add(self, ident: bytes, setting: Setting) -> None:
+        """Set this on all hosts; ``ident`` is random, or a client's digest. Raises UserError."""
+        check(setting)
+        if ident in self._removed:
+            raise UserError("this client was removed, and cannot return; give it a new key", 409)
+        if len(self._bodies) >= MOST_SETTINGS:
+            raise UserError(f"there are {MOST_SETTINGS} ports, gateways and clients; remove some first", 409)
+        if setting not in self._known.values():
+            self._store(ident, msgspec.msgpack.encode(setting))
+            self.outbox.append(Broadcast(frozenset((ident,))))
+
+    def remove(self, setting: Setting) -> None:
+        """Remove this from all hosts."""
+        found = [ident for ident, known in self._known.items() if known == setting]
+        for ident in found:
+            self._store(ident, b"")
+        if found:
+            self.outbox.append(Broadcast(frozenset(found)))
+
+    def collect(self) -> Iterable[Save]:
+        """The changed records since the last call."""
+        unsaved, self._unsaved = self._unsaved, {}
+        return unsaved.values()
+
+    # -- the channel
+
+    def encode_all(self, dialect: str, now: Instant) -> list[bytes]:
+        return self.encode_some(dialect, frozenset((*self._bodies, *self._removed)), now)
+
+    def encode_some(self, dialect: str, keys: Keys, now: Instant) -> list[bytes]:
+        known = sorted(key for key in keys if isinstance(key, bytes) and self._has(key))
+        return [pack(FORMAT, ([(one, self._bodies.get(one, b"")) for one in known],))] if known else []
+
+    def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
+        """Merge the settings of another host. Raises BadMessage."""
+        message: _Message = unpack(payload, FORMAT, _Message, "settings") or _Message()
+        possible = [one for one in message.entries if len(one[0]) == ID_SIZE and _is_possible(*one)]
+        fresh = {ident for ident, body in possible if self._store(ident, body)}
+        received = {ident for ident, _ in possible if self._has(ident)}
+        return Merged(frozenset(received), frozenset(fresh))
+
+    def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
+        """Ignored: this channel has no messages to single peers."""
+
+    # -- inside
+
+    def _has(self, ident: bytes) -> bool:
+        return ident in self._bodies or ident in self._removed
+
+    def _store(self, ident: bytes, body: bytes) -> bool:
+        """Store an entry, or its removal. Returns whether that was new.
+
+        If somebody gives one id to two entries, the greater one counts on all hosts.
+        """
+        before = self._bodies.get(ident, b"")
+        if ident in self._removed or (body and body <= before):
+            return False
+        if body and not before and len(self._bodies) >= MOST_SETTINGS:
+            return False
+        if not body and ident not in self._bodies and len(self._removed) >= MOST_REMOVED:
+            return False
+        if body:
+            self._bodies[ident] = body
+            self._known.pop(ident, None)
+            if (setting := _decode(body)) is not None:
+                self._known[ident] = setting
+        else:
+            self._removed[ident] = None
+            self._bodies.pop(ident, None)
+            self._known.pop(ident, None)
+        self._unsaved[ident] = Save(KIND, ident.hex(), body)
+        self._sorted = None
+        self.generation += 1
+        return True
+
+
+def _is_possible(ident: bytes, body: bytes) -> bool:
+    """Whether a host can have set this."""
+    if len(body) > _LARGEST:
+        return False
+    try:
+        setting = _decode(body)
+    except BadMessage:
+        return False
+    return not isinstance(setting, Client) or ident == setting.digest(ID_SIZE)
+
+
+@lru_cache(MOST_SETTINGS)  # all arrive again and again, and signatures take long to check
+def _decode(body: bytes) -> Setting | None:
+    """The setting with this encoding; None if only a later version knows it. Raises BadMessage."""
+    if not body:
+        return None
+    try:
+        kind, *_ = msgspec.msgpack.decode(body, type=list[object])
+        if kind not in ("port", "gateway", "client"):
+            return None
+        setting: Setting = msgspec.msgpack.decode(body, type=Setting)
+        check(setting)
+    except (msgspec.MsgspecError, ValueError, RecursionError, UserError) as error:
+        raise BadMessage(f"a setting of all hosts cannot be read: {error}") from None
+    return setting
+
+
+def check(setting: Setting) -> None:
+    """Raise UserError if a setting is not valid."""
+    if isinstance(setting, Client):
+        _check_hosts(setting.hosts)
+        setting.check()
+        return
+    if isinstance(setting, Gateway):
+        _check_gateway(setting)
+    else:
+        _check_port(setting)
+    if setting.network:
+        check_name(setting.network)
+
+
+def _check_gateway(setting: Gateway) -> None:
+    if str(setting.subnet) != setting.prefix:
+        raise UserError("a gateway needs a subnet like 192.168.8.0/24")
+    _check_hosts(setting.hosts)
+    if setting.check:
+        parse_check(setting.check, setting.subnet)
+
+
+def _check_hosts(hosts: Sequence[int]) -> None:
+    if not 0 < len(hosts) <= MOST_HOSTS or not all(map(is_peer, hosts)):
+        raise UserError(f"name 1 to {MOST_HOSTS} hosts as gateways")
+
+
+def _check_port(setting: PublishedPort) -> None:
+    for port in (setting.port, setting.target):
+        if not 0 < port <= _HIGHEST_PORT:
+            raise UserError(f"{port} is not a port: name one from 1 to {_HIGHEST_PORT}")
+    if setting.protocol not in ("tcp", "udp"):
+        raise UserError(f"ports of {setting.protocol!r} cannot be published; only tcp and udp")
+    if not is_hostname(f"{setting.name}."):
+        raise UserError(f"{setting.name!r} is not a name of containers: name one like web")

@@ -1,0 +1,165 @@
+"""Installs the plugin for CNI, and describes the networks for it.
+
+The plugin changes nothing for others. Networks do, so they need the word of a user: Podman 4 uses CNI for all
+its networks if it finds one at its first start, containerd connects containers to the first one, and
+Kubernetes takes it for the network of the cluster.
+"""
+
+import json
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from tulle.networks.network import Network
+from tulle.runtimes.engine_files import Description, EngineFiles, descriptions, names_here, second_name
+
+NETWORKS = ("etc/cni/net.d", "opt/cni/config")
+"""Where runtimes look for networks; the second is Nomad's."""
+PROGRAMS = (
+    "opt/cni/bin",
+    "usr/local/libexec/cni",
+    "usr/local/lib/cni",
+    "usr/libexec/cni",
+    "usr/lib/cni",
+)
+"""Where they look for plugins. All look in the first, unless a distribution has changed that."""
+OF_PACKAGE = PROGRAMS[-1]
+"""Where the package puts the plugin."""
+VERSION = "0.4.0"
+"""The plugin ``portmap`` of Debian 11 and Ubuntu 22.04 knows no later one."""
+
+_ENGINES = ("containerd", "nerdctl", "nomad", "crio")
+_BINARIES = ("usr/bin", "usr/local/bin")
+
+_SHARED = "99-tulle.conflist"
+"""The shared network. containerd and Kubernetes use the first file by name, and should take any other."""
+_ISOLATED = "99-tulle_{}.conflist"
+"""An isolated network, sorted behind the shared one."""
+_FORMER = "99-tulle-{}.conflist"
+"""The same in version 0.5.0, where it came first."""
+
+
+class CniFiles:
+    """``shared`` is the name of the shared network. ``wanted``: whether there are networks for CNI; None:
+    only if an earlier version has installed them."""
+
+    def __init__(self, files: EngineFiles, shared: str, wanted: bool | None) -> None:
+        self._files = files
+        self._shared = shared
+        self._wanted = wanted
+        self.renamed: dict[str, str] = {}
+        """The names here of networks that have another one on all hosts, by that."""
+
+    @property
+    def is_used(self) -> bool:
+        """Whether an engine has left its directory."""
+        return any(self._files.directories(NETWORKS))
+
+    @property
+    def has_engine(self) -> bool:
+        """Whether there is an engine that uses CNI. Docker has a containerd for itself."""
+        there = {
+            name
+            for name in (*_ENGINES, "dockerd")
+            for one in _BINARIES
+            if self._files.exists(f"{one}/{name}")
+        }
+        return self.is_used or bool(there - ({"containerd", "dockerd"} if "dockerd" in there else set()))
+
+    @property
+    def lacking(self) -> list[str]:
+        """The directories where a service could not install the plugin, because they are new."""
+        there = [one for one in self._files.directories(PROGRAMS) if not (one / "tulle").exists()]
+        return [str(one) for one in there if self.has_networks]
+
+    @property
+    def has_networks(self) -> bool:
+        """Whether the networks are there."""
+        return any((path / _SHARED).exists() for path in self._files.directories(NETWORKS))
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether the networks should be there."""
+        return self.has_networks if self._wanted is None else self._wanted
+
+    def install(self, program: bytes) -> None:
+        """Install the plugin wherever engines look."""
+        if not (self.is_used or self.is_wanted):
+            return
+        first, *others = (self._files.root / one for one in PROGRAMS)
+        there = [one for one in others if one.is_dir()]
+        for directory in (first, *there):
+            self._files.change(directory / "tulle", program, 0o755)
+        links = {path.name for path in self._links()}
+        if {path.name for path in first.glob("*")} <= {"tulle", *links}:
+            # nerdctl uses only the first directory that exists, and this one exists because of tulle.
+            elsewhere = {path.name: path for one in reversed(there) for path in one.glob("[!.]*")}
+            for name in (links | elsewhere.keys()) - {"tulle"}:
+                self._files.change(first / name, elsewhere.get(name))
+
+    def _links(self) -> list[Path]:
+        """The links to plugins in other directories."""
+        first, *others = (self._files.root / one for one in PROGRAMS)
+        return [path for path in first.glob("*") if path.is_symlink() and path.readlink().parent in others]
+
+    def remove(self, is_packaged: bool) -> None:
+        """Remove everything, but not what belongs to the package."""
+        self._describe(None)
+        for directory in self._files.directories(PROGRAMS):
+            if not (is_packaged and directory == self._files.root / OF_PACKAGE):
+                self._files.change(directory / "tulle", None)
+        for link in self._links():
+            self._files.change(link, None)
+        first = self._files.root / PROGRAMS[0]
+        with suppress(OSError):  # there are other plugins, or no directory
+            first.rmdir()
+            first.parent.rmdir()
+
+    def update(self, networks: Iterable[Network]) -> None:
+        """Describe these and the shared network, if they are wanted."""
+        self._describe(networks if self.is_wanted else None)
+
+    def _describe(self, networks: Iterable[Network] | None) -> None:
+        directories = set(self._files.directories(NETWORKS))
+        there = {path: one for place in directories for path, one in descriptions(place, "conflist", "conf")}
+        ours = {path: one["name"] for path, one in there.items() if self._is_ours(path, one)}
+        wanted = {}
+        if networks is not None:
+            maps_ports = any(self._files.exists(f"{one}/portmap") for one in PROGRAMS)
+            wanted[_SHARED] = conflist(self._shared, "", maps_ports)
+            others = {one["name"] for path, one in there.items() if path not in ours}
+            names = names_here(networks, self._shared, others, ours.values())
+            self.renamed = {one.name: name for name, one in names.items() if name != one.name}
+            for name, one in names.items():
+                described = conflist(name, one.name, maps_ports and not one.internal)
+                wanted[_ISOLATED.format(one.name)] = described
+            directories.add(self._files.root / NETWORKS[0])
+        for path in ours:
+            if path.name not in wanted:
+                self._files.change(path, None)
+        for directory in directories:
+            for file, text in wanted.items():
+                self._files.change(directory / file, text)
+
+    def _is_ours(self, path: Path, described: Description) -> bool:
+        """Whether tulle wrote this description, and not a user who changed a copy."""
+        with suppress(LookupError, TypeError, AttributeError):
+            name, network = described["name"], described["plugins"][0].get("network")
+            if network:
+                files = _ISOLATED.format(network), _FORMER.format(network)
+                return path.name in files and name in (network, second_name(network, self._shared))
+        return path.name == _SHARED
+
+
+def conflist(name: str, isolated: str, maps_ports: bool) -> str:
+    """The description of a network. ``isolated`` is empty for the shared one."""
+    capabilities = {"ips": True, "mac": True, "aliases": True}
+    ours: dict[str, Any] = {"type": "tulle", "capabilities": capabilities}
+    plugins = [ours]
+    if isolated:
+        ours["network"] = isolated
+    if maps_ports:
+        capabilities["portMappings"] = True
+        plugins.append({"type": "portmap", "capabilities": {"portMappings": True}})
+    return json.dumps({"cniVersion": VERSION, "name": name, "plugins": plugins}, indent=2) + "\n"

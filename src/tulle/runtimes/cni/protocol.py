@@ -1,0 +1,219 @@
+"""Translates the calls of CNI runtimes (specification 0.3 to 1.1).
+
+A call is the environment and the standard input of the plugin; the answer is its standard output.
+"""
+
+import re
+from collections.abc import Mapping
+from dataclasses import replace
+from hashlib import sha256
+from typing import Any
+
+import msgspec
+
+from tulle.errors import UserError
+from tulle.networks.container_reference import parse_container
+from tulle.networks.endpoints import CNI, COPY, Endpoint
+from tulle.runtimes.connecting import Connecting, ConnectRequest
+from tulle.runtimes.engine_files import second_name
+
+VERSIONS = ("0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0")
+"""The versions that ``host/programs/plugin.c`` names, too."""
+
+WRONG_VERSION, WRONG_ENVIRONMENT, UNREADABLE, WRONG_CONFIGURATION, TRY_AGAIN = 1, 4, 6, 7, 11
+"""Error codes of CNI."""
+FAILED, MISSING = 100, 101
+"""Error codes of this plugin: the request failed; CHECK found a difference."""
+
+_EVERYTHING = {4: "0.0.0.0/0", 6: "::/0"}
+_NAMELESS = re.compile(r"(.*-)?[0-9a-f]{12,64}\Z")
+"""Ids of containers that are not names."""
+
+
+class RuntimeConfig(msgspec.Struct, rename="camel"):
+    """What the runtime passes because the configuration names the capability."""
+
+    ips: list[str] = []
+    mac: str = ""
+    aliases: dict[str, list[str]] = {}
+    port_mappings: list[Any] = []
+
+
+class Attachment(msgspec.Struct):
+    """A container that the runtime still has."""
+
+    container: str = msgspec.field(name="containerID", default="")
+    interface: str = msgspec.field(name="ifname", default="")
+
+
+class Configuration(msgspec.Struct):
+    """The configuration of the plugin. ``network``: the name of an isolated network; None: the shared one.
+    ``allow``: the rules of its containers."""
+
+    version: str = msgspec.field(name="cniVersion", default="1.0.0")
+    name: str = ""
+    network: str | None = None
+    allow: str | None = None
+    runtime: RuntimeConfig = msgspec.field(name="runtimeConfig", default_factory=RuntimeConfig)
+    previous: dict[str, Any] | None = msgspec.field(name="prevResult", default=None)
+    valid: list[Attachment] | None = msgspec.field(name="cni.dev/valid-attachments", default=None)
+
+
+class CniError(Exception):
+    """An error with its code in CNI."""
+
+    def __init__(self, code: int, text: str) -> None:
+        super().__init__(text)
+        self.code = code
+
+
+class Cni:
+    """Answers calls. ``shared`` is the name of the shared network in CNI."""
+
+    def __init__(self, connecting: Connecting, shared: str) -> None:
+        self._connecting = connecting
+        self._shared = shared
+
+    async def call(self, environment: Mapping[str, str], text: bytes) -> tuple[bool, bytes]:
+        """Whether the call succeeded, and what the plugin prints."""
+        version = VERSIONS[-1]
+        try:
+            configuration = parse(text)
+            version = configuration.version
+            result = await self._answer(environment, configuration)
+        except CniError as error:
+            return False, _error(version, error.code, str(error))
+        except UserError as error:
+            return False, _error(version, TRY_AGAIN if error.status == 503 else FAILED, str(error))
+        return True, b"" if result is None else msgspec.json.encode(result)
+
+    async def _answer(self, environment: Mapping[str, str], asked: Configuration) -> dict[str, Any] | None:
+        command, namespace = environment.get("CNI_COMMAND", ""), environment.get("CNI_NETNS", "")
+        if command in ("ADD", "CHECK"):
+            for name in ("CNI_CONTAINERID", "CNI_NETNS", "CNI_IFNAME"):
+                if not environment.get(name):
+                    raise CniError(WRONG_ENVIRONMENT, f"{command} needs {name}")
+        match command:
+            case "ADD":
+                request = connect_request(environment, asked)
+                request = replace(request, attachment=f"{request.attachment}{self._copy(asked)}")
+                endpoint = await self._connecting.connect(request)
+                return result(endpoint, namespace, asked, self._connecting.gateways(endpoint.network))
+            case "DEL":  # also without a namespace, and after an ADD that failed
+                ident, interface = environment.get("CNI_CONTAINERID", ""), environment.get("CNI_IFNAME", "")
+                place = (f"{ident}{self._copy(asked)}", interface)
+                await self._connecting.disconnect_if(CNI, asked.network, place.__eq__)
+            case "CHECK":
+                await self._check(namespace, environment["CNI_IFNAME"], asked)
+            case "GC":
+                if asked.valid is not None:
+                    copy = self._copy(asked)
+                    valid = {(f"{one.container}{copy}", one.interface) for one in asked.valid}
+                    await self._connecting.disconnect_if(
+                        CNI, asked.network, lambda place: place not in valid and _copy_of(place[0]) == copy
+                    )
+            case "STATUS":
+                if asked.network:
+                    self._connecting.networks.get(asked.network)
+            case _:
+                raise CniError(WRONG_ENVIRONMENT, f"CNI_COMMAND {command[:20]!r} is not known")
+        return None
+
+    def _copy(self, asked: Configuration) -> str:
+        """What tells containers on a user's copy of a network from those on the network itself."""
+        name = asked.network or self._shared
+        if asked.name in (name, second_name(name, self._shared)):
+            return ""
+        return f"{COPY}{sha256(asked.name.encode()).hexdigest()[:12]}"  # a name can be long, and have spaces
+
+    async def _check(self, namespace: str, interface: str, asked: Configuration) -> None:
+        endpoint = self._connecting.find(namespace, asked.network)
+        if endpoint is None or endpoint.interface != interface:
+            raise CniError(MISSING, f"the container has no interface {interface} on this network")
+        try:
+            inside = await self._connecting.addresses_inside(endpoint)
+        except OSError as error:
+            raise CniError(MISSING, f"the interface {interface} is gone: {error.strerror}") from None
+        if missing := [one for one in endpoint.addresses if one not in inside]:
+            raise CniError(MISSING, f"the container lacks its address {missing[0]}")
+        previous = {str(one.get("address")) for one in (asked.previous or {}).get("ips", [])}
+        if previous and not previous & set(map(str, endpoint.addresses)):
+            raise CniError(MISSING, f"the container has {endpoint.addresses[0]}, not {min(previous)}")
+
+
+def connect_request(environment: Mapping[str, str], asked: Configuration) -> ConnectRequest:
+    """The container that ADD describes."""
+    pairs = [one.partition("=") for one in environment.get("CNI_ARGS", "").split(";")]
+    given = {key: value for key, _, value in pairs if value}
+    ident = environment.get("CNI_CONTAINERID", "")
+    name = given.get("K8S_POD_NAME") or given.get("NOMAD_GROUP_NAME") or ident
+    aliases = [alias for names in asked.runtime.aliases.values() for alias in names]
+    names = [one for one in (name, *aliases) if not (_NAMELESS.match(one) and one in ident)]
+    return ConnectRequest(
+        container=parse_container(environment["CNI_NETNS"]),
+        engine=CNI,
+        interface=environment["CNI_IFNAME"],
+        network=asked.network,
+        attachment=ident,
+        names=tuple(dict.fromkeys(filter(None, names))),
+        addresses=tuple(asked.runtime.ips or filter(None, [given.get("IP")])),
+        mac=asked.runtime.mac or given.get("MAC", ""),
+        publishes=bool(asked.runtime.port_mappings),
+        allow=given.get("TULLE_ALLOW", asked.allow),
+    )
+
+
+def result(
+    endpoint: Endpoint, namespace: str, asked: Configuration, gateways: Mapping[int, str]
+) -> dict[str, Any]:
+    """The answer to ADD, added to that of earlier plugins of the chain. ``gateways``: by IP version."""
+    before = asked.previous or {}
+    there = before.get("interfaces", [])
+    made = [{"name": endpoint.interface, "mac": endpoint.mac, "sandbox": namespace}, {"name": endpoint.port}]
+    ips, routes = [], {}
+    for one in (*endpoint.addresses, *endpoint.ipv6_addresses):
+        ip = {"address": str(one), "interface": len(there)}
+        if asked.version.startswith("0."):
+            ip["version"] = str(one.version)
+        if one.version in gateways and not endpoint.network.internal:
+            ip["gateway"] = gateways[one.version]
+            routes[one.version] = {"dst": _EVERYTHING[one.version], "gw": gateways[one.version]}
+        ips.append(ip)
+    return {
+        **before,
+        "cniVersion": asked.version,
+        "interfaces": [*there, *made],
+        "ips": [*before.get("ips", []), *ips],
+        "routes": [*before.get("routes", []), *routes.values()],
+    }
+
+
+def _copy_of(attachment: str) -> str:
+    _, mark, name = attachment.partition(COPY)
+    return mark + name
+
+
+def parse(text: bytes) -> Configuration:
+    """Read the configuration of a call. Raises CniError."""
+    try:
+        configuration = msgspec.convert(_without_null(msgspec.json.decode(text)), Configuration)
+    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+        raise CniError(UNREADABLE, f"the network configuration cannot be read: {error}") from None
+    configuration.network = configuration.network or None  # an empty name, as some templates write it
+    if configuration.version not in VERSIONS:
+        supported = ", ".join(VERSIONS)
+        raise CniError(
+            WRONG_VERSION, f"cniVersion {configuration.version[:20]} is not supported; use one of {supported}"
+        )
+    return configuration
+
+
+def _without_null(value: Any) -> Any:
+    """The value without empty fields: runtimes in Go write null for an empty list."""
+    if isinstance(value, dict):
+        return {key: _without_null(one) for key, one in value.items() if one is not None}
+    return [_without_null(one) for one in value] if isinstance(value, list) else value
+
+
+def _error(version: str, code: int, text: str) -> bytes:
+    return msgspec.json.encode({"cniVersion": version, "code": code, "msg": f"tulle: {text}"})

@@ -1,0 +1,136 @@
+"""Follows the events of a Docker engine over its restarts.
+
+Listeners use an event as a hint and ask the engine for the current state. So lost and repeated events do no
+harm. After each gap, listeners get a list of all containers.
+"""
+
+import asyncio
+import logging
+import os
+from collections.abc import Sequence
+from typing import Protocol
+
+from tulle.errors import Kind, UserError
+from tulle.host.checks import Check
+from tulle.host.tasks import Tasks, log_error
+from tulle.runtimes.docker.client import DockerClient, EngineRefused, EngineUnreachable, Event, Summary
+
+log = logging.getLogger(__name__)
+
+ACTIONS = ("start", "die", "create", "destroy", "prune", "rename", "connect", "health_status")
+"""The actions on containers and networks that are requested from the engine."""
+
+FIRST_PAUSE, LONGEST_PAUSE = 0.1, 2.0
+"""Seconds between attempts to reach the engine; the pause doubles each time."""
+
+
+CHECK_INTERVAL, PATIENCE = 20.0, 20.0
+"""Seconds between checks whether the engine still answers, and for its answer on a busy machine."""
+
+
+class Listener(Protocol):
+    """Receives events. Both methods are called in the event loop and must return soon."""
+
+    def on_event(self, event: Event) -> None:
+        """One of ACTIONS on a container or a network."""
+
+    def on_resync(self, containers: Sequence[Summary]) -> None:
+        """Called at the start and after a gap, with all containers."""
+
+
+class Watch:
+    """Follows an engine. ``start`` returns at once, whether the engine runs or not."""
+
+    def __init__(self, engine: DockerClient) -> None:
+        self._engine = engine
+        self._listeners: list[Listener] = []
+        self._tasks = Tasks()
+        self._newest: int | None = None
+        self._pause = FIRST_PAUSE
+        self._failure: UserError | None = None
+        """Why there is no connection, as it was logged."""
+        self._silence: UserError | None = None
+        """The error if the engine still has our connection, but does not answer."""
+        self.connected = False
+        """Whether events are being received."""
+
+    def add(self, listener: Listener) -> None:
+        """Add a listener. Call this before ``start``."""
+        self._listeners.append(listener)
+
+    async def start(self) -> None:
+        """Start connecting to the engine."""
+        self._tasks.spawn(self._follow_for_ever())
+        answers = Check("the state of Docker", self._check_answers, CHECK_INTERVAL)
+        self._tasks.spawn(answers.run(at_once=False))
+
+    async def stop(self) -> None:
+        """Stop receiving events."""
+        await self._tasks.stop()
+
+    async def _follow_for_ever(self) -> None:
+        while True:
+            if self._failure is None or self._is_there():
+                await self._try_to_follow()
+            await asyncio.sleep(self._pause)
+            self._pause = min(self._pause * 2, LONGEST_PAUSE)
+
+    async def _try_to_follow(self) -> None:
+        try:
+            await self._follow()
+        except (EngineUnreachable, EngineRefused) as error:
+            if self.connected:
+                log.warning("lost the connection: %s", error)
+                self._pause = FIRST_PAUSE
+            elif str(error) != str(self._failure):
+                log.info("%s", error)
+            self._failure, self.connected = error, False
+        except Exception as error:
+            log_error("events of Docker are not received, and this is tried again", error)
+            self.connected = False
+
+    @property
+    def problem(self) -> str:
+        """Why the engine does not answer; empty if it does, or was not contacted yet."""
+        return str(self._error or "")
+
+    @property
+    def hangs(self) -> bool:
+        """Whether the engine accepts connections, but does not answer."""
+        return self._error is not None and self._error.kind is Kind.SILENT
+
+    @property
+    def _error(self) -> UserError | None:
+        return self._silence if self.connected else self._failure
+
+    async def _check_answers(self) -> None:
+        """Notice an engine that hangs. Its events will continue if it recovers, so they are still awaited."""
+        if not self.connected:
+            return
+        try:
+            await self._engine.request("GET", "/containers/json", query={"limit": "1"}, timeout=PATIENCE)
+        except (EngineUnreachable, EngineRefused) as error:
+            if self._silence is None:
+                log.warning("%s", error)
+            self._silence = error
+        else:
+            self._silence = None
+
+    def _is_there(self) -> bool:
+        """Whether the socket exists. This check is much cheaper than a connection."""
+        return os.path.exists(self._engine.socket)
+
+    async def _follow(self) -> None:
+        """Receive events until the engine ends. The containers are listed after the events begin, so no
+        change is missed."""
+        wanted = {"type": ["container", "network"], "event": ACTIONS}
+        async with self._engine.events(wanted, self._newest) as events:
+            containers = await self._engine.containers()
+            log.info("connected to Docker, which has %d containers", len(containers))
+            self.connected = True
+            for listener in self._listeners:
+                listener.on_resync(containers)
+            async for event in events:
+                self._newest = max(event.time, self._newest or 0)
+                for listener in self._listeners:
+                    listener.on_event(event)

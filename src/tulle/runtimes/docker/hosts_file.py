@@ -1,0 +1,69 @@
+"""Changes a container's hosts file so that its own name has its tulle address.
+
+Docker writes the file whenever the container starts, and mounts it as a file, so it is changed in place.
+"""
+
+import logging
+from collections.abc import Sequence
+from ipaddress import IPv4Interface
+from pathlib import Path
+
+from tulle.core.containers.attachments import Attachment
+from tulle.runtimes.docker.client import Inspected
+
+log = logging.getLogger(__name__)
+
+
+def rewritten_hosts(
+    text: str, names: Sequence[str], addresses: Sequence[IPv4Interface], short: str = ""
+) -> str:
+    """A hosts file in which ``names`` (of the container, the full one first) have only ``addresses``.
+
+    ``short`` is a further name of the container, which others may have, too, for example by ``--add-host``.
+    """
+    kept = [line for line in text.splitlines() if not _is_entry_of(line, names)]
+    written = " ".join(dict.fromkeys(filter(None, [*names, short])))
+    own = [f"{address.ip}\t{written}" for address in addresses]
+    return "\n".join([*kept, *own]) + "\n"
+
+
+def rewrite_hosts(
+    path: Path, names: Sequence[str], addresses: Sequence[IPv4Interface], short: str = ""
+) -> None:
+    """Change the file at ``path``. Raises OSError."""
+    with path.open("r+", encoding="utf-8", errors="surrogateescape") as file:
+        text = rewritten_hosts(file.read(), names, addresses, short)
+        file.seek(0)
+        file.write(text)
+        file.truncate()
+
+
+def rewrite_own_names(
+    found: Inspected, addresses: Sequence[IPv4Interface], registered: str | None = None
+) -> None:
+    """Give the names of a container its tulle addresses: the one ``registered`` in DNS, and its host name.
+
+    The full and the short host name stay, as Docker writes both. Raises OSError.
+    """
+    host, domain = found.config.hostname, found.config.domainname
+    full = f"{host}.{domain}" if host and domain else None
+    names = list(dict.fromkeys(name.rstrip(".") for name in (registered, full, host) if name))
+    if names:
+        rewrite_hosts(Path(found.hosts_path), names, addresses, short=host.partition(".")[0])
+
+
+def write_attached_hosts(found: Inspected, record: Attachment) -> None:
+    """Write the entries that a container should have. A failure is logged."""
+    try:
+        if record.rewrite_hosts and found.hosts_path:
+            rewrite_own_names(found, record.addresses, record.hostname or next(iter(record.names), None))
+        for name, address in record.extra_hosts:
+            rewrite_hosts(Path(found.hosts_path), [name], [IPv4Interface(address)])
+    except OSError as error:
+        log.warning("%s: its hosts file could not be rewritten: %s", found.id[:12], error)
+
+
+def _is_entry_of(line: str, names: Sequence[str]) -> bool:
+    """Whether a line has an IPv4 address of one of the names. Loopback addresses do not count."""
+    address, *given = line.partition("#")[0].split() or [""]
+    return "." in address and not address.startswith("127.") and not set(given).isdisjoint(names)

@@ -1,0 +1,127 @@
+"""Finds a Docker container by name or id."""
+
+import logging
+from collections.abc import Callable, Iterable
+
+from tulle.errors import UserError
+from tulle.host.containers import naming
+from tulle.networks.container_reference import ContainerRef
+from tulle.networks.endpoints import Container
+from tulle.runtimes.docker.client import DockerClient, EngineRefused, EngineUnreachable, Inspected
+from tulle.runtimes.docker.dns_names import own_name
+
+log = logging.getLogger(__name__)
+
+
+class Finder:
+    """Queries the engine. ``known`` returns the ids that the daemon knows, also while the engine is down."""
+
+    def __init__(self, engine: DockerClient, domain: str, known: Callable[[], Iterable[str]]) -> None:
+        self._known = known
+        self._engine = engine
+        self._domain = domain
+
+    async def inspect(self, text: str) -> Inspected | None:
+        """A container by id, beginning of an id, or name; None when there is none. Raises UserError."""
+        try:
+            return await self._engine.inspect(text)
+        except EngineRefused as error:
+            if error.status == 404:
+                return None
+            raise
+
+    async def has(self, text: str) -> bool:
+        """Whether Docker answers, and has a container called so."""
+        try:
+            return await self.inspect(text) is not None
+        except EngineUnreachable:
+            return False
+
+    async def identify(self, text: str) -> str:
+        """The full id, from the engine or from ``known``. Raises UserError."""
+        unreachable = None
+        try:
+            found = await self.inspect(text)
+            if found is not None:
+                return found.id
+        except EngineUnreachable as error:
+            unreachable = error
+        matching = [container_id for container_id in self._known() if container_id.startswith(text)]
+        if len(matching) == 1:
+            return matching[0]
+        raise unreachable or no_such(text)
+
+    async def runs(self, container_id: str) -> bool:
+        """Whether a container runs; True while the engine does not answer."""
+        try:
+            found = await self.inspect(container_id)
+        except UserError:
+            return True
+        return found is not None and found.state.pid != 0
+
+    async def network_of(self, text: str) -> str | None:
+        """The id of the container whose network this one uses, mostly its own; None if there is no such
+        container. Raises UserError if it does not run, or uses the host's network."""
+        try:
+            found = await self.inspect(text)
+            if found is None:
+                return None
+            mode, _, other = found.host_config.network_mode.partition(":")
+            return await self.network_of(other) if mode == "container" else self.reference(found, text).id
+        except EngineUnreachable:
+            return None
+
+    async def default_name(self, container_id: str) -> str:
+        """The default name of a container. Raises UserError."""
+        found = await self.inspect(container_id)
+        if found is None:
+            raise no_such(container_id[:12])
+        return self.name_of(found)
+
+    async def running(self, text: str) -> ContainerRef:
+        """A running container with its own network namespace. Raises UserError for all others."""
+        found = await self.inspect(text)
+        if found is None:
+            raise no_such(text)
+        return self.reference(found, text)
+
+    def reference(self, found: Inspected, text: str = "") -> ContainerRef:
+        """The reference to a container. Raises UserError if it cannot be attached."""
+        shown = text or found.id[:12]
+        if not found.state.pid:
+            raise UserError(f"{shown} does not run; start it first, as it has no network before that", 409)
+        mode, _, other = found.host_config.network_mode.partition(":")
+        if mode == "host":
+            raise UserError(f"{shown} uses this host's own network (--net=host); use expose to join the host")
+        if mode == "container":
+            raise UserError(f"{shown} uses the network of another container; attach that one: {other[:12]}")
+        return ContainerRef(found.id, f"/proc/{found.state.pid}/ns/net", self.name_of(found))
+
+    def name_of(self, found: Inspected) -> str:
+        """The container's default name in our domain.
+
+        An invalid name is returned as it is; registering it gives the error message.
+        """
+        try:
+            return own_name(found, self._domain)
+        except UserError:
+            return found.name.removeprefix("/")
+
+    async def namespace_of(self, found: Inspected) -> Container | None:
+        """The network namespace of a running container; None if it has ended.
+
+        Process ids are reused, so the container is checked again afterwards.
+        """
+        try:
+            there = await naming.find_container(f"pid:{found.state.pid}", found.id)
+        except UserError as error:
+            if not naming.means_gone(error):
+                raise
+            return None
+        again = await self.inspect(found.id)
+        return there if again is not None and again.state.same_run(found.state) else None
+
+
+def no_such(text: str) -> UserError:
+    """The error for a container that Docker does not know."""
+    return UserError(f"Docker has no container {text!r}; `docker ps -a` lists all", 404)

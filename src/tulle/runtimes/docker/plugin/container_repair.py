@@ -1,0 +1,147 @@
+"""Repairs containers that stopped, or have lost their interface, because tulle or a network was missing.
+
+Docker stores the networks of a container by id. A network that was deleted and created again has another id,
+and the container cannot start. At boot, Docker tries to start a container once: if tulle did not run, the
+container stays stopped, whatever its restart policy is. Docker does not notice if an interface was removed,
+for example by `tulle reset`.
+"""
+
+import asyncio
+import logging
+import re
+import time
+from collections.abc import Mapping
+from typing import Any
+
+from tulle.errors import UserError
+from tulle.networks.endpoints import Endpoints
+from tulle.runtimes.docker.client import DockerClient, EngineRefused, Inspected, Summary
+from tulle.runtimes.docker.plugin.engine_networks import inspect_network
+from tulle.runtimes.docker.plugin.network_driver import port_of
+from tulle.runtimes.docker.plugin.responder import NOT_READY
+
+log = logging.getLogger(__name__)
+
+PARALLEL = 8
+"""Containers that are started at the same time."""
+
+START_TIMEOUT = 60.0
+"""Seconds for the start of a container."""
+
+ENDING = 2.0
+"""Seconds for which a container without its interface may be ending."""
+
+_FORMER = "tulle is not running on this host; start it with"
+"""What responders of version 0.5 and earlier say without a code. They run until the host restarts."""
+
+_KEPT = ("IPAMConfig", "Links", "Aliases", "DriverOpts", "GwPriority")
+"""A user's settings for a container on a network."""
+
+
+class ContainerRepair:
+    """Repairs them for the networks of one driver."""
+
+    def __init__(self, engine: DockerClient, driver: str, endpoints: Endpoints) -> None:
+        self._engine = engine
+        self._endpoints = endpoints
+        self._removed: dict[str, float] = {}
+        """Since when each port has been without its interface, on the monotonic clock."""
+        self._is_first = True
+        self._caused_by_us = re.compile(
+            rf'{re.escape(NOT_READY)}|{_FORMER}|plugin "{re.escape(driver)}" not found'
+            rf"|{re.escape(driver)}\.sock\b|network [0-9a-f]{{64}} not found"
+        )
+
+    async def settle(self, networks: Mapping[str, str]) -> bool:
+        """Give each container its connections, and start those that failed without tulle.
+
+        ``networks`` are the ids of our networks by name. Returns whether to repeat this soon: a container may
+        be ending, or wait for its restart policy. Docker does not change that one, and stops it at the next
+        attempt. Raises EngineUnreachable.
+        """
+        containers, ours, now = await self._engine.containers(), set(networks.values()), time.monotonic()
+        removed = [one.port for one in self._endpoints if one.engine.moves_interface and not one.index]
+        self._removed = {port: self._removed.get(port, now) for port in removed}
+        remains, stopped = bool(removed), {}
+        for one in containers:
+            for name, place in one.networks.items():
+                is_replaced = name in networks and place.network_id not in ("", networks[name])
+                if one.state in ("created", "exited") and (name in networks or place.network_id in ours):
+                    stopped[one.id] = one
+                    if is_replaced and await inspect_network(self._engine, place.network_id) is None:
+                        await self._connect_again(one, name)
+                elif one.alive and place.network_id in ours and self._is_lost(place.endpoint):
+                    await self._connect_again(one, name, leave=True)
+                remains |= is_replaced and one.state == "restarting"
+        self._is_first = False
+        limit = asyncio.Semaphore(PARALLEL)
+        await asyncio.gather(*(self._start(one, limit) for one in stopped.values()))
+        return remains
+
+    def _is_lost(self, endpoint_id: str) -> bool:
+        """Whether the interface of an endpoint was removed, and not by Docker."""
+        if not endpoint_id:
+            return False
+        port = port_of(endpoint_id)
+        if self._endpoints.at(port) is None:
+            return self._is_first  # while no daemon ran; otherwise Docker is disconnecting the container
+        return port in self._removed and time.monotonic() >= self._removed[port] + ENDING
+
+    async def readdress(self, port: str) -> str:
+        """Connect the running container at this port again, so that it gets another address. Returns that.
+
+        An address that a user chose is given up. Raises UserError.
+        """
+        for one in await self._engine.containers():
+            for name, place in one.networks.items():
+                if one.alive and place.endpoint and port_of(place.endpoint) == port:
+                    await self._connect_again(one, name, leave=True, same_address=False)
+                    found = (await self._engine.inspect(one.id)).network_settings.networks or {}
+                    if name in found and found[name].address:
+                        return found[name].address
+                    raise UserError(f"run `docker network connect {name} {one.name}`")
+        raise UserError("Docker does not know the container")
+
+    async def _connect_again(
+        self, container: Summary, network: str, leave: bool = False, same_address: bool = True
+    ) -> None:
+        """Connect a container to the network that has this name now, with the same settings.
+
+        ``leave``: disconnect it first, because Docker counts it as connected. ``same_address``: also with the
+        address that a user chose.
+        """
+        kept = _KEPT if same_address else _KEPT[1:]
+        try:
+            found = await self._engine.get(f"/containers/{container.id}/json", dict[str, Any])
+            settings = (found["NetworkSettings"].get("Networks") or {}).get(network, {})
+            body = {"Container": container.id, "EndpointConfig": {key: settings.get(key) for key in kept}}
+            if leave:
+                leaving = {"Container": container.id, "Force": True}
+                await self._engine.request("POST", f"/networks/{network}/disconnect", body=leaving)
+            await self._engine.request("POST", f"/networks/{network}/connect", body=body)
+        except EngineRefused as error:
+            log.warning("%s cannot be connected to the network %s again: %s", container.name, network, error)
+        else:
+            log.info("connected %s to the network %s again", container.name, network)
+
+    async def _start(self, container: Summary, limit: asyncio.Semaphore) -> None:
+        """Start a container if Docker failed to do so because tulle did not run."""
+        async with limit:
+            try:
+                if not self._should_run(await self._engine.inspect(container.id)):
+                    return
+                await self._engine.request("POST", f"/containers/{container.id}/start", timeout=START_TIMEOUT)
+            except EngineRefused as error:
+                log.warning("%s cannot be started: %s", container.name, error)
+            else:
+                log.info("started %s, which Docker could not start without tulle", container.name)
+
+    def _should_run(self, found: Inspected) -> bool:
+        ran_before = not found.state.started_at.startswith("0001-")
+        by_itself = found.host_config.restart_policy.name not in ("", "no")
+        return (
+            ran_before
+            and by_itself
+            and not found.state.running
+            and self._caused_by_us.search(found.state.error) is not None
+        )

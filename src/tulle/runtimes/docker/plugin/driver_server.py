@@ -1,0 +1,134 @@
+"""Serves Docker's network and IPAM drivers over HTTP, for the normal and the managed plugin."""
+
+import logging
+import socket
+from collections.abc import Awaitable, Callable, Mapping
+from http import HTTPStatus
+from typing import Any
+
+import msgspec
+from aiohttp import web
+
+from tulle.api.http_listener import HttpListener
+from tulle.errors import StorageError, UserError
+from tulle.runtimes.docker.plugin import plugin_messages
+from tulle.runtimes.docker.plugin.ipam_driver import Ipam
+from tulle.runtimes.docker.plugin.network_driver import Driver
+from tulle.runtimes.docker.plugin.plugin_messages import (
+    AddressRelease,
+    AddressRequest,
+    EndpointReference,
+    EndpointRequest,
+    Ignored,
+    NetworkAllocation,
+    NetworkCreation,
+    NetworkRemoval,
+    PoolRequest,
+)
+from tulle.runtimes.docker.plugin.responder import NOT_READY
+from tulle.runtimes.docker.plugin.swarm_networks import SwarmNetworks
+
+log = logging.getLogger(__name__)
+
+Answer = dict[str, Any]
+Handler = Callable[[Any], Awaitable[Answer]]
+Call = tuple[type[msgspec.Struct], Handler]
+
+CONTENT_TYPE = "application/vnd.docker.plugins.v1.1+json"
+LARGEST_BODY = 1 << 20
+IMPLEMENTS = {"Implements": ["NetworkDriver", "IpamDriver"]}
+
+
+class DriverServer:
+    """The drivers of one plugin."""
+
+    def __init__(self, driver: Driver) -> None:
+        self._calls = dict(calls(driver, driver.ipam))
+        if isinstance(driver.isolated, SwarmNetworks):
+            self._calls["NetworkDriver.AllocateNetwork"] = (NetworkAllocation, driver.isolated.allocate)
+        self._http: HttpListener | None = None
+
+    async def listen(self, listener: socket.socket) -> None:
+        """Answer requests on this socket instead of an earlier one."""
+        if self._http is not None:
+            await self._http.move_to(listener)
+            return
+        self._http = HttpListener(make_app(self._calls), listener, "Docker's requests")
+        await self._http.start()
+
+    async def close(self) -> None:
+        """Answer no more, and finish the requests that have begun."""
+        if self._http is not None:
+            await self._http.stop()
+
+
+def calls(driver: Driver, ipam: Ipam) -> Mapping[str, Call]:
+    """All calls of Docker with their handlers."""
+    network: dict[str, Call] = {
+        "GetCapabilities": (Ignored, lambda _: driver.capabilities()),
+        "CreateNetwork": (NetworkCreation, driver.create_network),
+        "DeleteNetwork": (NetworkRemoval, driver.delete_network),
+        "CreateEndpoint": (EndpointRequest, driver.create_endpoint),
+        "DeleteEndpoint": (EndpointReference, driver.delete_endpoint),
+        "EndpointOperInfo": (EndpointReference, driver.endpoint_info),
+        "Join": (EndpointReference, driver.join),
+        "Leave": (EndpointReference, driver.leave),
+        **dict.fromkeys(_IGNORED, (Ignored, driver.ignore)),
+    }
+    addresses: dict[str, Call] = {
+        "GetCapabilities": (Ignored, lambda _: ipam.capabilities()),
+        "GetDefaultAddressSpaces": (Ignored, lambda _: ipam.default_spaces()),
+        "RequestPool": (PoolRequest, ipam.request_pool),
+        "ReleasePool": (Ignored, driver.ignore),
+        "RequestAddress": (AddressRequest, ipam.request_address),
+        "ReleaseAddress": (AddressRelease, ipam.release_address),
+    }
+    return {
+        **{f"NetworkDriver.{name}": call for name, call in network.items()},
+        **{f"IpamDriver.{name}": call for name, call in addresses.items()},
+    }
+
+
+_IGNORED = (
+    "DiscoverNew",
+    "DiscoverDelete",
+    "ProgramExternalConnectivity",
+    "RevokeExternalConnectivity",
+    "AllocateNetwork",
+    "FreeNetwork",
+)
+"""Notifications about other nodes of a swarm, published ports, and networks that are not on this host yet."""
+
+
+def make_app(table: Mapping[str, Call]) -> web.Application:
+    """The HTTP application for Docker's requests."""
+    app = web.Application(client_max_size=LARGEST_BODY)
+
+    async def activate(_request: web.Request) -> web.Response:
+        return _answer(IMPLEMENTS)
+
+    async def serve(request: web.Request) -> web.Response:
+        name = request.match_info["call"]
+        call = table.get(name)
+        if call is None:
+            return _answer({"Err": f"tulle has no call {name[:60]!r}"}, 404)
+        try:
+            return _answer(await call[1](plugin_messages.decode(await request.read(), call[0])))
+        except UserError as error:
+            log.info("Docker's %s is refused: %s", name, error)
+            code = f" {NOT_READY}" if error.status == HTTPStatus.SERVICE_UNAVAILABLE else ""
+            return _answer({"Err": f"{error}{code}"}, 400)
+        except (StorageError, OSError) as error:  # a full disk, or too few resources
+            log.error("Docker's %s failed: %s", name, error)
+            return _answer({"Err": str(error)}, 500)
+        except Exception:
+            log.exception("internal error in Docker's %s", name)
+            return _answer({"Err": "internal error of tulle; its log says more"}, 500)
+
+    app.router.add_post("/Plugin.Activate", activate)
+    app.router.add_post("/{call}", serve)
+    return app
+
+
+def _answer(body: Answer, status: int = 200) -> web.Response:
+    return web.Response(body=msgspec.json.encode(body), content_type=CONTENT_TYPE, status=status)

@@ -1,0 +1,89 @@
+"""Lists the tulle networks of a Docker engine."""
+
+from collections.abc import Sequence
+from ipaddress import IPv4Network
+from typing import Any
+
+import msgspec
+
+from tulle.runtimes.docker.client import DockerClient, EngineRefused
+from tulle.runtimes.docker.plugin import plugin_messages
+from tulle.runtimes.docker.plugin.network_records import NetworkRecord, make_network
+from tulle.runtimes.docker.plugin.plugin_messages import IpamData, NetworkCreation
+from tulle.runtimes.docker.plugin.pools import SPACE
+
+
+class _Config(msgspec.Struct, frozen=True, rename="pascal"):
+    subnet: str = ""
+    gateway: str = ""
+    ip_range: str = msgspec.field(name="IPRange", default="")
+    auxiliary: dict[str, str] | None = msgspec.field(name="AuxiliaryAddresses", default=None)
+
+
+class _Ipam(msgspec.Struct, frozen=True, rename="pascal"):
+    driver: str = ""
+    config: list[_Config] | None = None
+    options: dict[str, str] | None = None
+
+
+class ListedNetwork(msgspec.Struct, frozen=True, rename="pascal"):
+    """A network in the engine's list."""
+
+    id: str
+    name: str
+    driver: str = ""
+    internal: bool = False
+    enable_ipv6: bool = msgspec.field(name="EnableIPv6", default=False)
+    ipam: _Ipam = msgspec.field(name="IPAM", default=_Ipam())
+    options: dict[str, str] | None = None
+    labels: dict[str, str] | None = None
+
+    def _subnets(self) -> Sequence[_Config]:
+        """Its IPv4 subnets."""
+        return [config for config in self.ipam.config or () if config.subnet and ":" not in config.subnet]
+
+    def ip_ranges(self) -> Sequence[IPv4Network]:
+        """The parts of its subnets from which Docker chooses addresses, if a user has limited them."""
+        given = (config.ip_range for config in self._subnets())
+        return [IPv4Network(one, strict=False) for one in given if one]
+
+    def overlaps(self, other: "ListedNetwork") -> bool:
+        """Whether they have addresses in common."""
+        mine, theirs = ([IPv4Network(one.subnet) for one in each._subnets()] for each in (self, other))
+        return any(one.overlaps(another) for one in mine for another in theirs)
+
+    def as_network(self, driver: str, largest_mtu: int, multicast: bool) -> NetworkRecord:
+        """The same record as if the engine had just created the network. Raises UserError."""
+        data = [
+            IpamData(
+                SPACE if self.ipam.driver == driver else "",
+                config.subnet,
+                _with_length(config.gateway, config.subnet),
+                {name: _with_length(one, config.subnet) for name, one in (config.auxiliary or {}).items()},
+            )
+            for config in self._subnets()
+        ]
+        options: dict[str, Any] = {
+            plugin_messages.GENERIC: self.options or {},
+            plugin_messages.INTERNAL: self.internal,
+        }
+        return make_network(NetworkCreation(self.id, options, data), largest_mtu, multicast)
+
+
+async def list_networks(engine: DockerClient) -> list[ListedNetwork]:
+    """Every network. Raises EngineUnreachable, EngineRefused."""
+    return await engine.get("/networks", list[ListedNetwork])
+
+
+async def inspect_network(engine: DockerClient, ident: str) -> ListedNetwork | None:
+    """One network; None if the engine does not have it (yet). Raises as ``list_networks``."""
+    try:
+        return await engine.get(f"/networks/{ident}", ListedNetwork)
+    except EngineRefused as error:
+        if error.status == 404:
+            return None
+        raise
+
+
+def _with_length(address: str, subnet: str) -> str:
+    return f"{address.partition('/')[0]}/{subnet.partition('/')[2]}" if address else ""

@@ -1,0 +1,267 @@
+"""Docker's IPAM driver.
+
+Docker does not say for which container an address is, so each address has an ident of its own. Only the
+allocator stores them, so nothing is lost when the daemon ends.
+"""
+
+import asyncio
+import secrets
+from collections.abc import Callable, Container, Coroutine, Iterable, Sequence
+from contextlib import suppress
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from typing import Any, TypeVar
+
+from tulle.core.containers import Containers
+from tulle.core.networks.addresses import ON
+from tulle.core.requests import NameRequest
+from tulle.errors import Kind, UserError
+from tulle.networks.endpoints import Endpoint
+from tulle.networks.network import Network
+from tulle.runtimes.docker.plugin import ipv6_addresses, plugin_messages
+from tulle.runtimes.docker.plugin.ipv6_addresses import Ipv6Addresses
+from tulle.runtimes.docker.plugin.plugin_messages import AddressRelease, AddressRequest, PoolRequest
+from tulle.runtimes.docker.plugin.pools import SPACE, Pool, choose_pool, parse_pool
+
+T = TypeVar("T")
+Answer = dict[str, Any]
+
+HOLDER = "docker:"
+"""The prefix of all idents of Docker's addresses."""
+
+CHOSEN = f"{HOLDER}chosen-"
+"""The prefix for addresses that a user chose (``--ip``). A container keeps them while it does not run."""
+
+TIMEOUT = 15.0
+"""Seconds for the allocation of an address. Docker blocks the container meanwhile."""
+
+FREE_TIMEOUT = 1.0
+"""Seconds for the search for a free address that an error message recommends."""
+
+
+class Ipam:
+    """The handlers of the driver. ``whole`` is the range of the cluster; None: tulle allocates no addresses.
+
+    ``on_idle`` is called when a chosen address is no longer used; it must cause a call of ``free_idle``.
+    Without it such addresses are freed at once.
+    """
+
+    def __init__(
+        self,
+        containers: Containers,
+        whole: IPv4Network | None,
+        on_idle: Callable[[], None] | None = None,
+    ) -> None:
+        self._addresses, self._names = containers.addresses, containers.names
+        self._networks, self._ports = containers.networks, containers.ports
+        self._whole = whole
+        self.creating: Network | None = None
+        """The isolated network that we are creating in the engine, which requests its pool."""
+        self.idle: set[IPv4Address] = set()
+        """Chosen addresses that Docker has released."""
+        self._on_idle = on_idle
+        self.ipv6 = Ipv6Addresses()
+
+    def covers(self, subnet: IPv4Network) -> bool:
+        """Whether tulle allocates the addresses of a subnet."""
+        return self._whole is not None and subnet.subnet_of(self._whole)
+
+    async def capabilities(self) -> Answer:
+        """Docker does not have to repeat its requests after a restart."""
+        return {"RequiresMACAddress": False, "RequiresRequestReplay": False}
+
+    async def default_spaces(self) -> Answer:
+        """The default address spaces, for this host and for a swarm."""
+        return {"LocalDefaultAddressSpace": SPACE, "GlobalDefaultAddressSpace": SPACE}
+
+    async def request_pool(self, request: PoolRequest) -> Answer:
+        """Choose a subnet for a new network. Its network address stands for "no gateway"."""
+        if request.v6:
+            return self.ipv6.request_pool(request.pool or "")
+        pool = choose_pool(request, self._addresses.default_subnet, self._whole, self.creating)
+        self.ipv6.last_pool = pool
+        nobody = f"{pool.subnet.network_address}/{pool.subnet.prefixlen}"
+        return {"PoolID": pool.ident, "Pool": str(pool.subnet), "Data": {plugin_messages.GATEWAY: nobody}}
+
+    async def request_address(self, request: AddressRequest) -> Answer:
+        """Allocate an address for a container, or one that a network reserves."""
+        if ipv6_addresses.is_pool(request.pool_id):
+            return await self.ipv6.request_address(request)
+        pool = parse_pool(request.pool_id)
+        wanted = plugin_messages.address(request.address) if request.address else None
+        if (request.options or {}).get(plugin_messages.ADDRESS_KIND) == plugin_messages.GATEWAY:
+            return _address(await self._gateway(wanted, pool), pool)
+        address = await self._allocate(pool, wanted)
+        self.ipv6.starts(pool, address)
+        return _address(address, pool)
+
+    async def _allocate(self, pool: Pool, wanted: IPv4Address | None) -> IPv4Address:
+        ident = HOLDER + secrets.token_hex(8)
+        if pool.isolated:
+            network = self._networks.get(pool.isolated)
+            if wanted is None:
+                return (await in_time(self._networks.addresses.allocate(network, ident))).ip
+            await self.claim_isolated(network, wanted)
+        elif wanted is None:
+            return (await in_time(self._addresses.allocate(ident, pool.part))).ip
+        else:
+            await self.claim(wanted, pool.subnet)
+        return wanted
+
+    async def claim_isolated(self, network: Network, address: IPv4Address) -> None:
+        """Allocate an address of an isolated network that a user or Docker chose. UserError if it is in use.
+
+        Docker does not say who chose it. When the address is idle, the engine's configuration tells.
+        """
+        if self._whole is not None:
+            ident = f"{CHOSEN}{secrets.token_hex(8)}{ON}{network.id}"
+            zone = self._networks.zone(network)
+            await self._claim(self._networks.addresses.claim(network, ident, address), address, zone)
+
+    async def free_address(self, network: Network) -> IPv4Address | None:
+        """An address of an isolated network that a user can choose now; None if this host has none."""
+        ident = HOLDER + secrets.token_hex(8)
+        with suppress(UserError, TimeoutError):
+            async with asyncio.timeout(FREE_TIMEOUT):
+                found = await self._networks.addresses.allocate(network, ident)
+            self._addresses.release(ident, None)
+            return found.ip
+        return None
+
+    async def claim(self, address: IPv4Address, subnet: IPv4Network) -> None:
+        """Allocate a chosen address. Raises UserError if it is in use."""
+        if address not in subnet:
+            raise UserError(f"{address} is not inside {subnet}, the subnet of the network")
+        ident = CHOSEN + secrets.token_hex(8)
+        claim = self._addresses.claim(ident, IPv4Interface((address, subnet.prefixlen)))
+        await self._claim(claim, address)
+
+    async def _claim(self, claim: Coroutine[Any, Any, object], address: IPv4Address, zone: str = "") -> None:
+        """Wait for a claim. If a container has the address, the error names it. ``zone``: of its DNS name."""
+        try:
+            await in_time(claim)
+        except UserError as error:
+            if error.status != 409 or error.kind is Kind.OUT_OF_REACH:
+                raise
+            here = any(address == one.ip for held in self._networks.addresses.held().values() for one in held)
+            holder = self._names.last_holder(address, zone)
+            if holder is None and not here:
+                raise UserError(f"{error}; if that is stopped, `docker rm` frees the address", 409) from None
+            name, host = holder or ("another container", "")
+            where = "this host" if here else host
+            raise UserError(
+                f"{address} belongs to {name} on {where}; `docker rm` frees it, also if that is stopped", 409
+            ) from None
+
+    def adopt(self, endpoint: Endpoint) -> None:
+        """Allocate the address of a running container again after our state was lost."""
+        network, interface = endpoint.network, endpoint.addresses[0]
+        if self._whole is not None and (network.isolated or self.covers(interface.network)):
+            self._networks.addresses.adopt(network, HOLDER + endpoint.port[:16], interface)
+
+    async def release_address(self, request: AddressRelease) -> Answer:
+        """Free an address; a free one is no error."""
+        if not ipv6_addresses.is_pool(request.pool_id):
+            await self.free(plugin_messages.address(request.address.partition("/")[0]))
+        return {}
+
+    async def free(self, address: IPv4Address) -> None:
+        """Free an address of Docker's, and remove its names.
+
+        A chosen address may belong to a container that will start again; ``free_idle`` decides. Docker also
+        releases the gateway of a network that is refused or removed, although a container may have it.
+        """
+        self.ipv6.has_started(address)
+        ports = {one.port for one in self._ports.endpoints.with_address(address)}
+        if ports and not ports.isdisjoint(await self._ports.in_containers()):
+            return
+        ident = self.holder(address)
+        if ident is None:
+            return
+        if self._on_idle is not None and ident.startswith(CHOSEN):
+            self.idle.add(address)
+            self._on_idle()
+            await self._remove_names(ident)
+        else:
+            await self._remove_names(ident)
+            self._addresses.release(ident, None)
+
+    def is_used(self, address: IPv4Address, ident: str) -> bool:
+        """Whether Docker has not released an address yet."""
+        is_idle = address in self.idle and not self._ports.endpoints.with_address(address)
+        return self.holder(address) == ident and not is_idle
+
+    async def set_idle(self, used: Container[IPv4Address]) -> None:
+        """After a restart, find the chosen addresses that are not ``used``, and remove their names.
+
+        Their containers ended while no daemon was running.
+        """
+        held = self.held()
+        self.idle = {one for one, ident in held.items() if ident.startswith(CHOSEN) and one not in used}
+        for address in self.idle:
+            await self._remove_names(held[address])
+
+    def free_idle(self, addresses: Iterable[IPv4Address]) -> None:
+        """Free those of these addresses that are idle."""
+        for address in self.idle.intersection(addresses):
+            self.idle.remove(address)
+            if (ident := self.holder(address)) is not None:
+                self._addresses.release(ident, None)
+
+    async def release_if_unused(self, holder: str, interface: IPv4Interface) -> None:
+        """Free an idle address because a container on this host asks for it."""
+        if holder.startswith(CHOSEN):
+            self.free_idle(one for one, ident in self.held().items() if ident == holder)
+
+    async def remove_names(self, address: IPv4Address) -> None:
+        """Remove the DNS names of an address of Docker's."""
+        ident = self.holder(address)
+        if ident is not None:
+            await self._remove_names(ident)
+
+    async def _remove_names(self, ident: str) -> None:
+        await self._names.remove(NameRequest(ident, None))
+
+    def holder(self, address: IPv4Address) -> str | None:
+        """The ident of an address, if it is allocated to Docker."""
+        ident = self._addresses.holder(address)
+        return ident if ident is not None and ident.startswith(HOLDER) else None
+
+    def held(self) -> dict[IPv4Address, str]:
+        """All addresses that are allocated to Docker, with their idents."""
+        held = self._networks.addresses.held()
+        return {
+            self._seen_by_docker(interfaces): ident
+            for ident, interfaces in held.items()
+            if ident.startswith(HOLDER)
+        }
+
+    def _seen_by_docker(self, held: Sequence[IPv4Interface]) -> IPv4Address:
+        """The address that Docker knows. On an isolated network, the ident has a second one in the range of
+        the cluster."""
+        outside = (one.ip for one in held if self._whole is not None and one.ip not in self._whole)
+        return next(outside, held[0].ip)
+
+    async def _gateway(self, wanted: IPv4Address | None, pool: Pool) -> IPv4Address:
+        """Reserve the address of the gateway, unless it is in use already, for example by a router."""
+        if wanted is None or pool.isolated:
+            return wanted or pool.subnet.network_address
+        if wanted not in pool.subnet:
+            raise UserError(f"the --gateway {wanted} is not inside the --subnet {pool.subnet}")
+        with suppress(UserError):
+            await self.claim(wanted, pool.subnet)
+        return wanted
+
+
+async def in_time(work: Coroutine[Any, Any, T]) -> T:
+    """Run ``work`` with a timeout, after which UserError is raised."""
+    try:
+        async with asyncio.timeout(TIMEOUT):
+            return await work
+    except TimeoutError:
+        raise UserError(
+            "no address could be had in time; `tulle status ipam` on this host tells what it waits for", 503
+        ) from None
+
+
+def _address(address: IPv4Address, pool: Pool) -> Answer:
+    return {"Address": f"{address}/{pool.subnet.prefixlen}", "Data": {}}

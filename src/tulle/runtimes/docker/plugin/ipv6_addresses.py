@@ -1,0 +1,89 @@
+"""Docker's requests for IPv6 addresses, in networks that were created with ``--ipv6``.
+
+The IPv6 address of a container follows from its IPv4 address. Docker requests the IPv4 address first and then
+the other one, without saying that they belong together. It creates one endpoint of a network at a time, but
+several networks can have the same pool.
+"""
+
+import asyncio
+from collections import defaultdict
+from ipaddress import IPv4Address, IPv4Interface
+from typing import Any
+
+from tulle.errors import UserError
+from tulle.networks.ipv6 import interface_with_prefix, subnet_with_prefix, with_prefix
+from tulle.runtimes.docker.plugin import plugin_messages
+from tulle.runtimes.docker.plugin.plugin_messages import AddressRequest
+from tulle.runtimes.docker.plugin.pools import Pool, parse_pool
+
+Answer = dict[str, Any]
+
+_POOL = "ipv6 "
+"""The beginning of a pool's id; that of the pool with the IPv4 addresses follows."""
+
+CHECKS, PAUSE = 50, 0.02
+"""How often, and after how many seconds, to check whether only one address can be meant."""
+
+
+class Ipv6Addresses:
+    """Answers these requests. The driver tells it of all IPv4 addresses and pools."""
+
+    def __init__(self) -> None:
+        self.last_pool: Pool | None = None
+        """The last one that Docker requested. Docker requests the IPv6 pool of a network next."""
+        self._starting = defaultdict[str, list[IPv4Address]](list)
+        """Addresses that have no endpoint yet, by the id of their pool."""
+
+    def request_pool(self, wanted: str) -> Answer:
+        """The IPv6 addresses of a new network. Raises UserError if the user chose others."""
+        pool = self.last_pool
+        if pool is None:
+            raise UserError("Docker requested no IPv4 addresses for this network; create it again", 503)
+        subnet = subnet_with_prefix(pool.subnet)
+        if wanted and plugin_messages.ipv6_subnet(wanted) != subnet:
+            raise UserError(
+                "the IPv6 addresses of containers follow from their IPv4 addresses;"
+                f" leave the --subnet {wanted} out"
+            )
+        nobody = f"{subnet.network_address}/{subnet.prefixlen}"
+        data = {plugin_messages.GATEWAY: nobody}
+        return {"PoolID": f"{_POOL}{pool.ident}", "Pool": str(subnet), "Data": data}
+
+    async def request_address(self, request: AddressRequest) -> Answer:
+        """The address that belongs to the IPv4 address of the same container."""
+        pool = parse_pool(request.pool_id.removeprefix(_POOL))
+        length = subnet_with_prefix(pool.subnet).prefixlen
+        if request.address:  # checked with the endpoint
+            return {"Address": f"{plugin_messages.ipv6_address(request.address)}/{length}", "Data": {}}
+        if (request.options or {}).get(plugin_messages.ADDRESS_KIND) == plugin_messages.GATEWAY:
+            return {"Address": str(subnet_with_prefix(pool.subnet)), "Data": {}}
+        starting = self._starting[pool.ident]
+        for _ in range(CHECKS):
+            if len(starting) == 1:
+                break
+            await asyncio.sleep(PAUSE)
+        if not starting:
+            raise UserError("Docker requested no IPv4 address for this container; start it again", 503)
+        return {"Address": str(interface_with_prefix(IPv4Interface((starting[-1], pool.subnet.prefixlen))))}
+
+    def starts(self, pool: Pool, address: IPv4Address) -> None:
+        """Docker has got an IPv4 address for a container."""
+        self._starting[pool.ident].append(address)
+
+    def has_started(self, address: IPv4Address) -> None:
+        """A container has this IPv4 address, or none will get it."""
+        for starting in self._starting.values():
+            if address in starting:
+                starting.remove(address)
+
+
+def is_pool(ident: str) -> bool:
+    """Whether this is the id of a pool with IPv6 addresses."""
+    return ident.startswith(_POOL)
+
+
+def check(ipv4: IPv4Interface, ipv6: str) -> None:
+    """Raise UserError unless a container can have both addresses."""
+    expected = with_prefix(ipv4.ip)
+    if plugin_messages.ipv6_address(ipv6) != expected:
+        raise UserError(f"the container with {ipv4.ip} has the IPv6 address {expected}; leave --ip6 out")

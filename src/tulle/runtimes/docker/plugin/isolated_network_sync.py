@@ -1,0 +1,415 @@
+"""Creates isolated networks in the Docker engines of all hosts.
+
+When a user creates a network in one engine, its name is read from the engine and the network is published to
+all hosts, which create it in theirs. In the first engine, Docker's own IPAM driver allocates the lower half
+of the subnet; in the others, tulle allocates addresses.
+
+Docker's IPAM driver knows nothing of other hosts, and can choose the address of a container there again and
+again. So if other hosts use low addresses, the network is created again in the first engine, too, when no
+container there uses it. Then tulle allocates everywhere.
+
+`docker network rm` removes a network on all hosts. Docker does not know whether containers of other hosts use
+it. If they do, only this engine loses it, until a user creates a network of this name here. `docker network
+prune` removes it only as long as no host has stopped containers that need it.
+
+An engine can have a network of its own with the name of one that all hosts share. There the shared one has
+another name (``name_here``), so containers can join either.
+"""
+
+import asyncio
+import logging
+from collections.abc import Mapping, Sequence
+from ipaddress import IPv4Address, IPv4Network
+
+import msgspec
+
+from tulle.core.networks.isolated import IsolatedNetworks
+from tulle.errors import UserError
+from tulle.host.netlink.interfaces import uses_ipv6
+from tulle.networks import options
+from tulle.networks.network import SHARED, SWARM_ENGINE, Network
+from tulle.networks.subnets import check_apart
+from tulle.runtimes.docker.client import DockerClient, EngineRefused
+from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork, inspect_network, list_networks
+from tulle.runtimes.docker.plugin.ipam_driver import Ipam
+from tulle.runtimes.docker.plugin.network_records import NetworkRecord, NetworkRecords
+
+log = logging.getLogger(__name__)
+
+TIMEOUT = 10.0
+"""Seconds until the engine must return the name of a new network."""
+
+ATTEMPTS, PAUSE = 400, 0.02
+"""Number of requests for a network that the engine is still creating, and the seconds between them."""
+
+WITH_IPV6 = {"com.docker.network.tulle.ipv6": "true"}
+"""The label of networks that were created with ``--ipv6``. Compose ignores labels that begin like this."""
+
+
+class IsolatedNetworkSync:
+    """Synchronizes the engine's isolated networks with those of all hosts. ``driver`` is the name of ours."""
+
+    def __init__(
+        self, engine: DockerClient, networks: IsolatedNetworks, known: NetworkRecords, ipam: Ipam, driver: str
+    ) -> None:
+        self.networks = networks
+        self._engine = engine
+        self._known = known
+        self._driver = driver
+        self._suffix = f".{driver}"
+        self._taken: set[str] = set()
+        """The names of the engine's own networks."""
+        self._gone: set[str] = set()
+        """Networks of the engine that were removed on all hosts when it was last synchronized."""
+        self._published: dict[str, asyncio.Task[Network]] = {}
+        self._ipam = ipam
+        self._refused: dict[str, str] = {}
+        """Why containers cannot use a network, by its name."""
+        self._removing: set[str] = set()
+        """Networks that are being removed from the engine here, not by a user."""
+        self._pruned: set[str] = set()
+        """Networks of the engine that it has pruned, and that are not isolated."""
+        self._listed: Mapping[str, ListedNetwork] = {}
+        """The networks of the engine when it was last synchronized."""
+
+    async def of(self, record: NetworkRecord) -> Network:
+        """The network behind one of the engine."""
+        if record.isolated is None:
+            return SHARED
+        if record.isolated:
+            network = self.networks.get(record.isolated)
+            if network.range != record.subnet:
+                raise UserError(
+                    f"other hosts have a network {network.name}, which is being created here; try again", 503
+                )
+            return network
+        try:
+            async with asyncio.timeout(TIMEOUT):
+                return await self.publish(record.ident)
+        except TimeoutError:
+            raise UserError(
+                "Docker did not return the name of this network in time; try again", 503
+            ) from None
+
+    async def check_subnet(self, subnet: IPv4Network) -> None:
+        """Raise UserError if a user cannot create a network with this subnet in this engine."""
+        here = {record.isolated for record in self._known.all()}
+        # One that is not here may be this one, whose name Docker does not tell yet.
+        check_apart(subnet, (network for network in self.networks.all() if network.id in here))
+        await self.networks.check_subnet(subnet)
+
+    def link_created(self, record: NetworkRecord) -> NetworkRecord:
+        """The record of a network that the engine is creating, linked to ours if we asked for it.
+
+        The subnet identifies it: the driver does not get its name, and options must not change for Compose.
+        """
+        making = self._ipam.creating
+        if record.own_ipam and making is not None and making.range == record.subnet:
+            return msgspec.structs.replace(record, isolated=making.id)
+        return record
+
+    def link_listed(self, listed: ListedNetwork, record: NetworkRecord) -> NetworkRecord:
+        """The same for an existing network of the engine, after our state was lost."""
+        own, live = self.networks.own_name, self.networks.channel.live.values()
+        name = listed.name.removesuffix(self._suffix)
+        alike = (one for one in live if one.name in (name, listed.name) and one.range == record.subnet)
+        ident = next((one.id for one in alike if record.own_ipam or one.engine == own), None)
+        return msgspec.structs.replace(record, isolated=ident)
+
+    def name_here(self, network: Network) -> str:
+        """The name of a network in this engine, which may have another one of that name."""
+        return f"{network.name}{self._suffix}" if network.name in self._taken else network.name
+
+    def renamed(self) -> dict[str, str]:
+        """The names here of networks that have another one on all hosts, by that."""
+        names = {one.name: self.name_here(one) for one in self.networks.all() if one.engine != SWARM_ENGINE}
+        return {name: here for name, here in names.items() if here != name}
+
+    def problems(self) -> list[str]:
+        """Which networks of all hosts containers here cannot join, or not by their name."""
+        there = self._taken.union(one.name for one in self.networks.all())
+        renamed = [
+            f"Docker here has a network {name} of its own, so the {name} of all hosts is called {here}. To"
+            f" join that, run {self._leave_first(name, here)}`docker network connect {here} CONTAINER`"
+            for name, here in self.renamed().items()
+        ]
+        refused = [
+            f"containers of Docker here cannot use tulle's network {name}: {reason}"
+            for name, reason in self._refused.items()
+            if name in there
+        ]
+        return renamed + refused
+
+    def _leave_first(self, name: str, here: str) -> str:
+        """What a container on the engine's own network of this name has to do first."""
+        named = {one.name: one for one in self._listed.values()}
+        if here not in named or not named[name].overlaps(named[here]):
+            return ""
+        return (
+            f"`docker network disconnect {name} CONTAINER`, because they have the same addresses, and then "
+        )
+
+    async def publish(self, ident: str) -> Network:
+        """Publish a network that was created in this engine to all hosts, or wait while that is done."""
+        if ident not in self._published:
+            task = self._published[ident] = asyncio.create_task(self._announce(ident))
+            task.add_done_callback(lambda _: self._published.pop(ident))
+        return await asyncio.shield(self._published[ident])
+
+    async def _announce(self, ident: str) -> Network:
+        listed = await self._find(ident)
+        record = self._known.get(ident)
+        if record.gateway is not None and _is_first(IPv4Address(record.gateway), listed.ip_ranges()):
+            # It is Docker's default gateway, which stands for the host.
+            record = msgspec.structs.replace(record, gateway=None)
+        there = self.networks.channel.find(listed.name)
+        if there is not None and not there.closed and options.closed(listed.options or {}):
+            raise UserError(
+                f"the network {there.name} is open on other hosts, and cannot become closed; remove it with"
+                " its containers on all hosts and create it again, or choose another name",
+                409,
+            )
+        if there is not None:
+            self._known.set_removed_here(there.id, removed=False)
+            self._known.add(msgspec.structs.replace(record, isolated=there.id))
+            return there
+        network = self.networks.create(
+            Network(
+                name=listed.name,
+                subnet=record.subnet_text,
+                engine=self.networks.own_name,
+                internal=record.internal,
+                gateway=record.gateway or "",
+                shared=record.reserved,
+                options=listed.options or {},
+                labels={**(listed.labels or {}), **(WITH_IPV6 if listed.enable_ipv6 else {})},
+            )
+        )
+        self._known.add(msgspec.structs.replace(record, isolated=network.id))
+        log.info("Docker's network %s (%s) is available on all hosts", network.name, network.subnet)
+        return network
+
+    async def _find(self, ident: str) -> ListedNetwork:
+        """The engine's description of a network that it is still creating."""
+        for _ in range(ATTEMPTS):
+            found = await inspect_network(self._engine, ident)
+            if found is not None:
+                return found
+            await asyncio.sleep(PAUSE)
+        raise UserError(f"Docker does not know the network {ident[:12]} that it has just created", 503)
+
+    async def removed(self, record: NetworkRecord) -> None:
+        """A network was removed from this engine. If a user did that, remove it on all hosts.
+
+        Docker ignores errors of this, so there are none.
+        """
+        if record.ident in self._removing:
+            return
+        if record.ident in self._listed:
+            self._refused.pop(self._listed[record.ident].name, None)
+        pruned = await self._engine.is_pruning()
+        network = self.networks.channel.live.get(record.isolated or "")
+        if network is None:
+            if pruned:
+                self._pruned.add(record.ident)
+            return
+        if pruned and record.ident in await self._needed():
+            return  # it is created again
+        try:
+            self.networks.remove(network, pruned)
+        except UserError as error:
+            log.info("Docker here has removed the network %s, other hosts keep it: %s", network.name, error)
+            if not pruned:
+                self._known.set_removed_here(network.id)
+
+    async def restore_needed(self) -> None:
+        """Restore networks that have stopped containers here, but were pruned on any host."""
+        pruned = [self._listed[one] for one in self._pruned & self._listed.keys()]
+        needed = await self._needed() if pruned else set()
+        for network in pruned:
+            if network.id in needed and network.name != self._driver:
+                await self._request(network.name, msgspec.to_builtins(network) | {"CheckDuplicate": True})
+        self._pruned.clear()
+        live = self.networks.channel.live
+        removed = [one for one in self._known.all() if one.isolated and one.isolated not in live]
+        containers = await self._engine.containers() if removed else []
+        stopped = [one for one in containers if one.state in ("created", "exited", "restarting")]
+        needed = {place.network_id for one in stopped for place in one.networks.values()}
+        for record in removed:
+            if record.isolated and record.ident in needed:
+                self.networks.restore(record.isolated)
+
+    async def synchronize(self) -> bool:
+        """Create and remove networks in the engine to match those of all hosts.
+
+        Returns whether to call it again soon: a network that was removed on another host stays until then,
+        because somebody may be replacing it.
+        """
+        self._listed = there = {one.id: one for one in await list_networks(self._engine)}
+        await self._link(there)
+        linked = {one.ident: one for one in self._known.all() if one.isolated and one.ident in there}
+        self._taken = {one.name for one in there.values() if one.id not in linked}
+        live = self.networks.channel.live
+        for ident in self._known.removed_here.difference(live):
+            self._known.set_removed_here(ident, removed=False)
+        gone = {ident for ident, one in linked.items() if one.isolated not in live}
+        leaving = {one for one in gone - self._gone if self.networks.channel.find(there[one].name) is None}
+        self._gone, remain = gone, bool(leaving)
+        current = {
+            ident: live[one.isolated]
+            for ident, one in linked.items()
+            if one.isolated and not self._is_outdated(one.isolated, one, there[ident].ip_ranges())
+        }
+        staying = await self._staying(current, there)
+        complete = self._known.removed_here.union(
+            current[one].id for one in staying if there[one].name == self.name_here(current[one])
+        )
+        for ident in linked:
+            if ident not in staying and ident not in leaving:
+                remain |= await self._remove(linked[ident], there[ident].name)
+                name = current[ident].name if ident in current else there[ident].name
+                await self._create_missing(name, complete)  # at once: containers may be about to start
+        for name in dict.fromkeys(network.name for network in self.networks.all()):
+            await self._create_missing(name, complete)
+        self._remove_replaced()
+        return remain
+
+    async def _staying(self, current: Mapping[str, Network], there: Mapping[str, ListedNetwork]) -> set[str]:
+        """Which of the engine's networks stay: one for each that all hosts share, and those with containers.
+
+        The engine has more if a user creates one at the same time, or if the name here has to change.
+        """
+        named = [one for one, network in current.items() if there[one].name == self.name_here(network)]
+        chosen = {current[one].id: one for one in named}
+        if len(chosen) == len(current):
+            return set(chosen.values())
+        needed = current.keys() & await self._needed()
+        chosen |= {current[one].id: one for one in named if one in needed}
+        return needed.union(chosen.values())
+
+    async def _needed(self) -> set[str]:
+        """The ids of the engine's networks that have containers, running or not."""
+        return {
+            place.network_id for one in await self._engine.containers() for place in one.networks.values()
+        }
+
+    async def _link(self, there: Mapping[str, ListedNetwork]) -> None:
+        """Find the networks of all hosts behind those of the engine."""
+        for record in self._known.all():
+            listed = there.get(record.ident)
+            if listed is not None and record.isolated == "":
+                try:  # if nobody publishes it, the daemon ended before it had done so
+                    await self.publish(record.ident)
+                except UserError as error:
+                    self._refuse(listed.name, error)
+            elif listed is not None and record.isolated is None:
+                found = self.link_listed(listed, record)
+                if found.isolated:  # our state was lost, and other hosts have told us of this network since
+                    self._known.add(found)
+
+    async def _create_missing(self, name: str, there: set[str]) -> None:
+        """Create the network that has this name on all hosts, unless its id is ``there``, and add that."""
+        network = self.networks.channel.find(name)
+        if network is not None and network.id not in there and network.engine != SWARM_ENGINE:
+            there.add(network.id)
+            await self._create(network)
+
+    def _remove_replaced(self) -> None:
+        """Remove networks that were created here at the same time as others of the same name elsewhere.
+
+        This engine has the other one now. Without this, ours would return when a user removes that.
+        """
+        here = {record.isolated for record in self._known.all()}
+        channel = self.networks.channel
+        for network in self.networks.all():
+            ours = network.engine == self.networks.own_name and network.id not in here
+            if ours and channel.find(network.name) is not network and not channel.hosts.users(network):
+                self.networks.remove(network)
+
+    def _is_outdated(self, ident: str, record: NetworkRecord, ip_ranges: Sequence[IPv4Network]) -> bool:
+        """Whether the engine must remove a network, or create it again."""
+        network = self.networks.channel.live.get(ident)
+        if network is None or network.range != record.subnet or self._is_second(ident):
+            return True
+        return not record.own_ipam and self._is_contested(ident, ip_ranges)
+
+    def _is_contested(self, ident: str, ip_ranges: Sequence[IPv4Network]) -> bool:
+        """Whether Docker could choose an address of another host, and no container here uses the network.
+
+        It chooses from the ``ip_ranges``, if there are any. Other hosts allocate from the upper half.
+        """
+        if self.networks.used(ident):
+            return False
+        network = self.networks.channel.live[ident]
+        if network.engine != self.networks.own_name:  # the engine of another host chooses from the same range
+            return True
+        lower, lowest = next(network.range.subnets()), next(network.range.subnets(2))
+        if not all(one.subnet_of(lower) for one in ip_ranges) and self.networks.channel.hosts.users(network):
+            return True
+        return any(address in lowest for address in self.networks.channel.hosts.held_elsewhere(network))
+
+    def _is_second(self, ident: str) -> bool:
+        """Whether another network has this name on all hosts, and no container here uses this one."""
+        network = self.networks.channel.live[ident]
+        return self.networks.channel.find(network.name) is not network and not self.networks.used(ident)
+
+    async def _create(self, network: Network) -> None:
+        name = self.name_here(network)
+        config = {"Subnet": network.subnet} | ({"Gateway": network.gateway} if network.gateway else {})
+        wanted = {
+            "Name": name,
+            "CheckDuplicate": True,
+            "Driver": self._driver,
+            "Internal": network.internal,
+            "EnableIPv6": WITH_IPV6.items() <= network.labels.items() and uses_ipv6(),
+            "Attachable": False,
+            "Labels": network.labels,
+            "Options": network.options,
+            "IPAM": {"Driver": self._driver, "Config": [config]},
+        }
+        self._ipam.creating = network
+        try:
+            await self._request(network.name, wanted)
+        finally:
+            self._ipam.creating = None
+
+    async def _request(self, name: str, wanted: Mapping[str, object]) -> None:
+        """Let the engine create a network, which has this ``name`` on all hosts."""
+        here = str(wanted["Name"])
+        try:
+            await self._engine.request("POST", "/networks/create", body=wanted)
+        except EngineRefused as error:
+            if await inspect_network(self._engine, here) is None:
+                self._refuse(name, error)
+            # Otherwise somebody has created that just now, which causes the next call of ``synchronize``.
+        else:
+            self._refused.pop(name, None)
+            log.info("created the network %s in Docker", here)
+
+    def _refuse(self, name: str, error: Exception) -> None:
+        """Remember why containers cannot use a network, and log it once."""
+        if self._refused.get(name) != str(error):
+            log.warning("Docker containers here cannot use tulle's network %s: %s", name, error)
+        self._refused[name] = str(error)
+
+    async def _remove(self, record: NetworkRecord, name: str) -> bool:
+        """Remove a network from the engine, which refuses while containers use it.
+
+        Returns whether to try again soon: the engine reports the end of the last container before it allows
+        the removal.
+        """
+        self._removing.add(record.ident)
+        try:
+            await self._engine.request("DELETE", f"/networks/{record.ident}")
+        except EngineRefused as error:
+            log.debug("Docker keeps the network %s: %s", name, error)
+            return record.isolated is None or not self.networks.channel.hosts.uses(record.isolated)
+        finally:
+            self._removing.discard(record.ident)
+        log.info("the network %s was removed", name)
+        return False
+
+
+def _is_first(address: IPv4Address, ranges: Sequence[IPv4Network]) -> bool:
+    """Whether this is the first address of a range; some versions of Docker leave out the network address."""
+    return any(address in (one.network_address, one.network_address + 1) for one in ranges)

@@ -1,0 +1,62 @@
+"""Compares the driver's endpoints and addresses with those that containers have, according to the kernel.
+
+After a crash of Docker or of the daemon, nobody removes the others. This needs no engine.
+"""
+
+from ipaddress import IPv4Address
+
+from tulle.networks.endpoints import Endpoint
+from tulle.runtimes.docker.plugin.network_driver import Driver
+from tulle.runtimes.docker.rechecks import INTERVAL
+
+SECOND_LOOK = 20.0
+"""Seconds until the second look after the start of the daemon; Docker starts a container in less."""
+
+
+class Leftovers:
+    """What no container has loses its names at once. It is removed at the second look, because Docker may be
+    starting the container."""
+
+    def __init__(self, driver: Driver) -> None:
+        self._driver, self._ipam = driver, driver.ipam
+        self._unclaimed: set[str] = set()
+        """Ports of containers whose addresses are not allocated, because our state was lost."""
+        self._unused: set[str] | None = None
+        """The ports, and the idents of the addresses, that no container had at the last look."""
+
+    async def take_over(self) -> None:
+        """Find out what has happened without a daemon. Call this before Docker can ask for addresses."""
+        running, held = await self._driver.running(), self._ipam.held()
+        self._unclaimed = {one.port for one in running if one.addresses[0].ip not in held}
+        self._claim(running)
+        await self._ipam.set_idle(self._needed(running))
+
+    async def remove(self) -> float:
+        """Look once. Returns the seconds until the next look. Raises OSError and UserError."""
+        running = await self._driver.running()
+        self._claim(running)
+        ports, needed = {one.port for one in running}, self._needed(running) | self._ipam.idle
+        endpoints = [one for one in self._driver.endpoints() if one.port not in ports]
+        addresses = {ident: one for one, ident in self._ipam.held().items() if one not in needed}
+        before, self._unused = self._unused, {*(one.port for one in endpoints), *addresses}
+        for endpoint in endpoints:
+            if endpoint.port in (before or ()):
+                await self._driver.containers.disconnect(endpoint)
+        for ident, address in addresses.items():
+            if self._ipam.holder(address) != ident:
+                continue  # Docker has released it meanwhile
+            if ident in (before or ()) and address not in self._needed(self._driver.endpoints()):
+                await self._ipam.free(address)
+            else:
+                await self._ipam.remove_names(address)
+        return SECOND_LOOK if before is None else INTERVAL
+
+    def _needed(self, endpoints: list[Endpoint]) -> set[IPv4Address]:
+        return {one.addresses[0].ip for one in endpoints} | self._driver.networks.reserved()
+
+    def _claim(self, running: list[Endpoint]) -> None:
+        """Allocate the addresses of these containers again, as soon as their networks are known."""
+        for one in running:
+            if one.port in self._unclaimed and not one.lacks_network:
+                self._unclaimed.remove(one.port)
+                self._ipam.adopt(one)

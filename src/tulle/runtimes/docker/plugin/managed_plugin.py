@@ -1,0 +1,131 @@
+"""The managed Docker plugin (version 2), for swarms.
+
+The swarm allocates addresses and knows the names of services and tasks. Each daemon connects to the
+managers of the swarm, which every node knows.
+"""
+
+import os
+import socket
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from ipaddress import IPv4Network
+
+import msgspec
+
+from tulle.core.containers import Containers
+from tulle.errors import UserError
+from tulle.host.netlink.requests import on_link_route
+from tulle.host.store import Record
+from tulle.runtimes.docker.client import LIST_TIMEOUT, DockerClient, Event, Summary
+from tulle.runtimes.docker.plugin import managed_entry
+from tulle.runtimes.docker.plugin.driver_server import DriverServer
+from tulle.runtimes.docker.plugin.ipam_driver import Ipam
+from tulle.runtimes.docker.plugin.leftovers import Leftovers
+from tulle.runtimes.docker.plugin.network_driver import Driver, InterfaceOptions, port_of
+from tulle.runtimes.docker.plugin.network_records import NetworkRecords, RecordStore
+from tulle.runtimes.docker.plugin.swarm_networks import SwarmNetworks
+from tulle.runtimes.docker.rechecks import Rechecks
+
+PEERS_INTERVAL = 30.0
+"""Seconds between checks for new managers of the swarm."""
+
+
+class Manager(msgspec.Struct, frozen=True, rename="pascal"):
+    """A manager of the swarm, host and port."""
+
+    addr: str = ""
+
+
+class Swarm(msgspec.Struct, frozen=True, rename="pascal"):
+    """The swarm, as reported by one node. ``node_addr`` is that node's address."""
+
+    node_addr: str = ""
+    remote_managers: list[Manager] | None = None
+
+    def peers(self) -> list[str]:
+        """The addresses of the managers, without this node's own."""
+        managers = self.remote_managers or ()
+        hosts = (manager.addr.rpartition(":")[0] for manager in managers)
+        return [host for host in hosts if host and host != self.node_addr]
+
+
+class Info(msgspec.Struct, frozen=True, rename="pascal"):
+    """The swarm part of the engine's information."""
+
+    swarm: Swarm = Swarm()
+
+
+class ManagedPlugin:
+    """A service of the daemon that listens to Docker's events."""
+
+    def __init__(
+        self,
+        engine: DockerClient,
+        store: RecordStore,
+        records: Iterable[Record],
+        wire: InterfaceOptions,
+        containers: Containers,
+        connect: Callable[[Sequence[str], bool], Awaitable[None]],
+    ) -> None:
+        """``connect`` connects this host to more peers."""
+        self._engine = engine
+        self._connect = connect
+        networks = NetworkRecords(store, records, None)
+        isolated = containers.networks
+        swarm = SwarmNetworks(engine, isolated) if containers.addresses.default_subnet is not None else None
+        ipam = Ipam(containers, None)
+        self._driver = Driver(networks, ipam, wire, containers, scope="global", isolated=swarm)
+        self._server = DriverServer(self._driver)
+        self._leftovers = Leftovers(self._driver)
+        self._rechecks = Rechecks("Docker's network driver")
+        self._wire = wire
+        self._ports = containers.ports
+        self._dialled: set[str] = set()
+
+    async def start(self) -> None:
+        """Open the socket that Docker waits for."""
+        await self._driver.start()
+        if self._wire.resolver is not None and not self._ports.up_to_date:  # earlier versions had no route
+            resolver = IPv4Network(self._wire.resolver)
+            for one in self._driver.endpoints():
+                await self._ports.send_inside(
+                    one, lambda index: on_link_route(index, resolver, yielding=True)
+                )
+        if os.environ.get(managed_entry.HANDED_OVER) != "1":
+            raise UserError("--plugin-v2 is for plugins that Docker starts: see `make plugin`")
+        listener = socket.socket(fileno=managed_entry.FIRST_FILE)
+        listener.setblocking(False)
+        await self._server.listen(listener)
+        self._rechecks.request(self._leftovers.remove)
+        self._rechecks.request(self._find_peers)
+
+    async def stop(self) -> None:
+        """Close the socket."""
+        await self._rechecks.stop()
+        await self._server.close()
+        await self._driver.stop()
+
+    def on_event(self, event: Event) -> None:
+        """Nothing to do: the swarm manages names and addresses."""
+
+    def on_resync(self, containers: Sequence[Summary]) -> None:
+        """Look for peers as soon as Docker answers."""
+        managed_entry.link_namespaces()
+        self._rechecks.request(self._find_peers)
+
+    async def container_ids(self) -> Mapping[str, str]:
+        """The ids of Docker's containers on our networks, by port, which replaces them if Docker is slow."""
+        ids: dict[str, str] = {}
+        with suppress(UserError):
+            containers = await self._engine.containers(LIST_TIMEOUT)
+            places = ((one.id, place) for one in containers for place in one.networks.values())
+            ids = {port_of(place.endpoint): ident for ident, place in places if place.endpoint}
+        return {one.port: ids.get(one.port, one.port) for one in self._driver.endpoints()}
+
+    async def _find_peers(self) -> float:
+        peers = (await self._engine.get("/info", Info)).swarm.peers()
+        new = [peer for peer in peers if peer not in self._dialled]
+        if new:
+            await self._connect(new, False)
+            self._dialled.update(new)
+        return PEERS_INTERVAL

@@ -1,0 +1,375 @@
+"""Docker's network driver.
+
+Translates Docker's requests into those of ``core.containers``. Docker moves the interface of an endpoint
+into the container, names it, and gives it the address.
+"""
+
+import asyncio
+import logging
+import re
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from functools import partial
+from ipaddress import IPv4Address, IPv4Network
+from typing import Any
+
+import msgspec
+
+from tulle.core.containers import Containers
+from tulle.errors import UserError
+from tulle.host.containers import docker_routes
+from tulle.host.containers.veth import MULTICAST, Wiring, container_mtu, waiting_name
+from tulle.host.firewall.default_gateway import Routed
+from tulle.host.netlink import requests as netlink
+from tulle.host.tasks import Tasks
+from tulle.networks.endpoints import DOCKER_NETWORK, Container, Endpoint
+from tulle.networks.ipv6 import subnet_with_prefix
+from tulle.networks.network import SHARED, Network
+from tulle.runtimes.docker.plugin import ipv6_addresses, plugin_messages
+from tulle.runtimes.docker.plugin.ipam_driver import Ipam
+from tulle.runtimes.docker.plugin.isolated_network_sync import IsolatedNetworkSync
+from tulle.runtimes.docker.plugin.network_records import (
+    NetworkRecord,
+    NetworkRecords,
+    check_options,
+    make_network,
+)
+from tulle.runtimes.docker.plugin.plugin_messages import (
+    EndpointReference,
+    EndpointRequest,
+    Ignored,
+    NetworkCreation,
+    NetworkRemoval,
+)
+from tulle.runtimes.docker.plugin.swarm_networks import SwarmNetworks
+
+log = logging.getLogger(__name__)
+
+Answer = dict[str, Any]
+NOBODY = Container("", "", "")
+"""Docker does not say for which container an endpoint is, and its namespace only when the container joins."""
+_IDENT = re.compile(r"[0-9a-f]{12,64}\Z")
+CONNECTED = 1
+"""The type of routes directly to an interface, in Docker's protocol."""
+
+
+class InterfaceOptions(msgspec.Struct, frozen=True):
+    """How containers are connected to the bridge.
+
+    ``prefix`` is the name of their interfaces without its number, ``resolver`` the address of this host's DNS
+    server. ``multicast``: the default for the multicast route.
+    """
+
+    bridge: str
+    prefix: str
+    mtu: int
+    resolver: IPv4Address | None
+    multicast: bool = True
+
+
+def port_of(endpoint_id: str) -> str:
+    """The port for an endpoint of Docker. Raises UserError if it has no valid id."""
+    if not _IDENT.match(endpoint_id):
+        raise UserError(f"{endpoint_id[:70]!r} is not an endpoint id of Docker's")
+    return f"te{endpoint_id[:12]}"
+
+
+class Driver:
+    """The handlers of the driver.
+
+    ``route`` makes the host the gateway of networks; None: containers need another gateway. ``isolated``
+    None: all networks are parts of the shared one.
+    """
+
+    def __init__(
+        self,
+        networks: NetworkRecords,
+        ipam: Ipam,
+        wire: InterfaceOptions,
+        containers: Containers,
+        scope: str = "local",
+        route: Callable[[Routed], Awaitable[None]] | None = None,
+        isolated: IsolatedNetworkSync | SwarmNetworks | None = None,
+    ) -> None:
+        self.networks = networks
+        self.isolated = isolated
+        self.ipam = ipam
+        self._wire = wire
+        self.containers = containers
+        self._scope = scope
+        self._route = route
+        self._is_gateway = False
+        self._background = Tasks()
+        self._routing: asyncio.Task[None] | None = None
+        """The last call of ``route`` that a network has caused."""
+
+    async def start(self) -> None:
+        """Apply the current settings to the endpoints that an earlier daemon created."""
+        for endpoint in self.endpoints():
+            await self._note_gateway(endpoint.port)
+        if not self.containers.ports.up_to_date:
+            for endpoint in self.endpoints():
+                network = self.networks.find(endpoint.engine_network)
+                mtu = container_mtu(self._wire.mtu, network.mtu if network is not None else None)
+                await self.containers.ports.send_inside(endpoint, partial(_set_mtu, mtu))
+                self._background.spawn(self.containers.ports.complete(endpoint.port))
+        await self.route()
+
+    async def _note_gateway(self, port: str) -> None:
+        """Write down whether the host is the gateway of an endpoint, before its interface is completed."""
+        async with self.containers.ports.locked(port) as endpoint:
+            if endpoint is not None:
+                network = self.networks.find(endpoint.engine_network)
+                leads_out = self._route is not None and network is not None and network.routed
+                self.containers.ports.put(replace(endpoint, leads_out=leads_out))
+
+    async def route(self) -> None:
+        """Make the host the gateway of all networks that need one."""
+        if self._route is None or self._wire.resolver is None:
+            return
+        try:
+            await self._route(self.networks.routed())
+        except (UserError, OSError) as error:
+            log.warning("containers reach other networks through a bridge of Docker: %s", error)
+            self._is_gateway = False
+        else:
+            self._is_gateway = True
+
+    async def stop(self) -> None:
+        """Finish pending tasks."""
+        await self._background.finish()
+        await self.containers.ports.finish()
+
+    def endpoints(self) -> list[Endpoint]:
+        """The endpoints of Docker's networks."""
+        return [one for one in self.containers.endpoints if one.engine == DOCKER_NETWORK]
+
+    async def running(self) -> list[Endpoint]:
+        """Those whose interface is in a container, according to the kernel."""
+        taken = await self.containers.ports.in_containers() if self.endpoints() else ()
+        return [one for one in self.endpoints() if one.port in taken]
+
+    async def capabilities(self) -> Answer:
+        """The scope of networks: this host, or a swarm."""
+        return {"Scope": self._scope, "ConnectivityScope": "global"}
+
+    async def create_network(self, request: NetworkCreation) -> Answer:
+        """Handle ``docker network create``."""
+        network = make_network(request, self._wire.mtu, self._wire.multicast)
+        if self.isolated is None:
+            network = msgspec.structs.replace(network, isolated=None)
+            if not network.own_ipam and self._scope == "local":
+                self._check_ipam(network)
+        else:
+            network = self.isolated.link_created(network)
+            if network.isolated == "" and isinstance(self.isolated, IsolatedNetworkSync):
+                await self.isolated.check_subnet(network.subnet)
+        if not network.isolated or network.swarm:  # others were checked where a user created them
+            check_options(request, network)
+        self.networks.add(network)
+        for text in network.reserved:
+            self.ipam.ipv6.has_started(IPv4Address(text))
+        if isinstance(self.isolated, IsolatedNetworkSync) and network.isolated == "":
+            self._background.spawn(self._publish(self.isolated, network.ident))
+        self._routing = self._background.spawn(self.route())
+        return {}
+
+    async def _publish(self, isolated: IsolatedNetworkSync, ident: str) -> None:
+        await isolated.publish(ident)
+        await self.route()  # only the engine's description tells whether the user chose the gateway
+
+    async def delete_network(self, request: NetworkRemoval) -> Answer:
+        """Handle ``docker network rm``, and free the reserved addresses."""
+        network = self.networks.find(request.network_id)
+        if network is not None and self.isolated is not None:
+            await self.isolated.removed(network)
+        self.networks.remove(request.network_id)
+        self._routing = self._background.spawn(self.route())
+        for text in (*network.reserved, network.gateway) if network is not None else ():
+            if text is not None:
+                await self.ipam.free(IPv4Address(text))
+        return {}
+
+    async def create_endpoint(self, request: EndpointRequest) -> Answer:
+        """Create the interface for a container that starts or is connected."""
+        record = self.networks.get(request.network_id)
+        port, given = port_of(request.endpoint_id), request.interface
+        if given is None or not given.address:
+            raise UserError(
+                "Docker gives this endpoint no IPv4 address; create the network with an IPAM driver"
+            )
+        if plugin_messages.INTERFACE_NAME in (request.options or {}):
+            raise UserError(f"tulle chooses the interface names; leave out {plugin_messages.INTERFACE_NAME}")
+        address = plugin_messages.interface(given.address)
+        self.ipam.ipv6.has_started(address.ip)
+        if given.ipv6 and record.own_ipam:
+            ipv6_addresses.check(address, given.ipv6)
+        network = await self.isolated.of(record) if self.isolated is not None else SHARED
+        repeated = any(given.mac_address == one.mac for one in self.endpoints())  # of one that still runs
+        wiring = Wiring(
+            network,
+            mac=None if repeated else given.mac_address or None,
+            mtu=record.mtu,
+            engine=DOCKER_NETWORK,
+            engine_network=record.ident,
+            port=port,
+        )
+        if not record.own_ipam:
+            await self._claim(address.ip, record, network)
+        try:
+            await self.containers.connect(NOBODY, [address], wiring)
+        except (UserError, OSError):
+            if not record.own_ipam:
+                await self.ipam.free(address.ip)
+            raise
+        made = self.containers.endpoints.at(port)
+        return {"Interface": {} if given.mac_address or made is None else {"MacAddress": made.mac}}
+
+    async def delete_endpoint(self, request: EndpointReference) -> Answer:
+        """Remove the endpoint, and free its address unless Docker asks the IPAM driver to do so.
+
+        An unknown one is no error.
+        """
+        endpoint = self.containers.endpoints.at(port_of(request.endpoint_id))
+        if endpoint is not None:
+            await self.containers.disconnect(endpoint)
+            record = self.networks.find(endpoint.engine_network)
+            if record is None or not record.own_ipam:
+                await self.ipam.free(endpoint.addresses[0].ip)
+        return {}
+
+    async def join(self, request: EndpointReference) -> Answer:
+        """Return the interface, gateway and routes for a container that starts or is connected."""
+        record = self.networks.get(request.network_id)
+        endpoint = self.containers.endpoints.at(port_of(request.endpoint_id))
+        if endpoint is None:
+            raise UserError(f"the endpoint {request.endpoint_id[:12]} is gone; start the container again")
+        file = (request.sandbox_key or "").replace(" ", "")
+        sandbox = await docker_routes.look(file)
+        container = Container("", sandbox.namespace, file)
+        there = [one for one in self.containers.endpoints.beside(container) if one.port != endpoint.port]
+        others = [one for one in there if one.engine == DOCKER_NETWORK]
+        _check_apart(endpoint, others)
+        if self._routing is not None:
+            await asyncio.shield(self._routing)
+        await self._note_gateway(endpoint.port)
+        await self.containers.ports.moved(endpoint.port, container)
+        routes = [] if others else self._routes(record)
+        prefix = self._wire.prefix
+        if len(others) < len(there):  # `tulle attach` has connected it, too
+            subnet = endpoint.addresses[0].network
+            removed = await docker_routes.remove_conflicting_routes(
+                file, prefix, {one.mac for one in others}, [subnet, subnet_with_prefix(subnet), *routes]
+            )
+            if removed is not None:
+                self._background.spawn(removed.restore())
+                prefix = f"{prefix}-"
+        return {
+            "InterfaceName": {"SrcName": waiting_name(endpoint.port), "DstPrefix": prefix},
+            "Gateway": record.gateway or self._gateway(record, sandbox, others, request),
+            "StaticRoutes": [_route(str(one)) for one in routes],
+        }
+
+    def _gateway(
+        self,
+        network: NetworkRecord,
+        sandbox: docker_routes.Sandbox,
+        others: Sequence[Endpoint],
+        request: EndpointReference,
+    ) -> str:
+        """The host's address, if it is the gateway; empty if Docker is to connect the container to its own
+        bridge.
+
+        Docker needs its bridge to publish ports. An existing default route stays, because connections may use
+        it.
+        """
+        published = (request.options or {}).get(plugin_messages.PORTS)
+        if not self._is_gateway or not network.routed or others or published != []:
+            return ""
+        return "" if sandbox.has_default_route else str(self._wire.resolver)
+
+    async def leave(self, request: EndpointReference) -> Answer:
+        """Take the interface back from the container."""
+        endpoint = self.containers.endpoints.at(port_of(request.endpoint_id))
+        if endpoint is not None:
+            await self._keep_multicast(endpoint)
+            await self.containers.ports.moved(endpoint.port, NOBODY)
+        return {}
+
+    async def _keep_multicast(self, leaving: Endpoint) -> None:
+        """Let the container send multicast through another network: only its first one has the route."""
+        for other in self.containers.endpoints.beside(leaving.container):
+            network = self.networks.find(other.engine_network)
+            if other.port != leaving.port and network is not None and network.multicast:
+                await self.containers.ports.send_inside(
+                    other, lambda index: netlink.on_link_route(index, MULTICAST, yielding=True)
+                )
+                return
+
+    async def endpoint_info(self, request: EndpointReference) -> Answer:
+        """Information about an endpoint, for ``docker network inspect --verbose``."""
+        endpoint = self.containers.endpoints.at(port_of(request.endpoint_id))
+        return {"Value": {"bridge port": endpoint.port} if endpoint is not None else {}}
+
+    async def ignore(self, _request: Ignored) -> Answer:
+        """Ignore a notification."""
+        return {}
+
+    def _routes(self, network: NetworkRecord) -> list[IPv4Network]:
+        """Routes for multicast and the resolver, for the first interface only: Docker refuses duplicates."""
+        resolver = self._wire.resolver
+        routes = [MULTICAST] if network.multicast else []
+        if resolver is not None:
+            routes.append(IPv4Network(resolver))
+        return routes
+
+    async def _claim(self, address: IPv4Address, record: NetworkRecord, network: Network) -> None:
+        """Allocate an address that Docker chose, if it is in our range. Raises UserError if it is in use."""
+        try:
+            if network.isolated:
+                await self.ipam.claim_isolated(network, address)
+            elif self.ipam.covers(record.subnet):
+                await self.ipam.claim(address, record.subnet)
+        except UserError as error:
+            advice = "create the network with --ipam-driver tulle"
+            if network.isolated:
+                free = await self.ipam.free_address(network)
+                advice = (
+                    f"add --ip {free}. If Docker refuses that, stop all containers of this network on this"
+                    " host for 10 seconds; then tulle chooses the addresses"
+                    if free is not None
+                    else "remove containers that are not needed, because tulle has no other free address here"
+                )
+            raise UserError(
+                f"{error}. Docker does not know the addresses of other hosts: if it chose this one, {advice}",
+                error.status,
+            ) from None
+
+    def _check_ipam(self, network: NetworkRecord) -> None:
+        if not self.ipam.covers(network.subnet):
+            raise UserError(
+                f"Docker would allocate the addresses of this network ({network.subnet}) without knowing"
+                " those on other hosts; add --ipam-driver tulle (in a compose file: ipam: {driver: tulle})"
+            )
+
+
+def _check_apart(endpoint: Endpoint, others: Sequence[Endpoint]) -> None:
+    """Refuse overlapping subnets in one container, because Docker refuses the second route."""
+    mine = endpoint.addresses[0].network
+    for other in others:
+        theirs = other.addresses[0].network
+        if mine.overlaps(theirs):
+            raise UserError(
+                f"the container is on {theirs} already, which overlaps {mine}; take it off"
+                " one network (`docker network disconnect --force`), and create one with another --subnet. If"
+                " one is the network tulle, leave room beside it: `tulle launch --ipalloc-default-subnet`",
+                409,
+            )
+
+
+def _set_mtu(mtu: int, index: int) -> netlink.Request:
+    return netlink.set_link(index, [("IFLA_MTU", mtu)])
+
+
+def _route(destination: str) -> Answer:
+    return {"Destination": destination, "RouteType": CONNECTED, "NextHop": ""}

@@ -1,0 +1,223 @@
+"""Stores the networks that Docker created with the driver."""
+
+from collections.abc import Iterable, Iterator, Mapping
+from ipaddress import IPv4Address, IPv4Network
+from typing import Any, Protocol
+
+import msgspec
+
+from tulle.errors import UserError
+from tulle.events import Save
+from tulle.host.firewall.default_gateway import Routed
+from tulle.host.store import Change, Record
+from tulle.networks import options as network_options
+from tulle.networks.options import CLOSED, MTU, MULTICAST
+from tulle.runtimes.docker.plugin import plugin_messages
+from tulle.runtimes.docker.plugin.plugin_messages import IpamData, NetworkCreation
+from tulle.runtimes.docker.plugin.pools import SPACE
+
+KIND = "docker-network"
+_REMOVED = "docker-network-removed"
+"""The kind of records for networks that only other hosts use; see ``NetworkRecords.removed_here``."""
+
+SWARM = "tulle.swarm"
+"""An option that managers of a swarm add: the name of the network, which the swarm's nodes isolate."""
+
+ENABLE_IPV6 = "com.docker.network.enable_ipv6"
+"""An option of the engine for all drivers."""
+
+_OF_BRIDGES = "com.docker.network.bridge."
+_FIXED = {
+    f"{_OF_BRIDGES}enable_icc": ("true", "containers of one network always reach each other; use several"),
+    f"{_OF_BRIDGES}enable_ip_masquerade": ("true", "outside, containers always have the host's address"),
+    f"{_OF_BRIDGES}host_binding_ipv4": ("0.0.0.0", "publish ports with an address: -p 127.0.0.1:80:80"),
+    f"{_OF_BRIDGES}gateway_mode_ipv4": ("nat", "outside, containers always have the host's address"),
+    "com.docker.network.container_iface_prefix": ("", "`tulle launch --interface` sets the name"),
+    "com.docker.network.enable_ipv4": ("true", "containers always have IPv4 addresses"),
+}
+"""Options of Docker's own networks that have one value here, Docker's default, and what to do instead."""
+
+
+class NetworkRecord(msgspec.Struct, frozen=True):
+    """One network. ``mtu`` None: the default.
+
+    ``gateway`` is the one that the user chose. ``own_ipam``: our IPAM driver allocates its addresses, not
+    Docker's. ``reserved`` addresses are not allocated automatically. ``isolated`` is the id of the isolated
+    network on all hosts; None: it is a part of the shared network; empty: it was just created and is not
+    published yet. ``swarm`` is its name if a swarm has created it to be isolated.
+    """
+
+    ident: str
+    subnet_text: str
+    gateway: str | None = None
+    internal: bool = False
+    multicast: bool = True
+    mtu: int | None = None
+    own_ipam: bool = msgspec.field(name="dealt_here", default=True)  # as version 0.1 stores it
+    reserved: tuple[str, ...] = ()
+    isolated: str | None = None
+    swarm: str = ""
+
+    @property
+    def subnet(self) -> IPv4Network:
+        """The subnet of its containers."""
+        return IPv4Network(self.subnet_text)
+
+    @property
+    def routed(self) -> bool:
+        """Whether the host is its gateway."""
+        return not self.internal and self.gateway is None
+
+
+class RecordStore(Protocol):
+    """Stores records permanently."""
+
+    def commit(self, changes: Iterable[Change]) -> None:
+        """Write all changes, or none and raise StorageError."""
+
+
+class NetworkRecords:
+    """The records of all networks, by id."""
+
+    def __init__(self, store: RecordStore, records: Iterable[Record], default: IPv4Network | None) -> None:
+        self._store = store
+        self._default = default
+        records = list(records)
+        self._known = dict(_restored(records))
+        self.removed_here = {record.key for record in records if record.kind == _REMOVED}
+        """The ids of isolated networks that a user removed from this engine while other hosts used them."""
+
+    def get(self, ident: str) -> NetworkRecord:
+        """The network with this id. Raises UserError."""
+        network = self._known.get(ident)
+        if network is None:
+            raise UserError(
+                f"tulle does not know the network {ident[:12]}, perhaps because its state was lost; remove"
+                " the network and create it again"
+            )
+        return network
+
+    def find(self, ident: str) -> NetworkRecord | None:
+        """The network with this id; None if there is none."""
+        return self._known.get(ident)
+
+    def all(self) -> list[NetworkRecord]:
+        """All networks, oldest first."""
+        return list(self._known.values())
+
+    def reserved(self) -> set[IPv4Address]:
+        """Addresses that are not allocated automatically."""
+        return {
+            IPv4Address(text)
+            for network in self._known.values()
+            for text in (*network.reserved, network.gateway)
+            if text is not None
+        }
+
+    def routed(self) -> Routed:
+        """The subnets with and without the host as their gateway."""
+        ways: dict[bool, list[IPv4Network]] = {True: [], False: []}
+        for network in self._known.values():
+            ways[network.routed].append(network.subnet)
+        return Routed.of(ways[True], ways[False])
+
+    def add(self, network: NetworkRecord) -> None:
+        """Store a network. Raises UserError if it overlaps another one, StorageError."""
+        for other in self._known.values():
+            if other.ident != network.ident:
+                self._check_apart(network, other)
+        self._store.commit([Save(KIND, network.ident, msgspec.json.encode(network))])
+        self._known[network.ident] = network
+
+    def remove(self, ident: str) -> None:
+        """Delete a network; an unknown one is no error. Raises StorageError."""
+        if ident in self._known:
+            self._store.commit([Save(KIND, ident, None)])
+            del self._known[ident]
+
+    def set_removed_here(self, isolated: str, removed: bool = True) -> None:
+        """Add an isolated network to ``removed_here``, or take it out. Raises StorageError."""
+        if (isolated in self.removed_here) != removed:
+            self._store.commit([Save(_REMOVED, isolated, b"" if removed else None)])
+            self.removed_here ^= {isolated}
+
+    def _check_apart(self, network: NetworkRecord, other: NetworkRecord) -> None:
+        """Refuse overlapping subnets, except for the default subnet and for isolated networks."""
+        if network.isolated is not None or other.isolated is not None:
+            return
+        if not network.subnet.overlaps(other.subnet) or self._default in (network.subnet, other.subnet):
+            return
+        raise UserError(
+            f"{network.subnet} overlaps {other.subnet}, which network {other.ident[:12]} has on this host;"
+            " choose another --subnet",
+            409,
+        )
+
+
+def make_network(request: NetworkCreation, largest_mtu: int, multicast: bool = True) -> NetworkRecord:
+    """The network that a request describes; ``multicast`` is the default. Raises UserError."""
+    if len(request.ipv4 or ()) != 1:
+        raise UserError("a tulle network has one subnet; give one --subnet, or none for the default one")
+    data = (request.ipv4 or [IpamData()])[0]
+    options: Mapping[str, Any] = request.options or {}
+    given = _driver_options(options.get(plugin_messages.GENERIC) or {})
+    subnet = plugin_messages.subnet(data.pool or "")
+    gateway = plugin_messages.interface(data.gateway).ip if data.gateway else None
+    own_ipam = data.address_space == SPACE
+    isolated = None if own_ipam else ""
+    if isolated is not None and gateway == subnet.network_address + 1:
+        gateway = None  # Docker's default gateway, which stands for the host
+    return NetworkRecord(
+        request.network_id,
+        str(subnet),
+        gateway=str(gateway) if _is_host(gateway, subnet) else None,
+        internal=options.get(plugin_messages.INTERNAL) is True,
+        multicast=network_options.multicast(given, multicast),
+        mtu=network_options.mtu(given, largest_mtu),
+        own_ipam=own_ipam,
+        reserved=tuple(
+            str(plugin_messages.interface(str(one)).ip) for one in (data.aux_addresses or {}).values()
+        ),
+        isolated=isolated,
+        swarm=given.get(SWARM, ""),
+    )
+
+
+def check_options(request: NetworkCreation, network: NetworkRecord) -> None:
+    """Raise UserError for an option that would have no effect on this network.
+
+    Only for new networks of users: existing ones may have such options.
+    """
+    given = _driver_options((request.options or {}).get(plugin_messages.GENERIC) or {})
+    if network_options.closed(given) and (network.isolated is None or network.swarm):
+        raise UserError(f"{CLOSED} is only for isolated networks outside of swarms; leave out --ipam-driver")
+    for name, value in given.items():
+        if name in (*MTU, *MULTICAST, CLOSED, SWARM, ENABLE_IPV6):
+            continue
+        default, advice = _FIXED.get(name, ("", "leave it out"))
+        if value.lower() != default and (default, value) != ("true", "1"):
+            raise UserError(f"a tulle network cannot have the option {name[:80]}={value[:60]}: {advice}")
+
+
+def _restored(records: Iterable[Record]) -> Iterator[tuple[str, NetworkRecord]]:
+    for record in records:
+        if record.kind == KIND:
+            network = msgspec.json.decode(record.value, type=NetworkRecord)
+            yield network.ident, network
+
+
+def _is_host(gateway: IPv4Address | None, subnet: IPv4Network) -> bool:
+    """Whether this is the address of a host. The network address stands for "none"."""
+    return gateway is not None and gateway != subnet.network_address
+
+
+def _driver_options(generic: object) -> dict[str, str]:
+    """The ``--opt`` values. Raises UserError for an unknown option."""
+    given = generic if isinstance(generic, dict) else {}
+    for name in given:
+        if name not in (*MTU, *MULTICAST, CLOSED, SWARM) and not str(name).startswith("com.docker."):
+            raise UserError(
+                f"tulle has no network option {str(name)[:60]!r};"
+                f" it has {MTU[0]}, {MULTICAST[0]} and {CLOSED}"
+            )
+    return {str(name): str(value) for name, value in given.items()}

@@ -1,0 +1,323 @@
+"""The Docker plugin as a service of the daemon.
+
+Docker's requests make most changes (``network_driver``). Three checks correct what they miss; events only say
+which one is due:
+
+- ``_settle``: the engine has the networks of all hosts, and its containers have their connections.
+- ``_free_idle``: a chosen address stays allocated only for a container that exists.
+- ``_remove_leftovers``: each endpoint and address belongs to a container. This works without the engine.
+"""
+
+import asyncio
+import logging
+import os
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
+
+import msgspec
+
+from tulle.api.sockets import CHECK_INTERVAL, inode_of
+from tulle.core.containers import Containers
+from tulle.errors import UserError
+from tulle.host.checks import SOON
+from tulle.host.firewall.default_gateway import Routed
+from tulle.host.store import Record
+from tulle.networks.endpoints import DOCKER_NETWORK, Change, Endpoint
+from tulle.networks.zones import zone_of
+from tulle.runtimes.docker.client import DockerClient, EngineRefused, Event, Summary
+from tulle.runtimes.docker.plugin import refusal_file
+from tulle.runtimes.docker.plugin.container_repair import ContainerRepair
+from tulle.runtimes.docker.plugin.driver_server import DriverServer
+from tulle.runtimes.docker.plugin.endpoint_names import EndpointNames
+from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork, list_networks
+from tulle.runtimes.docker.plugin.ipam_driver import Ipam
+from tulle.runtimes.docker.plugin.isolated_network_sync import IsolatedNetworkSync
+from tulle.runtimes.docker.plugin.leftovers import Leftovers
+from tulle.runtimes.docker.plugin.network_driver import Driver, InterfaceOptions
+from tulle.runtimes.docker.plugin.network_records import NetworkRecords, RecordStore
+from tulle.runtimes.docker.plugin.socket_lease import Lease, borrow
+from tulle.runtimes.docker.rechecks import Rechecks
+
+log = logging.getLogger(__name__)
+
+SOCKETS = Path("/run/docker/plugins")
+
+NETWORK_TIMEOUT = 1.0
+"""Seconds for which the start of the daemon waits for its network in Docker. At boot, Docker may wait for the
+daemon."""
+
+
+class PluginOptions(msgspec.Struct, frozen=True):
+    """``name`` is the name of the driver and of its default network; ``whole`` is the cluster's range.
+
+    ``lease`` is the path of the responder's socket.
+    """
+
+    wire: InterfaceOptions
+    whole: IPv4Network | None
+    lease: Path
+    name: str = "tulle"
+    sockets: Path = SOCKETS
+
+
+class Plugin:
+    """A service of the daemon that listens to Docker's events."""
+
+    def __init__(
+        self,
+        engine: DockerClient,
+        store: RecordStore,
+        records: Iterable[Record],
+        options: PluginOptions,
+        route: Callable[[Routed], Awaitable[None]],
+        containers: Containers,
+        is_leaving: Callable[[], bool],
+    ) -> None:
+        """``is_leaving``: whether a reset removes everything from this host."""
+        self._engine = engine
+        self._is_leaving = is_leaving
+        self._options = options
+        self._networks = NetworkRecords(store, records, containers.addresses.default_subnet)
+        self._former = self._known()
+        """Ids of networks that the engine may have deleted while nobody listened."""
+        self._rechecks = Rechecks("Docker's network driver")
+        self._containers, isolated = containers, containers.networks
+        self._ipam = Ipam(containers, options.whole, lambda: self._rechecks.request(self._free_idle))
+        self._isolated = None
+        if containers.addresses.default_subnet is not None:
+            self._isolated = IsolatedNetworkSync(engine, isolated, self._networks, self._ipam, options.name)
+            isolated.listeners.append(self._networks_changed)
+        self._driver = Driver(
+            self._networks, self._ipam, options.wire, containers, route=route, isolated=self._isolated
+        )
+        self._server = DriverServer(self._driver)
+        self._names = EndpointNames(engine, containers, self._ipam, self._zone_of)
+        self.release_if_unused = self._ipam.release_if_unused
+        self._repair = ContainerRepair(engine, options.name, containers.endpoints)
+        self._leftovers = Leftovers(self._driver)
+        self._lease: Lease | None = None
+        self.problem = ""
+        """Why Docker cannot reach the driver at the moment."""
+        self._has_networks = asyncio.Event()
+
+    @property
+    def path(self) -> Path:
+        """The socket, which Docker finds by the driver's name."""
+        return self._options.sockets / f"{self._options.name}.sock"
+
+    async def start(self) -> None:
+        """Open the socket at once if Docker runs or has networks of ours; otherwise when Docker answers."""
+        await self._driver.start()
+        await self._leftovers.take_over()
+        engine_runs = await asyncio.to_thread(os.path.exists, self._engine.socket)
+        if self._networks.all() or engine_runs:
+            with suppress(UserError):  # ``_settle`` tries again, and logs it
+                await self._listen()
+        self._containers.ports.listeners.append(self._endpoint_changed)
+        if engine_runs or self.problem:
+            self._rechecks.request(self._settle)
+        if engine_runs and not self.problem:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(NETWORK_TIMEOUT):
+                    await self._has_networks.wait()
+        self._rechecks.request(self._remove_leftovers)
+
+    async def stop(self) -> None:
+        """Close the socket, and remove our default network if no container uses it."""
+        await self._rechecks.stop()
+        await self._names.stop()
+        wanted = bool(self.problem) or await self._is_wanted()
+        await self._server.close()
+        await self._driver.stop()
+        if self._lease is not None:
+            self._lease.give_back(end=not wanted)
+        if not wanted:
+            refusal_file.remove(self._options.name)
+
+    def on_event(self, event: Event) -> None:
+        """See Listener. Our default network is created again if it was deleted."""
+        self._names.on_event(event)
+        if event.kind == "network" and event.action in ("create", "destroy"):
+            self._rechecks.request(self._settle)
+        elif event.action == "destroy":
+            self._rechecks.request(self._free_idle)
+
+    def on_resync(self, containers: Sequence[Summary]) -> None:
+        """See Listener. Docker does not report networks that were deleted in a gap."""
+        self._former = self._known()
+        self._names.on_resync(containers)
+        self._rechecks.request(self._settle)
+
+    async def container_ids(self) -> Mapping[str, str]:
+        """The ids of Docker's containers on our networks, by port; those of their addresses if unknown."""
+        holders = self._ipam.held()
+        there = await self._containers.ports.in_containers()
+        found = {
+            one.port: holders.get(one.addresses[0].ip, one.port)
+            for one in self._driver.endpoints()
+            if one.port in there or not one.container.reference
+        }
+        return {port: self._names.containers.get(ident, ident) for port, ident in found.items()}
+
+    async def _listen(self) -> None:
+        """Open the socket, unless it is open. Raises UserError."""
+        if self._lease is not None:
+            return
+        try:
+            self._lease = await borrow(self.path, self._options.lease)
+        except UserError as error:
+            self.problem = str(error)
+            raise
+        self.problem = ""
+        refusal_file.write(self._options.name)
+        await self._server.listen(self._lease.listener)
+        self._rechecks.request(self._replace_socket, self._lease, inode_of(str(self.path)))
+
+    async def _replace_socket(self, lease: Lease, inode: int) -> float | None:
+        """Open the socket again if its file was removed."""
+        if inode and inode_of(str(self.path)) == inode:
+            return CHECK_INTERVAL
+        log.warning("%s was removed, and is restored", self.path)
+        lease.give_back(end=False)
+        self._lease = None
+        self._rechecks.request(self._settle)
+        return None
+
+    def _networks_changed(self) -> None:
+        """The isolated networks of all hosts have changed."""
+        if self._lease is not None:
+            self._rechecks.request(self._settle)
+
+    def _zone_of(self, engine_network: str) -> str:
+        """The subdomain for names on one of the engine's networks; empty for the shared network."""
+        record = self._networks.find(engine_network)
+        if self._isolated is None or record is None or not record.isolated:
+            return ""
+        network = self._isolated.networks.channel.live.get(record.isolated)
+        return zone_of(network.name) if network is not None else ""
+
+    async def _settle(self) -> float | None:
+        """Compare the engine's networks and containers with what they should be. See ``Rechecks.request``."""
+        await self._listen()
+        remains = await self._settle_networks()
+        await self._driver.route()  # slow, and users may wait for a network
+        self._has_networks.set()
+        remains |= await self._repair.settle({one.name: one.id for one in await self._list()})
+        await self._free_idle()
+        return SOON if remains else None
+
+    async def _settle_networks(self) -> bool:
+        """Let our records follow the engine, and the engine all hosts. Returns whether something remains."""
+        listed = await self._list()
+        for ident in self._former - {one.id for one in listed}:
+            self._networks.remove(ident)
+        self._former.clear()
+        for one in listed:
+            self._adopt(one)
+        subnet = self._containers.addresses.default_subnet
+        ours = [one for one in listed if one.name == self._options.name]
+        if not ours and subnet is not None:
+            await self._create_network(subnet)
+        while len(ours) > 1:  # Docker accepts two of one name that are created at the same time
+            await self._remove_network(ours.pop())
+        if self._isolated is None or self._is_leaving():
+            return False
+        await self._isolated.restore_needed()
+        return await self._isolated.synchronize()
+
+    async def _free_idle(self) -> None:
+        """Free chosen addresses of containers that no longer exist."""
+        if idle := set(self._ipam.idle):  # the list says nothing of those that are released while it is made
+            places = [place for one in await self._engine.containers() for place in one.networks.values()]
+            kept = {IPv4Address(place.fixed_address) for place in places if place.fixed_address}
+            self._ipam.free_idle(idle - kept)
+
+    async def _remove_leftovers(self) -> float:
+        """A container that starts meanwhile may lose its names, and gets them again."""
+        pause = await self._leftovers.remove()
+        await self._names.repair([one.addresses[0].ip for one in await self._driver.running()])
+        return pause
+
+    def _endpoint_changed(self, change: Change) -> None:
+        """Docker does not notice that an interface was removed."""
+        if change.after is not None and change.after.engine == DOCKER_NETWORK and not change.after.index:
+            self._rechecks.request(self._settle)
+
+    def problems(self) -> list[str]:
+        """What keeps containers of Docker from joining networks."""
+        return self._isolated.problems() if self._isolated is not None else []
+
+    async def how_to_join(self, container: str, network: str) -> str:
+        """The next command that connects a container to a network; "" for the shared one. Raises UserError.
+
+        Docker connects no container to two networks with overlapping subnets.
+        """
+        renamed = self._isolated.renamed() if self._isolated is not None else {}
+        wanted = renamed.get(network, network) or self._options.name
+        networks = {one.name: one for one in await list_networks(self._engine)}
+        joined = (await self._engine.inspect(container)).network_settings.networks or {}
+        for name in joined.keys() & networks.keys() - {wanted}:
+            if wanted in networks and networks[name].overlaps(networks[wanted]):
+                return f"docker network disconnect {name} {container}"
+        return f"docker network connect {wanted} {container}"
+
+    async def readdress(self, endpoint: Endpoint) -> str:
+        """Let Docker give a running container another address. Returns that. Raises UserError."""
+        return await self._repair.readdress(endpoint.port)
+
+    async def _list(self) -> list[ListedNetwork]:
+        return [one for one in await list_networks(self._engine) if one.driver == self._options.name]
+
+    def _known(self) -> set[str]:
+        return {network.ident for network in self._networks.all()}
+
+    def _adopt(self, listed: ListedNetwork) -> None:
+        if self._networks.find(listed.id) is not None:
+            return
+        try:
+            wire = self._options.wire
+            network = listed.as_network(self._options.name, wire.mtu, wire.multicast)
+            if self._isolated is not None:
+                network = self._isolated.link_listed(listed, network)
+            self._networks.add(network)
+        except UserError as error:
+            log.warning("Docker's network %s cannot be used: %s", listed.name, error)
+
+    async def _create_network(self, subnet: IPv4Network) -> None:
+        name = self._options.name
+        wanted = {
+            "Name": name,
+            "CheckDuplicate": True,
+            "Driver": name,
+            "IPAM": {"Driver": name, "Config": [{"Subnet": str(subnet)}]},
+        }
+        await self._engine.request("POST", "/networks/create", body=wanted)
+        log.info("created the network %s in Docker, %s", name, subnet)
+
+    async def _is_wanted(self) -> bool:
+        """Whether Docker still has networks of ours, after the default one was removed if it is unused.
+
+        For these, the responder must answer, or Docker would wait for the driver again and again.
+        """
+        try:
+            used = {
+                place.network_id
+                for container in await self._engine.containers()
+                for place in container.networks.values()
+            }
+            for one in await self._list():
+                unused = one.name == self._options.name and one.id not in used
+                if unused or self._is_leaving():
+                    await self._remove_network(one)
+            return bool(await self._list())
+        except UserError as error:
+            log.info("Docker did not list its networks: %s", error)
+            return True
+
+    async def _remove_network(self, network: ListedNetwork) -> None:
+        try:
+            await self._engine.request("DELETE", f"/networks/{network.id}")
+        except EngineRefused as error:
+            log.warning("Docker keeps the network %s: %s", network.name, error)

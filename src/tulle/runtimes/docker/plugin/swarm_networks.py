@@ -1,0 +1,70 @@
+"""Isolates the networks of a swarm from each other.
+
+The swarm allocates their subnets and addresses, and creates a network in the engine of a node when the first
+task there needs it. A manager asks the driver once for each new network (``allocate``), and passes the answer
+to all nodes as the options of the network. So all of them isolate the same networks.
+"""
+
+import logging
+
+import msgspec
+
+from tulle.core.networks.isolated import IsolatedNetworks
+from tulle.errors import UserError
+from tulle.networks.network import SHARED, SWARM_ENGINE, Network
+from tulle.runtimes.docker.client import DockerClient
+from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork
+from tulle.runtimes.docker.plugin.network_records import SWARM, NetworkRecord
+from tulle.runtimes.docker.plugin.plugin_messages import NetworkAllocation
+
+log = logging.getLogger(__name__)
+
+TIMEOUT = 5.0
+"""Seconds for the manager's answer. It may be just starting."""
+
+
+class SwarmNetworks:
+    """The isolated networks behind those of a swarm, for the network driver."""
+
+    def __init__(self, engine: DockerClient, networks: IsolatedNetworks) -> None:
+        self.networks = networks
+        self._engine = engine
+
+    async def allocate(self, request: NetworkAllocation) -> dict[str, dict[str, str]]:
+        """The options of a network for all nodes, which refuse wrong ones where users see it.
+
+        After an election, a manager asks again for existing networks. Those that earlier versions created
+        have no options, and stay a part of the shared network.
+        """
+        options = request.options or {}
+        if SWARM in options:
+            return {"Options": options}
+        try:
+            answer = await self._engine.request("GET", f"/networks/{request.network_id}", timeout=TIMEOUT)
+            found = msgspec.json.decode(answer, type=ListedNetwork)
+        except (UserError, msgspec.MsgspecError) as error:
+            log.warning(
+                "a network of the swarm is not isolated, because Docker did not describe it: %s", error
+            )
+            return {"Options": {}}
+        return {"Options": {} if found.driver else {**options, SWARM: found.name}}  # no driver: it is new
+
+    def link_created(self, record: NetworkRecord) -> NetworkRecord:
+        """The record of a network that the engine is creating, linked to ours."""
+        isolated = self._network(record).id if record.swarm else None
+        return msgspec.structs.replace(record, isolated=isolated)
+
+    async def of(self, record: NetworkRecord) -> Network:
+        """The network behind one of the engine."""
+        return self._network(record) if record.isolated else SHARED
+
+    async def removed(self, record: NetworkRecord) -> None:
+        """The last task of this node that used a network has ended. The last node removes it everywhere."""
+        network = self.networks.channel.live.get(record.isolated or "")
+        if network is not None and not self.networks.channel.hosts.users(network):
+            self.networks.remove(network)
+
+    def _network(self, record: NetworkRecord) -> Network:
+        """The same on all nodes. Created again if another node has just removed it."""
+        network = Network(name=record.swarm, subnet=record.subnet_text, engine=SWARM_ENGINE)
+        return self.networks.channel.live.get(network.id) or self.networks.create(network)

@@ -1,0 +1,161 @@
+"""Changes requests that create containers, so that they are attached before they start."""
+
+import copy
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from tulle.config.proxy_options import ProxyOptions, derived_hostname
+from tulle.core.requests import DnsService
+from tulle.errors import UserError
+from tulle.networks.address_arguments import AddressSpec, parse_spec
+from tulle.runtimes.docker.proxy.json_fields import Json, key_of, part, put, text, words
+
+INSIDE = "/.tulle"
+"""Where the wait helper and its socket are mounted in containers, as in wait.c."""
+
+HELPER = f"{INSIDE}/wait"
+VARIABLES = ("TULLE_CIDR", "WEAVE_CIDR")
+"""Environment variables with the addresses of a container. The first one that is set counts."""
+
+_LONGEST_HOSTNAME = 63
+_ATTACHED_MODES = ("", "default", "bridge", "none")
+"""Network modes in which containers are attached. In others they are on a network of a driver, or have none
+of their own."""
+
+
+@dataclass(frozen=True, slots=True)
+class JoinOptions:
+    """How containers are attached. ``directory`` has the wait helper; ``search`` are the host's search
+    domains.
+
+    ``own_users``: containers have a user namespace, in which the kernel refuses to set a domain name.
+    """
+
+    options: ProxyOptions
+    directory: str
+    dns: DnsService | None
+    search: Sequence[str] = ()
+    own_users: bool = False
+
+    @property
+    def resolver(self) -> DnsService | None:
+        """The DNS server for containers; None: theirs is not changed."""
+        return None if self.dns is None or self.dns.port != 53 or self.options.without_dns else self.dns
+
+
+def addresses_wanted(
+    environment: Sequence[str], network_mode: str, no_default: bool
+) -> tuple[AddressSpec, ...] | None:
+    """The addresses for a container; empty: one of the default subnet; None: the container is not attached.
+
+    Raises UserError if its environment contains an invalid address.
+    """
+    if network_mode not in _ATTACHED_MODES:
+        return None
+    given = {name: value for name, _, value in (entry.partition("=") for entry in environment)}
+    for variable in VARIABLES:
+        if variable in given:
+            value = given[variable].strip()
+            if value == "none":
+                return None
+            try:
+                return tuple(parse_spec(word) for word in value.split())
+            except UserError as error:
+                raise UserError(f"{variable}: {error}") from None
+    return None if no_default else ()
+
+
+def rewritten(asked: Json, image: Mapping[str, object], name: str, joining: JoinOptions) -> Json | None:
+    """The changed body of a request that creates a container; None: it stays unchanged.
+
+    ``image`` is the configuration of the image, and ``name`` that of the container, empty if the client gave
+    none. Raises UserError for invalid addresses.
+    """
+    body = copy.deepcopy(asked)
+    image_config = dict(image)
+    environment = [*(words(image_config, "Env") or ()), *(words(body, "Env") or ())]
+    host = part(body, "HostConfig")
+    mode = text(host, "NetworkMode")
+    if addresses_wanted(environment, mode, joining.options.no_default_ipalloc) is None:
+        return None
+    if not _put_helper_first(body, image_config):
+        return None
+    _set_hostname(body, name, joining)
+    _add_mount_and_dns(host, joining, _own_domain(body))
+    return body
+
+
+def rewritten_host_config(asked: Json, joining: JoinOptions) -> Json:
+    """The HostConfig that old clients send with a start. It replaces that of the create request."""
+    body = copy.deepcopy(asked)
+    inner = key_of(body, "HostConfig") in body  # the engine accepts both forms
+    _add_mount_and_dns(part(body, "HostConfig") if inner else body, joining)
+    return body
+
+
+def rewritten_commit(asked: Json | None, container: Json) -> Json:
+    """The configuration for an image that is created from a container: its command without the helper.
+
+    ``asked`` is the configuration from the client, ``container`` that of the container.
+    """
+    body = copy.deepcopy(container if asked is None else asked)
+    if asked is None or not words(body, "Entrypoint"):
+        put(body, "Entrypoint", (words(container, "Entrypoint") or [])[1:])
+        put(body, "Cmd", words(body, "Cmd") or words(container, "Cmd") or [])
+    return body
+
+
+def _put_helper_first(body: Json, image: Json) -> bool:
+    """Put the helper before the container's command. False if there is none: the engine reports that
+    error."""
+    entrypoint, command = words(body, "Entrypoint"), words(body, "Cmd")
+    if not entrypoint:  # the engine uses those of the image only without an entry point
+        if not command:
+            command = words(image, "Cmd")
+        if entrypoint is None:
+            entrypoint = words(image, "Entrypoint")
+    if entrypoint == [""]:
+        entrypoint = []
+    if not entrypoint and not command:
+        return False
+    if not entrypoint or entrypoint[0] != HELPER:
+        entrypoint = [HELPER, *(entrypoint or ())]
+    put(body, "Entrypoint", entrypoint)
+    if command is not None:
+        put(body, "Cmd", command)
+    return True
+
+
+def _own_domain(body: Json) -> str:
+    """The domain of the container's host name; empty if it has none."""
+    full = f"{text(body, 'Hostname')}.{text(body, 'Domainname')}"
+    return full.partition(".")[2].strip(".")
+
+
+def _add_mount_and_dns(host: Json, joining: JoinOptions, own_domain: str = "") -> None:
+    """Mount the helper and set the DNS server. The container's own domain is searched first."""
+    binds = [bind for bind in words(host, "Binds") or () if f":{INSIDE}" not in bind]
+    put(host, "Binds", [*binds, f"{joining.directory}:{INSIDE}:ro"])
+    resolver = joining.resolver
+    if resolver is None:
+        return
+    address = str(resolver.address)
+    others = [server for server in words(host, "Dns") or () if server != address]
+    put(host, "Dns", [address, *others])
+    if not words(host, "DnsSearch"):
+        domains = [own_domain, resolver.domain.rstrip("."), *joining.search]
+        put(host, "DnsSearch", list(dict.fromkeys(filter(None, domains))))
+
+
+def _set_hostname(body: Json, name: str, joining: JoinOptions) -> None:
+    """Set a host name in our domain if the user chose none."""
+    resolver = joining.resolver
+    if resolver is None or text(body, "Hostname"):
+        return
+    labels = {key: str(value) for key, value in part(body, "Labels").items()}
+    hostname = derived_hostname(joining.options, name, labels)
+    if hostname and len(hostname) <= _LONGEST_HOSTNAME:
+        domain = resolver.domain.rstrip(".")
+        put(body, "Hostname", hostname)
+        if not joining.own_users:
+            put(body, "Domainname", "" if hostname.lower().endswith(f".{domain.lower()}") else domain)

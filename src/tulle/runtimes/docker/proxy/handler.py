@@ -1,0 +1,286 @@
+"""Handles one request: most are copied unchanged."""
+
+import asyncio
+import json
+import logging
+import re
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote, unquote
+
+from tulle.errors import StorageError, UserError
+from tulle.runtimes.docker.client import DockerClient, EngineRefused, Inspected
+from tulle.runtimes.docker.daemon_api import DaemonApi
+from tulle.runtimes.docker.proxy.create_request import (
+    HELPER,
+    JoinOptions,
+    rewritten,
+    rewritten_commit,
+    rewritten_host_config,
+)
+from tulle.runtimes.docker.proxy.http_message import (
+    Answer,
+    Malformed,
+    Request,
+    read_answer,
+    read_request,
+    refusal,
+)
+from tulle.runtimes.docker.proxy.inspect_response import rewritten_inspection
+from tulle.runtimes.docker.proxy.json_fields import words
+from tulle.runtimes.docker.proxy.stream import Stream, copy
+from tulle.runtimes.docker.start_gate import Outcome, StartGate, Waiting
+
+log = logging.getLogger(__name__)
+
+_CHECK_AFTER = 0.5
+"""Seconds after which a container is checked whose wait helper has not connected."""
+
+_REQUEST_TIMEOUT = 60.0
+"""Seconds for the head of a request."""
+
+_LINGER = 1.0
+"""Seconds for a client to read the answer and disconnect."""
+
+_HANDLED = re.compile(
+    r"(?:/v[0-9.]+)?/(?:(?P<whole>containers/create|commit)"
+    r"|containers/(?P<name>[^/]+)/(?P<what>start|restart|json|exec))\Z"
+)
+_METHODS = {"json": "GET"}
+"""Of the others it is POST."""
+
+
+@dataclass(frozen=True, slots=True)
+class Handler:
+    """Serves clients, one request per call of ``serve``. ``dial`` connects to the engine."""
+
+    daemon: DaemonApi
+    engine: DockerClient
+    gate: StartGate
+    joining: JoinOptions
+    dial: Callable[[], Awaitable[Stream]]
+
+    async def serve(self, client: Stream, received: Callable[[], None] = lambda: None) -> None:
+        """Answer one request. Calls ``received`` when it has arrived.
+
+        Raises OSError if the client disconnects or sends nothing for too long.
+        """
+        try:
+            async with asyncio.timeout(_REQUEST_TIMEOUT):
+                request = await read_request(client)
+            if request is not None:
+                received()
+                await self._forward(request, client)
+        except Malformed as error:
+            await _send_last(refusal(error.status, str(error)), client)
+
+    async def _forward(self, request: Request, client: Stream) -> None:
+        try:
+            engine = await self.dial()
+        except OSError as error:
+            reason = f"tulle's proxy cannot reach Docker: {error}; is it running?"
+            await _send_last(refusal(502, reason), client)
+            return
+        try:
+            await self._handle(request, client, engine)
+        except UserError as error:
+            await _send_last(refusal(error.status, str(error)), client)
+        finally:
+            engine.close()
+
+    async def _handle(self, request: Request, client: Stream, engine: Stream) -> None:
+        match _action(request):
+            case ("containers/create", _):
+                await self._create(request, client, engine)
+            case ("commit", _):
+                await self._commit(request, client, engine)
+            case ("start" | "restart", name):
+                await self._start(name, request, client, engine)
+            case ("exec", name):
+                await self._wait_attached(name)
+                await _forward_unchanged(request, client, engine)
+            case ("json", _) if self.joining.options.rewrite_inspect:
+                await self._inspect(request, client, engine)
+            case _:
+                await _forward_unchanged(request, client, engine)
+
+    async def _create(self, request: Request, client: Stream, engine: Stream) -> None:
+        body = await request.read_body(client)
+        name = request.parameter("name").lstrip("/")
+        await engine.send(request.with_body(await self._container(body, name)))
+        await _relay(client, engine)
+
+    async def _container(self, body: bytes, name: str) -> bytes:
+        """The changed body of a create request. An invalid one stays as it is: the engine explains the
+        error."""
+        asked = _object(body)
+        if asked is None or not isinstance(image := asked.get("Image"), str) or not image:
+            return body
+        try:
+            found = await self.engine.request("GET", f"/images/{quote(image, safe='/:@')}/json")
+        except EngineRefused:
+            return body
+        image_config = (_object(found) or {}).get("Config") or {}
+        changed = rewritten(asked, image_config, name, self.joining)
+        return body if changed is None else _encoded(changed, body)
+
+    async def _commit(self, request: Request, client: Stream, engine: Stream) -> None:
+        """Remove the wait helper from an image that is created from a container."""
+        body = await request.read_body(client)
+        try:
+            container = quote(request.parameter("container"))
+            found = await self.engine.request("GET", f"/containers/{container}/json")
+            config = (_object(found) or {})["Config"]
+        except (EngineRefused, KeyError):
+            config = {}
+        if (words(config, "Entrypoint") or [""])[0] == HELPER:
+            body = _encoded(rewritten_commit(_object(body), config), body)
+        await engine.send(request.with_body(body))
+        await _relay(client, engine)
+
+    async def _start(self, name: str, request: Request, client: Stream, engine: Stream) -> None:
+        body = await request.read_body(client)
+        container_id = await self._with_helper(name)
+        if container_id is None:
+            await engine.send(request.with_body(body))
+            await _relay(client, engine)
+            return
+        host_config = _object(body)
+        if host_config:
+            body = _encoded(rewritten_host_config(host_config, self.joining), body)
+        with self.gate.expect(container_id) as waiting:
+            await engine.send(request.with_body(body))
+            answer = await read_answer(engine, request.method)
+            if answer.status == 204:
+                outcome = await self._start_result(container_id, waiting)
+                if outcome.status:
+                    answer = refusal(outcome.status, outcome.problem)
+        await _send_last(answer, client)
+
+    async def _with_helper(self, name: str) -> str | None:
+        """The id of a container that starts with the wait helper; None for others."""
+        try:
+            inspected = await self.engine.inspect(name)
+        except EngineRefused:
+            return None
+        return inspected.id if _begins_with_helper(inspected) else None
+
+    async def _start_result(self, container_id: str, waiting: Waiting) -> Outcome:
+        """Wait until the container's command runs or has failed, or the container has ended."""
+        while True:
+            done, _ = await asyncio.wait({waiting}, timeout=_CHECK_AFTER)
+            if done:
+                return waiting.result()
+            pid = await self._pid(container_id)
+            if waiting.done() or self.gate.is_connected(container_id):
+                continue
+            if not pid:
+                return Outcome()
+            if not _is_starting(pid):  # the helper cannot connect, for example because of SELinux
+                return await self._attached_from_outside(container_id)
+
+    async def _attached_from_outside(self, container_id: str) -> Outcome:
+        try:
+            await self.gate.attach(container_id)
+        except (UserError, StorageError) as error:
+            return Outcome(500, str(error)) if await self._pid(container_id) else Outcome()
+        return Outcome()
+
+    async def _pid(self, container_id: str) -> int:
+        """The first process of a container; 0 if it does not run."""
+        try:
+            return (await self.engine.inspect(container_id)).state.pid
+        except EngineRefused:
+            return 0
+
+    async def _wait_attached(self, name: str) -> None:
+        if self.gate.waiting():
+            try:
+                container_id = (await self.engine.inspect(name)).id
+            except EngineRefused:
+                return
+            await self.gate.wait_attached(container_id)
+
+    async def _inspect(self, request: Request, client: Stream, engine: Stream) -> None:
+        await engine.send(request.head() + request.begun)
+        answer = await read_answer(engine, request.method)
+        if answer.status == 200:
+            containers = (await self.daemon.report()).containers
+            body = rewritten_inspection(answer.body, containers)
+            answer = Answer(answer.status, answer.headers, body, answer.reason)
+        await _send_last(answer, client)
+
+
+def _action(request: Request) -> tuple[str, str] | None:
+    """The action that a request needs here, and its container; None: it is only forwarded."""
+    found = _HANDLED.match(request.path)
+    if found is None:
+        return None
+    what = found["whole"] or found["what"]
+    return (what, unquote(found["name"] or "")) if request.method == _METHODS.get(what, "POST") else None
+
+
+async def _forward_unchanged(request: Request, client: Stream, engine: Stream) -> None:
+    await engine.send(request.head() + request.begun)
+    await _relay(client, engine)
+
+
+async def _relay(client: Stream, engine: Stream) -> None:
+    """Copy in both directions until the engine has ended its answer or the client has disconnected."""
+    upwards = asyncio.create_task(copy(client, engine))
+    downwards = asyncio.create_task(copy(engine, client))
+    try:
+        done, _ = await asyncio.wait({upwards, downwards}, return_when=asyncio.FIRST_COMPLETED)
+        if downwards not in done:
+            upwards.result()  # raises if the client has aborted, not only finished sending
+            await downwards
+        downwards.result()
+        await asyncio.wait({upwards}, timeout=_LINGER)
+    finally:
+        for task in (upwards, downwards):
+            task.cancel()
+        await asyncio.gather(upwards, downwards, return_exceptions=True)
+
+
+async def _send_last(answer: Answer, client: Stream) -> None:
+    """Send the last answer and wait until it is read. Closing a socket with unread data discards the
+    answer."""
+    await client.send(answer.encode())
+    await client.end()
+    try:
+        async with asyncio.timeout(_LINGER):
+            while await client.receive():
+                pass
+    except TimeoutError:
+        return
+
+
+def _object(body: bytes) -> dict[str, Any] | None:
+    """The JSON object in a body; None if it is something else."""
+    try:
+        found = json.loads(body)
+    except (ValueError, RecursionError):
+        return None
+    return found if isinstance(found, dict) else None
+
+
+def _encoded(changed: dict[str, Any], original: bytes) -> bytes:
+    try:
+        return json.dumps(changed, allow_nan=False).encode()
+    except ValueError:  # a number that JSON does not have: the engine refuses it
+        return original
+
+
+def _begins_with_helper(inspected: Inspected) -> bool:
+    return (inspected.config.entrypoint or [""])[0] == HELPER
+
+
+def _is_starting(pid: int) -> bool:
+    """Whether a process is the wait helper, or runc before it, and not yet the container's command."""
+    try:
+        line = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
+    except OSError:
+        return False
+    return line[0] == HELPER.encode() or (line[0].endswith(b"runc") and line[1:2] == [b"init"])

@@ -1,0 +1,192 @@
+"""The Docker API proxy as a service of the daemon."""
+
+import asyncio
+import logging
+import os
+import socket
+import ssl
+import stat
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from tulle.api.listen import ListenAddress, TcpAddress, UnixAddress
+from tulle.api.sockets import accept_connections, keep_socket_file, listen, remove_socket
+from tulle.core.requests import AttachRequest
+from tulle.errors import UserError
+from tulle.host.client_limit import ClientLimit
+from tulle.host.tasks import Tasks
+from tulle.networks.container_reference import ContainerRef
+from tulle.runtimes.docker.client import DockerClient, Event, Summary
+from tulle.runtimes.docker.daemon_api import DaemonApi
+from tulle.runtimes.docker.proxy.create_request import JoinOptions, addresses_wanted
+from tulle.runtimes.docker.proxy.handler import Handler
+from tulle.runtimes.docker.proxy.stream import PlainStream, Stream, TlsStream
+from tulle.runtimes.docker.proxy.tls import server_context
+from tulle.runtimes.docker.start_gate import StartGate
+
+log = logging.getLogger(__name__)
+
+MAX_CLIENTS = 1024
+
+
+class Proxy:
+    """Accepts Docker clients. See ``tulle.runtimes.docker.proxy``."""
+
+    def __init__(
+        self,
+        daemon: DaemonApi,
+        engine: DockerClient,
+        joining: JoinOptions,
+        addresses: Sequence[ListenAddress],
+    ) -> None:
+        self._daemon = daemon
+        self._engine = engine
+        self._joining = joining
+        self._addresses = addresses
+        self._tls: ssl.SSLContext | None = None
+        self._gate = StartGate(Path(joining.directory), self._attach)
+        self._handler = Handler(daemon, engine, self._gate, joining, self._dial)
+        self._listeners: dict[ListenAddress, tuple[socket.socket, int, asyncio.Task[None]]] = {}
+        """Each socket with the inode of its file, and the task that accepts its clients."""
+        self._tasks = Tasks()
+        self._limit = ClientLimit(MAX_CLIENTS)
+
+    async def start(self) -> None:
+        """Open all sockets. Raises UserError or OSError."""
+        self._tls = server_context(self._joining.options)
+        await self._gate.start()
+        try:
+            for address in self._addresses:
+                inode = self._open(address)
+                if isinstance(address, UnixAddress):
+                    self._tasks.spawn(
+                        keep_socket_file(address.path, inode, partial(self._open_again, address))
+                    )
+        except BaseException:
+            await self.stop()
+            raise
+        self._daemon.proxy_addresses = tuple(map(_as_docker_host, self._addresses))
+
+    async def stop(self) -> None:
+        """Close all sockets and connections."""
+        self._daemon.proxy_addresses = ()
+        await self._tasks.stop()
+        for address, (listener, inode, _) in self._listeners.items():
+            listener.close()
+            if isinstance(address, UnixAddress):
+                remove_socket(address.path, inode)
+        self._listeners.clear()
+        await self._gate.stop()
+
+    def on_event(self, event: Event) -> None:
+        """See Listener."""
+
+    def on_resync(self, containers: Sequence[Summary]) -> None:
+        """See Listener. Users who may use the engine may use the proxy."""
+        self._open_to_users_of_engine()
+        self._tasks.spawn(self._follow_engine())
+
+    async def _follow_engine(self) -> None:
+        """Find out whether the engine has `--userns-remap` now."""
+        try:
+            own_users = await self._engine.remaps_users()
+        except UserError as error:
+            log.warning("the Docker API proxy cannot see the options of the engine: %s", error)
+            return
+        self._handler = replace(self._handler, joining=replace(self._joining, own_users=own_users))
+
+    def _open_to_users_of_engine(self) -> None:
+        try:
+            engine = os.stat(self._engine.socket)
+            for address in self._listeners:
+                if isinstance(address, UnixAddress):
+                    os.chown(address.path, engine.st_uid, engine.st_gid)
+                    os.chmod(address.path, stat.S_IMODE(engine.st_mode))
+        except OSError as error:
+            log.warning("only root may use the Docker API proxy: %s", error)
+
+    def _open(self, address: ListenAddress) -> int:
+        """Listen on an address. Returns the inode of its socket file; 0 without one."""
+        listener = listen(address)
+        inode = os.lstat(address.path).st_ino if isinstance(address, UnixAddress) else 0
+
+        def welcome(connection: socket.socket) -> None:
+            self._tasks.spawn(self._serve(address, connection))
+
+        accepting = accept_connections(listener, welcome, "clients of the Docker API proxy")
+        self._listeners[address] = listener, inode, self._tasks.spawn(accepting)
+        return inode
+
+    async def _open_again(self, address: UnixAddress) -> int:
+        listener, _, accepting = self._listeners[address]
+        accepting.cancel()
+        await asyncio.gather(accepting, return_exceptions=True)
+        listener.close()
+        inode = self._open(address)
+        self._open_to_users_of_engine()
+        return inode
+
+    async def _serve(self, address: ListenAddress, connection: socket.socket) -> None:
+        client: Stream = PlainStream(connection)
+        task = asyncio.current_task()
+        assert task is not None
+        if not self._limit.enter(task, connection.fileno(), task.cancel):
+            log.error("a client of the Docker API proxy is turned away: there are too many")
+            client.close()
+            return
+        try:
+            if isinstance(address, TcpAddress):
+                client = await self._over_tcp(connection)
+            await self._handler.serve(client, lambda: self._limit.busy(task))
+        except OSError as error:
+            log.debug("a client of the Docker API proxy is gone: %s", error)
+        except Exception:
+            log.exception("internal error in the Docker API proxy")
+        finally:
+            self._limit.leave(task)
+            client.close()
+
+    async def _over_tcp(self, connection: socket.socket) -> Stream:
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        plain = PlainStream(connection)
+        if self._tls is None:
+            return plain
+        stream = TlsStream(plain, self._tls)
+        await stream.handshake()
+        return stream
+
+    async def _dial(self) -> Stream:
+        connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        try:
+            stream = PlainStream(connection)
+            await asyncio.get_running_loop().sock_connect(connection, self._engine.socket)
+        except BaseException:
+            connection.close()
+            raise
+        return stream
+
+    async def _attach(self, container_id: str) -> None:
+        """Attach a container that waits to start. Raises UserError or StorageError."""
+        inspected = await self._engine.inspect(container_id)
+        options = self._joining.options
+        wanted = addresses_wanted(
+            inspected.config.env or (), inspected.host_config.network_mode, options.no_default_ipalloc
+        )
+        if wanted is None:
+            return
+        await self._daemon.attach(
+            AttachRequest(
+                container=ContainerRef(inspected.id, "", None),
+                addresses=wanted,
+                without_dns=options.without_dns,
+                rewrite_hosts=not options.no_rewrite_hosts,
+                no_multicast_route=options.no_multicast_route,
+            )
+        )
+
+
+def _as_docker_host(address: ListenAddress) -> str:
+    return f"unix://{address}" if isinstance(address, UnixAddress) else f"tcp://{address}"

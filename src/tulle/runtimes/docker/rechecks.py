@@ -1,0 +1,43 @@
+"""The checks of a service for Docker: one for each subject, as long as that has something to do."""
+
+from collections.abc import Awaitable, Callable, Hashable
+from functools import partial
+from typing import TypeVarTuple
+
+from tulle.host.checks import Check
+from tulle.host.tasks import Tasks
+from tulle.runtimes.docker.client import EngineUnreachable
+
+About = TypeVarTuple("About")
+
+INTERVAL = 60.0
+"""Seconds between checks for changes that no event reports, and the longest pause after errors."""
+
+
+class Rechecks:
+    """``what`` is their subject in the log. ``engine_events`` reports an engine that does not answer."""
+
+    def __init__(self, what: str) -> None:
+        self._what = what
+        self._checks: dict[Hashable, Check] = {}
+        self._tasks = Tasks()
+        self._stopped = False
+
+    def request(self, work: Callable[[*About], Awaitable[float | None]], *about: *About) -> None:
+        """Call ``work(*about)`` now: see ``Check``."""
+        if (work, about) in self._checks:
+            self._checks[work, about].request()
+        elif not self._stopped:
+            what = " ".join(map(str, [self._what, *about]))
+            check = Check(what, partial(work, *about), longest=INTERVAL, expected=(EngineUnreachable,))
+            self._checks[work, about] = check
+            self._tasks.spawn(self._finish((work, about)))
+
+    async def stop(self) -> None:
+        """Cancel all checks, and begin no more."""
+        self._stopped = True
+        await self._tasks.stop()
+
+    async def _finish(self, key: Hashable) -> None:
+        await self._checks[key].finish()
+        del self._checks[key]

@@ -1,0 +1,102 @@
+"""Installs the plugins, and files that describe all networks, where the container engines of this host look.
+
+Only where an engine has left its directory, and only for the daemon with the usual control socket, which the
+plugins use. Files are compared with what they should be every minute: an engine may be installed later.
+"""
+
+import re
+from collections.abc import Iterable
+from pathlib import Path
+
+from tulle.host.programs import compiled
+from tulle.networks.network import Network
+from tulle.runtimes.cni import files as cni_files
+from tulle.runtimes.cni.files import CniFiles
+from tulle.runtimes.engine_files import EngineFiles
+from tulle.runtimes.netavark import files as podman_files
+from tulle.runtimes.netavark.files import PodmanFiles
+
+_CNI, _PODMAN = "CNI", "Podman"
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,199}\Z")
+"""Names of networks that engines accept."""
+
+
+class InstalledFiles:
+    """The files for the engines of this host.
+
+    ``name`` is that of the shared network in engines. ``cni``: whether there are networks for CNI; None: only
+    if an earlier version has installed them.
+    """
+
+    def __init__(self, name: str, cni: bool | None = None, root: Path = Path("/")) -> None:
+        self._name = name
+        self._files = EngineFiles(root)
+        self._cni = CniFiles(self._files, name, cni)
+        self._podman = PodmanFiles(self._files, name)
+        self.removed_by_user = self._podman.removed_by_user
+        self._program = compiled("plugin")
+        """None: engines on this kind of machine cannot use tulle."""
+
+    @property
+    def installed(self) -> list[str]:
+        """The protocols whose plugin is installed, for people."""
+        found = {_PODMAN: self._podman.has_plugin, _CNI: self._cni.has_networks}
+        return [name for name, is_installed in found.items() if is_installed]
+
+    @property
+    def advice(self) -> dict[str, str]:
+        """What to do for engines of this host that cannot use tulle, by engine or protocol."""
+        found: dict[str, str] = {}
+        if self._program is None:
+            return {_CNI: "there is no plugin for this kind of machine"} if self._cni.is_wanted else found
+        podman_needs_cni = self._podman.exists and not self._podman.calls_plugins
+        if (podman_needs_cni or self._cni.has_engine) and not self._cni.has_networks:
+            engines = "containerd, nerdctl, Nomad and Podman 4"
+            found[_CNI] = f"off; `tulle enable --cni` turns it on, for {engines}"
+        elif lacking := self._cni.lacking:
+            found[_CNI] = f"the plugin is missing in {lacking[0]}; `tulle enable` installs it"
+        if podman_needs_cni and not self._podman.uses_cni:
+            setting = 'write network_backend = "cni" under [network] in /etc/containers/containers.conf'
+            found[_PODMAN] = f"this version needs CNI: {setting}"
+        return found
+
+    def for_podman(self, container: str) -> str:
+        """How to connect a container if it is one of Podman; "" if that is not installed."""
+        if not self._podman.exists or self._program is None:
+            return ""
+        if self._podman.has_plugin or (self._cni.has_networks and self._podman.uses_cni):
+            return f"run `podman network connect {self._name} {container}`"
+        return "see what `tulle status` says about Podman and CNI"
+
+    @property
+    def problems(self) -> list[str]:
+        """Which networks have another name in an engine of this host."""
+        return [
+            f"{engine} here has a network {name} of its own, so the {name} of all hosts is called {here}"
+            for engine, renamed in {_CNI: self._cni.renamed, _PODMAN: self._podman.renamed}.items()
+            for name, here in renamed.items()
+        ]
+
+    def install_plugins(self) -> None:
+        """Install the plugins of the engines that are there. A service may not make all the directories."""
+        if self._program is not None:
+            self._cni.install(self._program)
+            self._podman.install(self._program)
+
+    def update(self, networks: Iterable[Network]) -> None:
+        """Write what is missing, and remove the descriptions of networks that no longer exist."""
+        if self._program is not None:
+            known = [one for one in networks if _NAME.match(one.name)]
+            self.install_plugins()
+            self._cni.update(known)
+            self._podman.update(known)
+
+    def remove(self) -> None:
+        """Remove everything that was installed."""
+        self._cni.remove(self._podman.is_packaged)
+        self._podman.remove()
+
+    def changes(self) -> list[int]:
+        """Times that change when a network is added or removed."""
+        places = [podman_files.NETWORKS, *cni_files.NETWORKS]
+        return [one.stat().st_mtime_ns for one in self._files.directories(places)]

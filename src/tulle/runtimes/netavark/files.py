@@ -1,0 +1,144 @@
+"""Installs the plugin for Podman with netavark, and describes the networks for it."""
+
+import hashlib
+import json
+import logging
+import re
+import subprocess
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+
+from tulle.networks.network import SHARED, Network
+from tulle.runtimes.engine_files import EngineFiles, descriptions, names_here
+
+log = logging.getLogger(__name__)
+
+NETWORKS = "etc/containers/networks"
+PLUGINS = ("usr/libexec/netavark", "usr/local/libexec/netavark")
+"""Where the package and other installations put the plugin."""
+
+_PODMAN = ("usr/bin/podman", "usr/local/bin/podman")
+_NETAVARK = ("usr/libexec/podman/netavark", "usr/lib/podman/netavark")
+_FIRST_NETAVARK = (1, 6)
+"""The first version that calls plugins."""
+_BACKEND = (
+    "usr/share/containers/containers.conf",
+    "etc/containers/containers.conf",
+    "var/lib/containers/storage/defaultNetworkBackend",
+)
+"""What says whether Podman 4 uses CNI: its settings, or what it chose at its first start."""
+_IS_CNI = re.compile(r"""^\s*network_backend\s*=\s*["']cni["']|\Acni\s*\Z""", re.MULTILINE)
+
+
+class PodmanFiles:
+    """``shared`` is the name of the shared network."""
+
+    def __init__(self, files: EngineFiles, shared: str) -> None:
+        self._files = files
+        self._shared = shared
+        self._there: dict[str, Network] = {}
+        """The isolated networks that Podman has, by their names there."""
+        self._is_recent: dict[tuple[Path, float], bool] = {}
+        """Whether netavark calls plugins, by its path and time."""
+
+    @property
+    def exists(self) -> bool:
+        """Whether Podman is installed."""
+        return any(map(self._files.exists, _PODMAN))
+
+    @property
+    def calls_plugins(self) -> bool:
+        """Whether Podman is installed, with a netavark that calls plugins."""
+        for place in _NETAVARK:
+            path = self._files.root / place
+            with suppress(FileNotFoundError):
+                key = path, path.stat().st_mtime
+                if key not in self._is_recent:
+                    self._is_recent = {key: _version(path) >= _FIRST_NETAVARK}
+                return self._is_recent[key]
+        return False
+
+    @property
+    def uses_cni(self) -> bool:
+        """Whether Podman uses CNI. Without netavark, it has no choice."""
+        texts = (self._files.root / place for place in _BACKEND if self._files.exists(place))
+        chosen = any(_IS_CNI.search(one.read_text(errors="replace")) for one in texts)
+        return chosen or not any(map(self._files.exists, _NETAVARK))
+
+    @property
+    def is_packaged(self) -> bool:
+        """Whether the package has installed the plugin."""
+        return self._files.exists(f"{PLUGINS[0]}/tulle")
+
+    @property
+    def has_plugin(self) -> bool:
+        """Whether Podman can use the plugin."""
+        return self.calls_plugins and any(self._files.exists(f"{place}/tulle") for place in PLUGINS)
+
+    @property
+    def renamed(self) -> dict[str, str]:
+        """The names here of networks that have another one on all hosts, by that."""
+        return {one.name: name for name, one in self._there.items() if name != one.name}
+
+    def install(self, program: bytes) -> None:
+        """Install the plugin, unless the package has done so."""
+        if self.calls_plugins and not self.is_packaged:
+            self._files.change(self._files.root / PLUGINS[1] / "tulle", program, 0o755)
+
+    def remove(self) -> None:
+        """Remove everything, but not what belongs to the package."""
+        self._files.change(self._files.root / PLUGINS[1] / "tulle", None)
+        for path, one in descriptions(self._files.root / NETWORKS, "json"):
+            if one.get("driver") == "tulle":
+                self._files.change(path, None)
+
+    def removed_by_user(self) -> list[Network]:
+        """The isolated networks that a user has removed since the last update."""
+        if not self._files.exists(f"{NETWORKS}/{self._shared}.json"):
+            return []  # all were removed, as by `podman system reset`
+        removed = [name for name in self._there if not self._files.exists(f"{NETWORKS}/{name}.json")]
+        return [self._there.pop(name) for name in removed]
+
+    def update(self, networks: Iterable[Network]) -> None:
+        """Describe these and the shared network."""
+        if not self.calls_plugins:
+            return
+        directory = self._files.root / NETWORKS
+        there = {path.stem: one.get("driver") == "tulle" for path, one in descriptions(directory, "json")}
+        others = {"podman", *(name for name, is_ours in there.items() if not is_ours)}
+        ours = there.keys() - others
+        wanted = names_here(networks, self._shared, others, ours)
+        for name in ours - {self._shared, *wanted}:
+            self._files.change(directory / f"{name}.json", None)
+        for name, network in {self._shared: SHARED, **wanted}.items():
+            if name not in there:  # otherwise Podman has created it
+                self._files.change(directory / f"{name}.json", podman_network(name, network))
+        self._there = {name: one for name, one in wanted.items() if (directory / f"{name}.json").exists()}
+
+
+def _version(netavark: Path) -> tuple[int, ...]:
+    """The version of netavark; empty if it does not tell."""
+    try:
+        said = subprocess.run([netavark, "--version"], capture_output=True, text=True, timeout=5, check=False)
+    except (OSError, subprocess.SubprocessError) as error:
+        log.info("%s does not tell its version: %s", netavark, error)
+        return ()
+    return tuple(map(int, re.findall(r"[0-9]+", said.stdout)[:2]))
+
+
+def podman_network(name: str, network: Network) -> str:
+    """The description of a network for Podman, which allocates no addresses on it."""
+    described = {
+        "name": name,
+        "id": hashlib.sha256(name.encode()).hexdigest(),
+        "driver": "tulle",
+        "created": "2000-01-01T00:00:00Z",
+        "ipv6_enabled": False,
+        "internal": network.internal,
+        "dns_enabled": False,
+        "labels": network.labels,
+        "options": network.options,
+        "ipam_options": {"driver": "none"},
+    }
+    return json.dumps(described, indent=2) + "\n"

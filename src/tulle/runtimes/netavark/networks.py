@@ -1,0 +1,98 @@
+"""Translates the networks that users create in Podman. What has no effect here is refused."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+
+from tulle.core.requests import NetworkRequest
+from tulle.errors import UserError
+from tulle.networks import options
+from tulle.networks.address_arguments import parse_ip, parse_subnet
+from tulle.networks.network import Network
+from tulle.networks.options import CLOSED, MTU, MULTICAST
+
+_MTU = "mtu"
+"""Podman's name of the option."""
+_ISOLATE = ("isolate", ("true", "strict"))
+"""An option of Podman's own networks, and its values that are true here."""
+
+
+class Subnet(msgspec.Struct):
+    """A subnet that a user chose."""
+
+    subnet: str
+    gateway: str | None = None
+    lease_range: Any = None
+
+
+class CreatedNetwork(msgspec.Struct):
+    """A new network, as Podman describes it."""
+
+    name: str
+    internal: bool = False
+    subnets: list[Subnet] | None = None
+    options: dict[str, str] | None = None
+    labels: dict[str, str] | None = None
+    network_dns_servers: list[str] | None = None
+    network_interface: str | None = None
+    routes: list[Any] | None = None
+    ipam_options: dict[str, str] | None = None
+
+
+def network_request(asked: CreatedNetwork) -> NetworkRequest:
+    """The same network on all hosts. Raises UserError."""
+    for option, advice in _without_effect(asked):
+        raise UserError(f"a tulle network cannot have the option {option}: {advice}")
+    subnets = asked.subnets or []
+    if len(subnets) > 1:
+        raise UserError("a network of tulle has one subnet; give one --subnet")
+    subnet = parse_subnet(subnets[0].subnet) if subnets else None
+    gateway = parse_ip(subnets[0].gateway) if subnets and subnets[0].gateway else None
+    if subnet is not None and gateway == subnet.network_address + 1:
+        gateway = None  # the usual one, which stands for the host
+    return NetworkRequest(
+        asked.name,
+        subnet,
+        asked.internal,
+        gateway="" if gateway is None else str(gateway),
+        options=dict(_options(asked.options or {})),
+        labels=asked.labels or {},
+    )
+
+
+def is_same(wanted: NetworkRequest, there: Network) -> bool:
+    """Whether an existing network has everything that a user asks for."""
+    chosen = options.mtu(wanted.options), options.multicast(wanted.options), options.closed(wanted.options)
+    return (
+        wanted.internal == there.internal
+        and wanted.subnet in (None, there.range)
+        and wanted.gateway in ("", there.gateway)
+        and (not wanted.options or chosen == (there.mtu, there.multicast, there.closed))
+    )
+
+
+def _without_effect(asked: CreatedNetwork) -> Iterator[tuple[str, str]]:
+    """The options that tulle does not have, and what to do instead."""
+    subnets = asked.subnets or []
+    if any(":" in one.subnet for one in subnets):
+        yield "--subnet with IPv6", "every container has an IPv6 address that follows from its IPv4 address"
+    if any(one.lease_range for one in subnets):
+        yield "--ip-range", "tulle chooses addresses that are free on all hosts; `podman run --ip` sets one"
+    if (asked.ipam_options or {}).get("driver", "host-local") != "host-local":
+        yield "--ipam-driver", "tulle chooses addresses that are free on all hosts"
+    if asked.network_dns_servers:
+        yield "--dns", "set DNS servers with `podman run --dns`"
+    if asked.network_interface:
+        yield "--interface-name", "all networks share one bridge"
+    if asked.routes:
+        yield "--route", "leave it out"
+
+
+def _options(given: dict[str, str]) -> Iterator[tuple[str, str]]:
+    for name, value in given.items():
+        if name in (_MTU, *MTU, *MULTICAST, CLOSED):
+            yield (MTU[1] if name == _MTU else name), value
+        elif name != _ISOLATE[0] or value not in _ISOLATE[1]:
+            known = f"it has {_MTU}, {MULTICAST[0]} and {CLOSED}"
+            raise UserError(f"a tulle network cannot have the option {name[:80]}={value[:60]}; {known}")

@@ -1,0 +1,147 @@
+"""Translates the calls of netavark, Podman's program for networks (plugin protocol 1.0.0).
+
+A call has the arguments and the standard input of the plugin; the answer is its standard output.
+"""
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from tulle.core.requests import NetworkRequest, Published
+from tulle.errors import UserError
+from tulle.networks.container_reference import parse_container
+from tulle.networks.endpoints import PODMAN, Endpoint
+from tulle.networks.network import SHARED
+from tulle.runtimes.connecting import Connecting, ConnectRequest
+from tulle.runtimes.engine_files import second_name
+from tulle.runtimes.netavark.networks import CreatedNetwork, is_same, network_request
+
+OWN_ADDRESSES = {"driver": "none"}
+"""Podman allocates no addresses: it does not know those of other hosts."""
+
+
+class Network(msgspec.Struct):
+    """A network in Podman."""
+
+    name: str
+
+
+class Options(msgspec.Struct):
+    """How a container is connected."""
+
+    interface_name: str
+    aliases: list[str] | None = None
+    static_ips: list[str] | None = None
+    static_mac: str | None = None
+    options: dict[str, str] | None = None
+
+
+class Call(msgspec.Struct):
+    """A container, and one of its networks."""
+
+    container_id: str
+    container_name: str
+    network: Network
+    network_options: Options
+    port_mappings: list[Published] | None = None
+
+
+class Netavark:
+    """Answers calls. ``shared`` is the name of the shared network in Podman, ``create`` creates others."""
+
+    def __init__(
+        self, connecting: Connecting, shared: str, create: Callable[[NetworkRequest], Awaitable[object]]
+    ) -> None:
+        self._create_everywhere = create
+        self._connecting = connecting
+        self._shared = shared
+
+    async def call(self, arguments: Sequence[str], text: bytes) -> tuple[bool, bytes]:
+        """Whether the call succeeded, and what the plugin prints."""
+        try:
+            match arguments:
+                case ["create"]:
+                    result = await self._create(text)
+                case ["setup", namespace]:
+                    result = await self._set_up(namespace, _parse(text, Call))
+                case ["teardown", _]:
+                    call = _parse(text, Call)
+                    place = (call.container_id, call.network_options.interface_name)
+                    await self._connecting.disconnect_if(PODMAN, self._network(call.network), place.__eq__)
+                    return True, b""
+                case _:
+                    raise UserError(f"{' '.join(arguments)[:60]!r} is not a call of netavark")
+        except UserError as error:
+            return False, msgspec.json.encode({"error": f"tulle: {error}"})
+        return True, msgspec.json.encode(result)
+
+    async def _create(self, text: bytes) -> dict[str, Any]:
+        """Create a network on all hosts, unless another host has done so."""
+        wanted, answer = network_request(_parse(text, CreatedNetwork)), _parse(text, dict[str, Any])
+        if wanted.name == self._shared:
+            if not is_same(wanted, SHARED):
+                raise UserError(f"the network {wanted.name} has no options; choose another name")
+        else:
+            there = self._connecting.networks.channel.find(wanted.name)
+            if there is None:
+                await self._create_everywhere(wanted)
+            elif not is_same(wanted, there):
+                kind = "an internal network" if there.internal else "a network"
+                raise UserError(
+                    f"there is {kind} {there.name} with {there.subnet} on all hosts already, and some of its"
+                    " options differ; leave them out, or choose another name",
+                    409,
+                )
+        return {**answer, "subnets": None, "dns_enabled": False, "ipam_options": OWN_ADDRESSES}
+
+    async def _set_up(self, namespace: str, call: Call) -> dict[str, Any]:
+        request = connect_request(namespace, call, self._network(call.network))
+        endpoint = await self._connecting.connect(request)
+        return result(endpoint, self._connecting.gateways(endpoint.network))
+
+    def _network(self, network: Network) -> str | None:
+        """The name of an isolated network on all hosts; None: the shared one."""
+        name = network.name
+        if name == self._shared:
+            return None
+        is_known = self._connecting.networks.channel.find(name) is not None
+        return name if is_known else name.removesuffix(second_name("", self._shared))
+
+
+def connect_request(namespace: str, call: Call, network: str | None) -> ConnectRequest:
+    """The container that ``setup`` describes. Podman adds the short id to its aliases."""
+    options = call.network_options
+    for name, value in (options.options or {}).items():
+        option = f"{name[:80]}={value[:60]}"
+        raise UserError(
+            f"tulle has no option {option} for single containers; `podman network create` may have it"
+        )
+    names = [call.container_name, *(options.aliases or [])]
+    return ConnectRequest(
+        container=parse_container(namespace),
+        engine=PODMAN,
+        interface=options.interface_name,
+        network=network,
+        attachment=call.container_id,
+        names=tuple(dict.fromkeys(one for one in names if one != call.container_id[:12])),
+        addresses=tuple(options.static_ips or ()),
+        mac=options.static_mac or "",
+        published=tuple(call.port_mappings or ()),
+    )
+
+
+def result(endpoint: Endpoint, gateways: Mapping[int, str]) -> dict[str, Any]:
+    """The answer to ``setup``. ``gateways``, by IP version: Podman shows them, and "<nil>" without one."""
+    subnets = [
+        {"ipnet": str(one), "gateway": gateways.get(one.version)}
+        for one in (*endpoint.addresses, *endpoint.ipv6_addresses)
+    ]
+    return {"interfaces": {endpoint.interface: {"mac_address": endpoint.mac, "subnets": subnets}}}
+
+
+def _parse(text: bytes, kind: Any) -> Any:
+    try:
+        return msgspec.json.decode(text, type=kind)
+    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+        raise UserError(f"the call of netavark cannot be read: {error}") from None

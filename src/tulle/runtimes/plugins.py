@@ -1,0 +1,108 @@
+"""The part of the daemon behind the plugins of container engines."""
+
+import logging
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from functools import partial
+
+from tulle.api.unix_http import DEFAULT_SOCKET
+from tulle.core.requests import NetworkRequest
+from tulle.errors import UserError
+from tulle.host.checks import Check
+from tulle.runtimes.cni.protocol import Cni
+from tulle.runtimes.connecting import Connecting
+from tulle.runtimes.installed_files import InstalledFiles
+from tulle.runtimes.netavark.protocol import Netavark
+from tulle.runtimes.podman.names import PodmanNames
+
+_INTERVAL, _NEW_ENGINES = 2.0, 60.0
+"""Seconds between two looks at the engines' networks, and for engines that were installed."""
+
+log = logging.getLogger(__name__)
+
+
+def installed_files(name: str, socket: str, cni: bool | None = None) -> InstalledFiles | None:
+    """The files of the daemon with this control socket; None: the plugins use another one."""
+    return InstalledFiles(name, cni) if socket == DEFAULT_SOCKET else None
+
+
+class Plugins:
+    """Answers the plugins, and keeps them installed."""
+
+    def __init__(
+        self,
+        name: str,
+        socket: str,
+        cni: bool | None,
+        connecting: Connecting,
+        create: Callable[[NetworkRequest], Awaitable[object]],
+    ) -> None:
+        """``name`` and ``cni``: see ``InstalledFiles``. ``create`` creates a network on all hosts."""
+        self._connecting = connecting
+        self._files = installed_files(name, socket, cni)
+        self.cni = Cni(connecting, name).call
+        self._podman_names = PodmanNames()
+        self._netavark = Netavark(connecting, name, create).call
+        self.identify = connecting.identify
+        self._handled: object = None
+        self._seen: object = None
+        """The state of the engines' files at the last ``update``, and at the last look."""
+
+    @property
+    def installed(self) -> list[str]:
+        """The protocols whose plugin is installed, for people."""
+        return self._files.installed if self._files is not None else []
+
+    @property
+    def advice(self) -> dict[str, str]:
+        """What to do for engines that cannot use tulle: see ``InstalledFiles.advice``."""
+        return self._files.advice if self._files is not None else {}
+
+    def for_podman(self, container: str) -> str:
+        """See ``InstalledFiles.for_podman``."""
+        return self._files.for_podman(container) if self._files is not None else ""
+
+    @property
+    def problems(self) -> list[str]:
+        """Which networks have another name in an engine, and whether labels cannot be read."""
+        renamed = self._files.problems if self._files is not None else []
+        return [*renamed, *self._connecting.allow_label.problems()]
+
+    async def netavark(self, arguments: Sequence[str], text: bytes) -> tuple[bool, bytes]:
+        """Answer a call of Podman's plugin: see ``Netavark.call``."""
+        if arguments[:1] == ["create"]:
+            self.update()  # the user may have removed a network of this name just now
+        return await self._netavark(arguments, text)
+
+    def start(self, spawn: Callable[[Coroutine[object, object, None]], object]) -> None:
+        """Install the plugins. From now on, follow what users do with networks and names in the engines."""
+        if self._files is None:
+            return
+        self._connecting.networks.listeners.append(self.update)
+        self.update()
+        self._handled = self._seen = self._files.changes()
+        spawn(Check("the list of networks in engines", partial(self._look, self._files), _INTERVAL).run())
+        spawn(Check("the plugin of engines", self.update, _NEW_ENGINES).run(at_once=False))
+
+    async def _look(self, files: InstalledFiles) -> None:
+        """Changes of networks count once users have finished them."""
+        await self._connecting.rename(self._podman_names.read())
+        before, self._seen = self._seen, files.changes()
+        if before == self._seen != self._handled:
+            self.update()
+            self._handled = self._seen = files.changes()
+
+    def update(self) -> None:
+        """Install what is missing: an engine may be new, or a network.
+
+        Podman does not tell plugins that a user removes a network. It is removed on all hosts, unless one
+        needs it.
+        """
+        if self._files is None:
+            return
+        there = self._connecting.networks.all()
+        for network in [one for one in self._files.removed_by_user() if one in there]:
+            try:
+                self._connecting.networks.remove(network, pruned=True)
+            except UserError as error:
+                log.info("Podman here has removed the network %s, but it comes back: %s", network.name, error)
+        self._files.update(self._connecting.networks.all())

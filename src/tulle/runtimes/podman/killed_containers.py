@@ -1,0 +1,71 @@
+"""Notices containers that were killed together with everything that would report their end.
+
+Podman keeps the network namespace of such a container until somebody starts or removes it. So the container
+has ended if no process is in its namespace.
+"""
+
+import asyncio
+import os
+from contextlib import suppress
+from itertools import filterfalse
+from pathlib import Path
+
+from msgspec import structs
+
+from tulle.core.containers import Containers
+from tulle.core.containers.attachments import Attachment
+from tulle.host.checks import Check
+from tulle.host.containers import naming
+from tulle.networks.endpoints import PODMAN
+
+INTERVAL = 10.0
+"""Seconds between two checks. One that is starting may have no processes yet."""
+
+
+class KilledContainers:
+    """Removes the names of containers without processes in two checks, until they run again. Meanwhile the
+    names are the ``aliases`` of their record.
+
+    They keep their interface, because Podman uses it again.
+    """
+
+    def __init__(self, containers: Containers) -> None:
+        self._containers, self._names = containers, containers.names
+        self._empty: set[str] = set()
+        self.check = Check("the list of killed containers", self._look, INTERVAL)
+
+    async def _look(self) -> None:
+        ours = (one.container for one in self._containers.endpoints if one.engine == PODMAN)
+        there, before = {one.id: one.reference for one in ours}, self._empty
+        self._empty = await asyncio.to_thread(_without_processes, there) if there else set()
+        for ident in filterfalse(self._containers.ports.locks.taken, there):
+            for record in self._containers.attachments.of(ident):
+                if ident not in self._empty:
+                    self._give_names(record)
+                elif ident in before:
+                    self._take_names(record)
+
+    def _take_names(self, record: Attachment) -> None:
+        ident, ips = record.container.id, [one.ip for one in record.addresses]
+        if names := [one for one in self._names.records_of(ident) if one[1] in ips]:
+            aliases = tuple(dict.fromkeys([*record.aliases, *names]))
+            self._containers.attachments.put(structs.replace(record, aliases=aliases))
+            for address in ips:
+                self._names.address_gone(ident, address)
+
+    def _give_names(self, record: Attachment) -> None:
+        if record.aliases:
+            self._containers.register_aliases(record)
+            self._containers.attachments.put(structs.replace(record, aliases=()))
+
+
+def _without_processes(references: dict[str, str]) -> set[str]:
+    """Those of these containers whose namespace has no process. One that is gone is noticed elsewhere."""
+    used = {0, *(_inode(one / "ns/net") for one in Path("/proc").iterdir() if one.name.isdecimal())}
+    return {ident for ident, one in references.items() if _inode(naming.parse_reference(one)) not in used}
+
+
+def _inode(namespace: Path) -> int:
+    with suppress(OSError):
+        return os.stat(namespace).st_ino
+    return 0

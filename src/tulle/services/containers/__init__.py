@@ -1,5 +1,0 @@
-"""Connects containers to networks: ``attachments`` say what each should have, and ``settle`` makes it so."""
-
-from tulle.services.containers.attach import Containers
-
-__all__ = ["Containers"]

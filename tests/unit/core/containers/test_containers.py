@@ -1,0 +1,411 @@
+"""Attach and detach as a whole: all of it or nothing, and what was forgotten is found again."""
+
+import asyncio
+import runpy
+from collections.abc import Sequence
+from dataclasses import replace
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from pathlib import Path
+from typing import Any, cast
+from unittest.mock import Mock
+
+import pytest
+
+from core.fakes import SHARED_ONLY, FakeAddresses, FakeFiles, FakeNames, FakePorts, FakePublished
+from tulle.core.containers import Containers, takeover
+from tulle.core.containers.attachments import Attachments
+from tulle.core.containers.renumbering import renumber
+from tulle.core.requests import AttachRequest, DetachRequest, Published
+from tulle.errors import StorageError, UserError
+from tulle.host.containers.veth import Wiring
+from tulle.host.store import Record
+from tulle.networks.address_arguments import AutoAddress, ManualAddress
+from tulle.networks.container_reference import parse_container
+from tulle.networks.endpoints import PODMAN, Container, Endpoint, Endpoints
+from tulle.networks.network import SHARED, Network
+
+BOX = "netns:box"
+FIRST = IPv4Interface("10.40.0.1/16")
+
+
+class Rig:
+    """Containers of a host on which the namespaces ``alive`` are."""
+
+    def __init__(self) -> None:
+        self.addresses, self.names = FakeAddresses(), FakeNames()
+        self.ports, self.files = FakePorts(), FakeFiles()
+        self.alive = {BOX}
+        self.published = FakePublished()
+        self.disk_error: StorageError | None = None
+        self.start_daemon()
+
+    def start_daemon(self, records: Sequence[Record] = ()) -> None:
+        self.containers = Containers(
+            cast(Any, self.addresses),
+            cast(Any, self.names),
+            cast(Any, self.files),
+            cast(Any, self.ports),
+            Mock(**SHARED_ONLY, **{"addresses.adopt.side_effect": self.adopt}),
+            Attachments(records, saved=self.saved),
+            cast(Any, self.published),
+        )
+
+    async def saved(self) -> None:
+        if self.disk_error is not None:
+            raise self.disk_error
+
+    async def exists(self, container: Container) -> bool:
+        return container.reference in self.alive
+
+    async def gone(self, endpoint: Endpoint) -> None:
+        """The kernel has removed an interface."""
+        self.ports.lose_interface(endpoint)
+        await self.containers.differences(True)
+
+    def adopt(self, _network: Network, ident: str, interface: IPv4Interface) -> None:
+        self.addresses.claim_later(ident, interface)
+
+    async def find(self, reference: str, ident: str | None = None) -> Container:
+        return self.expect(reference, ident)
+
+    def expect(self, reference: str, ident: str | None = None) -> Container:
+        if reference not in self.alive:
+            raise UserError(f"{reference} is not there", 404)
+        return Container(ident or reference, f"ns-{reference}", reference)
+
+    async def attach(self, *specs: Any, ident: str = BOX, **changes: Any) -> list[IPv4Interface]:
+        return await self.containers.attach(AttachRequest(parse_container(ident), specs, **changes))
+
+    async def detach(self, *specs: Any, ident: str = BOX) -> list[IPv4Interface]:
+        return await self.containers.detach(DetachRequest(parse_container(ident), specs))
+
+    def is_clean(self) -> bool:
+        return not (self.addresses.held() or self.names.holders() or self.ports.there or self.files.written)
+
+
+@pytest.fixture
+def rig(monkeypatch: pytest.MonkeyPatch) -> Rig:
+    made = Rig()
+    monkeypatch.setattr("tulle.host.containers.naming.find_container", made.find)
+    monkeypatch.setattr("tulle.host.containers.naming.expect_container", made.expect)
+    monkeypatch.setattr("tulle.host.containers.naming.exists", made.exists)
+    return made
+
+
+async def test_attach_gives_an_address_an_interface_and_a_name(rig: Rig) -> None:
+    assert await rig.attach() == [FIRST]
+    assert rig.ports.there[BOX].addresses == (FIRST,)
+    assert rig.names.known[BOX] == {("box", FIRST.ip)}
+    assert BOX in rig.files.written
+
+
+async def test_a_repeated_attach_adds_no_default_name_to_a_container_with_a_name(rig: Rig) -> None:
+    await rig.attach(hostname="web")
+    await rig.attach()
+    assert rig.names.known[BOX] == {("web", FIRST.ip)}
+
+
+async def test_attach_may_be_repeated_and_added_to(rig: Rig) -> None:
+    await rig.attach()
+    assert await rig.attach() == [FIRST]
+    manual = IPv4Interface("10.9.0.1/24")
+    assert await rig.attach(ManualAddress(manual), AutoAddress(None)) == [manual, FIRST]
+    assert rig.ports.there[BOX].addresses == (FIRST, manual)
+
+
+async def test_the_name_is_the_one_asked_for_or_none(rig: Rig) -> None:
+    await rig.attach(hostname="web")
+    assert rig.names.known[BOX] == {("web", FIRST.ip)}
+    rig.alive.add("netns:other")
+    await rig.attach(ident="netns:other", without_dns=True, no_multicast_route=True)
+    assert "netns:other" not in rig.names.holders()
+    assert rig.ports.routes == [True, False]
+
+
+async def test_its_default_name_follows_when_an_engine_renames_it(rig: Rig) -> None:
+    await rig.attach(names=("web",), engine=PODMAN)
+    rig.names.add_derived(BOX, "alias", [FIRST.ip])
+    await rig.containers.rename(BOX, "web", "shop")
+    assert rig.names.known[BOX] == {("shop", FIRST.ip), ("alias", FIRST.ip)}
+    assert rig.ports.there[BOX].container.name == "shop"
+    await rig.containers.rename(BOX, "shop", "web")
+    assert rig.names.known[BOX] == {("web", FIRST.ip), ("alias", FIRST.ip)}
+
+
+async def test_before_a_reset_all_are_taken_off_with_all_they_have(rig: Rig) -> None:
+    rig.alive.add("netns:other")
+    await rig.attach(AutoAddress(None), ManualAddress(IPv4Interface("10.9.0.1/24")))
+    await rig.attach(ident="netns:other")
+    await rig.containers.detach_all()
+    assert rig.is_clean()
+
+
+@pytest.mark.parametrize("where", ["addresses", "ports", "names"])
+async def test_an_attach_that_cannot_be_completed_leaves_no_address(rig: Rig, where: str) -> None:
+    getattr(rig, where).refusal = UserError("no", 409)
+    with pytest.raises(UserError, match="no"):
+        await rig.attach(hostname="web")
+    assert rig.addresses.held() == {}
+    assert rig.names.holders() == []
+
+
+async def test_a_failed_attach_to_an_isolated_network_leaves_no_interface(rig: Rig) -> None:
+    """Its address is free again, and another container would get it."""
+    networks, shop = cast(Any, rig.containers.networks), Network(name="shop", subnet="10.40.0.0/16")
+    networks.addresses.allocate = lambda _, ident: rig.addresses.obtain(ident, AutoAddress())
+    networks.get.return_value = networks.with_id.return_value = shop
+    rig.names.refusal = UserError("x.example.com is not under the domain")
+    with pytest.raises(UserError, match="not under the domain"):
+        await rig.attach(network="shop", hostname="x.example.com")
+    assert rig.is_clean()
+
+
+async def test_a_name_that_the_disk_refuses_undoes_the_interface_too(rig: Rig) -> None:
+    rig.disk_error = StorageError("disk full")
+    with pytest.raises(StorageError):
+        await rig.attach()
+    assert rig.is_clean()
+
+
+async def test_a_repeated_detach_fails_as_long_as_the_disk_does(rig: Rig) -> None:
+    await rig.attach()
+    rig.disk_error = StorageError("disk full")
+    for _ in range(2):
+        with pytest.raises(StorageError):
+            await rig.detach()
+    rig.disk_error = None
+    assert await rig.detach() == []
+
+
+async def test_an_attach_that_fails_leaves_what_was_there_before(rig: Rig) -> None:
+    await rig.attach()
+    rig.ports.refusal = UserError("no")
+    with pytest.raises(UserError):
+        await rig.attach(AutoAddress(IPv4Network("10.40.7.0/24")), hostname="other")
+    assert rig.ports.there[BOX].addresses == (FIRST,)
+    assert rig.addresses.held() == {BOX: [FIRST]}
+    assert rig.names.known[BOX] == {("box", FIRST.ip)}
+
+
+async def test_an_attach_that_is_called_off_leaves_nothing(rig: Rig) -> None:
+    rig.addresses.wait = asyncio.Event()
+    attach = asyncio.ensure_future(rig.attach())
+    await asyncio.sleep(0)
+    attach.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await attach
+    assert rig.is_clean()
+
+
+async def test_two_attaches_of_one_container_wait_for_each_other(rig: Rig) -> None:
+    rig.addresses.wait = asyncio.Event()
+    both = [asyncio.ensure_future(rig.attach()) for _ in range(2)]
+    await asyncio.sleep(0)
+    rig.addresses.wait.set()
+    assert await asyncio.gather(*both) == [[FIRST], [FIRST]]
+
+
+async def test_a_container_that_is_not_there_is_refused(rig: Rig) -> None:
+    with pytest.raises(UserError, match="is not there"):
+        await rig.attach(ident="netns:nobody")
+    with pytest.raises(UserError, match="netns:nobody is not attached and does not exist"):
+        await rig.detach(ident="netns:nobody")
+
+
+async def test_detach_takes_what_is_meant_and_with_the_last_the_rest(rig: Rig) -> None:
+    manual = IPv4Interface("10.9.0.1/24")
+    await rig.attach(AutoAddress(None), ManualAddress(manual))
+    assert await rig.detach(ManualAddress(manual)) == [manual]
+    assert rig.names.known[BOX] == {("box", FIRST.ip)}
+    assert await rig.detach() == [FIRST]
+    assert rig.is_clean()
+    assert await rig.detach() == []
+
+
+async def test_a_detach_that_has_begun_is_completed(rig: Rig) -> None:
+    await rig.attach()
+    detach = asyncio.ensure_future(rig.detach())
+    while rig.ports.there:  # noqa: ASYNC110
+        await asyncio.sleep(0)
+    detach.cancel()
+    await asyncio.wait({detach})
+    assert rig.is_clean()
+
+
+async def test_detach_frees_what_a_dead_container_held(rig: Rig) -> None:
+    rig.addresses.holding[BOX] = [FIRST]
+    rig.alive.clear()
+    assert await rig.detach() == [FIRST]
+    assert rig.is_clean()
+
+
+async def test_a_container_that_dies_is_forgotten(rig: Rig) -> None:
+    await rig.attach()
+    rig.alive.clear()
+    await rig.gone(rig.ports.there[BOX])
+    assert rig.is_clean()
+
+
+async def test_an_interface_that_somebody_removed_comes_back_with_its_addresses(rig: Rig) -> None:
+    await rig.attach()
+    before = rig.ports.there.pop(BOX)
+    rig.ports.lose_interface(before)
+    await takeover.compare_addresses(rig.containers)
+    assert rig.addresses.held() == {BOX: [FIRST]}
+    (removed,) = await rig.containers.differences(True)
+    assert str(removed) == "the interface tulle0 of netns:box was removed"
+    await removed.restore()
+    assert rig.ports.there[BOX].addresses == (FIRST,)
+    rig.alive.clear()
+    rig.ports.lose_interface(rig.ports.there.pop(BOX))
+    assert await rig.containers.differences(True) == []
+    assert rig.is_clean()
+
+
+async def test_a_container_without_its_interface_leaves_its_networks_when_it_is_detached(rig: Rig) -> None:
+    """Otherwise they could not be removed."""
+    await rig.attach()
+    before = rig.ports.there.pop(BOX)
+    rig.ports.lose_interface(before)
+    await rig.detach()
+    assert rig.ports.endpoints.at(before.port) is None
+    assert rig.is_clean()
+
+
+async def test_the_record_is_part_of_the_write_that_a_name_begins(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A second write would make each container wait twice for the disk."""
+    records: list[int] = []
+    monkeypatch.setattr(
+        rig.names, "add_derived", lambda *_: records.append(len(rig.containers.attachments.of(BOX)))
+    )
+    await rig.attach()
+    assert records == [1]
+
+
+async def test_a_start_adopts_what_is_attached_and_buries_what_is_not(rig: Rig) -> None:
+    rig.ports.add(BOX, "10.40.0.9/16")
+    rig.addresses.holding["netns:dead"] = [FIRST]
+    rig.names.add_derived("netns:named", "x", [FIRST.ip])
+    rig.addresses.holding["api-user"] = [IPv4Interface("10.40.0.3/16")]
+    await takeover.take_over(rig.containers)
+    assert rig.addresses.claimed == [(BOX, IPv4Interface("10.40.0.9/16"))]
+    assert set(rig.addresses.held()) == {"api-user"}
+    assert rig.names.holders() == []
+    assert rig.files.updated == [BOX]
+
+
+async def test_a_start_without_state_adopts_the_addresses_on_all_networks(rig: Rig) -> None:
+    shop = Wiring(Network(name="shop", subnet="10.9.0.0/24"))
+    shared = rig.ports.add(BOX, "10.40.0.9/16")
+    isolated = rig.ports.add(BOX, "10.9.0.130/24", port="tlshop", wiring=shop)
+    await takeover.take_over(rig.containers)
+    assert rig.addresses.claimed == [(BOX, *one.addresses) for one in (shared, isolated)]
+
+
+async def test_a_start_without_state_waits_until_other_hosts_tell_of_a_network(rig: Rig) -> None:
+    shared = rig.ports.add(BOX, "10.40.0.9/16")
+    forgotten = rig.ports.add(BOX, "10.9.0.130/24", port="tlshop", wiring=Wiring(mac="76:6e:00:05:00:82"))
+    await takeover.take_over(rig.containers)
+    assert rig.addresses.claimed == [(BOX, *shared.addresses)]
+    networks, shop = cast(Any, rig.containers.networks), Network(name="shop", subnet="10.9.0.0/24")
+    networks.network_behind.return_value = SHARED  # others told only of another network
+    await takeover.networks_changed(rig.containers)
+    networks.network_behind.return_value = shop
+    for _ in range(2):
+        await takeover.networks_changed(rig.containers)
+        assert rig.addresses.claimed == [(BOX, *one.addresses) for one in (shared, forgotten)]
+    found = rig.ports.endpoints.at("tlshop")
+    assert found == replace(forgotten, network=shop)
+    networks.guard.protect.assert_called_once_with(found)
+
+
+async def test_ports_that_an_earlier_version_published_belong_to_the_record(rig: Rig) -> None:
+    there, published = rig.ports.add(BOX, "10.40.0.9/16"), (Published(80, 8080),)
+    rig.published.former[there.port] = published
+    await takeover.take_over(rig.containers)
+    assert [one.published for one in rig.containers.attachments] == [published]
+    assert rig.published.there == {there.port: published}
+
+
+async def test_containers_that_were_attached_without_names_get_theirs(rig: Rig) -> None:
+    rig.ports.add(BOX, "10.40.0.9/16")
+    await takeover.take_over(rig.containers)
+    assert rig.names.holders() == []
+    await takeover.take_over(rig.containers, names_were_off=True)
+    assert rig.names.known[BOX] == {("box", IPv4Address("10.40.0.9"))}
+
+
+async def test_an_address_that_a_container_added_is_not_claimed_for_it(rig: Rig) -> None:
+    """Keepalived does so with one that moves between containers."""
+    await rig.attach()
+    rig.ports.add(BOX, str(FIRST), "10.40.0.200/32")
+    await takeover.take_over(rig.containers)
+    assert rig.addresses.claimed == []
+    assert rig.ports.there[BOX].addresses == (FIRST,)
+
+
+async def test_what_is_being_attached_is_left_alone_by_reconcile(rig: Rig) -> None:
+    rig.addresses.wait = asyncio.Event()
+    attach = asyncio.ensure_future(rig.attach())
+    await asyncio.sleep(0)
+    rig.addresses.holding[BOX] = [IPv4Interface((IPv4Address("10.40.0.50"), 16))]
+    await takeover.compare_addresses(rig.containers)
+    assert BOX in rig.addresses.held()
+    rig.addresses.wait.set()
+    await attach
+
+
+async def test_the_files_of_attached_containers_go_with_the_network(rig: Rig) -> None:
+    await rig.attach()
+    rig.containers.remove_files()
+    assert rig.files.written == {}
+
+
+async def test_who_attaches_or_detaches_one_container_looks_at_no_other(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With a thousand containers each attach would take longer."""
+
+    def fail(*_: object) -> None:
+        raise AssertionError("everything was listed")
+
+    monkeypatch.setattr(Endpoints, "__iter__", fail)
+    monkeypatch.setattr(rig.addresses, "held", fail)
+    assert await rig.attach() == [FIRST]
+    assert await rig.detach() == [FIRST]
+
+
+async def test_mac_addresses_that_cannot_be_changed_yet_are_tried_again(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An engine may not have moved the interfaces into their containers yet."""
+    changed: list[str] = []
+
+    async def change_mac(endpoint: Endpoint, mac: str) -> None:
+        if len(changed) < 2:
+            changed.append("")
+            raise OSError("its interface is not in the container")
+        changed.append(endpoint.port)
+
+    monkeypatch.setattr(rig.ports, "change_mac", change_mac, raising=False)
+    cast(Mock, rig.containers.networks).outdated_mac = lambda _endpoint: "76:6e:00:02:00:01"
+    for ident in (BOX, "netns:other"):
+        rig.ports.add(ident, "10.9.0.1/24")
+    await renumber(rig.containers, rig.containers.endpoints)
+    await renumber(rig.containers, rig.containers.endpoints)
+    assert sorted(changed) == ["", "", "tlnetns:box", "tlnetns:other"]
+
+
+async def test_the_example_of_another_engine(rig: Rig) -> None:
+    """Of docs/architecture.md."""
+    example = runpy.run_path(str(Path(__file__).parents[4] / "docs" / "examples" / "another_engine.py"))
+    boxes = example["Boxes"](rig.containers)
+    rig.alive.add("netns:box-1234")
+    assert await boxes.started("/run/netns/box-1234", "web") == [str(FIRST)]
+    (endpoint,) = rig.containers.endpoints
+    assert endpoint.engine == example["BOXES"]
+    assert rig.names.known[endpoint.container.id] == {("web", FIRST.ip)}
+    await boxes.ended("/run/netns/box-1234")
+    assert rig.is_clean()

@@ -1,0 +1,102 @@
+"""A lost peer's addresses are taken by force only; whoever tries without hears what its machine says."""
+
+from types import SimpleNamespace
+from typing import cast
+
+import pytest
+
+from tulle.core.ipam.addresses import Addresses
+from tulle.core.node.peer_probe import PortState
+from tulle.core.node.pending_requests import Tickets
+from tulle.core.node.runner import NodeRunner
+from tulle.errors import UserError
+from tulle.ipam.takeover import TakenOver
+from tulle.mesh.mesh_events import Address
+from tulle.mesh.peername import PeerName
+
+LOST = PeerName(3)
+PLACE = ("10.0.0.3", 6783)
+
+
+class Stage:
+    """An runner with an allocator that grants every takeover, and a door with an answer."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, door: PortState = PortState.SILENT) -> None:
+        self.taken: list[bool] = []
+        self.knocked: list[Address] = []
+        self.reachable: set[PeerName] = set()
+        self.risks = "h3 may run"
+        self.place: Address | None = PLACE
+        self.tickets = Tickets(lambda ticket: None)
+        mesh = SimpleNamespace(
+            address_of=lambda peer: self.place,
+            self_name=PeerName(1),
+            routes=SimpleNamespace(unicast_all=self.reachable),
+            label=str,
+        )
+        ipam = SimpleNamespace(
+            ring=SimpleNamespace(owners={LOST}),
+            find_peer=lambda text: LOST,
+            takeover_risks=lambda peer: self.risks,
+            takeover=self._takeover,
+        )
+        self.node = node = SimpleNamespace(mesh=mesh, ipam=ipam, forget_host=lambda peer: None, members=None)
+        runner = SimpleNamespace(node=node, tickets=self.tickets, pump=lambda: None)
+        self.addresses = Addresses(cast(NodeRunner, runner))
+
+        async def probe(address: Address) -> PortState:
+            self.knocked.append(address)
+            return door
+
+        monkeypatch.setattr("tulle.core.ipam.addresses.probe", probe)
+
+    def _takeover(self, ticket: int, peer: PeerName, now: object, force: bool) -> None:
+        self.taken.append(force)
+        self.tickets.done(ticket, TakenOver(peer, (), ()))
+
+
+@pytest.mark.parametrize("door", PortState)
+async def test_whatever_its_machine_says_it_is_no_consent(
+    monkeypatch: pytest.MonkeyPatch, door: PortState
+) -> None:
+    stage = Stage(monkeypatch, door)
+    with pytest.raises(UserError, match=r"h3 may run\. .*10\.0\.0\.3:6783"):
+        await stage.addresses.takeover("h3", force=False)
+    assert (stage.taken, stage.knocked) == ([], [PLACE])
+
+
+async def test_force_does_not_knock(monkeypatch: pytest.MonkeyPatch) -> None:
+    stage = Stage(monkeypatch, PortState.OPEN)
+    await stage.addresses.takeover("h3", force=True)
+    assert (stage.taken, stage.knocked) == ([True], [])
+
+
+async def test_who_can_be_reached_is_the_allocators_to_judge(monkeypatch: pytest.MonkeyPatch) -> None:
+    stage = Stage(monkeypatch, PortState.OPEN)
+    stage.reachable.add(LOST)
+    await stage.addresses.takeover("h3", force=False)
+    assert (stage.taken, stage.knocked) == ([False], [])
+
+
+async def test_a_peer_that_was_never_met(monkeypatch: pytest.MonkeyPatch) -> None:
+    stage = Stage(monkeypatch)
+    stage.place = None
+    with pytest.raises(UserError, match="last address is not known"):
+        await stage.addresses.takeover("h3", force=False)
+    assert (stage.taken, stage.knocked) == ([], [])
+
+
+@pytest.mark.parametrize("reachable", [True, False])
+async def test_a_member_without_addresses_stays_one_without_force(
+    monkeypatch: pytest.MonkeyPatch, reachable: bool
+) -> None:
+    stage = Stage(monkeypatch)
+    stage.risks = ""
+    stage.reachable |= {LOST} if reachable else set()
+    removed: list[PeerName] = []
+    stage.node.members = SimpleNamespace(view=SimpleNamespace(keys={LOST: b"key"}), remove=removed.append)
+    with pytest.raises(UserError, match="is a member of the network"):
+        await stage.addresses.takeover("h3", force=False)
+    assert (stage.taken, removed) == ([], [])
+    await stage.addresses.takeover("h3", force=True)
+    assert (stage.taken, removed) == ([True], [LOST])

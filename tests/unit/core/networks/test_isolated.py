@@ -1,0 +1,171 @@
+"""Addresses on isolated networks, allocated by a node that is alone."""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from typing import Any, cast
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+from announcements import describe
+
+from core.node.test_runner import Rig
+from tulle.core.ipam.addresses import Addresses
+from tulle.core.networks import host_routes as module
+from tulle.core.networks.advertiser import Advertiser
+from tulle.core.networks.host_routes import HostRoutes
+from tulle.core.networks.isolated import IsolatedNetworks
+from tulle.core.node.runner import now
+from tulle.core.requests import NetworkRequest
+from tulle.errors import StorageError, UserError
+from tulle.host.route_conflicts import HostRoute
+from tulle.host.userspace.path import DataPath
+from tulle.mesh.peername import PeerName
+from tulle.networks.channel import NetworkChannel
+from tulle.networks.endpoints import Container, Endpoint, Endpoints
+from tulle.networks.network import Network
+
+SMALLEST = IPv4Network("198.18.0.0/28")
+
+
+class Path:
+    """A data path that only forgets."""
+
+    def forget_macs(self, macs: Iterable[bytes]) -> None:
+        pass
+
+
+@pytest.fixture
+async def networks() -> AsyncIterator[IsolatedNetworks]:
+    rig = Rig()
+    rig.member.node.networks = NetworkChannel(rig.member.node.mesh.self_name)
+    endpoints = Endpoints()
+    yield IsolatedNetworks(rig.runner, rig.addresses, lambda: cast(DataPath, Path()), "tulle", endpoints)
+    await rig.runner.close()
+
+
+def join(networks: IsolatedNetworks, network: Network, *addresses: str) -> None:
+    """A container is on this network now, and on no other one."""
+    box, interfaces = Container("web", "ns", "web"), tuple(map(IPv4Interface, addresses))
+    endpoint = Endpoint(box, network, interfaces, "76:6e:00:01:00:01", "tulle0", "tl1", 5)
+    networks.changed(networks._endpoints.put(endpoint))
+
+
+@pytest.fixture
+def small(networks: IsolatedNetworks) -> Network:
+    return networks.create(Network(name="small", subnet=str(SMALLEST)))
+
+
+async def test_when_all_addresses_are_in_use_the_error_names_the_subnet(
+    networks: IsolatedNetworks, small: Network
+) -> None:
+    free = [*SMALLEST][4:8] + [*SMALLEST][9:15]
+    assert {
+        (await networks.addresses.allocate(small, f"c{number}")).ip for number in range(len(free))
+    } == set(free)
+    with pytest.raises(UserError, match=r"no address is free in the upper half of 198\.18\.0\.0/28"):
+        await networks.addresses.allocate(small, "one more")
+
+
+async def test_a_container_has_neither_the_first_nor_the_last_address(
+    networks: IsolatedNetworks, small: Network
+) -> None:
+    for address in (SMALLEST.network_address, SMALLEST.broadcast_address):
+        with pytest.raises(UserError, match="first or last address"):
+            await networks.addresses.claim(small, "web", address)
+    await networks.addresses.claim(small, "web", SMALLEST[14])
+    with pytest.raises(UserError, match=r"^unable to claim 198\.18\.0\.14/28: web on this host"):
+        await networks.addresses.claim(small, "other", SMALLEST[14])
+
+
+@pytest.mark.parametrize("subnet", ["198.18.0.0/15", "198.18.0.0/29"])
+async def test_a_subnet_of_another_size_is_refused(networks: IsolatedNetworks, subnet: str) -> None:
+    with pytest.raises(UserError, match="choose a /16 to /28"):
+        await networks.make(NetworkRequest("small", IPv4Network(subnet)))
+    with pytest.raises(UserError, match="choose a /16 to /28"):
+        await networks.check_subnet(IPv4Network(subnet))  # as for `docker network create`
+
+
+async def test_containers_on_two_networks_of_one_name_are_a_problem(networks: IsolatedNetworks) -> None:
+    made = (networks.create(Network(name="shop", subnet=str(SMALLEST), engine=engine)) for engine in "ab")
+    preferred, other = sorted(made, key=lambda network: network.id)
+    join(networks, other, "198.18.0.5/28")
+    assert networks.problems() == []
+    elsewhere = NetworkChannel(PeerName(77))
+    describe(elsewhere, [preferred], [])
+    networks.channel.hosts.known_peers({PeerName(77)})
+    for payload in elsewhere.hosts.encode_all("weave", now()):
+        networks.channel.hosts.merge("weave", payload, PeerName(77), True, now())
+    (said,) = networks.problems()
+    assert "on the network shop, which was created twice" in said
+    networks.changed(networks._endpoints.remove("tl1"))
+    join(networks, preferred, "198.18.0.5/28")
+    assert networks.problems() == []
+
+
+async def test_an_address_that_was_chosen_on_two_hosts_is_a_problem(networks: IsolatedNetworks) -> None:
+    """Each side of a partition may give it to a container."""
+    shop = networks.create(Network(name="shop", subnet="10.9.0.0/24"))
+    join(networks, shop, "10.9.0.5/24", "10.9.0.6/24")
+    assert networks.problems() == []
+    elsewhere = NetworkChannel(PeerName(77))
+    describe(elsewhere, [shop], [], {shop.id: [IPv4Address("10.9.0.5")]})
+    networks.channel.hosts.known_peers({PeerName(77)})
+    for payload in elsewhere.hosts.encode_all("weave", now()):
+        networks.channel.hosts.merge("weave", payload, PeerName(77), True, now())
+    (said,) = networks.problems()
+    assert "10.9.0.5 on the network shop belongs to a container here and to one on" in said
+
+
+async def test_other_hosts_learn_a_new_subnet_of_this_host_at_once(
+    networks: IsolatedNetworks, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Else Docker there may choose the same one for the next network."""
+    there, notified, updated = list[HostRoute](), list[Any](), asyncio.Event()
+    advertiser = Advertiser(networks._runner, Mock(), networks.addresses)
+    routes = HostRoutes(networks._runner.node, "tulle", advertiser)
+    monkeypatch.setattr(module, "PAUSE", 0)
+    monkeypatch.setattr(module.route_conflicts, "host_routes", there.copy)
+    monkeypatch.setattr(module, "Notifications", lambda *arguments: notified.append(arguments) or Mock())
+    monkeypatch.setattr(routes, "reserve", updated.set)
+    watching = asyncio.create_task(routes.watch())
+    async with asyncio.timeout(20):
+        await updated.wait()
+        updated.clear()
+        there.append(HostRoute(IPv4Network("172.20.0.0/16"), "br-1"))
+        ((*_, changed),) = notified
+        changed()
+        await updated.wait()
+    assert networks.channel.hosts.routes() == {IPv4Network("172.20.0.0/16")}
+    watching.cancel()
+
+
+def test_a_new_subnet_of_another_host_is_a_change() -> None:
+    here, elsewhere = NetworkChannel(PeerName(1)), NetworkChannel(PeerName(77))
+    here.hosts.known_peers({PeerName(77)})
+    before = here.generation
+    describe(elsewhere, [], [IPv4Network("172.20.0.0/16")])
+    for payload in elsewhere.hosts.encode_all("weave", now()):
+        here.hosts.merge("weave", payload, PeerName(77), True, now())
+    assert here.generation != before
+
+
+async def test_a_failure_on_a_second_network_leaves_the_address_on_the_first(
+    networks: IsolatedNetworks, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One address of the ring stands for both."""
+    first = networks.create(Network(name="first", subnet="172.20.0.0/16"))
+    second = networks.create(Network(name="second", subnet="172.21.0.0/16"))
+    own = await networks.addresses.allocate(first, "web")
+    with monkeypatch.context() as patched, pytest.raises(StorageError):  # noqa: PT012
+        patched.setattr(Addresses, "claim", AsyncMock(side_effect=StorageError("the disk is full")))
+        await networks.addresses.allocate(second, "web")
+    assert await networks.addresses.allocate(first, "db") != own
+
+
+async def test_of_two_networks_with_one_subnet_at_once_only_one_is_made(networks: IsolatedNetworks) -> None:
+    requests = [
+        networks.make(NetworkRequest(name=name, subnet=IPv4Network("198.18.7.0/24"))) for name in "ab"
+    ]
+    answers = await asyncio.gather(*requests, return_exceptions=True)
+    assert {type(one) for one in answers} == {Network, UserError}

@@ -1,0 +1,113 @@
+"""A disk that takes its time holds up only what rests on it."""
+
+import asyncio
+import threading
+from collections.abc import AsyncIterator, Sequence
+from ipaddress import IPv4Address
+from typing import cast
+
+import pytest
+from node.world import RANGE, World
+
+from core.node.test_runner import FakeKernel
+from tulle.core.dns.names import Names
+from tulle.core.ipam.addresses import Addresses
+from tulle.core.kernel import Kernel
+from tulle.core.node.disk_writer import DiskWriter
+from tulle.core.node.runner import NodeRunner, now
+from tulle.errors import StorageError, UserError
+from tulle.events import Save
+from tulle.host.store import Change, Record, Store
+
+IP = IPv4Address("10.1.1.1")
+
+
+class SlowStore:
+    """Writes when it is told to."""
+
+    def __init__(self) -> None:
+        self.go = threading.Event()
+        self.written: list[Change] = []
+        self.problem: Exception | None = None
+
+    def commit(self, changes: Sequence[Change]) -> None:
+        assert self.go.wait(20)
+        if self.problem is not None:
+            raise self.problem
+        self.written += changes
+
+
+class Rig:
+    def __init__(self) -> None:
+        self.store = SlowStore()
+        self.disk = DiskWriter(cast(Store, self.store))
+        world = World()
+        world.now = now()
+        self.node = world.add(1, write=self.disk.write).node
+        self.runner = NodeRunner(self.node, cast(Kernel, FakeKernel()), self.disk)
+        self.addresses, self.names = Addresses(self.runner), Names(self.runner)
+        self.runner.pump()
+
+
+@pytest.fixture
+async def rig() -> AsyncIterator[Rig]:
+    made = Rig()
+    yield made
+    made.store.go.set()
+    await made.runner.close()
+    made.disk.close()
+
+
+async def test_nothing_is_promised_before_it_is_on_disk(rig: Rig) -> None:
+    asked = [
+        asyncio.ensure_future(rig.addresses.allocate("c1", RANGE)),
+        asyncio.ensure_future(rig.names.add("c1", "web", [IP])),
+    ]
+    for _ in range(50):  # the loop goes on meanwhile
+        await asyncio.sleep(0)
+        rig.runner.pump()
+    assert not any(one.done() for one in asked)
+    assert rig.node.names is not None
+    assert rig.node.names.encode_all("weave", now()) == []
+    rig.store.go.set()
+    async with asyncio.timeout(20):
+        address, _ = await asyncio.gather(*asked)
+    assert {change.key for change in rig.store.written if change.kind == "ipam-held"} == {str(address.ip)}
+    assert len(rig.node.names.encode_all("weave", now())) == 1
+
+
+async def test_what_a_slow_disk_refuses_in_the_end_stays_with_nobody(rig: Rig) -> None:
+    rig.store.problem = StorageError("disk full")
+    allocating = asyncio.ensure_future(rig.addresses.allocate("c1", RANGE))
+    naming = asyncio.ensure_future(rig.names.add("c1", "web", [IP]))
+    await asyncio.sleep(0)
+    rig.store.go.set()
+    async with asyncio.timeout(20):
+        with pytest.raises(UserError, match="disk full"):
+            await allocating
+        with pytest.raises(StorageError, match="disk full"):
+            await naming
+    rig.store.problem = None
+    assert rig.addresses.held() == {}
+    assert rig.names.lookup("web") == []
+
+
+async def test_records_that_nobody_waits_for_are_kept_when_refused(rig: Rig) -> None:
+    runner, store = rig.runner, rig.store
+    store.problem = StorageError("disk full")
+    runner.commit([Record("k", "a", b"1"), Record("k", "b", b"1")])
+    runner.commit([Record("k", "a", b"2")])
+    store.go.set()
+    with pytest.raises(StorageError, match="disk full"):
+        await runner.saved()
+    with pytest.raises(StorageError, match="disk full"):
+        runner.commit([Record("k", "c", b"3")])
+    store.problem, store.written = None, []
+    async with asyncio.timeout(20):
+        while runner.node.storage_error is not None:
+            await rig.disk.next()
+    written = {change.key: change.value for change in store.written if change.kind == "k"}
+    assert written == {"a": b"2", "b": b"1"}
+    runner.commit([Record("k", "c", b"4")])
+    await runner.saved()
+    assert store.written[-1] == Save("k", "c", b"4")

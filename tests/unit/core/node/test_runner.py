@@ -1,0 +1,300 @@
+"""The pump, and what the daemon asks of a node through it."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from ipaddress import IPv4Address, IPv4Interface
+from typing import cast
+
+import pytest
+from node.world import RANGE, Member, World
+
+from tulle.core.dns.names import Names
+from tulle.core.ipam.addresses import Addresses, if_alive, while_alive
+from tulle.core.kernel import Kernel
+from tulle.core.node import runner as module
+from tulle.core.node.questions import Questions
+from tulle.core.node.runner import NodeRunner, now
+from tulle.core.requests import NameRequest
+from tulle.datapath.multicast.pruning import GroupTables
+from tulle.datapath.multicast.record import Interest, group_of
+from tulle.datapath.sleeve.commands import (
+    PathCounters,
+    PathId,
+    ReceivedMessage,
+    SendRefused,
+    SleeveCommand,
+    UdpAddress,
+)
+from tulle.datapath.tables import ShortId, Tables
+from tulle.errors import RequestCancelled, StorageError, UserError
+from tulle.host.vxlan.multicast_snooping import Joined
+from tulle.instant import Instant
+from tulle.mesh.mesh_events import LinkId
+from tulle.mesh.peername import PeerName
+from tulle.mesh.views import DialFailure
+from tulle.networks.address_arguments import AutoAddress, ManualAddress
+from tulle.node.node_events import Frame, UseTables
+
+IP = IPv4Address("10.1.1.1")
+
+
+class FakeKernel:
+    """Also its own data path with TAP device and multicast groups, sleeve and reannouncer."""
+
+    def __init__(self) -> None:
+        self.path = self.tap = self.groups = self.sleeve = self.reannouncer = self
+        self.ephemeral = False
+        self.tables: list[Tables] = []
+        self.group_tables: list[GroupTables] = []
+        self.sent: list[bytes] = []
+        self.orders: list[SleeveCommand] = []
+        self.counts: dict[PathId, PathCounters] = {}
+        self.waiting: list[bytes] = []
+
+    def write(self, frame: bytes) -> None:
+        self.sent.append(frame)
+
+    def drain_frames(self, take: Callable[[bytes], None]) -> None:
+        waiting, self.waiting = self.waiting, []
+        for frame in waiting:
+            take(frame)
+
+    def use_tables(self, tables: Tables) -> None:
+        self.tables.append(tables)
+
+    def hosts_are_back(self, since: float) -> None:
+        pass
+
+    def apply(self, tables: GroupTables) -> None:
+        self.group_tables.append(tables)
+
+    def do(self, order: SleeveCommand) -> None:
+        self.orders.append(order)
+
+    def changed_counts(self) -> dict[PathId, PathCounters]:
+        return self.counts
+
+    def relayed(self) -> set[tuple[ShortId, ShortId]]:
+        return set()
+
+
+class Rig:
+    """One node alone, which founds its range by itself, driven by a real runner."""
+
+    def __init__(self) -> None:
+        world = World()
+        world.now = now()
+        self.member: Member = world.add(1)
+        self.kernel = FakeKernel()
+        self.runner = NodeRunner(self.member.node, cast(Kernel, self.kernel))
+        self.addresses = Addresses(self.runner)
+        self.names = Names(self.runner)
+        self.runner.pump()
+
+
+@pytest.fixture
+async def rig() -> AsyncIterator[Rig]:
+    made = Rig()
+    yield made
+    await made.runner.close()
+
+
+async def test_questions_are_answered_by_their_subject(rig: Rig) -> None:
+    async def add(body: list[int]) -> int:
+        return sum(body)
+
+    questions = Questions(rig.runner)
+    questions.answer("sum", add)
+    assert await questions.ask(PeerName(1), "sum", [1, 2]) == 3
+    with pytest.raises(UserError, match="knows nothing about 'product'"):
+        await questions.ask(PeerName(1), "product", [1, 2])
+    with pytest.raises(UserError, match="cannot be reached"):
+        await questions.ask(PeerName(2), "sum", [1, 2])
+
+
+async def test_an_address_is_allocated_looked_up_and_released(rig: Rig) -> None:
+    got = await rig.addresses.obtain("c1", AutoAddress(None))
+    assert await rig.addresses.allocate("c1", RANGE) == got
+    assert rig.addresses.lookup("c1", None) == [got]
+    assert rig.addresses.release("c1", got.ip) == [got]
+    assert rig.addresses.held() == {}
+    assert not rig.addresses.shares_range()
+
+
+async def test_an_address_of_another_is_refused(rig: Rig) -> None:
+    manual = ManualAddress(IPv4Interface("10.40.0.9/24"))
+    assert await rig.addresses.obtain("c1", manual) == manual.interface
+    with pytest.raises(UserError, match=r"unable to claim 10.40.0.9/24 for c2"):
+        await rig.addresses.obtain("c2", manual)
+
+
+async def test_what_the_disk_refuses_stays_with_nobody(rig: Rig) -> None:
+    await rig.addresses.prime()
+    rig.member.disk.broken = True
+    with pytest.raises(UserError, match="disk full"):
+        await rig.addresses.allocate("c1", RANGE)
+    with pytest.raises(StorageError, match="disk full"):
+        await rig.names.add("c1", "web", [IP])
+    rig.member.disk.broken = False
+    rig.runner.pump()
+    assert rig.addresses.held() == {}
+    assert rig.names.lookup("web") == []
+
+
+async def test_a_name_that_was_there_survives_a_refusal(rig: Rig) -> None:
+    await rig.names.add("c1", "web", [IP])
+    rig.member.disk.broken = True
+    with pytest.raises(StorageError):
+        await rig.names.add("c1", "other", [IP])
+    with pytest.raises(StorageError):
+        await rig.names.add("c1", "web", [IP])
+    rig.member.disk.broken = False
+    rig.runner.pump()
+    assert rig.names.of("c1") == ["web.tulle.internal."]
+    assert await rig.names.remove(NameRequest("c1", None)) == 1
+    assert list(rig.names.holders()) == []
+
+
+async def test_everything_is_quiet_when_turned_off(rig: Rig) -> None:
+    rig.member.node.ipam = rig.member.node.names = None
+    manual = ManualAddress(IPv4Interface("10.9.0.1/24"))
+    assert await rig.addresses.obtain("c1", manual) == manual.interface
+    assert rig.addresses.release("c1", None) == []
+    rig.names.add_derived("c1", "web", [IP])
+    rig.names.container_gone("c1")
+    assert rig.names.of("c1") == []
+    for refused in (lambda: rig.names.lookup("web"), lambda: rig.addresses.allocator):
+        with pytest.raises(UserError, match="turned off"):
+            refused()
+
+
+async def test_a_name_that_nobody_chose_may_be_none(rig: Rig, caplog: pytest.LogCaptureFixture) -> None:
+    rig.names.add_derived("c1", "not a name", [IP])
+    assert "gets no name" in caplog.text
+    assert "'not a name' is not a host name" in rig.names.unnamed["c1"]
+    rig.names.add_derived("c1", "web.1", [IP])
+    assert rig.names.of("c1") == ["web.1.tulle.internal."]
+    assert not rig.names.unnamed
+
+
+async def test_the_groups_that_are_joined_here_are_said(rig: Rig) -> None:
+    group = group_of(IPv4Address("239.1.1.1"))
+    rig.runner.groups_joined(Joined(frozenset({group})))
+    said = rig.member.node.multicast.channel.interests
+    assert list(said.values()) == [Interest(1, frozenset({group}))]
+
+
+async def test_a_mistake_in_a_turn_does_not_stop_the_clock(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    turned = asyncio.Event()
+    turns = 0
+
+    def tick(at: Instant) -> None:
+        nonlocal turns
+        turns += 1
+        if turns == 1:
+            raise ValueError("a mistake")
+        turned.set()
+
+    monkeypatch.setattr(module, "PAUSE_AFTER_ERROR", 0.0)
+    monkeypatch.setattr(rig.member.node, "tick", tick)
+    monkeypatch.setattr(rig.member.node, "next_deadline", lambda: now().mono if turns < 2 else float("inf"))
+    rig.runner.pump()
+    async with asyncio.timeout(20):
+        await turned.wait()
+    assert "a mistake" in caplog.text
+
+
+@pytest.mark.parametrize("late", [0.0, 1.0])
+async def test_who_comes_late_hears_what_waits_before_it_judges(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch, late: float
+) -> None:
+    turned = asyncio.Event()
+    monkeypatch.setattr(rig.member.node, "tick", lambda at: turned.set())
+    deadlines = iter([now().mono - late])
+    monkeypatch.setattr(rig.member.node, "next_deadline", lambda: next(deadlines, float("inf")))
+    rig.kernel.waiting = [b"frame"]
+    rig.runner.pump()
+    async with asyncio.timeout(20):
+        await turned.wait()
+    assert rig.member.carrier.frames == ([b"frame"] if late else [])
+
+
+async def test_what_comes_in_swarms_is_pumped_once(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    pumped = []
+    collect = rig.member.node.collect
+    monkeypatch.setattr(rig.member.node, "collect", lambda at, **how: pumped.append(at) or collect(at, **how))
+    for number in range(50):
+        rig.runner.frame_received(b"frame")
+        rig.runner.link_received(LinkId(number), b"news")
+        rig.runner.link_closed(LinkId(number), "over")
+        rig.runner.link_dial_failed(("10.99.0.9", 6783), "nobody there", DialFailure.SILENT)
+    assert not pumped
+    await asyncio.sleep(0)
+    assert 1 <= len(pumped) <= 2
+
+
+async def test_the_node_is_told_what_the_sleeve_has_to_say(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    told: list[object] = []
+    for name in ("arrived", "refused", "counted"):
+        monkeypatch.setattr(rig.member.node, name, lambda what, at: told.append(what))
+    arrival = ReceivedMessage(PathId(1), b"hello", UdpAddress("10.99.0.2", 6783), 60)
+    rig.runner.sleeve_reported(arrival)
+    rig.runner.sleeve_reported(SendRefused(PathId(1), 1400))
+    rig.kernel.counts = {PathId(1): PathCounters(1, 2, 3, 0)}
+    rig.runner._tick()
+    assert told == [arrival, SendRefused(PathId(1), 1400), rig.kernel.counts]
+
+
+async def test_background_work_that_fails_is_logged(rig: Rig, caplog: pytest.LogCaptureFixture) -> None:
+    async def fail() -> None:
+        raise ValueError("lost")
+
+    rig.runner.spawn(fail())
+    for _ in range(3):  # the task, its end, and the report of it
+        await asyncio.sleep(0)
+    assert "lost" in caplog.text
+
+
+async def test_a_container_that_ends_ends_the_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tulle.core.ipam.addresses.ALIVE_CHECK_INTERVAL", 0.0)
+    never = asyncio.Event()
+    with pytest.raises(RequestCancelled):
+        await while_alive("netns:no-such-namespace", never.wait())
+    with pytest.raises(RequestCancelled):
+        await if_alive("netns:no-such-namespace", never.wait())
+    never.set()
+    assert await if_alive("some-id-of-an-runner", never.wait())
+
+
+async def test_what_cannot_be_done_does_not_cost_the_rest(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def refuse(tables: Tables) -> None:
+        raise OSError("no memory")
+
+    wanted = [[UseTables(Tables()), Frame(b"first"), Frame(b"second")], []]
+    monkeypatch.setattr(rig.member.node, "collect", lambda at, called: wanted.pop(0))
+    monkeypatch.setattr(rig.runner, "_handlers", {**rig.runner._handlers, UseTables: refuse})
+    before = len(rig.kernel.sent)
+    rig.runner.pump()
+    assert rig.kernel.sent[before:] == [b"first", b"second"]
+    assert "no memory" in caplog.text
+
+
+async def test_what_is_due_at_once_is_no_sign_of_an_overload(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    deadlines, done = [float("-inf")] * 10, asyncio.Event()
+
+    def next_deadline() -> float:
+        if not deadlines:
+            done.set()
+        return deadlines.pop() if deadlines else float("inf")
+
+    monkeypatch.setattr(rig.member.node, "next_deadline", next_deadline)
+    rig.runner.pump()
+    async with asyncio.timeout(20):
+        await done.wait()
+    assert rig.runner.overload.problem(now().mono) == ""

@@ -1,0 +1,48 @@
+"""What other hosts say about clients reaches neither a laptop's configuration nor the routes unchecked."""
+
+from ipaddress import IPv4Network
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from tulle.errors import UserError
+from tulle.features.gateways.vpn import Clients
+from tulle.features.gateways.vpn_servers import ClientGateways
+from tulle.host_keys.host_key import HostKey
+from tulle.mesh.peername import PeerName
+from tulle.networks.network import Network
+from tulle.resources.vpn import Client
+
+OWNER = HostKey(b"a" * 32)
+SHOP = Network(name="shop", subnet="10.65.0.0/24")
+
+
+async def test_a_gateway_cannot_write_lines_into_the_configuration() -> None:
+    node, members = Mock(), Mock(**{"published.return_value": bytes(32)})
+    node.mesh.routes.unicast_all, node.mesh.address_of.return_value = {}, None
+    ask = AsyncMock(return_value="192.0.2.1:6783")
+    gateways = ClientGateways(node, Mock(), Mock(me=PeerName(1)), ask, 6783)
+    assert [one.endpoint for one in (await gateways.choose(members, ["h2"])).values()] == ["192.0.2.1:6783"]
+    ask.return_value = "[fe80::1%x\nPostUp = true\n#]:6783"
+    with pytest.raises(UserError, match="cannot be a gateway for clients"):
+        await gateways.choose(members, ["h2"])
+
+
+@pytest.mark.parametrize(
+    ("address", "network", "counts"),
+    [
+        ("10.32.0.7/12", "", True),
+        ("10.32.0.7/24", "", True),
+        ("10.32.0.7/8", "", False),
+        ("192.168.8.1/24", "", False),
+        ("10.65.0.7/24", SHOP.id, True),
+        ("10.32.0.7/12", SHOP.id, False),
+    ],
+)
+def test_a_client_has_an_address_of_its_network(address: str, network: str, counts: bool) -> None:
+    client, node = Client("anna", b"k" * 32, address, network, (1,)).signed(OWNER), Mock()
+    node.settings.of_kind.return_value = [client]
+    node.members = Mock(own=OWNER, view=Mock(present={OWNER.public}, keys={}))
+    node.networks.live = {SHOP.id: SHOP}
+    node.ipam.config.allocation_range = IPv4Network("10.32.0.0/12")
+    assert Clients(Mock(node=node), Mock(), Mock(), Mock(), Mock(), Mock(), 1376).all() == [client] * counts

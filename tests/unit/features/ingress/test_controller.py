@@ -1,0 +1,112 @@
+"""What a host makes of the ports that all hosts publish."""
+
+import errno
+from collections.abc import Mapping
+from ipaddress import IPv4Address, IPv4Network
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from tulle.features.ingress import controller as publishing
+from tulle.features.ingress.controller import MOST_PORTS, OpenPorts, Publishing
+from tulle.host.netlink.netlink_socket import KernelRefused
+from tulle.mesh.peername import PeerName
+from tulle.names.directory import Directory
+from tulle.names.entry import Entry, Key
+from tulle.resources.channel import SettingsChannel
+from tulle.resources.ingress import Port, Target
+
+HERE, ADDRESS, DOMAIN = PeerName(1), IPv4Address("10.5.0.1"), "tulle.internal."
+
+
+class Host:
+    """A host with one container and these names, whose kernel only notes what it is told."""
+
+    def __init__(self, *names: str) -> None:
+        directory = Directory(DOMAIN)
+        for name in names:
+            directory.add(Entry(Key(f"{name}.{DOMAIN}", HERE, "web", int(ADDRESS)), 0, 0))
+        shop = SimpleNamespace(name="shop", internal=False, range=IPv4Network("10.5.0.0/24"))
+        self.node = SimpleNamespace(
+            names=SimpleNamespace(directory=directory, domain=DOMAIN, is_learning=False),
+            networks=SimpleNamespace(live={"1": shop}),
+            settings=SettingsChannel(),
+            mesh=SimpleNamespace(self_name=HERE),
+            versions=None,
+        )
+        self.endpoints = [
+            SimpleNamespace(index=7, ips=[ADDRESS], container=SimpleNamespace(reference="netns:web"))
+        ]
+        self.ports: Mapping[Port, frozenset[Target]] = {}
+        self.neighbours: Mapping[IPv4Address, str] = {}
+        self.adopted, self.prepared, self.address = False, 0, "first"
+        me: Any = self
+        self.publishing = Publishing(me, me, OpenPorts([range(2000, 9000)], ()), me, me, lambda: True)
+
+    def has_adopted(self, port: Port) -> bool:
+        return port.number == 8080
+
+    async def publish(
+        self, ports: Mapping[Port, frozenset[Target]], neighbours: Mapping[IPv4Address, str]
+    ) -> None:
+        self.ports, self.neighbours = ports, neighbours
+
+    async def send_inside(self, *_: object) -> None:
+        self.prepared += 1
+
+    def mac(self, *_: object) -> str:
+        return self.address
+
+
+@pytest.fixture(autouse=True)
+def _no_programs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(publishing, "taken_ports", lambda udp: {})
+
+
+async def test_a_server_of_udp_is_prepared_once_although_its_port_is_closed_here() -> None:
+    host = Host("_53-53._udp.dns")
+    for _ in range(2):
+        await host.publishing.update()
+    assert (host.ports, host.prepared) == ({}, 1)
+
+
+async def test_ports_that_are_closed_here_displace_no_others() -> None:
+    host = Host(*(f"_{port}-80._tcp.web" for port in range(1, 2001 + MOST_PORTS)))
+    await host.publishing.update()
+    assert [one.number for one in host.ports] == list(range(2000, 2000 + MOST_PORTS))
+    assert "only the first" in host.publishing.status[-1].problem
+
+
+async def test_ports_are_listed_while_the_table_of_an_earlier_daemon_stays() -> None:
+    host = Host("_8080-80._tcp.web", "_8081-80._tcp.new")
+    host.adopted = host.node.names.is_learning = True
+    await host.publishing.update()
+    old, new = host.publishing.reports()
+    assert (old.containers, old.problem, host.ports) == ([f"{ADDRESS}:80"], "", {})
+    assert "waits for the names of other hosts" in new.problem
+    host.node.names.is_learning = False
+    await host.publishing.update()
+    assert len(host.ports) == 2
+    assert not any(one.problem for one in host.publishing.reports())
+
+
+async def test_a_network_gets_another_number() -> None:
+    host = Host("_8080-80._tcp.web.shop")
+    await host.publishing.update()
+    host.address = "second"
+    await host.publishing.update()
+    assert host.neighbours == {ADDRESS: "second"}
+
+
+async def test_a_kernel_that_does_not_list_sockets_of_udp(monkeypatch: pytest.MonkeyPatch) -> None:
+    def taken_ports(udp: bool) -> dict[int, int]:
+        if udp:
+            raise KernelRefused(errno.ENOENT, "no such module")
+        return {}
+
+    monkeypatch.setattr(publishing, "taken_ports", taken_ports)
+    host = Host("_8080-80._tcp.web", "_8080-80._udp.web")
+    await host.publishing.update()
+    assert list(host.ports) == [Port("tcp", 8080)]
+    assert "udp_diag" in host.publishing.status[1].problem

@@ -1,0 +1,133 @@
+"""A container keeps its rules, in whichever order its interfaces come and go."""
+
+import asyncio
+from collections.abc import Sequence
+from ipaddress import IPv4Interface, IPv4Network
+from itertools import count
+from typing import Any
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+from core.containers import test_containers
+from core.fakes import FakePorts
+
+from tulle.features.policy.enforcer import AccessRules
+from tulle.features.policy.store import StoredRules
+from tulle.host.containers import naming
+from tulle.host.containers.veth import Wiring
+from tulle.networks.address_arguments import AutoAddress
+from tulle.networks.endpoints import PODMAN, Container, Endpoint
+from tulle.networks.network import SHARED, Network
+from tulle.resources.policy import format_rules, parse_rules
+
+FORMER, BOX = "netns:former", test_containers.BOX
+IN_PODMAN = {"engine": PODMAN, "attachment": "a" * 64, "names": ("db",)}
+SHOP = Network(name="shop", subnet="172.20.0.0/24")
+
+
+class Ports(FakePorts):
+    """Has a port for each network of a container, and tells the listeners of all changes."""
+
+    _numbers = count(1)
+
+    async def connect(
+        self, container: Container, addresses: Sequence[IPv4Interface], wiring: Wiring, known: Endpoint | None
+    ) -> Endpoint:
+        index, mac = next(self._numbers), "02:00:00:00:00:01"
+        there = Container(container.id, f"ns-{container.reference}", container.reference)
+        described = mac, "eth0", f"tl{index}", index, wiring.engine, wiring.engine_network
+        made = known or Endpoint(there, wiring.network, tuple(addresses), *described)
+        self.put(made)
+        return made
+
+    def put(self, endpoint: Endpoint) -> None:
+        self._tell(self.endpoints.put(endpoint))
+
+    def forget(self, port: str) -> None:
+        self._tell(self.endpoints.remove(port))
+
+    def _tell(self, change: object) -> None:
+        for listener in self.listeners:
+            listener(change)
+
+
+class Rig(test_containers.Rig):
+    def __init__(self) -> None:
+        super().__init__()
+        self.ports = Ports()
+        self.alive.add(FORMER)
+        self.start_daemon()
+        self.rules = AccessRules(Mock(), self.ports.endpoints, Mock, StoredRules((), lambda record: None))
+        self.rules.senders = Mock(short=str)
+        self.ports.listeners.append(self.rules.changed)
+        self.containers.with_rules = self.rules.requested
+        networks: Any = self.containers.networks
+        networks.get.return_value = SHOP
+        networks.with_id.side_effect = lambda ident: SHOP if ident else SHARED
+        networks.zone.side_effect = lambda network: ".shop" if network.isolated else ""
+        networks.addresses.allocate = AsyncMock(return_value=IPv4Interface("172.20.0.2/24"))
+        networks.addresses.held_for.return_value = []
+
+    def endpoint(self, ident: str, network: Network = SHARED) -> Endpoint:
+        found = self.containers.find(ident, network)
+        assert found is not None
+        return found
+
+    def accepted(self) -> list[str]:
+        """At each interface, after the rules were applied again."""
+        self.rules.networks_changed()
+        found = map(self.rules.rules_at, self.ports.endpoints)
+        return ["everybody" if one is None else format_rules(one) for one in found]
+
+
+@pytest.fixture
+def rig(monkeypatch: pytest.MonkeyPatch) -> Rig:
+    made = Rig()
+    monkeypatch.setattr(naming, "expect_container", made.expect)
+    monkeypatch.setattr(naming, "find_container", made.find)
+    monkeypatch.setattr(naming, "exists", made.exists)
+    return made
+
+
+async def test_the_former_interface_ends_after_the_next_start(rig: Rig) -> None:
+    for ident in (FORMER, BOX):
+        await rig.attach(ident=ident, allow="web", **IN_PODMAN)
+    rig.alive.remove(FORMER)
+    await rig.gone(rig.endpoint(FORMER))
+    assert rig.accepted() == ["web"]
+
+
+async def test_the_former_interface_ends_during_the_next_start(rig: Rig) -> None:
+    await rig.attach(ident=FORMER, allow="web", **IN_PODMAN)
+    rig.alive.remove(FORMER)
+    rig.addresses.wait = wait = asyncio.Event()
+    start = asyncio.ensure_future(rig.attach(allow="web", **IN_PODMAN))
+    await asyncio.sleep(0)
+    await rig.gone(rig.endpoint(FORMER))
+    wait.set()
+    await start
+    assert rig.accepted() == ["web"]
+
+
+@pytest.mark.parametrize("user_first", [False, True])
+async def test_the_rules_of_attach_count_at_all_interfaces(rig: Rig, user_first: bool) -> None:
+    for changes in [IN_PODMAN, {"network": "shop"}][:: -1 if user_first else 1]:
+        await rig.attach(**changes)
+    await rig.attach(network="shop", allow="backup")
+    assert rig.accepted() == ["backup", "backup"]
+
+
+@pytest.mark.parametrize(("command", "expected"), [(None, "everybody"), ("backup", "backup")])
+async def test_a_cancelled_attach_takes_back_only_its_own_rules(
+    rig: Rig, command: str | None, expected: str
+) -> None:
+    await rig.attach()
+    rig.addresses.wait = asyncio.Event()
+    second = asyncio.ensure_future(rig.attach(AutoAddress(IPv4Network("10.41.0.0/24")), allow="web"))
+    while rig.accepted() != ["web"]:  # noqa: ASYNC110
+        await asyncio.sleep(0)
+    if command is not None:
+        rig.rules.command(rig.endpoint(BOX), "", parse_rules(command))
+    second.cancel()
+    await asyncio.wait({second})
+    assert rig.accepted() == [expected]

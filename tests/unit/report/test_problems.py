@@ -1,0 +1,348 @@
+"""What people in trouble are told."""
+
+from typing import Any
+
+import msgspec
+import pytest
+
+from report.reports import recorded, troubled
+from tulle.mesh.views import DialFailure
+from tulle.networks.container_reference import EXTERNAL
+from tulle.report.openness import openness
+from tulle.report.problems import find_problems, ipam_status, waiting_for
+from tulle.report.schema import (
+    ConnectionAttrs,
+    ConnectionReport,
+    ContainerReport,
+    DnsEntry,
+    DockerReport,
+    IpamEntry,
+    MemberReport,
+    PaxosReport,
+    Report,
+    UnreachableReport,
+)
+from tulle.report.tables import status
+
+
+def with_ipam(**changes: Any) -> Report:
+    report = recorded("three-peers")
+    assert report.ipam is not None
+    return msgspec.structs.replace(report, ipam=msgspec.structs.replace(report.ipam, **changes))
+
+
+def lost(peer: str, failure: str, reason: str) -> ConnectionReport:
+    """A connection that failed."""
+    return ConnectionReport(
+        address="192.0.2.3:6783",
+        outbound=True,
+        state="retrying",
+        info="",
+        peer=peer,
+        failure=failure,
+        reason=reason,
+    )
+
+
+def entry(peer: str, known: bool) -> IpamEntry:
+    return IpamEntry(token="10.32.0.0", size=16, peer=peer, nickname="", is_known_peer=known, version=0)
+
+
+def test_what_cannot_be_offered_to_docker_is_a_problem() -> None:
+    docker = DockerReport(engine="not there", driver="failed: the path is taken", proxy="running")
+    report = msgspec.structs.replace(recorded("three-peers"), docker=docker)
+    assert find_problems(report) == ["the network driver for Docker has failed: the path is taken"]
+
+
+STATES: list[tuple[dict[str, Any], str]] = [
+    ({}, "ready"),
+    ({"pending_allocates": ["c1"]}, "waiting for IP range grant from peers"),
+    ({"entries": []}, "idle"),
+    (
+        {"entries": [], "paxos": PaxosReport(elector=True, known_nodes=1, quorum=2)},
+        "awaiting consensus (quorum: 2, known: 1)",
+    ),
+    ({"entries": [], "paxos": PaxosReport(elector=False, known_nodes=0, quorum=0)}, "priming"),
+    (
+        {"entries": [entry("02:00:00:00:00:09", known=False)]},
+        "all IP ranges owned by unreachable peers - use 'rmpeer' if they are dead",
+    ),
+]
+
+
+@pytest.mark.parametrize(("changes", "text"), STATES)
+def test_the_state_of_allocation_has_the_originals_words(changes: dict[str, Any], text: str) -> None:
+    assert ipam_status(with_ipam(**changes)) == text
+
+
+def test_who_waits_for_an_address_learns_which_owner_is_out_of_reach() -> None:
+    entries = [entry("02:00:00:00:00:01", known=True), entry("02:00:00:00:00:09", known=False)]
+    text = waiting_for(with_ipam(entries=entries, pending_allocates=["c1"]))
+    assert text == "waiting for IP range grant from peers; out of reach: 02:00:00:00:00:09"
+
+
+def test_allocation_that_is_off_has_no_state() -> None:
+    assert ipam_status(msgspec.structs.replace(recorded("three-peers"), ipam=None)) == ""
+
+
+def test_all_is_well() -> None:
+    assert find_problems(recorded("three-peers")) == []
+
+
+def test_a_peer_that_is_gone_names_the_remedy() -> None:
+    (line,) = find_problems(recorded("peer-dead"))
+    assert "02:00:00:00:00:03(h3) cannot be reached and owns 25.0%" in line
+    assert "`tulle rmpeer --force h3`" in line
+
+
+def test_a_host_that_only_lacks_its_daemon_is_not_removed() -> None:
+    report = recorded("peer-dead")
+    silent = UnreachableReport(name="02:00:00:00:00:03", last_reached="2026-12-01T10:00:00Z", forwarding=True)
+    router = msgspec.structs.replace(report.router, unreachable=[silent])
+    problems = "; ".join(find_problems(msgspec.structs.replace(report, router=router)))
+    assert "the daemon of 02:00:00:00:00:03(h3) does not run" in problems
+    assert "rmpeer" not in problems
+
+
+@pytest.mark.parametrize(
+    ("failure", "told"),
+    [(DialFailure.CLOSED, "(h3) does not run"), (DialFailure.SILENT, "cannot be reached (it says so)")],
+)
+def test_a_daemon_behind_a_firewall_may_run(failure: str, told: str) -> None:
+    report = recorded("peer-dead")
+    gone = "02:00:00:00:00:03"
+    silent = UnreachableReport(name=gone, last_reached="2026-12-01T10:00:00Z", forwarding=True)
+    down = lost(gone, failure, "it says so")
+    router = msgspec.structs.replace(report.router, unreachable=[silent], connections=[down])
+    assert told in "; ".join(find_problems(msgspec.structs.replace(report, router=router)))
+
+
+def test_one_line_says_all_about_a_missing_host() -> None:
+    report = recorded("peer-dead")
+    down = lost("02:00:00:00:00:03", DialFailure.SILENT, "no route to host")
+    router = msgspec.structs.replace(report.router, connections=[down])
+    report = msgspec.structs.replace(report, router=router)
+    (line,) = find_problems(report)
+    assert "25.0% of the addresses (no route to host); if it is gone for good, run `tulle rmpeer" in line
+    member = MemberReport(name="02:00:00:00:00:03", nick_name="h3", key="", state="revoked")
+    (line,) = find_problems(msgspec.structs.replace(report, members=[member]))
+    assert "was revoked and still owns 25.0% of the addresses; run `tulle rmpeer --force h3`" in line
+
+
+def test_everything_wrong_is_listed_with_the_daemons_own_warnings_first() -> None:
+    lines = find_problems(troubled())
+    assert lines[0].startswith("the state file was damaged")
+    assert [line[:30] for line in lines[1:]] == [
+        "1 connection is down and will ",
+        "1 connection does not use the ",
+        "peer 02:00:00:00:00:04(h4) can",
+        "1 request waits for an address",
+        "10.32.0.5 of netns:web now bel",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("failure", "state", "told"),
+    [
+        (DialFailure.REJECTED, "", "does not connect and owns 25.0% of the addresses: it says so"),
+        (DialFailure.CLOSED, "", "its host answers, but no daemon runs there. Start it"),
+        (DialFailure.SILENT, "excluded", "launch it with the current password or an invitation"),
+    ],
+)
+def test_a_host_that_answers_is_not_gone(failure: str, state: str, told: str) -> None:
+    """Whoever was locked out would remove all others."""
+    report = recorded("peer-dead")
+    gone = "02:00:00:00:00:03"
+    down = lost(gone, failure, "it says so")
+    report = msgspec.structs.replace(
+        report,
+        router=msgspec.structs.replace(report.router, connections=[down]),
+        members=[MemberReport(name=gone, nick_name="h3", key="", state=state)] if state else [],
+    )
+    (line,) = find_problems(report)
+    assert told in line
+    assert ("rmpeer" in line) == bool(state)
+
+
+def test_a_host_that_may_be_restarting_is_not_removed() -> None:
+    report = recorded("peer-dead")
+    router = msgspec.structs.replace(report.router, awaited=["02:00:00:00:00:03"])
+    report = msgspec.structs.replace(report, router=router)
+    (line,) = find_problems(report)
+    assert line.endswith(
+        "(h3) cannot be reached since a short time and owns 25.0% of the addresses; it may be restarting"
+    )
+    assert "rmpeer" not in ipam_status(report)
+
+
+def test_too_few_peers_for_an_election() -> None:
+    paxos = PaxosReport(elector=True, known_nodes=1, quorum=2)
+    (line,) = find_problems(with_ipam(entries=[], paxos=paxos))
+    assert "2 hosts must be connected first (now: 1)" in line
+
+
+def test_an_observer_alone() -> None:
+    paxos = PaxosReport(elector=False, known_nodes=0, quorum=0)
+    (line,) = find_problems(with_ipam(entries=[], paxos=paxos))
+    assert "this host is an observer" in line
+
+
+@pytest.mark.parametrize(
+    ("state", "failure", "final", "text"),
+    [
+        ("failed", DialFailure.ITSELF, True, None),
+        ("failed", DialFailure.SILENT, False, "1 connection is down and will be tried again: why"),
+        (
+            "failed",
+            DialFailure.REJECTED,
+            True,
+            "1 connection is refused and will not be tried again: why",
+        ),
+        ("pending", "", False, "1 peer is connected, but no frames get through"),
+        ("established", "", False, "1 connection does not use the fastest carrier"),
+    ],
+)
+def test_connections_in_trouble(state: str, failure: str, final: bool, text: str | None) -> None:
+    report = recorded("three-peers")
+    one = ConnectionReport(
+        address="10.0.0.9:6783",
+        outbound=True,
+        state=state,
+        info="",
+        reason="why",
+        failure=failure,
+        final=final,
+        attrs=ConnectionAttrs(reason="blocked"),
+    )
+    router = msgspec.structs.replace(report.router, connections=[one])
+    lines = find_problems(msgspec.structs.replace(report, router=router))
+    assert [line.split(";")[0] for line in lines] == ([] if text is None else [text])
+
+
+@pytest.mark.parametrize(("loss", "told"), [(0.05, False), (0.25, True)])
+def test_a_network_that_loses_many_packets(loss: float, told: bool) -> None:
+    report = recorded("three-peers")
+    attrs = ConnectionAttrs(loss=loss)
+    one = ConnectionReport(address="10.0.0.9:6783", outbound=True, state="established", info="", attrs=attrs)
+    router = msgspec.structs.replace(report.router, connections=[one])
+    line = "the network between the hosts loses packets: 25% to 10.0.0.9:6783"
+    assert find_problems(msgspec.structs.replace(report, router=router)) == [line] * told
+
+
+def test_the_main_reason_of_several_connections() -> None:
+    """A host that was revoked learns it only from the others."""
+    report = recorded("three-peers")
+
+    def told(*reasons: str) -> str:
+        found = [lost("", DialFailure.SILENT, reason) for reason in reasons]
+        router = msgspec.structs.replace(report.router, connections=found)
+        return find_problems(msgspec.structs.replace(report, router=router))[0]
+
+    refused, unreachable = "revoked; run this", "no route to host"
+    assert "3 connections are down and will be tried again, mostly: revoked; run this; " in told(
+        refused, unreachable, refused
+    )
+    assert "tried again; `tulle status connections` says why" in told(refused, unreachable)
+    assert "tried again; `tulle status connections` says why" in told("", "")
+    assert report.ipam is not None
+    report = msgspec.structs.replace(
+        report, ipam=msgspec.structs.replace(report.ipam, incompatible=["h2: mtu"])
+    )
+    assert "tried again; `tulle status connections` says why" in told("mtu")
+
+
+def test_a_revoked_host_is_not_told_to_remove_all_others() -> None:
+    report = with_ipam(entries=[entry("02:00:00:00:00:09", known=False)])
+    assert any("rmpeer" in line for line in find_problems(report))
+    own = MemberReport(name=report.router.name, nick_name="h1", key="", state="revoked")
+    assert not any("rmpeer" in line for line in find_problems(msgspec.structs.replace(report, members=[own])))
+
+
+def test_a_host_that_was_installed_again_is_not_confused_with_its_former_self() -> None:
+    """The advice says to remove it, by name."""
+    states = (("02::1", "web", "outdated"), ("02::2", "web", "member"), ("02::3", "db", "outdated"))
+    members = [
+        MemberReport(name=name, nick_name=called, key="", state=state) for name, called, state in states
+    ]
+    report = msgspec.structs.replace(recorded("three-peers"), members=members)
+    (line,) = find_problems(report)
+    assert "have not reached 02::1, db yet" in line
+    assert "rmpeer" in line
+    router = msgspec.structs.replace(report.router, awaited=["02::3"])
+    (line,) = find_problems(msgspec.structs.replace(report, router=router))
+    assert "rmpeer" not in line, "it may be restarting"
+
+
+def test_the_owner_of_an_address_hears_who_else_has_it() -> None:
+    report = recorded("three-peers")
+    assert report.dns is not None
+    entries = [
+        DnsEntry(
+            hostname="a.weave.local.",
+            origin=origin,
+            container_id=container,
+            address="10.32.0.1",
+            tombstone=tombstone,
+        )
+        for origin, container, tombstone in (
+            (report.router.name, "netns:mine", 0),
+            ("02:00:00:00:00:02", "netns:other", 0),
+            ("02:00:00:00:00:02", "netns:former", 1),
+            ("02:00:00:00:00:02", EXTERNAL, 0),
+        )
+    ]
+    doubled = msgspec.structs.replace(
+        report,
+        containers=[ContainerReport(container="netns:mine", addresses=["10.32.0.1/12"])],
+        dns=msgspec.structs.replace(report.dns, entries=entries),
+    )
+    (line,) = find_problems(doubled)
+    assert line.startswith("10.32.0.1 of netns:mine is used by netns:other on 02:00:00:00:00:02(h2) too;")
+
+
+def test_a_host_with_another_domain_is_named() -> None:
+    report = recorded("three-peers")
+    assert report.dns is not None
+    common = {"container_id": "c", "address": "10.32.0.1"}
+    entries = [
+        DnsEntry(hostname=name, origin=origin, tombstone=tombstone, **common)
+        for name, origin, tombstone in (
+            ("Web.Tulle.Internal.", "02:00:00:00:00:01", 0),
+            ("web.corp.example.", "02:00:00:00:00:02", 0),
+            ("gone.corp.example.", "02:00:00:00:00:03", 1),
+        )
+    ]
+    dns = msgspec.structs.replace(report.dns, domain="tulle.internal.", entries=entries)
+    (line,) = find_problems(msgspec.structs.replace(report, dns=dns))
+    assert "do not find the names of 02:00:00:00:00:02(h2): those are not in the domain tulle" in line
+
+
+def test_a_nickname_that_somebody_else_has_now_is_no_remedy() -> None:
+    report = recorded("peer-dead")
+    heirs = [msgspec.structs.replace(peer, nick_name="h3") for peer in report.router.peers[:1]]
+    router = msgspec.structs.replace(report.router, peers=heirs)
+    (line,) = find_problems(msgspec.structs.replace(report, router=router))
+    assert "`tulle rmpeer --force 02:00:00:00:00:03`" in line
+
+
+def test_nor_is_one_that_two_lost_peers_had() -> None:
+    report = recorded("peer-dead")
+    assert report.ipam is not None
+    lost = next(entry for entry in report.ipam.entries if not entry.is_known_peer)
+    other = msgspec.structs.replace(lost, peer="02:00:00:00:00:04")
+    ipam = msgspec.structs.replace(report.ipam, entries=[*report.ipam.entries, other])
+    lines = find_problems(msgspec.structs.replace(report, ipam=ipam))
+    assert ["`tulle rmpeer --force 02:00:00:00:00:0" in line for line in lines] == [True, True]
+
+
+def test_an_open_network_with_a_public_address_is_no_problem_but_says_so() -> None:
+    report = recorded("three-peers")
+    assert openness(report) == ""
+    assert "Open:" not in status(report)
+    router = msgspec.structs.replace(report.router, open_at="203.0.113.7")
+    report = msgspec.structs.replace(report, router=router)
+    first, second, *_ = status(report).splitlines()
+    assert "no problems" in first
+    assert second.startswith("Open: ")
+    assert "203.0.113.7, TCP port 6783" in second
+    assert "`tulle lock` closes" in second

@@ -1,0 +1,173 @@
+"""Which containers serve the ports that all hosts publish."""
+
+from ipaddress import IPv4Address
+
+import pytest
+
+from tulle.errors import UserError
+from tulle.host.firewall import nft
+from tulle.host.firewall.ingress import ANY, SHARES, Forward, shares, table
+from tulle.mesh.peername import PeerName
+from tulle.names.directory import Directory
+from tulle.names.entry import Entry, Key
+from tulle.names.hostname import wire_form
+from tulle.names.visible import View, VisibleNames
+from tulle.resources.channel import PublishedPort
+from tulle.resources.ingress import (
+    MOST_TARGETS,
+    Port,
+    Service,
+    Target,
+    names_for,
+    parse_ports,
+    queued,
+    services,
+)
+
+HTTPS, DNS = Port("tcp", 443), Port("udp", 53)
+HERE, OLD = PeerName(1), PeerName(2)
+
+
+def containers(*names: tuple[str, str], host: PeerName = HERE, into: Directory | None = None) -> Directory:
+    """A directory with these names and addresses."""
+    made = into or Directory("tulle.internal.")
+    for name, address in names:
+        made.add(Entry(Key(f"{name}.tulle.internal.", host, address, int(IPv4Address(address))), 0, 0))
+    return made
+
+
+def behind(
+    directory: Directory, *settings: PublishedPort, zones: tuple[str, ...] = ()
+) -> dict[Port, Service]:
+    return services(
+        directory,
+        "tulle.internal.",
+        {one: one == "attic" for one in zones},
+        settings,
+        lambda host: host != OLD,
+    )
+
+
+def targets(*places: tuple[str, int], zone: str = "") -> frozenset[Target]:
+    return frozenset(Target(IPv4Address(address), port, zone) for address, port in places)
+
+
+@pytest.mark.parametrize(
+    ("text", "ports"),
+    [
+        ("443", [(HTTPS, 443)]),
+        (" 443:8443, 53/UDP,", [(HTTPS, 8443), (DNS, 53)]),
+        ("53/udp 53/tcp", [(DNS, 53), (Port("tcp", 53), 53)]),
+    ],
+)
+def test_ports_are_parsed(text: str, ports: list[tuple[Port, int]]) -> None:
+    assert parse_ports(text) == ports
+
+
+@pytest.mark.parametrize(
+    "text", ["", "https", "0", "65536", "443:0", "443/icmp", "1:2:3", "-1", "443:1 443:2"]
+)
+def test_other_text_is_refused(text: str) -> None:
+    with pytest.raises(UserError, match="port"):
+        parse_ports(text)
+
+
+def test_a_setting_leads_to_all_healthy_containers_with_the_name() -> None:
+    there = containers(("web", "10.32.0.1"), ("web", "10.32.0.2"), ("_unhealthy.web", "10.32.0.2"))
+    containers(("web", "10.32.0.3"), host=OLD, into=there)
+    found = behind(there, PublishedPort("tcp", 443, "web", 8443))
+    assert found == {HTTPS: Service("web", targets(("10.32.0.1", 8443)))}
+    assert behind(containers(), PublishedPort("udp", 53, "dns", 53)) == {DNS: Service("dns", frozenset())}
+
+
+def test_each_container_serves_the_port_in_its_own_label() -> None:
+    there = containers(("web", "10.32.0.1"), ("web", "10.32.0.2"), ("web", "10.32.0.3"))
+    for address, label in (("10.32.0.1", "443:8443"), ("10.32.0.2", "443:9443")):
+        containers(*((name, address) for name in names_for(label, "web")), into=there)
+    first, second = PublishedPort("tcp", 443, "web", 80), PublishedPort("tcp", 443, "web", 81)
+    labelled = ("10.32.0.1", 8443), ("10.32.0.2", 9443)
+    assert behind(there)[HTTPS].targets == targets(*labelled)
+    assert behind(there, first, second)[HTTPS].targets == targets(*labelled, ("10.32.0.3", 80))
+
+
+def test_the_first_name_has_a_port_that_several_want() -> None:
+    there = containers(("web", "10.32.0.1"), ("api", "10.32.0.2"), ("_443-80._tcp.web", "10.32.0.1"))
+    found = behind(there, PublishedPort("tcp", 443, "api", 80))
+    assert found == {HTTPS: Service("api", targets(("10.32.0.2", 80)), ("web",))}
+
+
+def test_a_name_that_comes_later_waits_for_the_port() -> None:
+    there = containers(("_443-80._tcp.web", "10.32.0.1"))
+
+    def place(name: str, *settings: PublishedPort) -> str:
+        full = queued(f"{name}.tulle.internal.", there, "tulle.internal.", settings)
+        return full.removesuffix(".tulle.internal.")
+
+    assert place("_443-81._tcp.Web") == "_443-81._tcp.Web"
+    assert place("_443-80._udp.api") == "_443-80._udp.api"
+    assert place("_443-80._udp.api", PublishedPort("udp", 443, "web", 80)) == "_443-80-1._udp.api"
+    containers((place("_443-80._tcp.blog"), "10.32.0.2"), into=there)
+    containers((place("_443-80._tcp.api"), "10.32.0.3"), into=there)
+    assert place("_443-80._tcp.blog") == "_443-80-1._tcp.blog"
+    assert behind(there)[HTTPS] == Service("web", targets(("10.32.0.1", 80)), ("blog", "api"))
+
+
+def test_containers_on_isolated_networks_have_the_zone_of_their_network() -> None:
+    there = containers(("_443-80._tcp.web.my-shop", "10.5.0.1"), ("web.my-shop", "10.5.0.2"))
+    found = behind(there, PublishedPort("tcp", 443, "web", 81, "My Shop"), zones=("my-shop",))
+    assert found[HTTPS].targets == targets(("10.5.0.1", 80), ("10.5.0.2", 81), zone="my-shop")
+
+
+def test_the_network_can_be_a_part_of_the_name_unless_it_is_internal() -> None:
+    there = containers(("web.shop", "10.5.0.1"), ("web.attic", "10.6.0.1"))
+    settings = PublishedPort("tcp", 443, "web.shop", 80), PublishedPort("udp", 53, "web.attic", 53)
+    found = behind(there, *settings, zones=("shop", "attic"))
+    assert (found[HTTPS].targets, found[DNS].targets) == (targets(("10.5.0.1", 80), zone="shop"), targets())
+
+
+@pytest.mark.parametrize(
+    ("label", "name"),
+    [(" ".join(map(str, range(1, 200))), "web"), ("443", "a..b"), ("443", "a." * 110 + "b")],
+    ids=["too many ports", "an empty part", "too long"],
+)
+def test_a_label_that_gives_no_names(label: str, name: str) -> None:
+    with pytest.raises(UserError):
+        names_for(label, name)
+
+
+def test_a_container_is_not_called_by_the_names_of_its_ports() -> None:
+    there = containers(*((name, "10.32.0.1") for name in ("web", *names_for("443, 53/udp", "web"))))
+    for names in (there, VisibleNames(there, wire_form("tulle.internal."), View(), ())):
+        assert names.reverse(IPv4Address("10.32.0.1")) == "web.tulle.internal."
+
+
+def test_names_with_impossible_ports_publish_nothing() -> None:
+    names = "_0-80._tcp.web", "_443-0._tcp.web", "_65536-80._tcp.web", "_443-80._icmp.web", "_443._tcp.web"
+    assert behind(containers(*((name, "10.32.0.1") for name in names))) == {}
+
+
+def test_only_the_share_of_a_container_that_ended_moves() -> None:
+    three = targets(*((f"10.32.0.{number}", 80) for number in range(1, 4)))
+    before = shares(three)
+    assert sorted(number for numbers in before.values() for number in numbers) == list(range(SHARES))
+    gone, *rest = sorted(three)
+    after = shares(frozenset(rest))
+    assert all(set(before[one]) <= set(after[one]) for one in rest)
+    assert not shares(frozenset())
+    assert shares(frozenset([gone])) == {gone: list(range(SHARES))}
+
+
+def test_only_the_containers_that_get_connections_are_listed() -> None:
+    places = [(f"10.32.0.{number}", 80) for number in range(1, 100)]
+    there = containers(*(("web", address) for address, _ in places))
+    assert behind(there, PublishedPort("tcp", 443, "web", 80))[HTTPS].targets == targets(
+        *places[:MOST_TARGETS]
+    )
+
+
+def test_more_containers_need_no_more_rules_or_sets() -> None:
+    def requests(count: int) -> int:
+        replicas = frozenset(Target(IPv4Address(number), 80) for number in range(count))
+        return len(nft.encode(table([Forward(HTTPS, replicas, ANY[4])])))
+
+    assert requests(MOST_TARGETS) == requests(2)

@@ -1,0 +1,118 @@
+"""Rules of who may connect to a container."""
+
+from ipaddress import IPv4Address, IPv4Interface
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from tulle.errors import UserError
+from tulle.networks.endpoints import Container, Endpoint
+from tulle.networks.network import SHARED, Network
+from tulle.resources.policy import PING, TCP, UDP, accepts, format_rules, parse_rules, permits
+
+SHOP = Network(name="shop", subnet="10.9.0.0/24")
+WEB = "10.9.0.7"
+
+
+@pytest.mark.parametrize(
+    ("text", "rules"),
+    [
+        ("web:5432, backup", "web:5432, backup"),
+        (" Web : 5432/TCP\r\n\tbackup,,\u00a0backup. ", "web:5432/tcp, backup"),
+        ('"web:80,443" outside:53/udp', "web:80, web:443, outside:53/udp"),
+        ("my_app-1.shop:8000-8010", "my_app-1.shop:8000-8010"),
+        ("10.9.0.7/24:80-80 10.9.0.7/32 1password", "10.9.0.0/24:80, 10.9.0.7, 1password"),
+        ("", "nobody"),
+        ("nobody, web", "web"),
+    ],
+)
+def test_rules_as_people_write_them(text: str, rules: str) -> None:
+    assert format_rules(parse_rules(text)) == rules
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        ("web:http", "names no port"),
+        ("web:0", "names no port"),
+        ("web:65536", "names no port"),
+        ("web:90-80", "names no port"),
+        ("web:80/sctp", "names no port"),
+        ("web:", "names no port"),
+        ("5432", "does not say who"),
+        (":5432", "does not say who"),
+        ("*", "does not say who"),
+        ("nobody:80", "does not say who"),
+        ("10.9.0.300", "is not an address"),
+        ("fd00::1", "also hold for IPv6"),
+        ("web:1-1000, db:1-1000", "1024 are the most"),
+        ("a," * 20_000, "are the most"),
+    ],
+    ids=lambda text: text[:20],
+)
+def test_wrong_rules_are_explained(text: str, said: str) -> None:
+    with pytest.raises(UserError, match=said):
+        parse_rules(text)
+
+
+@given(st.text('ab01.:,/- "tcpud', max_size=30) | st.text(max_size=10))
+def test_what_is_stored_means_the_same(text: str) -> None:
+    try:
+        rules = parse_rules(text)
+    except UserError:
+        return
+    assert parse_rules(format_rules(rules)) == rules
+
+
+@pytest.mark.parametrize(
+    ("rules", "network", "outside", "sender", "protocol", "port", "is_accepted"),
+    [
+        ("web:80", SHOP, False, WEB, UDP, 80, True),
+        ("web:80/tcp", SHOP, False, WEB, UDP, 80, False),
+        ("web:80", SHOP, False, WEB, PING, 0, True),
+        ("web:80", SHOP, False, WEB, 47, 0, False),
+        ("web", SHOP, False, WEB, 47, 0, True),
+        ("web", SHOP, False, "10.9.0.8", TCP, 80, False),
+        ("web", SHOP, True, WEB, TCP, 80, False),
+        ("10.9.0.0/29", SHOP, False, WEB, TCP, 80, True),
+        ("10.9.0.0/29", SHOP, True, WEB, TCP, 80, False),
+        ("outside", SHOP, True, WEB, TCP, 80, True),
+        ("outside", SHOP, True, None, TCP, 80, True),
+        ("outside", SHOP, False, "192.0.2.1", TCP, 80, False),
+        ("192.0.2.0/24", SHOP, True, "192.0.2.1", TCP, 80, True),
+        ("192.0.2.0/24", SHOP, True, None, TCP, 80, False),
+        ("192.0.2.0/24", SHOP, False, "192.0.2.1", TCP, 80, False),
+        ("192.0.2.0/24", SHARED, False, "192.0.2.1", TCP, 80, True),
+        (
+            "192.0.2.0/24",
+            Network(name="n", subnet=SHOP.subnet, gateway=WEB),
+            False,
+            "192.0.2.1",
+            TCP,
+            1,
+            True,
+        ),
+        ("0.0.0.0/0", SHOP, False, WEB, TCP, 80, True),
+        ("0.0.0.0/0", SHOP, False, "192.0.2.1", TCP, 80, False),
+    ],
+)
+def test_who_is_accepted(
+    rules: str,
+    network: Network,
+    outside: bool,
+    sender: str | None,
+    protocol: int,
+    port: int,
+    is_accepted: bool,
+) -> None:
+    endpoint = Endpoint(Container("db", "", ""), network, (IPv4Interface("10.9.0.2/24"),), "", "", "port", 1)
+    allowed, _ = permits(parse_rules(rules), endpoint, lambda _: [int(IPv4Address(WEB))])
+    address = None if sender is None else IPv4Address(sender)
+    assert accepts(allowed, outside, address, protocol, port) == is_accepted
+
+
+def test_a_rule_for_too_many_ports_and_senders_is_left_out() -> None:
+    endpoint = Endpoint(Container("db", "", ""), SHOP, (), "", "", "port", 1)
+    allowed, left_out = permits(parse_rules("web:8000-9000, web:80"), endpoint, lambda _: range(1000))
+    assert (len(allowed), format_rules(left_out)) == (3000, "web:8000-9000")

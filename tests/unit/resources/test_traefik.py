@@ -1,0 +1,107 @@
+"""The configuration of Traefik, from labels."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from tulle.resources.traefik import Labelled, configuration
+
+
+def container(address: str = "10.32.0.1", name: str = "web", **labels: str) -> Labelled:
+    return Labelled(name, address, {f"traefik.{key.replace('_', '.')}": one for key, one in labels.items()})
+
+
+def test_a_router_alone_gets_a_service_with_all_healthy_replicas() -> None:
+    replicas = [container(f"10.32.0.{number}", http_routers_shop_rule="Path(`/a,b`)") for number in (3, 2, 1)]
+    servers = [{"url": "http://10.32.0.1:80"}, {"url": "http://10.32.0.3:80"}]
+    assert configuration(zip(replicas, (True, False, True), strict=True)) == {
+        "http": {
+            "routers": {"shop": {"rule": "Path(`/a,b`)", "service": "web"}},
+            "services": {"web": {"loadbalancer": {"servers": servers}}},
+        }
+    }
+
+
+def test_lists_and_options_in_any_case() -> None:
+    labels = {
+        "traefik.HTTP.Routers.Shop.entryPoints": "web, secure",
+        "traefik.http.routers.Shop.TLS": "true",
+        "traefik.http.routers.Shop.tls.domains[10].main": "c",
+        "traefik.http.routers.Shop.tls.domains[2].sans": "a,b",
+        "traefik.http.services.app.loadBalancer.server.Port": "8443",
+        "traefik.http.services.app.loadBalancer.server.scheme": "https",
+        "traefik.http.middlewares.m.errors.status": "500-599,404",
+        "traefik.udp.services.dns.loadbalancer.server.port": "53",
+        "traefik.docker.network": "tulle",
+    }
+    router = {
+        "entrypoints": ["web", "secure"],
+        "tls": {"domains": [{"sans": ["a", "b"]}, {"main": "c"}]},
+        "service": "app",
+    }
+    assert configuration([(Labelled("web", "10.32.0.1", labels), True)]) == {
+        "http": {
+            "routers": {"Shop": router},
+            "services": {"app": {"loadbalancer": {"servers": [{"url": "https://10.32.0.1:8443"}]}}},
+            "middlewares": {"m": {"errors": {"status": ["500-599", "404"]}}},
+        },
+        "udp": {"services": {"dns": {"loadbalancer": {"servers": [{"address": "10.32.0.1:53"}]}}}},
+    }
+
+
+def test_the_first_container_decides_about_a_name() -> None:
+    both = [(container(name=name, http_routers_shop_rule=name), True) for name in ("b", "a")]
+    assert configuration(both)["http"]["routers"] == {"shop": {"rule": "a", "service": "a"}}
+
+
+def test_a_container_that_is_turned_off() -> None:
+    assert configuration([(container(enable="False", http_routers_shop_rule="x"), True)]) == {}
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        ("http.routers.blog.entrypoint", "web"),
+        ("http.router.blog.rule", "x"),
+        ("http.routers.blog.priority", "high"),
+        ("http.routers.blog.tls.domains", "a"),
+        ("http.routers.blog.rule[0]", "x"),
+        ("http.routers.blog.rule", "\x7f"),
+        ("http.routers.blog.rule", "x" * 100_000),
+        ("http.services.blog.loadbalancer.passhostheader", "yes"),
+        ("http.services.blog.loadbalancer.healthcheck.interval", "1 min"),
+        ("http.middlewares.m.basicauth", "true"),
+        ("udp.routers.blog.rule", "x"),
+    ],
+    ids=range(11),
+)
+def test_a_container_with_a_label_that_traefik_refuses_is_left_out(key: str, value: str) -> None:
+    right = container(http_routers_shop_rule="x"), True
+    wrong = Labelled("blog", "10.32.0.2", {"traefik.http.routers.other.rule": "y", f"traefik.{key}": value})
+    assert configuration([right, (wrong, True)]) == configuration([right])
+
+
+def test_headers_and_plugins_have_any_options() -> None:
+    labels = {
+        "traefik.http.middlewares.a.headers.customRequestHeaders.Users": "a,b",
+        "traefik.http.middlewares.b.plugin.Block.allowedIPs[1]": "y",
+        "traefik.http.middlewares.b.plugin.Block.allowedIPs[0]": "x",
+    }
+    assert configuration([(Labelled("web", "10.32.0.1", labels), True)])["http"]["middlewares"] == {
+        "a": {"headers": {"customrequestheaders": {"Users": "a,b"}}},
+        "b": {"plugin": {"Block": {"allowedIPs": ["x", "y"]}}},
+    }
+
+
+WORDS = st.sampled_from(["loadbalancer", "server", "servers", "servers[0]", "port", "service", "sans", ""])
+KEYS = st.builds(
+    "traefik.http.{}.a.{}".format,
+    st.sampled_from(["routers", "services"]),
+    st.lists(WORDS, min_size=1, max_size=4).map(".".join),
+)
+
+
+@given(st.lists(st.dictionaries(KEYS, st.just("1")), max_size=3))
+def test_no_labels_hide_the_sites_of_others(odd: list[dict[str, str]]) -> None:
+    containers = [*(Labelled("odd", "10.32.0.2", one) for one in odd), container(http_routers_shop_rule="x")]
+    assert "shop" in configuration((one, True) for one in containers)["http"]["routers"]

@@ -1,0 +1,45 @@
+import msgspec
+import pytest
+
+from tulle.runtimes.cni.protocol import Configuration, connect_request, parse
+
+PLACE = {"CNI_NETNS": "/run/netns/a", "CNI_IFNAME": "eth0"}
+LONG = "0123456789ab" + "c" * 52
+
+
+@pytest.mark.parametrize(
+    ("ident", "arguments", "names"),
+    [
+        ("7f3a", "IgnoreUnknown=1;K8S_POD_NAMESPACE=x;K8S_POD_NAME=web-0", ["web-0"]),
+        ("7f3a", "NOMAD_GROUP_NAME=cache;NOMAD_JOB_ID=shop", ["cache"]),
+        ("default-web", "", ["default-web"]),
+        (f"default-{LONG}", "IgnoreUnknown=1", []),
+        (LONG, "", []),
+        (LONG, "K8S_POD_NAME=deadbeef0123", ["deadbeef0123"]),
+        ("", ";;=;IP", []),
+    ],
+)
+def test_names_of_containers(ident: str, arguments: str, names: list[str]) -> None:
+    environment = {**PLACE, "CNI_CONTAINERID": ident, "CNI_ARGS": arguments}
+    assert list(connect_request(environment, Configuration()).names) == names
+
+
+def test_null_is_an_empty_list() -> None:
+    """As Nomad and others in Go write it for a container without ports."""
+    text = """{"cniVersion": "1.0.0", "name": "tulle", "prevResult": null, "args": null,
+        "runtimeConfig": {"ips": null, "mac": null, "portMappings": null, "aliases": {"tulle": null}}}"""
+    made = connect_request({**PLACE, "CNI_CONTAINERID": "a"}, parse(text.encode()))
+    assert (made.names, made.addresses, made.publishes) == (("a",), (), False)
+
+
+def test_what_the_runtime_passes() -> None:
+    text = """{"cniVersion": "0.4.0", "name": "tulle", "type": "tulle", "prevResult": null, "runtimeConfig":
+        {"aliases": {"tulle": ["www", "web", "0123456789ab"]}, "portMappings": [{"hostPort": 1}]}}"""
+    environment = {
+        **PLACE,
+        "CNI_CONTAINERID": LONG,
+        "CNI_ARGS": "K8S_POD_NAME=web;IP=10.32.0.9;MAC=02:00:00:00:00:01",
+    }
+    made = connect_request(environment, msgspec.json.decode(text, type=Configuration))
+    assert made.names == ("web", "www")
+    assert (made.addresses, made.mac, made.publishes) == (("10.32.0.9",), "02:00:00:00:00:01", True)

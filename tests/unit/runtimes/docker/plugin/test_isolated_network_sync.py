@@ -1,0 +1,347 @@
+"""An engine has the isolated networks of all hosts, and they have those that were made in it."""
+
+import json
+from ipaddress import IPv4Network
+from types import SimpleNamespace
+from typing import Any, cast
+
+import msgspec
+import pytest
+from announcements import describe
+
+from tulle.errors import UserError
+from tulle.instant import Instant
+from tulle.mesh.peername import PeerName
+from tulle.networks.channel import NetworkChannel
+from tulle.networks.network import Network
+from tulle.runtimes.docker.client import DockerClient, EngineRefused
+from tulle.runtimes.docker.plugin import isolated_network_sync
+from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork
+from tulle.runtimes.docker.plugin.isolated_network_sync import IsolatedNetworkSync
+from tulle.runtimes.docker.plugin.network_records import NetworkRecord, NetworkRecords
+
+from .conftest import Records
+
+NOW = Instant(1000.0, 1_700_000_000.0)
+TWO = PeerName(2)
+
+
+class Here:
+    """The daemon's side of networks."""
+
+    own_name = "02:00:00:00:00:01"
+
+    def __init__(self) -> None:
+        self.channel = NetworkChannel(PeerName(1))
+        self.in_use: set[str] = set()
+
+    def create(self, wanted: Network) -> Network:
+        return self.channel.create(wanted, NOW)
+
+    def remove(self, network: Network, pruned: bool = False) -> None:
+        self.channel.remove(network, NOW, pruned)
+
+    def restore(self, ident: str) -> None:
+        self.channel.restore(ident)
+
+    def get(self, ident: str) -> Network:
+        return self.channel.live[ident]
+
+    def all(self) -> list[Network]:
+        return list(self.channel.live.values())
+
+    def used(self, ident: str) -> bool:
+        return ident in self.in_use
+
+
+class FakeEngine(DockerClient):
+    """Tells our driver of what happens, as Docker does; ``busy``: removals that it refuses.
+
+    ``pruning``: a prune command runs. ``stopped``: the networks of stopped containers.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.there: dict[str, dict[str, Any]] = {}
+        self.busy = 0
+        self.pruning = False
+        self.stopped: list[str] = []
+        self.known: NetworkRecords
+        self.ours: IsolatedNetworkSync
+
+    def make(self, name: str, subnet: str, **more: Any) -> str:
+        ident = f"{len(self.there)}{name}"
+        here = {"IPAM": {"Driver": "default", "Config": [{"Subnet": subnet}]}, **more}
+        self.there[ident] = {"Id": ident, "Name": name, "Driver": "tulle", **here}
+        own_ipam = here["IPAM"]["Driver"] == "tulle"
+        record = NetworkRecord(ident, subnet, own_ipam=own_ipam, isolated=None if own_ipam else "")
+        self.known.add(self.ours.link_created(record))
+        return ident
+
+    async def request(self, method: str, path: str, body: Any = None, **_: Any) -> bytes:
+        ident = path.rpartition("/")[2]
+        if ident == "prune":
+            raise EngineRefused("", 409 if self.pruning else 400)
+        if path == "/containers/json":
+            places = [{"NetworkSettings": {"Networks": {"": {"NetworkID": one}}}} for one in self.stopped]
+            return json.dumps([{"Id": "", "State": "exited", **place} for place in places]).encode()
+        if method == "POST":
+            more = {key: body[key] for key in ("IPAM", "EnableIPv6")}
+            return self.make(body["Name"], body["IPAM"]["Config"][0]["Subnet"], **more).encode()
+        if ident == "networks":
+            return json.dumps(list(self.there.values())).encode()
+        if method == "GET":
+            return json.dumps(self.there[ident]).encode()
+        if self.busy:
+            self.busy -= 1
+            raise EngineRefused("has active endpoints", 403)
+        await self.ours.removed(self.known.get(ident))
+        self.known.remove(ident)
+        del self.there[ident]
+        return b""
+
+
+@pytest.fixture
+def engine() -> FakeEngine:
+    made = FakeEngine()
+    made.known = NetworkRecords(cast(Any, Records()), (), IPv4Network("10.32.0.0/12"))
+    ipam = cast(Any, SimpleNamespace(creating=None))
+    made.ours = IsolatedNetworkSync(cast(Any, made), cast(Any, Here()), made.known, ipam, "tulle")
+    return made
+
+
+def names(engine: FakeEngine) -> list[str]:
+    return sorted(one["Name"] for one in engine.there.values())
+
+
+async def test_what_is_made_in_the_engine_is_there_for_all(engine: FakeEngine) -> None:
+    ident = engine.make("shop", "172.18.0.0/16", Labels={"a": "b"})
+    await engine.ours.publish(ident)
+    (network,) = engine.ours.networks.all()
+    assert (network.name, network.subnet, network.labels) == ("shop", "172.18.0.0/16", {"a": "b"})
+    assert await engine.ours.of(engine.known.get(ident)) == network
+    await engine.ours.synchronize()
+    assert names(engine) == ["shop"]
+    await engine.request("DELETE", f"/networks/{ident}")
+    assert engine.ours.networks.all() == []
+
+
+async def test_a_network_that_others_use_is_only_removed_here(engine: FakeEngine) -> None:
+    here = engine.ours.networks
+    network = here.create(Network(name="shop", subnet="10.9.0.0/24"))
+    here.channel.hosts.known_peers({TWO})
+    other = NetworkChannel(TWO)
+    describe(other, [network], [])
+    for payload in other.hosts.encode_all("weave", NOW):
+        here.channel.hosts.merge("weave", payload, TWO, False, NOW)
+    await engine.ours.synchronize()
+    (record,) = engine.known.all()
+    await engine.request("DELETE", f"/networks/{record.ident}")
+    await engine.ours.synchronize()
+    assert (names(engine), here.all()) == ([], [network])
+
+    ident = engine.make("shop", "172.18.0.0/16")  # created by the user again: it is the same network
+    await engine.ours.publish(ident)
+    with pytest.raises(UserError, match="being created here"):
+        await engine.ours.of(engine.known.get(ident))
+    await engine.ours.synchronize()
+    (record,) = engine.known.all()
+    assert (record.isolated, record.subnet_text, here.all()) == (network.id, "10.9.0.0/24", [network])
+
+    engine.pruning = True
+    await engine.request("DELETE", f"/networks/{record.ident}")
+    await engine.ours.synchronize()
+    assert names(engine) == ["shop"]
+
+
+@pytest.mark.parametrize("pruning", [True, False])
+async def test_a_network_of_stopped_containers_outlasts_only_prune(engine: FakeEngine, pruning: bool) -> None:
+    engine.pruning = pruning
+    ident = engine.make("shop", "172.18.0.0/16")
+    await engine.ours.publish(ident)
+    engine.stopped = [ident]
+    await engine.request("DELETE", f"/networks/{ident}")
+    await engine.ours.synchronize()
+    assert names(engine) == (["shop"] if pruning else [])
+
+
+async def test_what_others_make_comes_and_goes(engine: FakeEngine) -> None:
+    network = engine.ours.networks.create(Network(name="shop", subnet="10.9.0.0/24"))
+    await engine.ours.synchronize()
+    (record,) = engine.known.all()
+    assert record.isolated == network.id
+    engine.ours.networks.remove(network)
+    assert await engine.ours.synchronize()
+    assert names(engine) == ["shop"]
+    engine.busy = 2  # its last container is about to go
+    while await engine.ours.synchronize():
+        assert names(engine) == ["shop"]
+    assert names(engine) == []
+
+
+async def test_a_network_that_another_host_replaces_is_never_missing(engine: FakeEngine) -> None:
+    here = engine.ours.networks
+    for subnet in ("10.9.0.0/24", "10.9.0.0/24", "10.9.1.0/24"):
+        for former in here.all():
+            here.remove(former)
+            await engine.ours.synchronize()
+            assert names(engine) == ["shop"]
+        here.create(Network(name="shop", subnet=subnet))
+        await engine.ours.synchronize()
+        ((_, there),) = engine.there.items()
+        assert there["IPAM"]["Config"][0]["Subnet"] == subnet
+
+
+async def test_ipv6_is_a_property_of_the_network_in_all_engines(
+    engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Except where the host has none. Docker's own subnet for it is no matter of ours."""
+    ident = engine.make("six", "10.1.0.0/24", EnableIPv6=True)
+    engine.there[ident]["IPAM"]["Config"].append({"Subnet": "fd00:1::/64", "IPRange": "fd00:1::/80"})
+    await engine.ours.publish(ident)
+    (network,) = engine.ours.networks.all()
+    adopted = msgspec.convert(engine.there[ident], ListedNetwork).as_network("tulle", 1376, True)
+    assert adopted.subnet_text == "10.1.0.0/24"
+    for here in (True, False):
+        monkeypatch.setattr(isolated_network_sync, "uses_ipv6", lambda here=here: here)
+        for known in engine.known.all():  # as on another host
+            engine.known.remove(known.ident)
+        engine.there.clear()
+        await engine.ours.synchronize()
+        (made,) = engine.there.values()
+        assert (made["Name"], made["EnableIPv6"]) == (network.name, here)
+
+
+async def test_a_daemon_that_ended_meanwhile_tells_later(engine: FakeEngine) -> None:
+    engine.make("shop", "172.18.0.0/16")
+    await engine.ours.synchronize()
+    assert [network.name for network in engine.ours.networks.all()] == ["shop"]
+
+
+async def test_a_network_that_cannot_be_published_does_not_block_others(
+    engine: FakeEngine, caplog: pytest.LogCaptureFixture
+) -> None:
+    engine.make("small", "10.9.1.0/30")
+    engine.ours.networks.create(Network(name="shop", subnet="10.9.0.0/24"))
+    for _ in range(2):
+        await engine.ours.synchronize()
+    assert names(engine) == ["shop", "small"]
+    (said,) = (record.getMessage() for record in caplog.records if record.levelname == "WARNING")
+    assert "small: 10.9.1.0/30 cannot be the subnet" in said
+
+
+def preferred(own: Network) -> Network:
+    """A network of the same name, made on another host, that all hosts prefer."""
+    others = (Network(name=own.name, subnet=own.subnet, engine=f"host {number}") for number in range(99))
+    return next(other for other in others if other.id < own.id)
+
+
+async def test_each_network_is_replaced_at_once(engine: FakeEngine, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Docker refuses to start a container while one of its networks is missing."""
+    here = engine.ours.networks
+    for name, subnet in (("back", "172.18.0.0/16"), ("front", "172.19.0.0/16")):
+        await engine.ours.publish(engine.make(name, subnet))
+    for own in here.all():
+        here.create(preferred(own))
+    counts = list[int]()
+    request = engine.request
+
+    async def counted(*words: Any, **more: Any) -> bytes:
+        answer = await request(*words, **more)
+        counts.append(len(engine.there))
+        return answer
+
+    monkeypatch.setattr(engine, "request", counted)
+    await engine.ours.synchronize()
+    assert counts[1:] == [1, 2, 1, 2]
+
+
+async def test_of_two_networks_of_one_name_the_unused_one_gives_way(engine: FakeEngine) -> None:
+    here = cast(Here, engine.ours.networks)
+    await engine.ours.publish(engine.make("shop", "172.18.0.0/16"))
+    (own,) = here.all()
+    here.create(preferred(own))
+    here.in_use = {own.id}
+    await engine.ours.synchronize()
+    assert engine.known.all()[0].isolated == own.id
+    here.in_use = set()
+    await engine.ours.synchronize()
+    (record,) = engine.known.all()
+    (left,) = here.channel.live
+    assert record.isolated == left != own.id
+
+
+async def test_docker_allocates_no_addresses_where_others_have_low_ones(engine: FakeEngine) -> None:
+    here = cast(Here, engine.ours.networks)
+    await engine.ours.publish(engine.make("shop", "172.18.0.0/16"))
+    (network,) = here.all()
+    other = NetworkChannel(PeerName(2))
+    for address, in_use, allocates in (
+        (network.range[-9], set[str](), "default"),
+        (network.range[2], {network.id}, "default"),
+        (network.range[2], set[str](), "tulle"),
+    ):
+        describe(other, [network], [], {network.id: [address]})
+        (payload,) = other.hosts.encode_all("weave", NOW)
+        here.channel.hosts.known_peers({PeerName(2)})
+        here.channel.hosts.merge("weave", payload, PeerName(2), True, NOW)
+        here.in_use = in_use
+        await engine.ours.synchronize()
+        (there,) = engine.there.values()
+        assert there["IPAM"]["Driver"] == allocates
+        assert engine.known.all()[0].isolated == network.id
+
+
+async def test_an_engine_keeps_its_own_network_of_that_name(engine: FakeEngine) -> None:
+    """The one of all hosts has another name there, until that is free and no container needs it."""
+    here = engine.ours.networks
+    network = here.create(Network(name="shop", subnet="10.9.0.0/24"))
+    engine.there["own"] = {"Id": "own", "Name": "shop", "Driver": "bridge"}
+    await engine.ours.synchronize()
+    assert names(engine) == ["shop", "shop.tulle"]
+    assert engine.ours.renamed() == {"shop": "shop.tulle"}
+    (said,) = engine.ours.problems()
+    assert "docker network connect shop.tulle" in said
+
+    del engine.there["own"]
+    (record,) = engine.known.all()
+    engine.stopped = [record.ident]
+    await engine.ours.synchronize()
+    assert names(engine) == ["shop", "shop.tulle"]
+    engine.stopped = []
+    await engine.ours.synchronize()
+    assert (names(engine), engine.ours.problems(), here.all()) == (["shop"], [], [network])
+
+
+@pytest.mark.parametrize("subnet", ["172.18.0.0/16", "10.9.0.0/24"])
+@pytest.mark.parametrize("first", [True, False])
+async def test_a_network_that_a_user_creates_at_the_same_time_is_not_a_second_one(
+    engine: FakeEngine, subnet: str, first: bool
+) -> None:
+    here = engine.ours.networks
+    network = here.create(Network(name="shop", subnet="10.9.0.0/24"))
+    if not first:
+        await engine.ours.synchronize()
+    await engine.ours.publish(engine.make("shop", subnet))
+    if first:  # the engine accepts both if they arrive together
+        await engine.ours._create(network)
+    assert names(engine) == ["shop", "shop"]
+    await engine.ours.synchronize()
+    (left,) = engine.there.values()
+    assert left["IPAM"]["Config"][0]["Subnet"] == network.subnet
+    assert left["IPAM"]["Driver"] == "tulle"  # Docker would choose the addresses of containers elsewhere
+    assert here.all() == [network]
+
+
+@pytest.mark.parametrize("needed", [True, False])
+async def test_prune_removes_no_part_of_the_shared_network_that_a_stopped_container_needs(
+    engine: FakeEngine, needed: bool
+) -> None:
+    subnets = {"Driver": "tulle", "Config": [{"Subnet": "10.32.7.0/24", "IPRange": "10.32.7.0/25"}]}
+    ident = engine.make("part", "10.32.7.0/24", IPAM=subnets)
+    await engine.ours.synchronize()
+    engine.pruning = True
+    engine.stopped = [ident] if needed else []
+    await engine.request("DELETE", f"/networks/{ident}")
+    await engine.ours.restore_needed()
+    assert names(engine) == (["part"] if needed else [])

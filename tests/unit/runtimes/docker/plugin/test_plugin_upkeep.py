@@ -1,0 +1,143 @@
+"""What Docker forgot goes, but only when it looks unused twice; and networks are known again from Docker."""
+
+from ipaddress import IPv4Address
+
+import msgspec
+import pytest
+
+from tulle.core.requests import DnsService
+from tulle.errors import UserError
+from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork
+from tulle.runtimes.docker.plugin.leftovers import Leftovers
+from tulle.runtimes.docker.plugin.network_driver import port_of
+
+from .conftest import Docker
+
+ONE, TWO = "a1" * 32, "b2" * 32
+BOX = "/var/run/docker/netns/0123456789ab"
+
+
+@pytest.fixture
+def upkeep(docker: Docker) -> Leftovers:
+    return Leftovers(docker.driver)
+
+
+async def test_what_is_in_use_stays(docker: Docker, upkeep: Leftovers) -> None:
+    pool = await docker.network("n1")
+    address = (await docker.call("IpamDriver.RequestAddress", PoolID=pool))["Address"]
+    await docker.endpoint("n1", ONE, address, BOX)
+    docker.ports.taken.add(port_of(ONE))
+    for _ in range(3):
+        await upkeep.remove()
+    assert docker.at(ONE)
+    assert docker.daemon.addresses == {"10.32.0.1"}
+
+
+async def test_what_containers_have_is_held_again_after_the_state_was_lost(
+    docker: Docker, upkeep: Leftovers
+) -> None:
+    address = (await docker.call("IpamDriver.RequestAddress", PoolID=await docker.network("n1")))["Address"]
+    await docker.endpoint("n1", ONE, address, BOX)
+    docker.ports.taken.add(port_of(ONE))
+    docker.daemon.holders.clear()
+    await upkeep.take_over()
+    for _ in range(3):
+        await upkeep.remove()
+        assert docker.daemon.addresses == {"10.32.0.1"}
+
+
+async def test_what_nobody_uses_goes_at_the_second_look(docker: Docker, upkeep: Leftovers) -> None:
+    docker.daemon.dns = DnsService("tulle.internal.", IPv4Address("169.254.53.53"), 53)
+    pool = await docker.network("n1")
+    address = (await docker.call("IpamDriver.RequestAddress", PoolID=pool))["Address"]
+    await docker.call("IpamDriver.RequestAddress", PoolID=pool)
+    await docker.endpoint("n1", ONE, address, BOX)
+    await upkeep.remove()
+    assert docker.daemon.addresses == {"10.32.0.1", "10.32.0.2"}
+    assert len(docker.daemon.names_removed) == 2
+    await upkeep.remove()
+    await docker.driver.stop()
+    assert docker.driver.endpoints() == []
+    assert docker.daemon.addresses == set()
+
+
+async def test_one_that_is_started_between_two_looks_stays(docker: Docker, upkeep: Leftovers) -> None:
+    address = (await docker.call("IpamDriver.RequestAddress", PoolID=await docker.network("n1")))["Address"]
+    await upkeep.remove()
+    await docker.endpoint("n1", ONE, address, BOX)
+    await upkeep.remove()
+    docker.ports.taken.add(port_of(ONE))
+    await upkeep.remove()
+    assert docker.at(ONE)
+    assert docker.daemon.addresses == {"10.32.0.1"}
+
+
+async def test_an_address_that_was_given_out_again_has_two_looks_of_its_own(
+    docker: Docker, upkeep: Leftovers
+) -> None:
+    pool = await docker.network("n1")
+    await docker.call("IpamDriver.RequestAddress", PoolID=pool)
+    await upkeep.remove()
+    await docker.call("IpamDriver.ReleaseAddress", PoolID=pool, Address="10.32.0.1")
+    await docker.call("IpamDriver.RequestAddress", PoolID=pool)
+    await upkeep.remove()
+    assert docker.daemon.addresses == {"10.32.0.1"}
+
+
+async def test_a_forgotten_endpoint_does_not_take_the_address_of_its_successor(
+    docker: Docker, upkeep: Leftovers
+) -> None:
+    """With Docker's own IPAM driver, the endpoint claims the address."""
+    data = [{"AddressSpace": "LocalDefault", "Pool": "10.40.0.0/24", "Gateway": "10.40.0.1/24"}]
+    await docker.call("NetworkDriver.CreateNetwork", NetworkID="n1", Options={}, IPv4Data=data)
+    await docker.endpoint("n1", ONE, "10.40.0.2/24")
+    docker.daemon.holders.clear()
+    await docker.endpoint("n1", TWO, "10.40.0.2/24", BOX)
+    docker.ports.taken.add(port_of(TWO))
+    for _ in range(2):
+        await upkeep.remove()
+    assert docker.driver.endpoints() == [docker.at(TWO)]
+    assert docker.daemon.addresses == {"10.40.0.2"}
+
+
+async def test_what_a_network_reserves_stays(docker: Docker, upkeep: Leftovers) -> None:
+    await docker.network("n1", "10.40.0.0/24", gateway="10.40.0.1")
+    for _ in range(3):
+        await upkeep.remove()
+    assert docker.daemon.addresses == {"10.40.0.1"}
+
+
+def listed(**more: object) -> ListedNetwork:
+    body = {
+        "Id": "n1",
+        "Name": "blue",
+        "Driver": "tulle",
+        "Internal": True,
+        "IPAM": {
+            "Driver": "tulle",
+            "Config": [
+                {"Subnet": "10.40.0.0/24", "Gateway": "10.40.0.1", "AuxiliaryAddresses": {"a": "10.40.0.2"}}
+            ],
+        },
+        "Options": {"tulle.mtu": "1200"},
+        **more,
+    }
+    return msgspec.json.decode(msgspec.json.encode(body), type=ListedNetwork)
+
+
+def test_a_network_that_docker_lists_is_the_one_that_it_asked_for() -> None:
+    network = listed().as_network("tulle", 1376, True)
+    assert (network.ident, str(network.subnet), network.gateway) == ("n1", "10.40.0.0/24", "10.40.0.1")
+    assert (network.internal, network.mtu, network.multicast, network.own_ipam) == (True, 1200, True, True)
+    assert network.reserved == ("10.40.0.2",)
+    assert (
+        not listed(IPAM={"Driver": "default", "Config": [{"Subnet": "10.40.0.0/24"}]})
+        .as_network("tulle", 1376, False)
+        .multicast
+    )
+
+
+@pytest.mark.parametrize("config", [None, [], [{"Subnet": "fd00::/64"}], [{"Subnet": "x"}, {"Subnet": "y"}]])
+def test_a_network_that_cannot_be_ours_is_refused(config: object) -> None:
+    with pytest.raises(UserError):
+        listed(IPAM={"Driver": "tulle", "Config": config}).as_network("tulle", 1376, True)

@@ -1,0 +1,52 @@
+"""Hosts files of Docker containers."""
+
+from ipaddress import IPv4Interface
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from tulle.core.containers.attachments import Attachment
+from tulle.networks.endpoints import Container
+from tulle.runtimes.docker.client import Config, Inspected, State
+from tulle.runtimes.docker.hosts_file import rewrite_hosts, rewritten_hosts, write_attached_hosts
+
+DOCKERS = "127.0.0.1\tlocalhost web\n::1\tlocalhost\n10.9.9.9\tother\n172.17.0.2\tweb.tulle.internal web\n"
+NAMES = ["web.tulle.internal", "web"]
+
+
+def test_own_names_lead_to_our_addresses(tmp_path: Path) -> None:
+    path = tmp_path / "hosts"
+    path.write_text(DOCKERS)
+    inode = path.stat().st_ino
+    rewrite_hosts(path, NAMES, [IPv4Interface("10.32.0.1/12")])
+    assert path.read_text() == DOCKERS.replace("172.17.0.2", "10.32.0.1")
+    assert path.stat().st_ino == inode
+
+
+@pytest.mark.parametrize(
+    ("config", "names", "other"),
+    [
+        (Config(hostname="db.example.com"), "db.example.com db", "db"),
+        (Config(hostname="db", domainname="example.com"), "db.example.com db", "other"),
+        (Config(hostname="db"), "db", "other"),
+    ],
+)
+def test_the_full_and_the_short_host_name_stay(
+    tmp_path: Path, config: Config, names: str, other: str
+) -> None:
+    path = tmp_path / "hosts"
+    path.write_text(f"10.9.9.9\t{other}\n172.17.0.2\t{names}\n")
+    found = Inspected("0" * 64, "/web", State(), config, hosts_path=str(path))
+    container, addresses = Container(found.id, "", "/proc/1/ns/net"), (IPv4Interface("10.32.0.1/12"),)
+    write_attached_hosts(found, Attachment(container=container, addresses=addresses, rewrite_hosts=True))
+    assert path.read_text() == f"10.9.9.9\t{other}\n10.32.0.1\t{names}\n"
+
+
+@given(st.text(max_size=200))
+def test_twice_is_once(text: str) -> None:
+    address = [IPv4Interface("10.32.0.1/12")]
+    once = rewritten_hosts(text, NAMES, address)
+    assert rewritten_hosts(once, NAMES, address) == once
+    assert once.endswith("10.32.0.1\tweb.tulle.internal web\n")

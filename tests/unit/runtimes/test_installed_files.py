@@ -1,0 +1,211 @@
+import json
+from pathlib import Path
+
+import pytest
+
+from tulle.host.programs import compiled
+from tulle.networks.network import Network
+from tulle.runtimes.installed_files import InstalledFiles
+
+SHOP = Network(name="shop", subnet="10.40.1.0/24")
+ODD = Network(name="näh kästchen", subnet="10.40.2.0/24")
+
+
+def files(root: Path) -> set[str]:
+    return {str(path.relative_to(root)) for path in root.rglob("*") if path.is_file()}
+
+
+@pytest.fixture
+def networks(tmp_path: Path) -> Path:
+    """The directory for networks that an engine has created."""
+    made = tmp_path / "etc/cni/net.d"
+    made.mkdir(parents=True)
+    return made
+
+
+def test_a_host_without_engines_stays_as_it_is(tmp_path: Path) -> None:
+    made = InstalledFiles("tulle", root=tmp_path)
+    made.update([SHOP])
+    assert (files(tmp_path), made.installed) == (set(), [])
+
+
+def test_networks_appear_and_disappear(tmp_path: Path, networks: Path) -> None:
+    (networks / "87-podman-bridge.conflist").write_text("{}")
+    made = InstalledFiles("tulle", True, tmp_path)
+    made.update([SHOP, ODD])
+    assert sorted(files(networks))[1:] == ["99-tulle.conflist", "99-tulle_shop.conflist"], (
+        "the shared one first"
+    )
+    shop = json.loads((networks / "99-tulle_shop.conflist").read_text())
+    assert (shop["name"], shop["plugins"][0]["network"]) == ("shop", "shop")
+    assert made.installed == ["CNI"]
+    made.update([])
+    assert files(networks) == {"87-podman-bridge.conflist", "99-tulle.conflist"}
+    made.remove()
+    assert files(tmp_path) == {"etc/cni/net.d/87-podman-bridge.conflist"}
+
+
+@pytest.mark.parametrize("asked", [None, False])
+def test_cni_changes_nothing_unless_a_user_asks(tmp_path: Path, networks: Path, asked: bool | None) -> None:
+    made = InstalledFiles("tulle", asked, tmp_path)
+    made.update([SHOP])
+    assert files(networks) == set()
+    assert "tulle enable --cni" in made.advice["CNI"]
+    InstalledFiles("tulle", True, tmp_path).update([SHOP])
+    assert "CNI" not in made.advice
+    made.update([SHOP])
+    assert bool(files(networks)) == (asked is None), "what was there stays, unless it is turned off"
+
+
+def test_an_earlier_version_s_networks_are_renamed(tmp_path: Path, networks: Path) -> None:
+    """They came before the shared one. What a user made of a copy stays."""
+    of_user = {
+        "99-tulle-slow.conflist": "slow",
+        "99-tulle-x.conflist": "y",
+        "99-tulle_shop-2.conflist": "shop",
+    }
+    for file, name in {"99-tulle.conflist": "tulle", "99-tulle-shop.conflist": "shop", **of_user}.items():
+        plugin = {"type": "tulle", **({"network": "shop"} if name == "shop" else {})}
+        (networks / file).write_text(json.dumps({"name": name, "plugins": [plugin]}))
+    (networks / "99-tulle-broken.conflist").write_text("[]")
+    InstalledFiles("tulle", root=tmp_path).update([SHOP])
+    ours = {"99-tulle.conflist", "99-tulle_shop.conflist"}
+    assert files(networks) == {*ours, *of_user, "99-tulle-broken.conflist"}
+
+
+def test_ports_are_mapped_if_there_is_a_plugin_for_it(tmp_path: Path, networks: Path) -> None:
+    """That of Debian 11 does not know CNI 1.0.0."""
+    made = InstalledFiles("tulle", True, tmp_path)
+    for kinds in (["tulle"], ["tulle", "portmap"]):
+        made.update([])
+        described = json.loads((networks / "99-tulle.conflist").read_text())
+        assert [plugin["type"] for plugin in described["plugins"]] == kinds
+        assert described["cniVersion"] == "0.4.0"
+        (tmp_path / "opt/cni/bin/portmap").touch()
+
+
+def test_other_plugins_stay_where_nerdctl_finds_them(tmp_path: Path, networks: Path) -> None:
+    """It uses only the first directory that exists."""
+    others = tmp_path / "usr/lib/cni"
+    others.mkdir(parents=True)
+    (others / "bridge").write_text("bridge")
+    made, first = InstalledFiles("tulle", root=tmp_path), tmp_path / "opt/cni/bin"
+    for added in ("portmap", "vlan"):
+        made.update([])
+        assert {path.name for path in others.iterdir()} <= files(first)
+        assert (first / "bridge").read_text() == "bridge"
+        (others / added).touch()
+    (others / "vlan").unlink()
+    made.update([])
+    assert {path.name for path in first.iterdir()} == {"tulle", "bridge", "portmap"}
+    made.remove()
+    assert files(tmp_path) == {"usr/lib/cni/bridge", "usr/lib/cni/portmap"}
+    assert not first.exists()
+    first.mkdir(parents=True)
+    (first / "own").touch()
+    made.update([])
+    assert {path.name for path in first.iterdir()} == {"tulle", "own"}, "another's directory stays as it is"
+
+
+@pytest.mark.parametrize(
+    ("file", "text"),
+    [
+        ("etc/containers/containers.conf", '[network]\n  network_backend = "cni"\n'),
+        ("var/lib/containers/storage/defaultNetworkBackend", "cni"),
+    ],
+)
+def test_an_older_podman_needs_cni(tmp_path: Path, file: str, text: str) -> None:
+    for program, said in {"bin/podman": "podman 4.3.1", "lib/podman/netavark": "netavark 1.4.0"}.items():
+        path = tmp_path / "usr" / program
+        path.parent.mkdir(parents=True)
+        path.write_text(f"#!/bin/sh\necho {said}\n")
+        path.chmod(0o755)
+    made = InstalledFiles("tulle", root=tmp_path)
+    assert made.advice.keys() == {"CNI", "Podman"}
+    InstalledFiles("tulle", True, tmp_path).update([])
+    assert "network_backend" in made.advice["Podman"]
+    assert "tulle status" in made.for_podman("web")
+    (tmp_path / file).parent.mkdir(parents=True)
+    (tmp_path / file).write_text(text)
+    assert made.advice == {}
+    assert "podman network connect tulle web" in made.for_podman("web")
+
+
+def test_the_plugin_is_restored_and_can_be_run(tmp_path: Path, networks: Path) -> None:
+    plugin = tmp_path / "opt/cni/bin/tulle"
+    made = InstalledFiles("tulle", root=tmp_path)
+    for _ in range(2):
+        made.update([])
+        assert (plugin.read_bytes(), plugin.stat().st_mode & 0o777) == (compiled("plugin"), 0o755)
+        plugin.write_text("#!/usr/bin/python3.11 -IS\n")  # an earlier version's
+
+
+@pytest.mark.parametrize(
+    ("programs", "advised"),
+    [
+        (["containerd"], True),
+        (["containerd", "dockerd"], False),
+        (["nerdctl", "containerd", "dockerd"], True),
+    ],
+)
+def test_engines_that_could_use_cni(tmp_path: Path, programs: list[str], advised: bool) -> None:
+    (tmp_path / "usr/bin").mkdir(parents=True)
+    for name in programs:
+        (tmp_path / "usr/bin" / name).touch()
+    assert ("CNI" in InstalledFiles("tulle", root=tmp_path).advice) == advised
+
+
+def test_a_plugin_that_the_service_could_not_install(tmp_path: Path, networks: Path) -> None:
+    made = InstalledFiles("tulle", True, tmp_path)
+    made.update([])
+    assert made.advice == {}
+    (tmp_path / "usr/libexec/cni").mkdir(parents=True)
+    assert "usr/libexec/cni; `tulle enable` installs it" in made.advice["CNI"]
+    made.install_plugins()
+    assert made.advice == {}
+
+
+def test_an_engine_s_own_network_keeps_its_name(tmp_path: Path, networks: Path) -> None:
+    """Otherwise the first file by name would decide which network its containers join."""
+    own = networks / "zz-shop.conflist"
+    own.write_text(json.dumps({"name": "shop", "plugins": [{"type": "bridge"}]}))
+    (networks / "nonsense.conflist").write_text("[")
+    made = InstalledFiles("tulle", True, tmp_path)
+    for _ in range(2):  # it also stays when the other one is gone: stopped containers know it
+        made.update([SHOP])
+        described = json.loads((networks / "99-tulle_shop.conflist").read_text())
+        assert (described["name"], described["plugins"][0]["network"]) == ("shop.tulle", "shop")
+        assert "the shop of all hosts is called shop.tulle" in made.problems[0]
+        own.unlink(missing_ok=True)
+
+
+@pytest.mark.parametrize(
+    ("version", "installed"), [("1.4.0", []), ("1.17.2", ["Podman"]), ("2.1.0", ["Podman"])]
+)
+def test_podman_gets_networks_if_it_calls_plugins(tmp_path: Path, version: str, installed: list[str]) -> None:
+    netavark = tmp_path / "usr/lib/podman/netavark"
+    netavark.parent.mkdir(parents=True)
+    netavark.write_text(f"#!/bin/sh\necho netavark {version}\n")
+    netavark.chmod(0o755)
+    places = tmp_path / "etc/containers/networks"
+    places.mkdir(parents=True)
+    (places / "own.json").write_text('{"name": "own", "driver": "bridge"}')
+    made = InstalledFiles("tulle", root=tmp_path)
+    made.update([SHOP, Network(name="podman", subnet="10.40.3.0/24")])
+    assert made.installed == installed
+    assert files(places) == {
+        "own.json",
+        *(["tulle.json", "shop.json", "podman.tulle.json"] if installed else []),
+    }
+    for path in places.glob("*.json"):
+        path.rename(path.with_suffix(".away"))
+    assert made.removed_by_user() == [], "Podman was reset"
+    for path in places.glob("*.away"):
+        path.rename(path.with_suffix(".json"))
+    (places / "shop.json").unlink(missing_ok=True)
+    assert made.removed_by_user() == ([SHOP] if installed else [])
+    made.update([])
+    assert made.removed_by_user() == []
+    assert files(places) == {"own.json", *(["tulle.json"] if installed else [])}
+    made.remove()
+    assert files(places) == {"own.json"}
