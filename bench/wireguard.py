@@ -115,8 +115,8 @@ def _lost(lab: Lab, host: Host, ends: Ends) -> dict[str, int]:
         stream.stop()
         return stream.lost
 
-    def uses(carrier: str) -> None:
-        wait_until(lambda: f" {carrier} " in host.view("connections"), 90, f"frames go by {carrier}")
+    def uses(transport: str) -> None:
+        wait_until(lambda: f" {transport} " in host.view("connections"), 90, f"frames go by {transport}")
 
     def restart() -> None:
         host.kill()

@@ -16,7 +16,7 @@ def decode(data: bytes) -> str:
 
     Raises ValueError with the reason if it is not text.
     """
-    mark, encoding = next((one for one in _MARKS if data.startswith(one[0])), (b"", _unmarked(data)))
+    mark, encoding = next((mark for mark in _MARKS if data.startswith(mark[0])), (b"", _unmarked(data)))
     try:
         text = data[len(mark) :].decode(encoding)
     except UnicodeDecodeError:

@@ -9,7 +9,6 @@ from tulle.features.map.host_view import HostView, host_view, with_traffic
 from tulle.features.traffic.schema import HostTraffic, PeerTraffic
 from tulle.mesh.views import DialFailure
 from tulle.report.schema import (
-    CarrierAttempt,
     ConnectionAttrs,
     ConnectionReport,
     ContainerReport,
@@ -21,6 +20,7 @@ from tulle.report.schema import (
     PeerReport,
     Report,
     RouterReport,
+    TransportAttempt,
     UnicastRoute,
 )
 
@@ -43,7 +43,7 @@ class Box:
 
 @dataclass
 class Example:
-    """A network. ``gone`` hosts are away, ``slow`` pairs cannot use the fast carrier, ``lossy`` ones
+    """A network. ``gone`` hosts are away, ``slow`` pairs cannot use the fast transport, ``lossy`` ones
     lose packets, ``silent`` hosts do not answer."""
 
     hosts: Sequence[str]
@@ -224,9 +224,9 @@ class Example:
             rtt=rtt + 1,
             loss=0.002,
             reason=f"fastdp: {reason}",
-            carriers=[
-                CarrierAttempt(name="fastdp", state="failed", reason=reason),
-                CarrierAttempt(name="sleeve", state="in use"),
+            transports=[
+                TransportAttempt(name="fastdp", state="failed", reason=reason),
+                TransportAttempt(name="sleeve", state="in use"),
             ],
         )
 
@@ -260,7 +260,7 @@ SERVICES = ("web", "api", "db", "cache", "worker", "search", "mail", "queue", "a
 
 
 def large(hosts: int = 100, containers: int = 2000) -> Example:
-    """A data centre where two hosts are away, and one has a firewall in the way of the fast carrier."""
+    """A data centre where two hosts are away, and one has a firewall in the way of the fast transport."""
     boxes = [
         _large_box(number, number * 7 % hosts, 0 if number % 3 else 1 + number // 3 % 6)
         for number in range(containers)

@@ -64,17 +64,17 @@ def _is_udp(frame: bytes, port: int) -> bool:
 
 def test_status_says_how_frames_travel_and_why_not_better(line: list[Host]) -> None:
     one = line[0]
-    carrier = "wireguard" if is_available() else "sleeve"
+    transport = "wireguard" if is_available() else "sleeve"
 
-    def carriers() -> list[tuple[str, bool]]:
+    def transports() -> list[tuple[str, bool]]:
         found = [link for link in one.report()["Router"]["Connections"] if link["State"] == "established"]
         return [(link["Attrs"]["name"], link["Attrs"]["encrypted"]) for link in found]
 
-    wait_until(lambda: carriers() == [(carrier, True)], what=f"{carrier} carries the frames")
+    wait_until(lambda: transports() == [(transport, True)], what=f"{transport} carries the frames")
     text = one.view("connections")
-    assert f"encrypted   {carrier}" in text
+    assert f"encrypted   {transport}" in text
     assert "must be encrypted" in text
-    assert ("this host's kernel has no WireGuard" in text) is (carrier == "sleeve")
+    assert ("this host's kernel has no WireGuard" in text) is (transport == "sleeve")
     assert "does not use the fastest carrier" not in one.tulle("status")
 
 

@@ -69,7 +69,7 @@ def take_shape(network: Network, shape: Shape) -> None:
 
 
 def assert_each_hears_each_once(network: Network) -> None:
-    """While a carrier takes over from another a broadcast may be lost, but none may ever come twice."""
+    """While a transport takes over from another a broadcast may be lost, but none may ever come twice."""
     senders = [Broadcaster(network, number) for number in HOSTS]
     with heard_everywhere(network) as heard:
 

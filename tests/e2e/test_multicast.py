@@ -57,7 +57,9 @@ def make_line(lab: Lab) -> Line:
     addresses = [host.attach(box).ip for host, box in zip(hosts, boxes, strict=True)]
     wait_until(lambda: all(boxes[0].pings(address) for address in addresses), 60, "the ends ping")
     expected = [["fastdp"], ["fastdp", "sleeve"], ["sleeve"] * 2]
-    wait_until(lambda: [carriers(host) for host in hosts[:3]] == expected, what="the best carriers are used")
+    wait_until(
+        lambda: [transports(host) for host in hosts[:3]] == expected, what="the best carriers are used"
+    )
     line = Line(lab, hosts, boxes)
     # What is lost while the mesh forms comes with the next round of gossip, half a minute later.
     wait_until(lambda: all(is_said(line, host) for host in hosts), 60, "everybody has said what it wants")
@@ -65,8 +67,8 @@ def make_line(lab: Lab) -> Line:
     return line
 
 
-def carriers(host: Host) -> list[str]:
-    """The carriers of its connections that carry frames."""
+def transports(host: Host) -> list[str]:
+    """The transports of its connections that carry frames."""
     found = host.report()["Router"]["Connections"]
     return sorted(one["Attrs"]["name"] for one in found if one["State"] == "established")
 

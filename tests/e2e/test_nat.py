@@ -68,7 +68,9 @@ class Sites:
         router = self.hosts[one].report()["Router"]
         if any(link["state"] == "established" and f"({other})" in link["info"] for link in _lower(router)):
             return "linked"
-        states = [shortcut["State"] for shortcut in router["Shortcuts"] if shortcut["NickName"] == other]
+        states = [
+            direct_path["State"] for direct_path in router["Shortcuts"] if direct_path["NickName"] == other
+        ]
         return str(states[0]) if states else ""
 
     def relayed(self) -> int:

@@ -233,7 +233,7 @@ def partition(net: Net) -> Iterator[None]:
 
 
 def used_fastdp(host: Host, other: Host) -> bool:
-    """Whether frames to the other host went by this carrier at last, as the log says."""
+    """Whether frames to the other host went by this transport at last, as the log says."""
     said = [
         line for line in host.log.read_text().splitlines() if f"({other.short})" in line and "frames" in line
     ]

@@ -1,4 +1,5 @@
-"""A network in which few hosts reach each other, not all by the same carrier, and what happens as it changes.
+"""A network in which few hosts reach each other, not all by the same transport, and what happens as it
+changes.
 
 Eight hosts, two rings that share a side:
 
@@ -54,7 +55,7 @@ class Network:
             if (one, other) not in whole
         )
 
-    def carrier(self, one: int, other: int) -> str | None:
+    def transport(self, one: int, other: int) -> str | None:
         """What takes frames from one host to another; None if the two have no established connection."""
         for line in self.hosts[one - 1].view("connections").splitlines():
             words = line.split()
@@ -65,7 +66,7 @@ class Network:
     def wait_for(self, links: Iterable[Link]) -> None:
         """Until these links are established at both ends."""
         for one, other in [*links, *((other, one) for one, other in links)]:
-            wait_until(lambda one=one, other=other: self.carrier(one, other), 90, f"{one} to {other}")  # type: ignore[misc]
+            wait_until(lambda one=one, other=other: self.transport(one, other), 90, f"{one} to {other}")  # type: ignore[misc]
 
     def box(self, number: int) -> Container:
         return self.boxes[number - 1]
@@ -204,11 +205,11 @@ def each_hears_each_once(network: Network, frames: int = 10) -> bool:
 
 
 @pytest.mark.slow
-def test_all_pairs_talk_by_the_carriers_there_are(network: Network) -> None:
+def test_all_pairs_talk_by_the_transports_there_are(network: Network) -> None:
     wait_until(lambda: all_pairs_talk(network), 60, "all pairs ping")
     for link in LINKS:
         wanted = "sleeve" if link in SLEEVES else "fastdp"
-        wait_until(lambda link=link, wanted=wanted: network.carrier(*link) == wanted)  # type: ignore[misc]
+        wait_until(lambda link=link, wanted=wanted: network.transport(*link) == wanted)  # type: ignore[misc]
     amount = 5_000_000
     assert transfer(network.box(1), network.box(5), network.ip(5), amount) == amount
     wait_until(lambda: network.box(2).pings(network.ip(6), size=10_000), what="a ping in many pieces")

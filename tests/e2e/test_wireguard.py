@@ -20,7 +20,7 @@ FULL_SIZE = 1376 - 28
 pytestmark = pytest.mark.skipif(not is_available(), reason=f"{probe.KERNEL_LACKS} WireGuard")
 
 
-def carriers(host: Host) -> set[str]:
+def transports(host: Host) -> set[str]:
     """What takes the frames of each connection that is established."""
     found = host.report()["Router"]["Connections"]
     return {one["Attrs"]["name"] for one in found if one["State"] == "established"}
@@ -60,7 +60,7 @@ def test_the_kernel_encrypts(lab: Lab) -> None:
     one.attach(here)
     address = two.attach(there).ip
     for host in hosts:
-        wait_until(lambda host=host: carriers(host) == {"wireguard"}, 60, "WireGuard carries")  # type: ignore[misc]
+        wait_until(lambda host=host: transports(host) == {"wireguard"}, 60, "WireGuard carries")  # type: ignore[misc]
     wait_until(lambda: here.pings(address, size=FULL_SIZE, whole=True), what="a ping of full size")
 
 
@@ -68,7 +68,7 @@ def test_a_new_daemon_recognizes_a_host_without_one(lab: Lab) -> None:
     """The tables of the earlier daemon have only its address inside WireGuard."""
     one, two = lab.network(2, "--password", PASSWORD)
     two.attach(two.container("db"), "--hostname", "db")
-    wait_until(lambda: carriers(one) == carriers(two) == {"wireguard"} and saved_peers(one) == 1, 60)
+    wait_until(lambda: transports(one) == transports(two) == {"wireguard"} and saved_peers(one) == 1, 60)
     one.kill()
     two.kill()
     one.relaunch()
@@ -91,7 +91,7 @@ def test_frames_leave_encrypted_or_not_at_all(lab: Lab) -> None:
     addresses = [two.attach(near).ip, three.attach(far).ip]
     marker = secrets.token_hex(16).encode()
     with Wiretap(one, "eth0") as wire, Wiretap(here, "tulle0") as inside:
-        wait_until(lambda: all(carriers(host) == {"wireguard"} for host in (one, two, three)))
+        wait_until(lambda: all(transports(host) == {"wireguard"} for host in (one, two, three)))
         wait_until(lambda: all(here.pings(address) for address in addresses), what="pings across")
         assert all(here.pings(address, size=FULL_SIZE, whole=True) for address in addresses)
         assert "encrypted   wireguard" in one.view("connections")
@@ -104,7 +104,7 @@ def test_frames_leave_encrypted_or_not_at_all(lab: Lab) -> None:
         wait_until(lambda: stream.answers > answers + 20)
         one.relaunch()
         lab.wait_connected([one, two])
-        wait_until(lambda: carriers(one) == {"wireguard"})
+        wait_until(lambda: transports(one) == {"wireguard"})
         sent, answered = stream.stop()
         assert answered >= sent - 1, "the kernel goes on without the daemon, and with the next one"
 
@@ -140,7 +140,7 @@ def test_hosts_behind_nat_talk_directly(lab: Lab) -> None:
     addresses = [host.attach(box).ip for host, box in zip((hub, left, right), boxes, strict=True)]
     wait_until(lambda: " direct      encrypted   wireguard " in left.view("connections"), 90)
     wait_until(lambda: " direct      encrypted   wireguard " in right.view("connections"), 90)
-    assert carriers(left) == {"sleeve"}
+    assert transports(left) == {"sleeve"}
     wait_until(lambda: boxes[1].pings(addresses[0]), what="an answer through the sleeve")
     stream = boxes[1].ping_stream(addresses[2], lab.directory / "ping.log")
     wait_until(lambda: stream.answers > 5)
@@ -159,7 +159,7 @@ def test_a_new_password_interrupts_nothing_and_a_revoked_key_leaves_every_kernel
     hosts = one, two, three = lab.network(3, "--password", PASSWORD)
     boxes = [host.container("box") for host in hosts]
     addresses = [host.attach(box).ip for host, box in zip(hosts, boxes, strict=True)]
-    wait_until(lambda: all(carriers(host) == {"wireguard"} for host in hosts), 60)
+    wait_until(lambda: all(transports(host) == {"wireguard"} for host in hosts), 60)
     wait_until(lambda: all(boxes[0].pings(address) for address in addresses[1:]), what="pings across")
     gone = key_of(three)
     assert gone in known_keys(one) & known_keys(two)
@@ -174,7 +174,7 @@ def test_a_new_password_interrupts_nothing_and_a_revoked_key_leaves_every_kernel
     wait_until(lambda: stream.answers > answers + 20)
     sent, answered = stream.stop()
     assert answered >= sent - 1
-    assert carriers(one) == carriers(two) == {"wireguard"}
+    assert transports(one) == transports(two) == {"wireguard"}
 
 
 @pytest.mark.slow
@@ -183,7 +183,7 @@ def test_a_rebooted_host_reaches_a_host_without_a_daemon(lab: Lab) -> None:
     served = three.container("db")
     address = three.attach(served).ip
     for host in hosts:
-        wait_until(lambda: carriers(host) == {"wireguard"})  # noqa: B023
+        wait_until(lambda: transports(host) == {"wireguard"})  # noqa: B023
         wait_until(lambda: saved_peers(host) == 2, what="it has saved where the others are")  # noqa: B023
     three.kill()
     one.reboot()

@@ -6,7 +6,7 @@ import socket
 import pytest
 from test_multicast import PORT, Tap, numbered, received, send
 from test_weave_peers import THEIR_CONTAINER, dialled, heard, weave_peer
-from test_wireguard import PASSWORD, carriers
+from test_wireguard import PASSWORD, transports
 
 from lab import Lab, probe, wait_until
 from lab.wiretap import Wiretap
@@ -29,7 +29,7 @@ def test_a_relay_cannot_read_and_multicast_goes_to_listeners_only(lab: Lab) -> N
         host.wait_ready()
     boxes = [host.container("box") for host in hosts]
     addresses = [host.attach(box).ip for host, box in zip(hosts, boxes, strict=True)]
-    wait_until(lambda: all(carriers(host) == {"wireguard"} for host in hosts), 60)
+    wait_until(lambda: all(transports(host) == {"wireguard"} for host in hosts), 60)
     wait_until(lambda: "over h2, encrypted end to end" in one.view("connections"), 60)
     wait_until(lambda: boxes[0].pings(addresses[2]), what="a ping over the relay")
 
@@ -60,7 +60,7 @@ def test_a_relay_cannot_read_and_multicast_goes_to_listeners_only(lab: Lab) -> N
 
 
 def test_a_weave_net_peer_and_hosts_with_wireguard_in_one_mesh(lab: Lab) -> None:
-    """The peer reaches the second host over the first, and broadcasts pass both carriers."""
+    """The peer reaches the second host over the first, and broadcasts pass both transports."""
     one, two, theirs = lab.make_hosts(3)
     lab.cut(two, theirs)
     words = ("--ipalloc-init", "consensus=1", "--password", PASSWORD)
@@ -72,7 +72,7 @@ def test_a_weave_net_peer_and_hosts_with_wireguard_in_one_mesh(lab: Lab) -> None
     addresses = [host.attach(box) for host, box in zip((one, two), boxes, strict=True)]
     with weave_peer(theirs, PASSWORD) as peer:
         dialled(peer, theirs, one)
-        wait_until(lambda: carriers(one) == {"wireguard", "sleeve"}, 60)
+        wait_until(lambda: transports(one) == {"wireguard", "sleeve"}, 60)
         for box in boxes:
             wait_until(lambda box=box: box.pings(THEIR_CONTAINER), 60, "their container answers")  # type: ignore[misc]
         for number, address in enumerate(addresses):

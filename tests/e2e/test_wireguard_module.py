@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from test_wireguard import PASSWORD, carriers
+from test_wireguard import PASSWORD, transports
 
 from lab import Host, Lab, machine, probe, wait_until
 from lab.namespace import run
@@ -42,7 +42,7 @@ def test_without_the_module_frames_leave_by_the_sleeve_or_not_at_all(lab: Lab) -
     one.attach(here)
     address = two.attach(there).ip
     marker = secrets.token_bytes(16)
-    wait_until(lambda: all(carriers(host) == {"wireguard"} for host in hosts), 60)
+    wait_until(lambda: all(transports(host) == {"wireguard"} for host in hosts), 60)
     with Wiretap(one, "eth0") as wire, Wiretap(here, "tulle0") as inside:
         stream = here.ping_stream(address, lab.directory / "ping.log", marker)
 
@@ -54,16 +54,16 @@ def test_without_the_module_frames_leave_by_the_sleeve_or_not_at_all(lab: Lab) -
         one.ip("link delete tulle-wg")
         assert goes_on()
         with without_module():
-            wait_until(lambda: all(carriers(host) == {"sleeve"} for host in hosts), 60)
+            wait_until(lambda: all(transports(host) == {"sleeve"} for host in hosts), 60)
             assert goes_on()
             wait_until(lambda: f"wireguard: {NO_MODULE}" in one.view("connections"))
-        wait_until(lambda: all(carriers(host) == {"wireguard"} for host in hosts), 60, "the module is back")
+        wait_until(lambda: all(transports(host) == {"wireguard"} for host in hosts), 60, "the module is back")
         assert goes_on()
         one.kill()
         with without_module():
             one.relaunch()
             lab.wait_connected(hosts)
-            wait_until(lambda: carriers(one) == carriers(two) == {"sleeve"}, 60)
+            wait_until(lambda: transports(one) == transports(two) == {"sleeve"}, 60)
             wait_until(lambda: f"wireguard: {NO_MODULE}" in one.view("connections"))
             assert goes_on()
         stream.stop()
@@ -81,16 +81,16 @@ def test_hosts_use_wireguard_again_after_their_clocks_were_set_back(lab: Lab) ->
     day = 86_400
     hosts = lab.network(2, "--password", PASSWORD)
     for host in hosts:  # each has begun one
-        wait_until(lambda: all(carriers(each) == {"wireguard"} for each in hosts), 60)
+        wait_until(lambda: all(transports(each) == {"wireguard"} for each in hosts), 60)
         before = handshake(host)
         host.ip("link set tulle-wg down", "link set tulle-wg up")
         wait_until(lambda host=host, before=before: handshake(host) > before)  # type: ignore[misc]
-    wait_until(lambda: all(carriers(host) == {"wireguard"} for host in hosts), 60)
+    wait_until(lambda: all(transports(host) == {"wireguard"} for host in hosts), 60)
     time.clock_settime(time.CLOCK_REALTIME, time.time() - day)
     try:
         for host in hosts:
             host.ip("link set tulle-wg down", "link set tulle-wg up")  # ends the session
-        wait_until(lambda: all(carriers(host) == {"sleeve"} for host in hosts), 60, "the handshake fails")
-        wait_until(lambda: all(carriers(host) == {"wireguard"} for host in hosts), 120, "a new handshake")
+        wait_until(lambda: all(transports(host) == {"sleeve"} for host in hosts), 60, "the handshake fails")
+        wait_until(lambda: all(transports(host) == {"wireguard"} for host in hosts), 120, "a new handshake")
     finally:
         time.clock_settime(time.CLOCK_REALTIME, time.time() + day)

@@ -11,7 +11,7 @@ from faults.faults import FAULTS, LostState
 from lab import Lab
 
 DAEMONS = 6
-MOST_AT_ONCE = 3
+MAX_AT_ONCE = 3
 ROUND = (3.0, 9.0)
 """Seconds that faults last."""
 
@@ -59,7 +59,7 @@ def campaign(seed: int, minutes: float, password: str) -> int:
 
 def play(cluster: Cluster, rng: random.Random) -> None:
     """Some faults at once, with containers coming and going meanwhile; then all faults end."""
-    chosen = [kind(cluster, rng) for kind in rng.sample(FAULTS, rng.randint(1, MOST_AT_ONCE))]
+    chosen = [kind(cluster, rng) for kind in rng.sample(FAULTS, rng.randint(1, MAX_AT_ONCE))]
     # A daemon that is killed before it has written its state again starts as a new host, as it should.
     lost = {fault.host for fault in chosen if isinstance(fault, LostState)}
     chosen = [one for one in chosen if isinstance(one, LostState) or getattr(one, "host", None) not in lost]

@@ -11,7 +11,7 @@ from collections import Counter
 from ipaddress import IPv4Address
 
 from faults.cluster import DATAGRAMS, Box, Cluster
-from faults.ways import Ways
+from faults.ways import Gateways
 from lab.wait import wait_until
 
 REACHABLE_WITHIN = 5.0
@@ -32,7 +32,7 @@ class Checker:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._ways = Ways(cluster)
+        self._ways = Gateways(cluster)
         self.slowest = 0.0
 
     def check(self) -> None:

@@ -14,7 +14,7 @@ PORTS = dict(zip(NETWORKS, itertools.count(8001)))
 """The published port of each network."""
 
 
-class Ways:
+class Gateways:
     """A client outside, and a site behind the last hosts."""
 
     def __init__(self, cluster: Cluster) -> None:

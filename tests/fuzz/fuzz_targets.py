@@ -43,7 +43,7 @@ from tulle.mesh.wire_protocol.weave.topology import decode_topology
 from tulle.names import weave as names_weave
 from tulle.names.nameserver import Nameserver
 from tulle.names.resolver import Resolver
-from tulle.node.question_channel import Question, QuestionChannel
+from tulle.node.rpc_channel import RpcChannel, RpcRequest
 
 Target = Callable[[bytes], object]
 
@@ -165,14 +165,14 @@ def name_gossip(data: bytes) -> None:
 
 def question(data: bytes) -> None:
     """What another host asks can be sent back to it."""
-    channel = QuestionChannel(_mesh(), None)
+    channel = RpcChannel(_mesh(), None)
     try:
         channel.receive("weave", data, OTHER, NOW)
     except BadMessage:
         return
     for asked in channel.collect():
-        assert isinstance(asked, Question)
-        channel.answer(asked, asked.body)
+        assert isinstance(asked, RpcRequest)
+        channel.respond(asked, asked.body)
         channel.refuse(asked, asked.subject)
 
 

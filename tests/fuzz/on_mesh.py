@@ -42,7 +42,7 @@ class Life:
     def __init__(self, source: Source) -> None:
         self.source = source
         self.now = Instant(1000.0, 1_700_000_000.0)
-        self.mesh = Mesh(MeshConfig(ME, "me", 7, short_id=1, carriers=("fastdp", "sleeve")), Random(1))
+        self.mesh = Mesh(MeshConfig(ME, "me", 7, short_id=1, transports=("fastdp", "sleeve")), Random(1))
         self.links: list[LinkId] = []
         for number, peer in enumerate(OTHERS[:2]):
             self.greet(peer, number)

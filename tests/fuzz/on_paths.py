@@ -20,7 +20,7 @@ from tulle.instant import Instant
 
 PATH = PathId(1)
 PLACES = [UdpAddress(f"192.0.2.{number}", 6783) for number in range(1, 9)]
-MOST_AT_ONCE = 256
+MAX_AT_ONCE = 256
 """Messages that one message of the peer's, or one turn, may lead to."""
 
 
@@ -72,7 +72,7 @@ class _World:
 
     def obey(self) -> None:
         said = self.message_stream.collect()
-        assert len(said) <= MOST_AT_ONCE
+        assert len(said) <= MAX_AT_ONCE
         for utterance in said:
             if isinstance(utterance, SendMessage):
                 assert utterance.size <= MAX_SIZE

@@ -31,7 +31,7 @@ SOURCE = UdpAddress("192.0.2.1", 6783)
 SECRET = b"secret of the fuzzed path 32 byte"[:32]
 SEALED, PLAIN = PathId(1), PathId(2)
 INDEXES = {SEALED: 0x5EA1ED, PLAIN: 0x91A1}
-MOST_HELD = 33 * 66_000
+MAX_HELD = 33 * 66_000
 
 
 class _Tap:
@@ -75,7 +75,7 @@ class _World:
             count = self.sleeve.count(path)
             assert 0 <= count.received <= count.expected
             native = self.sleeve._paths[path]
-            assert native._receiver._reassembly.size < MOST_HELD  # type: ignore[attr-defined]
+            assert native._receiver._reassembly.size < MAX_HELD  # type: ignore[attr-defined]
         self.sleeve.close()
 
     def _reported(self, report: ReceivedMessage | SendRefused) -> None:

@@ -26,7 +26,7 @@ def test_three_fresh_machines_and_a_stranger(lab: Lab, debian_packages: tuple[Pa
     wait_until(lambda: stranger.sh(refused, check=False).stdout, 60, "the stranger is refused")
 
     with Wiretap(two.host, "eth0") as wire:
-        connect_containers(two, three, carrier="sleeve|wireguard")
+        connect_containers(two, three, transport="sleeve|wireguard")
         three.sh(f"ip netns exec client ping -c 20 -i 0.05 -p {SECRET.hex()} web")
     assert wire.frames
     assert not wire.heard(SECRET)

@@ -14,13 +14,13 @@ PEER = "192.0.2.1"
 """The first host in the documentation."""
 
 
-def connect_containers(one: Debian, two: Debian, tulle: str = "tulle", carrier: str = "fastdp") -> None:
-    """Attach a container on each machine; the second reaches the first by name, by this carrier."""
+def connect_containers(one: Debian, two: Debian, tulle: str = "tulle", transport: str = "fastdp") -> None:
+    """Attach a container on each machine; the second reaches the first by name, by this transport."""
     one.sh(f"ip netns add web; {tulle} attach netns:web")
     two.sh(f"ip netns add client; {tulle} attach netns:client")
     wait_until(lambda: two.sh(f"{PING} -c 1 -W 1 web", check=False).returncode == 0, 60, "a ping by name")
-    carried = f"{tulle} status connections | grep -qE '{carrier}'"
-    wait_until(lambda: two.sh(carried, check=False).returncode == 0, 60, f"frames go by {carrier}")
+    carried = f"{tulle} status connections | grep -qE '{transport}'"
+    wait_until(lambda: two.sh(carried, check=False).returncode == 0, 60, f"frames go by {transport}")
 
 
 def can_log_in(one: Debian, *others: Debian, user: str = "root") -> None:

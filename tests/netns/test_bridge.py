@@ -109,12 +109,12 @@ def test_removal_leaves_nothing_and_may_be_repeated(host: Namespace, run: Run) -
     assert [rule for rule in shown(host, "rule") if rule.get("table") == "6783"] == []
 
 
-def test_ports_join_once_and_carriers_get_all_multicast(host: Namespace, run: Run) -> None:
+def test_ports_join_once_and_transports_get_all_multicast(host: Namespace, run: Run) -> None:
     run(ensure_bridge(CONFIG))
     host.ip("link add p1 type veth peer name x1", "link add p2 type veth peer name x2")
     for _ in range(2):
         run(add_port("tulle", "p1"))
-        run(add_port("tulle", "p2", carrier=True))
+        run(add_port("tulle", "p2", transport=True))
     routers = {}
     for name in ("p1", "p2"):
         seen = link(host, name)

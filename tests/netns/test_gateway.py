@@ -24,7 +24,7 @@ from tulle.host.containers.naming import find_container
 from tulle.host.containers.veth import VethConfig, attach
 from tulle.host.firewall import nft
 from tulle.host.firewall.default_gateway import Gateway, Routed
-from tulle.host.firewall.ingress import PublishedPorts
+from tulle.host.firewall.ingress import IngressTable
 from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.host.firewall.table import Firewall
 from tulle.host.reconcile.reconciler import Reconciler
@@ -271,7 +271,7 @@ def test_a_published_port_can_lead_to_another_host(
 def publish(run: Run, address: str, routed: Routed = ROUTED) -> None:
     """Lead the UDP port 8080 of all hosts to port 80 at an address, and leave that in place."""
     ports = {Port("udp", 8080): frozenset({Target(IPv4Address(address), 80)})}
-    serve(run, routed, lambda firewall: PublishedPorts(firewall, "tulle").publish(ports, {}))
+    serve(run, routed, lambda firewall: IngressTable(firewall, "tulle").publish(ports, {}))
 
 
 def arrives(client: Namespace, to: str, listening: socket.socket, expected: bool = True) -> bool:
@@ -312,11 +312,11 @@ def test_a_client_of_udp_that_never_pauses_follows_the_port(
         with host.socket() as program:
             program.bind(("", 8080))
             assert reaches(program)
-        published = PublishedPorts(firewall, "tulle")
+        published = IngressTable(firewall, "tulle")
         await published.publish({port: targets}, {})
         assert reaches(inside)
         if restart:
-            published = PublishedPorts(firewall, "tulle")
+            published = IngressTable(firewall, "tulle")
             await published.start()
         await published.publish({}, {})
 

@@ -20,7 +20,7 @@ from tulle.host.netlink.notifications import MEMBERSHIPS, ROUTING, Notifications
 from tulle.host.tasks import Tasks
 from tulle.host.vxlan.multicast_snooping import GroupWatch, Joined, concerns_groups, read_groups
 
-CARRIER = "tulle-vx"
+TRANSPORT = "tulle-vx"
 ALLOWED = 20
 
 
@@ -38,14 +38,14 @@ def box(run: Run, wiring: VethConfig, make_container: Callable[[], Container]) -
 
 
 @pytest.fixture
-def carrier(
+def transport(
     host: Namespace, run: Run, wiring: VethConfig, make_container: Callable[[], Container]
 ) -> Container:
-    """Stands for all other hosts: what is behind the carrier's port."""
+    """Stands for all other hosts: what is behind the transport's port."""
     beyond = make_container()
-    host.ip(f"link add {CARRIER} type veth peer name tulle0 netns {beyond.name}")
+    host.ip(f"link add {TRANSPORT} type veth peer name tulle0 netns {beyond.name}")
     beyond.ip("link set tulle0 up", "address add 10.32.0.2/12 dev tulle0")
-    run(add_port(wiring.bridge, CARRIER, carrier=True))
+    run(add_port(wiring.bridge, TRANSPORT, transport=True))
     return beyond
 
 
@@ -74,7 +74,7 @@ def test_joining_and_leaving_are_told(run: Run, wiring: VethConfig, box: Contain
     async def work() -> None:
         heard = Heard()
         watch = Tasks()
-        watch.spawn(GroupWatch(wiring.bridge, CARRIER, heard).run())
+        watch.spawn(GroupWatch(wiring.bridge, TRANSPORT, heard).run())
         try:
             await heard.until(lambda joined: not prunable_groups(joined.groups))
             with box.join("239.1.2.3", 5000), box.join("ff05::123", 5000):
@@ -115,14 +115,14 @@ def test_groups_that_every_container_joins_cause_no_reading(
 
 
 def test_other_hosts_listeners_do_not_count(
-    run: Run, host: Namespace, wiring: VethConfig, box: Container, carrier: Container
+    run: Run, host: Namespace, wiring: VethConfig, box: Container, transport: Container
 ) -> None:
     async def work() -> None:
         heard = Heard()
         watch = Tasks()
-        watch.spawn(GroupWatch(wiring.bridge, CARRIER, heard).run())
+        watch.spawn(GroupWatch(wiring.bridge, TRANSPORT, heard).run())
         try:
-            with carrier.join("239.9.9.9", 5000):
+            with transport.join("239.9.9.9", 5000):
                 wait_until(lambda: "239.9.9.9" in host.run("bridge", "mdb", "show").stdout)
                 with box.join("239.1.2.3", 5000):
                     await heard.until(lambda joined: prunable_groups(joined.groups) == named("239.1.2.3"))
@@ -161,7 +161,7 @@ def test_a_bridge_that_was_flooded_with_groups_snoops_again(
     async def work() -> None:
         heard = Heard()
         watch = Tasks()
-        watch.spawn(GroupWatch(wiring.bridge, CARRIER, heard).run())
+        watch.spawn(GroupWatch(wiring.bridge, TRANSPORT, heard).run())
         try:
             with box.join("239.1.2.3", 5000):
                 flooding = await asyncio.to_thread(join_many, box, 4300)
@@ -177,7 +177,7 @@ def test_a_bridge_that_was_flooded_with_groups_snoops_again(
 
 def joined_groups(run: Run, wiring: VethConfig) -> Joined:
     async def work() -> Joined | None:
-        return read_groups(wiring.bridge, CARRIER)
+        return read_groups(wiring.bridge, TRANSPORT)
 
     found = run(work())
     assert found is not None
@@ -194,7 +194,7 @@ def test_a_blind_bridge_says_why(run: Run, host: Namespace, wiring: VethConfig, 
 
 
 def test_a_multicast_router_wants_everything(
-    run: Run, host: Namespace, wiring: VethConfig, box: Container, carrier: Container
+    run: Run, host: Namespace, wiring: VethConfig, box: Container, transport: Container
 ) -> None:
     assert not joined_groups(run, wiring).everything
     ports = host.run("ip", "-br", "link", "show", "master", wiring.bridge).stdout.split("\n")
@@ -205,6 +205,6 @@ def test_a_multicast_router_wants_everything(
 
 def test_no_bridge_no_answer(run: Run) -> None:
     async def work() -> Joined | None:
-        return read_groups("nothing", CARRIER)
+        return read_groups("nothing", TRANSPORT)
 
     assert run(work()) is None

@@ -94,7 +94,7 @@ def test_ipv6_learns_it_too(lab: Lab) -> None:
 
 
 def test_a_narrow_tunnel_behind_a_sleeve(lab: Lab) -> None:
-    """The relay's answer goes back the way that the packet came, by the other carrier."""
+    """The relay's answer goes back the way that the packet came, by the other transport."""
     nodes = make_nodes(lab, 3)
     connect(nodes, [(1, 2), (2, 3)], [(1, 2)])
     containers = [node.container() for node in nodes]

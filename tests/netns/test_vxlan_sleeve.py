@@ -33,7 +33,7 @@ def drops(node: Node) -> dict[str, int]:
     [[(1, 2)], [(1, 2), (2, 3)], [(2, 3)], [(1, 2), (3, 4)], CHAIN],
     ids=["first", "first-two", "middle", "ends", "all"],
 )
-def test_a_chain_of_both_carriers(lab: Lab, sleeves: Links) -> None:
+def test_a_chain_of_both_transports(lab: Lab, sleeves: Links) -> None:
     nodes = make_nodes(lab, 4)
     connect(nodes, CHAIN, sleeves)
     containers = [node.container() for node in nodes]
@@ -58,7 +58,7 @@ def frame_for(number: int, source: int = 1, ethertype: str = "88b6") -> bytes:
     return bytes.fromhex(f"0200000000{number:02x} 0200000000{source:02x} {ethertype}") + bytes(50)
 
 
-def test_ipv6_passes_in_big_pieces_over_both_carriers(lab: Lab) -> None:
+def test_ipv6_passes_in_big_pieces_over_both_transports(lab: Lab) -> None:
     nodes = make_nodes(lab, 3)
     connect(nodes, CHAIN[:2], [(1, 2)])
     containers = [node.container() for node in nodes]
@@ -115,7 +115,7 @@ def receive_frame(hearing: socket.socket, source: bytes) -> bytes:
     return data
 
 
-def test_neighbours_of_which_each_sends_by_another_carrier_hear_each_other(lab: Lab) -> None:
+def test_neighbours_of_which_each_sends_by_another_transport_hear_each_other(lab: Lab) -> None:
     """As after a cut, when the way that answers first is another at either end."""
     nodes = make_nodes(lab, 3)
     connect(nodes, CHAIN[:2], [(1, 2)])
@@ -175,7 +175,7 @@ def test_trees_that_circle_let_nothing_through_twice(lab: Lab) -> None:
         wait_until(lambda: count(nodes[1], Counter.DROP_NOT_PARENT) >= 20, what="all are counted")
 
 
-def test_routes_that_circle_over_both_carriers_end_by_the_hop_limit(lab: Lab) -> None:
+def test_routes_that_circle_over_both_transports_end_by_the_hop_limit(lab: Lab) -> None:
     nodes = make_nodes(lab, 3)
     links, sleeves = [(1, 2), (2, 3), (1, 3)], [(2, 3)]
     connect(nodes, links, sleeves)
@@ -190,7 +190,7 @@ def test_routes_that_circle_over_both_carriers_end_by_the_hop_limit(lab: Lab) ->
     assert sum(count(node, Counter.RELAYED) for node in nodes) == 63
 
 
-def test_a_broadcast_in_a_circle_over_both_carriers_ends_by_the_hop_limit(lab: Lab) -> None:
+def test_a_broadcast_in_a_circle_over_both_transports_ends_by_the_hop_limit(lab: Lab) -> None:
     nodes = make_nodes(lab, 3)
     links, sleeves = [(1, 2), (2, 3), (1, 3)], [(2, 3)]
     connect(nodes, links, sleeves)

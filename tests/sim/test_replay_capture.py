@@ -13,8 +13,6 @@ from typing import Any
 import pytest
 
 from recordings import PASSWORD, RUNS, Datagram, Recording, datagrams, recordings, story
-from tulle.datapath.carrier import Established, Neighbour, SendControl
-from tulle.datapath.sleeve.carrier import SleeveCarrier
 from tulle.datapath.sleeve.commands import (
     OpenPath,
     PathId,
@@ -24,9 +22,11 @@ from tulle.datapath.sleeve.commands import (
     UdpAddress,
     WeavePath,
 )
+from tulle.datapath.sleeve.transport import SleeveTransport
 from tulle.datapath.sleeve.weave import FRAGMENTATION_TEST, HEARTBEAT_SIZE, PMTU_VERIFIED
 from tulle.datapath.sleeve.weave_packet import PacketReader, datagram_size, decode_frames, sender_of
 from tulle.datapath.tables import ShortId
+from tulle.datapath.transport import Established, Neighbour, SendControl
 from tulle.instant import Instant
 from tulle.ipam import weave
 from tulle.ipam.allocator import Allocator
@@ -35,7 +35,6 @@ from tulle.ipam.config import Consensus, IpamConfig, Seed
 from tulle.ipam.takeover import OWNERS_TIMEOUT
 from tulle.mesh.mesh import Mesh, MeshConfig
 from tulle.mesh.mesh_events import (
-    CarrierControl,
     CloseLink,
     Dial,
     LinkDown,
@@ -43,6 +42,7 @@ from tulle.mesh.mesh_events import (
     LinkUp,
     PeersGone,
     TopologyChanged,
+    TransportControl,
 )
 from tulle.mesh.peername import format_name, parse_name
 from tulle.mesh.wire_protocol import BroadcastMessage, Control, Features, GossipMessage, UnicastMessage
@@ -82,14 +82,14 @@ class Host:
                 uid=me["UID"],
                 short_id=me["ShortID"],
                 password=PASSWORD if encrypted else None,
-                carriers=("sleeve",),
+                transports=("sleeve",),
             ),
             Random(1),
             self.session,
         )
         self.ipam = Allocator(IpamConfig(H1, me["UID"], UNIVERSE, UNIVERSE, bootstrap), Random(1))
         self.names = Nameserver(H1, "weave.local.")
-        self.sleeve = SleeveCarrier(H1, 1376, PORT)
+        self.sleeve = SleeveTransport(H1, 1376, PORT)
         self.paths: dict[int, tuple[PathId, PacketReader]] = {}
         self.mesh.add_channel(self.ipam)
         self.mesh.add_channel(self.names)
@@ -207,7 +207,7 @@ class Host:
                 self.sleeve.link_up(self.neighbour(event), self.now)
             case LinkDown(link):
                 self.sleeve.link_down(link, self.now)
-            case CarrierControl(link, _, tag, payload):
+            case TransportControl(link, _, tag, payload):
                 self.sleeve.control(link, tag, payload, self.now)
             case SendControl(link, tag, payload):
                 self.mesh.send_control(link, 0, tag, payload, self.now)
@@ -232,7 +232,7 @@ class Host:
                 self.ipam.peers_changed(reachable, nicknames, self.now)
 
     def neighbour(self, up: LinkUp) -> Neighbour:
-        """As a node tells its carriers of a link; its number is the recorded one, for ours is random."""
+        """As a node tells its transports of a link; its number is the recorded one, for ours is random."""
         ends = [next(self.recordings[up.link].bodies(end)) for end in (True, False)]
         one, other = (int(decode_features(features)["ConnID"]) for features in ends)
         short_id = self.mesh.peers()[up.peer].short_id

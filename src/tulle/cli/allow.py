@@ -42,26 +42,41 @@ def allow(
         say_json(answer)
         return
     _show(answer["containers"])
-    for one in answer["containers"]:
-        if one["fault"]:
-            note(f"the rules of {one['name']} on {one['host']} {one['fault']}")
-    if absent := sorted({name for one in answer["containers"] if one["changed"] for name in one["absent"]}):
+    for listed in answer["containers"]:
+        if listed["fault"]:
+            note(f"the rules of {listed['name']} on {listed['host']} {listed['fault']}")
+    if absent := sorted(
+        {name for container in answer["containers"] if container["changed"] for name in container["absent"]}
+    ):
         note(f"no running container on its network is called {' or '.join(absent)}")
-    others = sorted({one["host"] for one in answer["containers"] if not one["changed"]})
+    others = sorted({container["host"] for container in answer["containers"] if not container["changed"]})
     if others and (rules or reset):
         note(f"{container} also runs on {', '.join(others)}, where nothing was changed")
 
 
 def _show(containers: Sequence[Any]) -> None:
     rows = [
-        (one["name"], one["host"], one["network"] or "-", _accepted(one), one["origin"] or "-")
-        for one in containers
+        (
+            container["name"],
+            container["host"],
+            container["network"] or "-",
+            _accepted(container),
+            container["origin"] or "-",
+        )
+        for container in containers
     ]
     say_table([("CONTAINER", "HOST", "NETWORK", "ACCEPTS", "SET BY"), *rows])
     refused = [
-        (one["name"], one["host"], _sender(each), each["port"], str(each["packets"]), _ago(each["seconds"]))
-        for one in containers
-        for each in one["refused"]
+        (
+            container["name"],
+            container["host"],
+            _sender(each),
+            each["port"],
+            str(each["packets"]),
+            _ago(each["seconds"]),
+        )
+        for container in containers
+        for each in container["refused"]
     ]
     if refused:
         say("\n")

@@ -10,7 +10,7 @@ import click
 from tulle.cli.completion import complete_networks
 from tulle.cli.session import Session, json_option, note, pass_session, say, say_json, say_table
 
-MOST_MTU = 1280
+MAX_MTU = 1280
 """Fits into every network that a phone may be on."""
 KEEP_ALIVE = 25
 """Seconds between packets that keep a home router open, so that containers reach the client."""
@@ -65,10 +65,11 @@ def add(session: Session, name: str, network: str, through: tuple[str, ...], as_
 def _advise(gateways: list[dict[str, Any]]) -> None:
     if len(gateways) > 1:
         note(f"these are {len(gateways)} configurations: import each by itself, and turn on one at a time")
-    for one in gateways:
-        if not one["is_public"]:
+    for gateway in gateways:
+        if not gateway["is_public"]:
             note(
-                f"{one['endpoint']} is a private address; if the client reaches {one['host']} at another one,"
+                f"{gateway['endpoint']} is a private address; if the client reaches {gateway['host']} at"
+                " another one,"
                 " correct the line Endpoint"
             )
 
@@ -80,7 +81,7 @@ def configuration(new: Mapping[str, Any], gateway: Mapping[str, Any], private: b
 PrivateKey = {b64encode(private).decode()}
 Address = {new["address"]}/32
 DNS = {new["dns"]}, {new["domain"]}
-MTU = {min(new["mtu"], MOST_MTU)}
+MTU = {min(new["mtu"], MAX_MTU)}
 
 [Peer]
 PublicKey = {gateway["public_key"]}
@@ -113,14 +114,15 @@ def list_clients(session: Session, as_json: bool) -> None:
         return
     rows = [
         (
-            one["name"],
-            one["address"],
-            one["network"] or "-",
-            ", ".join(one["gateways"]),
-            one["added_by"],
-            one["problem"] or (f"connected to {one['through']}" if one["through"] else "not connected"),
+            vpn_client["name"],
+            vpn_client["address"],
+            vpn_client["network"] or "-",
+            ", ".join(vpn_client["gateways"]),
+            vpn_client["added_by"],
+            vpn_client["problem"]
+            or (f"connected to {vpn_client['through']}" if vpn_client["through"] else "not connected"),
         )
-        for one in answer["clients"]
+        for vpn_client in answer["clients"]
     ]
     say_table([("NAME", "ADDRESS", "NETWORK", "GATEWAYS", "ADDED BY", "STATE"), *rows])
 

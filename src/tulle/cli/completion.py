@@ -80,4 +80,4 @@ def complete_networks(ctx: click.Context, param: click.Parameter, incomplete: st
         found = session.client.get_json("networks")["networks"] if session is not None else []
     except UserError:
         return []
-    return [CompletionItem(one["name"]) for one in found if one["name"].startswith(incomplete)]
+    return [CompletionItem(network["name"]) for network in found if network["name"].startswith(incomplete)]

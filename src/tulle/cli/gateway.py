@@ -61,12 +61,12 @@ def _list(session: Session, as_json: bool) -> None:
         return
     rows = [
         (
-            one["subnet"],
-            one["network"] or "-",
-            one["through"] or "nobody",
-            ", ".join(one["hosts"]),
-            "; ".join(f"{host}: {problem}" for host, problem in one["problems"].items()),
+            route["subnet"],
+            route["network"] or "-",
+            route["through"] or "nobody",
+            ", ".join(route["hosts"]),
+            "; ".join(f"{host}: {problem}" for host, problem in route["problems"].items()),
         )
-        for one in answer["gateways"]
+        for route in answer["gateways"]
     ]
     say_table([("SUBNET", "NETWORK", "THROUGH", "HOSTS", "PROBLEMS"), *rows])

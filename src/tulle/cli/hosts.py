@@ -105,7 +105,7 @@ def upgrade(session: Session, targets: tuple[str, ...]) -> int:
                     shell, package, survey(shell), _steps_of(shell), also_older=file is not None
                 )
             except UserError as error:
-                left = ", ".join(one.name for one in shells[number + 1 :])
+                left = ", ".join(shell.name for shell in shells[number + 1 :])
                 raise UserError(f"{shell.name}: {error}{f'. Not upgraded: {left}' if left else ''}") from None
             inform(f"{shell.name}: {done or f'has {package.version} already'}")
     return 0

@@ -31,10 +31,10 @@ class Launch(click.Command):
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the options by topic, the most important ones first."""
-        options = {one.name: one for one in self.get_params(ctx) if isinstance(one, click.Option)}
+        options = {param.name: param for param in self.get_params(ctx) if isinstance(param, click.Option)}
         for title, names in (*TOPICS.items(), ("Other", " ".join(map(str, options)))):
             chosen = [options.pop(name) for name in names.split() if name in options]
-            records = filter(None, (one.get_help_record(ctx) for one in chosen))
+            records = filter(None, (option.get_help_record(ctx) for option in chosen))
             with formatter.section(title):
                 formatter.write_dl([(option, _VARIABLE.sub("", text)) for option, text in records])
 

@@ -39,9 +39,9 @@ def lock(
     found = session.client.post("lock", body={**terms, "preview": True})
     if not yes:
         _confirm(found)
-    terms["expected"] = [one["name"] for one in found["members"]]
+    terms["expected"] = [member["name"] for member in found["members"]]
     locked = session.client.post("lock", body=terms)
-    _wait(session.client, sum(not one["off"] for one in locked["members"]))
+    _wait(session.client, sum(not member["off"] for member in locked["members"]))
     if as_json:
         say_json(locked)
     else:

@@ -98,8 +98,8 @@ def _ssh_connection() -> str:
             status = Path(f"/proc/{process}/stat").read_bytes()
         except OSError:
             return ""
-        for one in variables:
-            name, _, value = one.decode(errors="replace").partition("=")
+        for variable in variables:
+            name, _, value = variable.decode(errors="replace").partition("=")
             if name == "SSH_CONNECTION" and value.count(" ") == 3:
                 return value
         process = int(status.rpartition(b")")[2].split()[1])

@@ -32,8 +32,13 @@ def list_networks(session: Session, as_json: bool) -> None:
         return
     rows = [("NAME", "SUBNET", "INTERNAL", "HOSTS")]
     rows += [
-        (one["name"], one["subnet"], "yes" if one["internal"] else "no", ", ".join(one["hosts"]) or "-")
-        for one in answer["networks"]
+        (
+            network["name"],
+            network["subnet"],
+            "yes" if network["internal"] else "no",
+            ", ".join(network["hosts"]) or "-",
+        )
+        for network in answer["networks"]
     ]
     say_table(rows)
 

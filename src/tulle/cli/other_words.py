@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping
 
 import click
 
-MOST_OPTIONS = 8
+MAX_OPTIONS = 8
 """So many are listed in an error."""
 _STATUS_VIEWS = "targets connections peers dns ipam groups members"
 
@@ -102,8 +102,8 @@ def unknown_command(
 
 def excess(ctx: click.Context, word: str) -> click.UsageError:
     """The error for an argument that a command does not take. Mostly the name of its option was left out."""
-    options = [one for one in ctx.command.params if isinstance(one, click.Option) and not one.is_flag]
-    fitting = [f"{one.opts[0]} {word}" for one in options if _fits(one, word, ctx)]
+    options = [param for param in ctx.command.params if isinstance(param, click.Option) and not param.is_flag]
+    fitting = [f"{option.opts[0]} {word}" for option in options if _fits(option, word, ctx)]
     hint = f"; did you mean `{fitting[0]}`?" if fitting else ""
     return click.UsageError(f"{word!r} is one argument too many{hint}", ctx)
 
@@ -129,10 +129,10 @@ def explained(error: click.UsageError) -> str:
         return f"{text}; write `{usage}`"
     if isinstance(error, click.NoSuchOption):
         known = [
-            max(one.opts, key=len)
-            for one in ctx.command.params
-            if isinstance(one, click.Option) and not one.hidden
+            max(param.opts, key=len)
+            for param in ctx.command.params
+            if isinstance(param, click.Option) and not param.hidden
         ]
-        if known and len(known) <= MOST_OPTIONS:
+        if known and len(known) <= MAX_OPTIONS:
             return f"No such option {error.option_name!r}; there are {', '.join(known)}"
     return text

@@ -62,8 +62,8 @@ def _failure(client: Client, peer: str, late: bool) -> str | None:
     if not here or any(map(_works, here)):
         return ""
     # When the next attempt is due, the reason is that of an old one.
-    tries = any(one["State"] != "failed" or one.get("RetryIn") == 0 for one in here)
-    reasons = [one.get("Reason", "") for one in here]
+    tries = any(connection["State"] != "failed" or connection.get("RetryIn") == 0 for connection in here)
+    reasons = [connection.get("Reason", "") for connection in here]
     return None if tries and not late else next(filter(None, reasons), "")
 
 
@@ -72,7 +72,7 @@ def _connections(client: Client, peer: str) -> list[dict[str, Any]]:
     target = parse_target(peer)
     hosts = {target.host, *_addresses(target.host)}
     connections = client.get_json("report")["Router"]["Connections"]
-    return [one for one in connections if _is_at(one, hosts, target.port)]
+    return [connection for connection in connections if _is_at(connection, hosts, target.port)]
 
 
 def _works(connection: dict[str, Any]) -> bool:
@@ -81,7 +81,7 @@ def _works(connection: dict[str, Any]) -> bool:
 
 def _addresses(host: str) -> set[str]:
     try:
-        return {str(one[4][0]) for one in socket.getaddrinfo(host, None)}
+        return {str(resolved[4][0]) for resolved in socket.getaddrinfo(host, None)}
     except OSError:
         return set()
 

@@ -78,12 +78,15 @@ def _note_rules(session: Session, name: str, network: str, protocol: str, port: 
         containers = session.client.get_json("rules", container=name)["containers"]
     except Refused:  # none runs yet, or the daemon is older
         return
-    for one in containers:
-        rules = parse_rules(", ".join(one["allow"] or ()))
-        is_open = one["allow"] is None or any(not rule.name and rule.covers(protocol, port) for rule in rules)
-        if one["network"] == network and not is_open:
+    for container in containers:
+        rules = parse_rules(", ".join(container["allow"] or ()))
+        is_open = container["allow"] is None or any(
+            not rule.name and rule.covers(protocol, port) for rule in rules
+        )
+        if container["network"] == network and not is_open:
             note(
-                f"{one['name']} on {one['host']} refuses its clients, as it accepts {format_rules(rules)};"
+                f"{container['name']} on {container['host']} refuses its clients, as it accepts"
+                f" {format_rules(rules)};"
                 f" run `tulle allow {name} {OUTSIDE}:{port}` there, or add that to its label {LABEL}"
             )
 
@@ -95,7 +98,7 @@ def _list(session: Session, as_json: bool) -> None:
         return
     rows = [("PORT", "NAME", "CONTAINERS", "HERE")]
     rows += [
-        (one["port"], one["name"], ", ".join(one["containers"]) or "-", one["problem"] or "open")
-        for one in answer["ports"]
+        (port["port"], port["name"], ", ".join(port["containers"]) or "-", port["problem"] or "open")
+        for port in answer["ports"]
     ]
     say_table(rows)

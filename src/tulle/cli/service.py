@@ -227,7 +227,7 @@ def _wait_for_admission(session: Session) -> None:
     while time.monotonic() < deadline:
         links = session.client.get_json("report")["Router"]["Connections"] or ()
         if Path(session.state_dir, "password").exists() and any(
-            one["State"] == "established" for one in links
+            link["State"] == "established" for link in links
         ):
             change_settings({"TULLE_INVITATION": None})
             return

@@ -74,7 +74,9 @@ def lost(data: bytes, wanted: re.Pattern[str]) -> str:
     lines = data.replace(b"\0", b"").decode(errors="replace").split("\n")
     tried = [number for number, line in enumerate(lines, 1) if _is_set(line, wanted)]
     problems = read_settings(data).problems if tried else []
-    return str(next((one for one in problems if one.line in tried), problems[0])) if problems else ""
+    return (
+        str(next((problem for problem in problems if problem.line in tried), problems[0])) if problems else ""
+    )
 
 
 def is_set(data: bytes, wanted: re.Pattern[str]) -> bool:
@@ -158,8 +160,8 @@ def _value(data: bytes, at: int) -> _Value:
     if re.search(rb"(\A|[ \t])#", plain[0]):
         problem = "a comment needs a line of its own; for a value with #, use quotation marks"
     kept = len(value)
-    for one in _CHARACTER.finditer(plain[0]):
-        escaped, char = one.groups()
+    for match in _CHARACTER.finditer(plain[0]):
+        escaped, char = match.groups()
         if escaped is not None and escaped in _LINE_ENDS:  # also at the end of the file
             kept = len(value)
             continue

@@ -65,12 +65,12 @@ def _watch(session: Session) -> None:
 
 def container_rows(hosts: Any) -> list[Row]:
     """A row for each partner of each container. The containers with the most traffic are first."""
-    found = [(one, host) for host in hosts for one in host["containers"]]
+    found = [(container, host) for host in hosts for container in host["containers"]]
     found.sort(key=lambda pair: _amount(pair[0]), reverse=True)
     return [
-        _row(partner, _place(one["name"], host), _partner(partner))
-        for one, host in found
-        for partner in one["partners"]
+        _row(partner, _place(container["name"], host), _partner(partner))
+        for container, host in found
+        for partner in container["partners"]
     ]
 
 

@@ -54,4 +54,4 @@ def table(steps: Sequence[Mapping[str, Any]]) -> str:
     wide = max(map(len, left.values()))
     lines = [f"{left[where]:<{wide}}   {'; '.join(some)}" for where, some in texts.items()]
     advice = dict.fromkeys(step["advice"] for step in steps if step["advice"])
-    return "\n".join([*lines, *([""] if advice else []), *(f" * {one}" for one in advice), ""])
+    return "\n".join([*lines, *([""] if advice else []), *(f" * {line}" for line in advice), ""])

@@ -196,7 +196,7 @@ LISTS: Mapping[str, Callable[[str], Any]] = {
     "peers": check_target,
     "proxy_listen": lambda text: parse_listen(text.removeprefix("=")),  # people write -H=ADDR, as for Docker
 }
-SWITCHES = tuple(one.name for one in fields(LaunchOptions) if one.type is bool)
+SWITCHES = tuple(field.name for field in fields(LaunchOptions) if field.type is bool)
 
 
 def parse_options(raw: Raw) -> LaunchOptions:
@@ -215,7 +215,7 @@ def _parse(flag: str, value: str | bool | Sequence[str]) -> Any:
     try:
         if flag in LISTS:
             assert not isinstance(value, (str, bool))
-            return tuple(dict.fromkeys(LISTS[flag](one.strip()) for one in value))
+            return tuple(dict.fromkeys(LISTS[flag](item.strip()) for item in value))
         if flag in SWITCHES:
             return value if isinstance(value, bool) else flag_values.boolean(str(value))
         text = ",".join(value) if isinstance(value, (list, tuple)) else str(value)
@@ -265,8 +265,8 @@ def _check_listeners(options: LaunchOptions) -> None:
         taken.append((flag, address))
 
 
-def _clash(one: ListenAddress, other: ListenAddress | str) -> bool:
-    if isinstance(one, TcpAddress) and isinstance(other, TcpAddress):
-        everywhere = one.host.is_unspecified or other.host.is_unspecified
-        return one.port == other.port and (everywhere or one.host == other.host)
-    return str(one) == str(other)
+def _clash(listener: ListenAddress, other: ListenAddress | str) -> bool:
+    if isinstance(listener, TcpAddress) and isinstance(other, TcpAddress):
+        everywhere = listener.host.is_unspecified or other.host.is_unspecified
+        return listener.port == other.port and (everywhere or listener.host == other.host)
+    return str(listener) == str(other)

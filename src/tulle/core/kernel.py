@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from ipaddress import IPv4Network, IPv6Network
 
-from tulle.datapath.tables import CarrierKind, Tables
+from tulle.datapath.tables import Tables, TransportKind
 from tulle.datapath.wireguard import WireguardPeer, is_inside
 from tulle.errors import UserError
 from tulle.host.bpf.libbpf import BpfUnavailable
@@ -25,7 +25,7 @@ from tulle.host.firewall import host_access, nft
 from tulle.host.firewall import ingress as published_ports
 from tulle.host.firewall.default_gateway import Routed
 from tulle.host.firewall.forwarding import Forwarding, NoRouter, turn_off
-from tulle.host.firewall.ingress import PublishedPorts
+from tulle.host.firewall.ingress import IngressTable
 from tulle.host.firewall.ruleset import FirewallConfig, OtherHosts
 from tulle.host.firewall.table import Firewall
 from tulle.host.full_tables import FullTables
@@ -111,7 +111,7 @@ class Kernel:
         self.reannouncer = Reannouncer(bridge.name)
         self._plan = plan
         self._firewall = firewall
-        self.published = PublishedPorts(firewall, bridge.name)
+        self.published = IngressTable(firewall, bridge.name)
         self.client_tunnels = ClientTunnels(firewall, bridge.name)
         self._on_frame: Callable[[bytes], None] | None = None
         self.reconciler = Reconciler(
@@ -204,8 +204,8 @@ class Kernel:
         """
         async with self._routing:
             wanted = {**self._routed, user: routed}
-            networks = [one for routed in wanted.values() for one in routed.networks]
-            without = [one for routed in wanted.values() for one in routed.without]
+            networks = [subnet for routed in wanted.values() for subnet in routed.networks]
+            without = [subnet for routed in wanted.values() for subnet in routed.without]
             await self._firewall.set_routed(Routed.of(networks, without))
             self._routed = wanted
             if networks:
@@ -240,8 +240,8 @@ class Kernel:
         if change.drop_routes:
             self.path.forget_peers(change.drop_routes)
         hops = [hop for hops in (tables.direct, tables.routes) for hop in hops.values()]
-        self._uses_sleeve = any(hop.carrier is CarrierKind.SLEEVE for hop in hops)
-        self._allow_senders(frozenset(hop.remote_ip for hop in hops if hop.carrier is CarrierKind.VXLAN))
+        self._uses_sleeve = any(hop.transport is TransportKind.SLEEVE for hop in hops)
+        self._allow_senders(frozenset(hop.remote_ip for hop in hops if hop.transport is TransportKind.VXLAN))
 
     def hold_tables(self) -> None:
         """Exchange no frames of containers with other hosts until ``release_tables``."""
@@ -263,7 +263,7 @@ class Kernel:
 
     def refuse_senders(self, addresses: Set[str]) -> None:
         """Accept no more frames from these addresses until they are in the tables again."""
-        self._senders = {one: until for one, until in self._senders.items() if one not in addresses}
+        self._senders = {sender: until for sender, until in self._senders.items() if sender not in addresses}
         self._expire_senders()
 
     def _expire_senders(self) -> None:

@@ -9,9 +9,9 @@ from tulle.core.kernel import NO_EBPF, Kernel
 from tulle.core.kernel_plan import closed_ports
 from tulle.daemon.state.identity import Identity, new_uid
 from tulle.daemon.wireguard import wireguard_parts
-from tulle.datapath.sleeve.carrier import SleeveCarrier
-from tulle.datapath.vxlan import VxlanCarrier
-from tulle.datapath.wireguard import WireguardCarrier
+from tulle.datapath.sleeve.transport import SleeveTransport
+from tulle.datapath.vxlan import VxlanTransport
+from tulle.datapath.wireguard import WireguardTransport
 from tulle.host.store import Record
 from tulle.host_keys.session import host_key_sessions
 from tulle.ipam.allocator import Allocator
@@ -25,35 +25,35 @@ from tulle.networks.channel import NetworkChannel
 from tulle.networks.stored_networks import restored_networks
 from tulle.node.announced_addresses import AnnouncedAddresses
 from tulle.node.closed_ports import ClosedPorts
+from tulle.node.direct_paths import DirectPaths
 from tulle.node.keys import PublicKeys
 from tulle.node.node import Parts
 from tulle.node.records import restored_known_peers, restored_short_id
-from tulle.node.shortcuts import Shortcuts
 from tulle.node.versions import WITHOUT_EBPF, PeerVersions
-from tulle.node.wireguard_shortcuts import WireguardShortcuts
+from tulle.node.wireguard_direct_paths import WireguardDirectPaths
 from tulle.resources.channel import SettingsChannel
 
 
 def create_node_parts(
     options: LaunchOptions, identity: Identity, records: Sequence[Record], rng: Random, kernel: Kernel
 ) -> Parts:
-    """All parts of the node. ``kernel`` decides which carriers it can use."""
+    """All parts of the node. ``kernel`` decides which transports it can use."""
     name, members, use = identity.name, identity.members, kernel.wireguard_use
     uid = new_uid(rng)
-    mesh = _mesh(options, identity, uid, records, rng, _carriers(options, kernel))
-    sleeve = SleeveCarrier(name, options.mtu, options.port)
+    mesh = _mesh(options, identity, uid, records, rng, _transports(options, kernel))
+    sleeve = SleeveTransport(name, options.mtu, options.port)
     wireguard, wireguard_keys = wireguard_parts(options, name, members, use.key, rng)
-    encrypted = WireguardShortcuts(wireguard, rng) if wireguard and wireguard_keys else None
+    encrypted = WireguardDirectPaths(wireguard, rng) if wireguard and wireguard_keys else None
     password, subnet = options.password, options.ipalloc_range
     return Parts(
         mesh=mesh,
         ipam=new_allocator(options, name, uid, records, rng),
         names=None if options.no_dns else Nameserver(name, options.dns_domain, records),
-        vxlan=VxlanCarrier(None, options.mtu, options.port + 1, rng.getrandbits(64)),
+        vxlan=VxlanTransport(None, options.mtu, options.port + 1, rng.getrandbits(64)),
         sleeve=sleeve,
-        shortcuts=None
+        direct_paths=None
         if options.no_discovery
-        else Shortcuts(mesh, sleeve, subnet, rng, members, encrypted=encrypted),
+        else DirectPaths(mesh, sleeve, subnet, rng, members, encrypted=encrypted),
         keys=PublicKeys(name, uid, password.encode(), options.mtu, rng, members) if password else None,
         networks=None if subnet is None else NetworkChannel(name, restored_networks(records), subnet),
         versions=PeerVersions(name, uid, __version__ + ("" if kernel.path.in_kernel else WITHOUT_EBPF)),
@@ -74,7 +74,7 @@ def _mesh(
     uid: int,
     records: Sequence[Record],
     rng: Random,
-    carriers: tuple[str, ...],
+    transports: tuple[str, ...],
 ) -> Mesh:
     config = MeshConfig(
         name=identity.name,
@@ -87,19 +87,19 @@ def _mesh(
         short_id=restored_short_id(records),
         known_peers=restored_known_peers(records),
         trusted_subnets=options.trusted_subnets,
-        carriers=carriers,
+        transports=transports,
         host_key=identity.host_key.public,
     )
     members = identity.members
     return Mesh(config, rng, host_key_sessions(members) if members is not None else WeaveSession)
 
 
-def _carriers(options: LaunchOptions, kernel: Kernel) -> tuple[str, ...]:
-    """The carriers that this host supports, best first."""
+def _transports(options: LaunchOptions, kernel: Kernel) -> tuple[str, ...]:
+    """The transports that this host supports, best first."""
     if options.no_fastdp or not kernel.path.in_kernel:
-        return (SleeveCarrier.name,)
-    wireguard = (WireguardCarrier.name,) if kernel.wireguard_use.key is not None else ()
-    return (VxlanCarrier.name, *wireguard, SleeveCarrier.name)
+        return (SleeveTransport.name,)
+    wireguard = (WireguardTransport.name,) if kernel.wireguard_use.key is not None else ()
+    return (VxlanTransport.name, *wireguard, SleeveTransport.name)
 
 
 def new_allocator(

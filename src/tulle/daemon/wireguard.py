@@ -6,7 +6,7 @@ from random import Random
 
 from tulle.config.options import LaunchOptions
 from tulle.core.kernel import NO_EBPF, NO_WIREGUARD, WireguardUse
-from tulle.datapath.wireguard import WireguardCarrier
+from tulle.datapath.wireguard import WireguardTransport
 from tulle.host.netlink import interfaces
 from tulle.host.wireguard.device import NO_MODULE, device_name, is_available
 from tulle.host_keys.channel import MembersChannel
@@ -29,12 +29,15 @@ async def choose_wireguard(options: LaunchOptions, host_key: HostKey, *, in_kern
 
 def wireguard_parts(
     options: LaunchOptions, name: PeerName, members: MembersChannel | None, key: bytes | None, rng: Random
-) -> tuple[WireguardCarrier | None, WireguardKeys | None]:
-    """The carrier, and the keys of all hosts. Without ``key`` the carrier only reports why it is not used."""
+) -> tuple[WireguardTransport | None, WireguardKeys | None]:
+    """The transport, and the keys of all hosts. Without ``key`` the transport only reports why it is not
+    used."""
     if members is None:
         return None, None
     watch_uid = rng.getrandbits(64)
     if key is None:
-        return WireguardCarrier(b"", options.mtu, options.port, watch_uid, lambda _: "turned off here"), None
+        return WireguardTransport(
+            b"", options.mtu, options.port, watch_uid, lambda _: "turned off here"
+        ), None
     keys = WireguardKeys(name, key, members)
-    return WireguardCarrier(keys.public, options.mtu, options.port, watch_uid, keys.identify), keys
+    return WireguardTransport(keys.public, options.mtu, options.port, watch_uid, keys.identify), keys

@@ -10,8 +10,8 @@ import struct
 
 import msgspec
 
-from tulle.datapath.carrier import TIMER_SLACK
 from tulle.datapath.tap_frame import ETHERNET_HEADER
+from tulle.datapath.transport import TIMER_SLACK
 from tulle.errors import BadMessage
 
 INTERVAL = 1.0

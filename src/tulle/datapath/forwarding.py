@@ -45,9 +45,9 @@ class MeshView:
 
     ``short_ids`` has one owner per id: the peer with the lowest name. ``connections`` are the established
     connections that each peer has announced; the kernel of a dead daemon still uses those. ``hops`` are the
-    neighbours with an established carrier, ``direct`` all neighbours that may be sent frames unencrypted or
+    neighbours with an established transport, ``direct`` all neighbours that may be sent frames unencrypted or
     by WireGuard. ``recent`` are former neighbours, which keep their routes and trees for a moment.
-    ``shortcuts`` are paths to peers without a link, for frames to the peer itself, not for broadcasts.
+    ``direct_paths`` are paths to peers without a link, for frames to the peer itself, not for broadcasts.
     ``relays`` are hops to neighbours that forward a frame, if they differ from those for the neighbour's own
     frames: WireGuard encrypts only as far as the relay, the daemon as far as the destination. Nothing is
     kept of ``former_members``.
@@ -63,7 +63,7 @@ class MeshView:
     hops: Mapping[PeerName, Hop]
     direct: Mapping[PeerName, Hop]
     recent: Mapping[PeerName, Hop] = field(default_factory=dict)
-    shortcuts: Mapping[PeerName, Hop] = field(default_factory=dict)
+    direct_paths: Mapping[PeerName, Hop] = field(default_factory=dict)
     relays: Mapping[PeerName, Hop] = field(default_factory=dict)
     former_members: frozenset[PeerName] = frozenset()
 
@@ -71,8 +71,8 @@ class MeshView:
         """The hop for frames to this peer, if the mesh's route goes over the neighbour ``via``."""
         if peer in self.recent:
             return self.recent[peer]
-        if via != peer and peer in self.shortcuts:
-            return self.shortcuts[peer]
+        if via != peer and peer in self.direct_paths:
+            return self.direct_paths[peer]
         if via != peer and via in self.relays:
             return self.relays[via]
         return self.hops.get(via)
@@ -125,7 +125,7 @@ class Forwarding:
         reachable = frozenset(view.routes.unicast) | {view.me}
         self._keep_unreachable(view, reachable | view.former_members, now.mono)
         returned = self.outages.remove_returned(
-            {one: name for name, one in view.short_ids.items()}, reachable
+            {short_id: name for name, short_id in view.short_ids.items()}, reachable
         )
         # A peer may only seem to be back because of old reports, and vanish again: keep its address.
         known = {**returned, **self._last.direct}
@@ -226,12 +226,16 @@ class _Builder:
         self._without_daemon = {host.name: host for host in outages if host.name is not None}
         self._before = before
         self._live = {*view.routes.unicast, view.me}
-        self._ids = {name: one for name, one in view.short_ids.items() if name in self._live}
+        self._ids = {name: short_id for name, short_id in view.short_ids.items() if name in self._live}
         self._leaves = self._find_leaves()
         self._trees: dict[TreePosition, Tree | None] = {}
 
     def tables(self) -> Tables:
-        trees = {one: tree for name, one in self._ids.items() if (tree := self._live_tree(name)) is not None}
+        trees = {
+            short_id: tree
+            for name, short_id in self._ids.items()
+            if (tree := self._live_tree(name)) is not None
+        }
         for host in self._outages:
             if (tree := self._tree_without_daemon(host)) is not None:
                 trees[host.short_id] = tree
@@ -248,7 +252,7 @@ class _Builder:
         return found
 
     def _direct_to(self, host: Outage) -> Hop | None:
-        """A shortcut in the kernel is tested through this hop, also while the other daemon is away."""
+        """A direct path in the kernel is tested through this hop, also while the other daemon is away."""
         return host.direct if host.name is None else self._view.direct.get(host.name, host.direct)
 
     def _routes(self) -> dict[ShortId, Hop]:
@@ -267,8 +271,8 @@ class _Builder:
     def _route_without_daemon(self, host: Outage) -> Hop | None:
         if host.name is None:
             return host.route
-        if host.name in self._view.shortcuts:
-            return self._view.shortcuts[host.name]
+        if host.name in self._view.direct_paths:
+            return self._view.direct_paths[host.name]
         relay = self._relay_to(host)
         if relay.direct is not None:
             return relay.direct
@@ -288,10 +292,10 @@ class _Builder:
         Not with WireGuard, because the relay could read the frames."""
         if host.neighbours.isdisjoint(self._live) and not self._view.relays:
             others = [
-                self._without_daemon[one] for one in sorted(host.neighbours & self._without_daemon.keys())
+                self._without_daemon[peer] for peer in sorted(host.neighbours & self._without_daemon.keys())
             ]
-            relays = [one for one in others if not one.neighbours.isdisjoint(self._live)]
-            return min(relays, key=lambda one: one.direct is None, default=host)
+            relays = [outage for outage in others if not outage.neighbours.isdisjoint(self._live)]
+            return min(relays, key=lambda outage: outage.direct is None, default=host)
         return host
 
     # Trees
@@ -337,15 +341,15 @@ class _Builder:
             return {}
         return {
             source: [child for child in tree.children if child[0] in recent]
-            for source, one in self._ids.items()
-            if (tree := self._before.trees.get(one)) is not None
+            for source, short_id in self._ids.items()
+            if (tree := self._before.trees.get(short_id)) is not None
         }
 
     def _fed(self, host: Outage) -> Iterable[PeerName]:
         me = self._view.me
         if host.name is None:
             ids = {**self._ids, me: self._before.self_id}  # its kernel knows our previous short id
-            return [source for source, one in ids.items() if one in host.fed]
+            return [source for source, short_id in ids.items() if short_id in host.fed]
         sources = self._broadcast_trees.sources_for_leaf(host.neighbours) - host.neighbours
         return sources | (host.neighbours & {me})
 

@@ -6,8 +6,8 @@ arrive, for each direction separately.
 
 import struct
 
-from tulle.datapath.carrier import TIMER_SLACK
 from tulle.datapath.tap_frame import ETHERNET_HEADER
+from tulle.datapath.transport import TIMER_SLACK
 
 FAST = 0.5
 SLOW = 10.0

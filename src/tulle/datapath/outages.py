@@ -57,16 +57,16 @@ class Outages:
             for child, _ in tree.children:
                 fed.setdefault(child, set()).add(source)
         self.known = {
-            one: Outage(
-                short_id=one,
+            short_id: Outage(
+                short_id=short_id,
                 name=None,
                 heard=now,
-                direct=tables.direct.get(one),
-                route=tables.routes.get(one),
-                tree=tables.trees.get(one),
-                fed=frozenset(fed.get(one, ())),
+                direct=tables.direct.get(short_id),
+                route=tables.routes.get(short_id),
+                tree=tables.trees.get(short_id),
+                fed=frozenset(fed.get(short_id, ())),
             )
-            for one in ids
+            for short_id in ids
         }
         self._given_up: set[PeerName] = set()
         """Hosts that were removed or are not expected back: others may still report them."""
@@ -114,14 +114,14 @@ class Outages:
     def forget(self, name: PeerName, ip: str | None) -> bool:
         """A user removed this host. ``ip``, its last address if known, identifies hosts without names."""
         self._give_up(name)
-        return self._remove([one for one, host in self.known.items() if _matches(host, name, ip)])
+        return self._remove([short_id for short_id, host in self.known.items() if _matches(host, name, ip)])
 
     def close_tunnels(self, allowed: Callable[[str], bool]) -> None:
         """Forget hosts that are reached unencrypted at other addresses than the ``allowed`` ones."""
         self._remove(
             [
-                one
-                for one, host in self.known.items()
+                short_id
+                for short_id, host in self.known.items()
                 if not all(hop is None or hop.may_pass(allowed) for hop in (host.direct, host.route))
             ]
         )
@@ -142,9 +142,15 @@ class Outages:
         Returns the direct hops to these hosts.
         """
         self._given_up -= reachable
-        over = [one for one, host in self.known.items() if _has_returned(host, owners.get(one), reachable)]
-        names = {one: self.known[one].name or owners[one] for one in over}
-        direct = {names[one]: hop for one in over if (hop := self.known[one].direct) is not None}
+        over = [
+            short_id
+            for short_id, host in self.known.items()
+            if _has_returned(host, owners.get(short_id), reachable)
+        ]
+        names = {short_id: self.known[short_id].name or owners[short_id] for short_id in over}
+        direct = {
+            names[short_id]: hop for short_id in over if (hop := self.known[short_id].direct) is not None
+        }
         self._remove(over)
         return direct
 
@@ -154,7 +160,9 @@ class Outages:
         The relays have new tables now, and with an old route through them frames might circle. Other hosts
         report those that are still reached.
         """
-        self._remove([one for one, host in self.known.items() if host.name is None and host.direct is None])
+        self._remove(
+            [short_id for short_id, host in self.known.items() if host.name is None and host.direct is None]
+        )
 
     def next_deadline(self) -> float:
         """When ``expire`` has something to do."""
@@ -165,7 +173,7 @@ class Outages:
             self._given_up.add(name)
 
     def _remove(self, short_ids: Iterable[ShortId]) -> bool:
-        removed = [self.known.pop(one) for one in short_ids]
+        removed = [self.known.pop(short_id) for short_id in short_ids]
         return bool(removed)
 
 

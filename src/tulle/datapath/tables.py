@@ -18,8 +18,8 @@ MAX_CHILDREN = 256
 """Limit of the kernel's tables, well above the default limit of 200 connections."""
 
 
-class CarrierKind(IntEnum):
-    """The carrier that transports a frame to its next hop; the values are those in the kernel's tables."""
+class TransportKind(IntEnum):
+    """The transport that transports a frame to its next hop; the values are those in the kernel's tables."""
 
     VXLAN = 1
     SLEEVE = 2
@@ -50,25 +50,25 @@ class Hop(msgspec.Struct, frozen=True):
 
     remote_ip: str
     local_ip: str
-    carrier: CarrierKind = CarrierKind.VXLAN
+    transport: TransportKind = TransportKind.VXLAN
     peer: ShortId | None = None
 
     @property
     def id(self) -> HopId:
         """Identifies this neighbour as the sender of frames."""
-        if self.carrier is CarrierKind.VXLAN:
+        if self.transport is TransportKind.VXLAN:
             return self.remote_ip
         assert self.peer is not None
         return self.peer
 
     def may_pass(self, allowed: Callable[[str], bool]) -> bool:
         """Whether frames are encrypted on this hop, or its address is one of the ``allowed`` ones."""
-        return self.carrier is not CarrierKind.VXLAN or allowed(self.remote_ip)
+        return self.transport is not TransportKind.VXLAN or allowed(self.remote_ip)
 
 
 def sleeve_hop(peer: ShortId) -> Hop:
     """The hop to a neighbour that is reached by the sleeve."""
-    return Hop("", "", CarrierKind.SLEEVE, peer)
+    return Hop("", "", TransportKind.SLEEVE, peer)
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +99,7 @@ class Tables:
     trees: Mapping[ShortId, Tree] = field(default_factory=dict)
 
     def same_neighbour(self, neighbour: HopId | None, other: HopId | None) -> bool:
-        """Whether these are the same neighbour, possibly by different carriers."""
+        """Whether these are the same neighbour, possibly by different transports."""
         if neighbour == other:
             return True
         address, peer = (neighbour, other) if isinstance(neighbour, str) else (other, neighbour)
@@ -126,10 +126,12 @@ class Tables:
                 if above is None:
                     continue
                 parent = above.remote_ip
-            children = tuple((peer, new) for peer, one in tree.children if (new := hop(one)) is not None)
+            children = tuple(
+                (peer, new) for peer, old_hop in tree.children if (new := hop(old_hop)) is not None
+            )
             trees[source] = replace(tree, parent=parent, children=children)
         direct, routes = (
-            {peer: new for peer, one in hops.items() if (new := hop(one)) is not None}
+            {peer: new for peer, old_hop in hops.items() if (new := hop(old_hop)) is not None}
             for hops in (self.direct, self.routes)
         )
         return Tables(self.self_id, direct, routes, trees)

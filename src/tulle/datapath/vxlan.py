@@ -1,4 +1,4 @@
-"""The kernel carrier: tests whether VXLAN frames get through.
+"""The kernel transport: tests whether VXLAN frames get through.
 
 Paths to Weave Net's peers are tested with its heartbeats. Paths to our own are tested with echoes that the
 kernel at the other end answers. This detects a lost path within two seconds, and does not depend on the other
@@ -12,23 +12,10 @@ from dataclasses import replace
 import msgspec
 
 from tulle.datapath import heartbeat
-from tulle.datapath.carrier import (
-    TIMER_SLACK,
-    Answered,
-    CarrierEvent,
-    CarrierState,
-    CarrierStatus,
-    Established,
-    Lost,
-    Neighbour,
-    SendControl,
-    SendFrame,
-    Silent,
-)
 from tulle.datapath.due_times import DueTimes
 from tulle.datapath.echo import OVERLOADED, SMALL, Echo, EchoMonitor, decode_answer
 from tulle.datapath.heartbeat import Heartbeats
-from tulle.datapath.tables import CarrierKind, ShortId, stand_in
+from tulle.datapath.tables import ShortId, TransportKind, stand_in
 from tulle.datapath.tap_frame import (
     ECHO_ETHERTYPE,
     ETHERNET_HEADER,
@@ -36,6 +23,19 @@ from tulle.datapath.tap_frame import (
     ControlFrame,
     Delivery,
     decode,
+)
+from tulle.datapath.transport import (
+    TIMER_SLACK,
+    Answered,
+    Established,
+    Lost,
+    Neighbour,
+    SendControl,
+    SendFrame,
+    Silent,
+    TransportEvent,
+    TransportState,
+    TransportStatus,
 )
 from tulle.errors import BadMessage
 from tulle.instant import Instant
@@ -86,14 +86,14 @@ class _Watch(msgspec.Struct):
     sequence: int = 0
 
 
-class VxlanCarrier:
-    """See ``carrier.Carrier``. ``mtu`` is the overlay's, ``port`` the UDP port of the tunnels.
+class VxlanTransport:
+    """See ``transport.Transport``. ``mtu`` is the overlay's, ``port`` the UDP port of the tunnels.
 
     That port is one above the mesh port. ``watch_uid`` is random, so answers to an earlier run are ignored.
     """
 
     name = "fastdp"
-    kind = CarrierKind.VXLAN
+    kind = TransportKind.VXLAN
 
     def __init__(self, self_id: ShortId | None, mtu: int, port: int, watch_uid: int) -> None:
         self._self_id = self_id
@@ -106,7 +106,7 @@ class VxlanCarrier:
         self._by_id: dict[ShortId, LinkId] = {}
         self._watch = _Watch()
         self._watch_uid = watch_uid
-        self._events: list[CarrierEvent] = []
+        self._events: list[TransportEvent] = []
 
     # Called by the node
 
@@ -126,7 +126,7 @@ class VxlanCarrier:
             self._forget_id(path)
 
     def short_id_changed(self, link: LinkId, short_id: ShortId | None, now: Instant) -> None:
-        """See ``Carrier``. The path is still the same, so its state is kept."""
+        """See ``Transport``. The path is still the same, so its state is kept."""
         path = self._paths.get(link)
         if path is None or path.neighbour.short_id == short_id:
             return
@@ -205,22 +205,24 @@ class VxlanCarrier:
     def next_deadline(self) -> float:
         return min(self._watch.next_probe, self._due_times.first())
 
-    def status(self, link: LinkId) -> CarrierStatus:
+    def status(self, link: LinkId) -> TransportStatus:
         """The status of a link. Raises KeyError if it is closed."""
         path = self._paths[link]
         reason = self._unusable_reason(path.neighbour)
         if reason:
-            state = CarrierState.UNUSABLE if self._permanent_reason(path.neighbour) else CarrierState.TRYING
-            return CarrierStatus(state, None, None, False, reason)
+            state = (
+                TransportState.UNUSABLE if self._permanent_reason(path.neighbour) else TransportState.TRYING
+            )
+            return TransportStatus(state, None, None, False, reason)
         if path.established:
             rtt, loss = path.echoes.rtt, path.echoes.loss
-            return CarrierStatus(CarrierState.ESTABLISHED, self._mtu, rtt, False, "", loss=loss)
-        state = CarrierState.LOST if path.was_established else CarrierState.TRYING
+            return TransportStatus(TransportState.ESTABLISHED, self._mtu, rtt, False, "", loss=loss)
+        state = TransportState.LOST if path.was_established else TransportState.TRYING
         if path.neighbour.translated and not path.was_established:
-            state = CarrierState.UNUSABLE
-        return CarrierStatus(state, None, path.echoes.rtt, False, self._reason(path))
+            state = TransportState.UNUSABLE
+        return TransportStatus(state, None, path.echoes.rtt, False, self._reason(path))
 
-    def collect(self) -> list[CarrierEvent]:
+    def collect(self) -> list[TransportEvent]:
         events, self._events = self._events, []
         return events
 
@@ -230,7 +232,7 @@ class VxlanCarrier:
         path = self._path_of(frame.src)
         if path is None or not heartbeat.is_valid(frame.payload, path.neighbour.conn_uid):
             return
-        if self._permanent_reason(path.neighbour):  # it belongs to another carrier
+        if self._permanent_reason(path.neighbour):  # it belongs to another transport
             return
         if path.heartbeats.hear(now):
             self._events.append(SendControl(path.link, ACKNOWLEDGE, b""))
@@ -248,7 +250,9 @@ class VxlanCarrier:
         path = self._path_of(frame.src)
         if path is None or echo.uid != path.neighbour.conn_uid:
             return
-        if frame.remote_ip == _sender(path.neighbour):  # it came neither over a relay nor by another carrier
+        if frame.remote_ip == _sender(
+            path.neighbour
+        ):  # it came neither over a relay nor by another transport
             path.echoes.answered(echo.sequence, now)
             self._review(path, now)
 
@@ -322,7 +326,7 @@ class VxlanCarrier:
             self._events.append(Lost(path.link, self._unusable_reason(path.neighbour) or no_answer))
 
     def _unusable_reason(self, neighbour: Neighbour) -> str:
-        """Why this carrier cannot be used with a neighbour now; "" if it can."""
+        """Why this transport cannot be used with a neighbour now; "" if it can."""
         if reason := self._permanent_reason(neighbour):
             return reason
         if neighbour.short_id is None:
@@ -330,7 +334,7 @@ class VxlanCarrier:
         return "" if self._self_id is not None else "we have no short id yet"
 
     def _permanent_reason(self, neighbour: Neighbour) -> str:
-        """Why this carrier can never be used with a neighbour; "" if it may be."""
+        """Why this transport can never be used with a neighbour; "" if it may be."""
         if neighbour.secret:
             return "frames to this peer must be encrypted, and the kernel path cannot (see --trusted-subnets)"
         if "%" in neighbour.remote_ip:

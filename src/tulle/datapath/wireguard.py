@@ -1,4 +1,4 @@
-"""The encrypted kernel carrier: tests whether VXLAN frames get through WireGuard.
+"""The encrypted kernel transport: tests whether VXLAN frames get through WireGuard.
 
 Inside WireGuard, each host has one address, which is computed from its public key. WireGuard accepts packets
 from this address only from the owner of the key. So other modules treat such a neighbour like any other that
@@ -15,11 +15,11 @@ from ipaddress import IPv4Address, IPv4Network
 
 import msgspec
 
-from tulle.datapath.carrier import CarrierState, CarrierStatus, Neighbour
 from tulle.datapath.due_times import DueTimes
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.datapath.tables import Hop, ShortId
-from tulle.datapath.vxlan import OVERHEAD, VxlanCarrier
+from tulle.datapath.transport import Neighbour, TransportState, TransportStatus
+from tulle.datapath.vxlan import OVERHEAD, VxlanTransport
 from tulle.instant import Instant
 from tulle.mesh.mesh_events import LinkId
 from tulle.mesh.peername import PeerName
@@ -77,8 +77,9 @@ class _Known(msgspec.Struct):
     attempt: int = 0
 
 
-class WireguardCarrier(VxlanCarrier):
-    """See ``carrier.Carrier``. ``identify`` returns a peer's public key, or the reason why it has none."""
+class WireguardTransport(VxlanTransport):
+    """See ``transport.Transport``. ``identify`` returns a peer's public key, or the reason why it has
+    none."""
 
     name = "wireguard"
 
@@ -123,7 +124,7 @@ class WireguardCarrier(VxlanCarrier):
         super().short_id_changed(link, short_id, now)
 
     def tick(self, now: Instant) -> None:
-        """See ``VxlanCarrier``. Paths that do not work cause ticks often enough for renewals."""
+        """See ``VxlanTransport``. Paths that do not work cause ticks often enough for renewals."""
         super().tick(now)
         for link in self._renewals.take(now.mono):
             self._renewals.plan(link, now.mono + RENEWAL)
@@ -190,13 +191,13 @@ class WireguardCarrier(VxlanCarrier):
         return peers
 
     def needed_path_mtu(self, link: LinkId) -> int | None:
-        """None: this carrier works with any MTU, as WireGuard's packets may be fragmented."""
+        """None: this transport works with any MTU, as WireGuard's packets may be fragmented."""
         return None
 
-    def status(self, link: LinkId) -> CarrierStatus:
-        """See ``VxlanCarrier``. Over IPv6, the MTU is that of packets which are not fragmented."""
+    def status(self, link: LinkId) -> TransportStatus:
+        """See ``VxlanTransport``. Over IPv6, the MTU is that of packets which are not fragmented."""
         status = super().status(link)
-        works = status.state is CarrierState.ESTABLISHED
+        works = status.state is TransportState.ESTABLISHED
         mtu = status.mtu
         if works and ":" in self._known[link].neighbour.remote_ip:
             mtu = min(self._mtu, (_USUAL_MTU - _OVERHEAD_6) // _BLOCK * _BLOCK - OVERHEAD)

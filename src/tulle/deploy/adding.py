@@ -46,12 +46,12 @@ class Network:
         report = self._client.get_json("report")
         owners = (report["IPAM"] or {}).get("Entries", ())
         hosts = [*report["Router"]["Peers"], *report["Members"]]
-        return name in {*(one["Peer"] for one in owners), *(one["Name"] for one in hosts)}
+        return name in {*(owner["Peer"] for owner in owners), *(host["Name"] for host in hosts)}
 
     def reaches(self, name: str) -> bool:
         """Whether a host is connected."""
         router = self._client.get_json("report")["Router"]
-        return name == router["Name"] or any(one["Dest"] == name for one in router["UnicastRoutes"])
+        return name == router["Name"] or any(route["Dest"] == name for route in router["UnicastRoutes"])
 
     def wait_for(self, name: str) -> bool:
         """Wait until a host is connected. Returns False after PATIENCE seconds."""
@@ -81,7 +81,11 @@ class Network:
         """The settings with which a new host joins; None removes one. ``caller``: see Survey."""
         answer = self._client.post("invite", body={"hours": 1, "or_open": True})
         own = self.address(caller)
-        peers = [own, *(one for one in answer["peers"] if _may_reach(own, one))] if own else answer["peers"]
+        peers = (
+            [own, *(target for target in answer["peers"] if _may_reach(own, target))]
+            if own
+            else answer["peers"]
+        )
         return {
             "TULLE_PEERS": " ".join(dict.fromkeys(peers)),  # that the new host can reach
             "TULLE_INVITATION": answer["invitation"] or None,
@@ -91,9 +95,9 @@ class Network:
         }
 
 
-def _may_reach(one: str, other: str) -> bool:
+def _may_reach(target: str, other: str) -> bool:
     """Whether a host that reaches one address may reach the other: it may have only IPv4, or only IPv6."""
-    first, second = parse_target(one), parse_target(other)
+    first, second = parse_target(target), parse_target(other)
     return not second.is_literal or is_ipv6(first.host) == is_ipv6(second.host)
 
 

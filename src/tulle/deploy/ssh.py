@@ -161,7 +161,7 @@ class SshShell(Shell):
         # What the user's configuration may have for interactive use would disturb.
         options = ["ClearAllForwardings=yes", "RemoteCommand=none", f"ConnectTimeout={CONNECTING}"]
         options += ["ServerAliveInterval=15", "ServerAliveCountMax=3"]
-        return ["ssh", "-T", f"-S{self._control}", *(f"-o{one}" for one in options)]
+        return ["ssh", "-T", f"-S{self._control}", *(f"-o{option}" for option in options)]
 
     def _failure(self, done: "subprocess.CompletedProcess[bytes]", started: bool) -> Failed:
         failed = super()._failure(done, started)

@@ -24,7 +24,7 @@ Work = Callable[[], Awaitable[float | None] | float | None]
 class Check:
     """Calls ``work`` after requests, ``every`` so many seconds, when it asks for that, and after errors.
 
-    All requests during a call lead to one more call. A requested call waits ``settle`` seconds for further
+    All requests during a call lead to one more call. A requested call waits ``debounce`` seconds for further
     changes, and comes at least ``pace`` seconds after the last one. After errors, the pause doubles from
     ``SOON`` up to ``longest``.
 
@@ -37,13 +37,13 @@ class Check:
         work: Work,
         every: float | None = None,
         *,
-        settle: float = 0.0,
+        debounce: float = 0.0,
         pace: float = 0.0,
         longest: float = SOON,
         expected: tuple[type[Exception], ...] = (),
     ) -> None:
         self._what, self._work, self._expected = what, work, expected
-        self._every, self._settle, self._pace, self._longest = every, settle, pace, longest
+        self._every, self._debounce, self._pace, self._longest = every, debounce, pace, longest
         self._due = asyncio.Event()
         self._requested = False
         self.was_requested = False
@@ -94,7 +94,7 @@ class Check:
             if timer is not None:
                 timer.cancel()
         if self._requested:
-            await asyncio.sleep(max(self._settle, now + self._pace - loop.time()))
+            await asyncio.sleep(max(self._debounce, now + self._pace - loop.time()))
 
     def _log(self, error: Exception) -> None:
         if isinstance(error, self._expected):

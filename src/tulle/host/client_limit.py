@@ -90,7 +90,7 @@ class ClientLimit:
         sizes = Counter(self._owners.values())
         most = max(sizes.values(), default=0)
         busy = self._busy if sizes[owner] + 1 < most else {}
-        return next((one for one in (*self._idle, *busy) if sizes[self._owners[one]] == most), None)
+        return next((key for key in (*self._idle, *busy) if sizes[self._owners[key]] == most), None)
 
     def busy(self, client: Hashable) -> None:
         """A request of this client has started, so it is not dropped."""

@@ -41,7 +41,7 @@ async def missing() -> list[MissingFeature]:
 async def require() -> list[MissingFeature]:
     """Raise UserError if a needed feature is missing. Returns the other missing ones."""
     found = await missing()
-    needed = [str(one) for one in found if one.needed]
+    needed = [str(missing_feature) for missing_feature in found if missing_feature.needed]
     if needed:
         raise UserError(f"this machine cannot run the daemon: {'; '.join(needed)}", 503)
     return found

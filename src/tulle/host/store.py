@@ -107,7 +107,7 @@ class Store:
         """
         wanted = [(change.kind, change.key, change.value) for change in changes]
         with self._thread_lock:
-            writes = [one for one in wanted if self._known.get(one[:2]) != one[2]]
+            writes = [change for change in wanted if self._known.get(change[:2]) != change[2]]
             if not writes:
                 return
             self._restore_files()

@@ -20,12 +20,12 @@ def origins(statements: Statements, seniority: Seniority) -> dict[bytes, Origin]
     """Who admitted each host first. Hosts that meet admit each other, but only the senior one counts here."""
     found: dict[bytes, Origin] = {}
     admissions = contents(statements, ADMISSION, Admission)
-    known = {one.slot for one, _ in admissions}
-    for one, admission in admissions:
-        by = admission.inviter if admission.inviter in known else one.signer
-        if seniority.rank(by) < seniority.rank(one.slot):
+    known = {signed.slot for signed, _ in admissions}
+    for statement, admission in admissions:
+        by = admission.inviter if admission.inviter in known else statement.signer
+        if seniority.rank(by) < seniority.rank(statement.slot):
             origin = Origin(by, admission.at, bool(admission.invitation))
-            first = found.setdefault(one.slot, origin)
+            first = found.setdefault(statement.slot, origin)
             if (origin.at, origin.by) < (first.at, first.by):
-                found[one.slot] = origin
+                found[statement.slot] = origin
     return found

@@ -244,7 +244,7 @@ class MembersChannel:
             if statement.kind == ADMISSION and statement.signer in self.view.present:
                 self._store.receive([statement])
         if sender not in self.view.present:
-            revocations = [one for one in said if one.kind == REVOCATION]
+            revocations = [statement for statement in said if statement.kind == REVOCATION]
             members = self._store.members_with(revocations)
             if sender in members and (self.own.public in members or self._asks_to_join):
                 self._store.receive(revocations)
@@ -252,13 +252,21 @@ class MembersChannel:
     def revocation(self, key: bytes) -> bytes:
         """The revocation of the host with this key, for that host itself; b"" if there is none."""
         by = self.view.sets.revoked.get(key)
-        found = [one for one in self._store.of(REVOCATION) if (one.signer, one.slot) == (by, key)]
+        found = [
+            statement
+            for statement in self._store.of(REVOCATION)
+            if (statement.signer, statement.slot) == (by, key)
+        ]
         return encode(found)[0] if found else b""
 
     def receive_refusal(self, revocation: bytes) -> None:
         """Store the ``revocation`` of this host; may be empty. Raises BadMessage."""
         said = decode(revocation) if revocation else []
-        self._store.receive(one for one in said if (one.kind, one.slot) == (REVOCATION, self.own.public))
+        self._store.receive(
+            statement
+            for statement in said
+            if (statement.kind, statement.slot) == (REVOCATION, self.own.public)
+        )
 
     # -- what hosts publish ----------------------------------------------------------------------------------
 
@@ -347,7 +355,7 @@ class MembersChannel:
 
     def _remove(self, key: bytes) -> None:
         store = self._store
-        said = [one.version for one in store.of(HOST) if one.signer == key]
+        said = [statement.version for statement in store.of(HOST) if statement.signer == key]
         number = times_removed(store.statements, self.view.sets.members, key) + 1
         removal = Removal(max(said, default=0), min(number, MAX_REMOVALS))
         store.make_statement(REMOVAL, key, write(removal))
@@ -380,7 +388,7 @@ class MembersChannel:
     def next_deadline(self) -> float:
         """When to call ``tick`` next, by the monotonic clock."""
         others = (self._passwords, self._invitations, self._learning)
-        return min(self._host_due(), *(one.next_deadline() for one in others))
+        return min(self._host_due(), *(part.next_deadline() for part in others))
 
     def collect(self, now: Instant) -> list[Event]:
         """The events since the last call."""
@@ -410,7 +418,7 @@ class MembersChannel:
         self._store.now = now
         fresh = self._store.receive(said)
         if broadcast:
-            made = {one.place for one in said if one.kind == INVITATION}
+            made = {statement.place for statement in said if statement.kind == INVITATION}
             self._invitations.just_made |= made & fresh
         if Slot(HOST, self.own.public, b"") in fresh:
             self._interval = min(2 * self._interval, MAX_INTERVAL)
@@ -436,7 +444,11 @@ class MembersChannel:
     def _answer(self) -> str:
         """What to do if only hosts that joined later have locked this one out; "" otherwise."""
         own, rank = self.own.public, self._store.seniority.rank
-        by = [one.by for one, counted in self.view.sets.in_force.items() if mark(own) not in counted]
+        by = [
+            revocation.by
+            for revocation, counted in self.view.sets.in_force.items()
+            if mark(own) not in counted
+        ]
         first = min(by, key=rank, default=own)
         if rank(first) <= rank(own):
             return ""
@@ -447,9 +459,11 @@ class MembersChannel:
 
     def _was_admitted_with(self, invitation: bytes) -> bool:
         admissions = (
-            read(one, Admission) for one in self._store.of(ADMISSION) if one.slot == self.own.public
+            read(statement, Admission)
+            for statement in self._store.of(ADMISSION)
+            if statement.slot == self.own.public
         )
-        return any(one is not None and one.invitation == invitation for one in admissions)
+        return any(admission is not None and admission.invitation == invitation for admission in admissions)
 
     def _host(self) -> Host:
         """The description of this host."""

@@ -15,15 +15,15 @@ def forgettable(statements: Statements, gone: Iterable[bytes]) -> list[bytes]:
 
     A host that has said something else, such as the password in force, is not forgotten.
     """
-    removed = {one.slot for one, found in contents(statements, REMOVAL, Removal) if found.number}
+    removed = {signed.slot for signed, found in contents(statements, REMOVAL, Removal) if found.number}
     candidates = removed.intersection(gone)
     if not candidates:
         return []
-    candidates -= {one.signer for one in statements.all if one.kind not in (HOST, ADMISSION, INVITATION)}
+    candidates -= {slot.signer for slot in statements.all if slot.kind not in (HOST, ADMISSION, INVITATION)}
     partners: dict[bytes, set[bytes]] = {host: set() for host in candidates}
-    for one in statements.of(ADMISSION):
-        if one.slot in candidates:
-            partners[one.slot].add(one.signer)
-        if one.signer in candidates:
-            partners[one.signer].add(one.slot)
+    for statement in statements.of(ADMISSION):
+        if statement.slot in candidates:
+            partners[statement.slot].add(statement.signer)
+        if statement.signer in candidates:
+            partners[statement.signer].add(statement.slot)
     return [host for host, others in partners.items() if len(others) <= 1]

@@ -65,11 +65,11 @@ class MemberSets(NamedTuple):
     @property
     def knew(self) -> bytes:
         """What a statement says that was made with this knowledge."""
-        return b"".join(sorted(one.id for one in self.in_force))
+        return b"".join(sorted(revocation.id for revocation in self.in_force))
 
     def is_informed(self, knew: Set[bytes]) -> bool:
         """Whether the author of a statement knew of all valid revocations."""
-        return all(one.id in knew or mark(one.key) in knew for one in self.in_force)
+        return all(revocation.id in knew or mark(revocation.key) in knew for revocation in self.in_force)
 
 
 class KnownHost(msgspec.Struct, frozen=True):
@@ -111,7 +111,11 @@ class View(msgspec.Struct, frozen=True):
 
 def contents(statements: Statements, kind: int, content: type[T]) -> list[tuple[Statement, T]]:
     """The statements of a kind with their decoded contents, without invalid ones."""
-    return [(one, found) for one in statements.of(kind) if (found := read(one, content)) is not None]
+    return [
+        (statement, found)
+        for statement in statements.of(kind)
+        if (found := read(statement, content)) is not None
+    ]
 
 
 def compute_members(
@@ -122,14 +126,17 @@ def compute_members(
     ``without``: revocations to ignore.
     """
     admissions = contents(statements, ADMISSION, Admission)
-    admitted = [Admitted(one.signer, one.slot, known_revocations(found)) for one, found in admissions]
+    admitted = [
+        Admitted(statement.signer, statement.slot, known_revocations(found))
+        for statement, found in admissions
+    ]
     known = reachable(own, admitted)
     authors = known | {seniority.owner}
     ignored = set(without)
     revocations = [
         made
-        for one, found in contents(statements, REVOCATION, Revocation)
-        if (made := revocation_of(one, found)).by in authors
+        for statement, found in contents(statements, REVOCATION, Revocation)
+        if (made := revocation_of(statement, found)).by in authors
         and made.key in known
         and made.key != made.by
         and made not in ignored
@@ -137,14 +144,18 @@ def compute_members(
     revocations = considered(revocations, seniority.rank)
     valid = valid_revocations(revocations, admitted, seniority.rank, seniority.owner)
     confirmed = confirmed_revocations(revocations, valid)
-    revoked = {one.key: one.by for one in (*confirmed, *reversed(valid))}
+    revoked = {revocation.key: revocation.by for revocation in (*confirmed, *reversed(valid))}
     rest = known - revoked.keys()
     members = {key for key in rest if all(mark(key) in counted for counted in valid.values())}
     return MemberSets(
         known=frozenset(known),
         members=frozenset(members),
         revoked=revoked,
-        overruled={one.key: one.by for one in revocations if one not in valid and one.key in members},
+        overruled={
+            revocation.key: revocation.by
+            for revocation in revocations
+            if revocation not in valid and revocation.key in members
+        },
         in_force=valid,
         confirmed=frozenset(confirmed),
     )
@@ -153,11 +164,13 @@ def compute_members(
 def compute_view(sets: MemberSets, statements: Statements, seniority: Seniority) -> View:
     """Compute the view."""
     spoken = contents(statements, HOST, Host)
-    descriptions = {one.signer: host for one, host in spoken}
+    descriptions = {statement.signer: host for statement, host in spoken}
     admissions = contents(statements, ADMISSION, Admission)
     revocations = contents(statements, REVOCATION, Revocation)
-    hosts = {one.slot: KnownHost(PeerName(found.name), "") for one, found in admissions}
-    hosts |= {one.slot: KnownHost(PeerName(found.name), found.nickname) for one, found in revocations}
+    hosts = {statement.slot: KnownHost(PeerName(found.name), "") for statement, found in admissions}
+    hosts |= {
+        statement.slot: KnownHost(PeerName(found.name), found.nickname) for statement, found in revocations
+    }
     hosts |= {key: KnownHost(PeerName(host.name), host.nickname) for key, host in descriptions.items()}
     password = _password_in_force(statements, sets)
     present = sets.members - _gone(statements, sets.members, admissions, spoken)
@@ -196,9 +209,13 @@ def reachable(start: bytes, admissions: Iterable[Admitted], without: bytes = b""
 def times_removed(statements: Statements, members: Set[bytes], key: bytes) -> int:
     """How often this host has left or was removed."""
     removals = contents(statements, REMOVAL, Removal)
-    numbers = [one.number or 1 for said, one in removals if said.slot == key and said.signer in members]
+    numbers = [
+        removal.number or 1 for said, removal in removals if said.slot == key and said.signer in members
+    ]
     admissions = contents(statements, ADMISSION, Admission)
-    numbers += [one.removals for said, one in admissions if said.slot == key and said.signer in members]
+    numbers += [
+        admission.removals for said, admission in admissions if said.slot == key and said.signer in members
+    ]
     return max(numbers, default=0)
 
 
@@ -209,27 +226,27 @@ def _gone(
     spoken: Sequence[tuple[Statement, Host]],
 ) -> set[bytes]:
     """The hosts that have left or were removed, and were not admitted again."""
-    spoke = {one.signer: one.version for one, _ in spoken}
+    spoke = {signed.signer: signed.version for signed, _ in spoken}
     again: dict[bytes, int] = {}
-    for one, found in admissions:
-        if one.signer in members:
-            again[one.slot] = max(again.get(one.slot, 0), found.removals)
+    for statement, found in admissions:
+        if statement.signer in members:
+            again[statement.slot] = max(again.get(statement.slot, 0), found.removals)
     removed = {
-        one.slot
-        for one, removal in contents(statements, REMOVAL, Removal)
-        if one.signer in members
-        and (removal.number or 1) > again.get(one.slot, 0)
-        and (removal.number or removal.version >= spoke.get(one.slot, 0))
+        signed.slot
+        for signed, removal in contents(statements, REMOVAL, Removal)
+        if signed.signer in members
+        and (removal.number or 1) > again.get(signed.slot, 0)
+        and (removal.number or removal.version >= spoke.get(signed.slot, 0))
     }
-    return removed | {one.signer for one, host in spoken if host.gone}
+    return removed | {signed.signer for signed, host in spoken if host.gone}
 
 
 def _password_in_force(statements: Statements, sets: MemberSets) -> tuple[int, Password] | None:
     """The latest password of a member that no revoked host can read."""
     fit = [
-        (one.version, content)
-        for one, content in contents(statements, PASSWORD, Password)
-        if one.signer in sets.members and sets.is_informed(known_revocations(content))
+        (statement.version, content)
+        for statement, content in contents(statements, PASSWORD, Password)
+        if statement.signer in sets.members and sets.is_informed(known_revocations(content))
     ]
     return max(fit, key=lambda found: (found[0], found[1].ident), default=None)
 

@@ -39,7 +39,11 @@ class OpenInvitations:
         """Create an invitation for one host. ``name`` is that of this host."""
         store = self._store
         invitation = Invitation(name, store.own.public, store.rng.randbytes(SECRET_SIZE))
-        own = {one.slot: offer for one, offer in self._offers() if one.signer == store.own.public}
+        own = {
+            statement.slot: offer
+            for statement, offer in self._offers()
+            if statement.signer == store.own.public
+        }
         slots = [bytes([number]) for number in range(MAX_NUMBER)]
         slot = min(slots, key=lambda slot: self._ends.get(own[slot].public, 0.0) if slot in own else 0.0)
         sets, end = store.view.sets, int(now.wall) + seconds
@@ -63,7 +67,7 @@ class OpenInvitations:
     def update(self, now: Instant) -> None:
         """Start the time of new invitations, and remove those without a statement."""
         self._now = now.mono
-        offers = {offer.public: (one.place, offer) for one, offer in self._offers()}
+        offers = {offer.public: (statement.place, offer) for statement, offer in self._offers()}
         for public in self._received_at.keys() - offers.keys():
             del self._received_at[public]
             self._store.events.append(received_record(public, None))
@@ -88,9 +92,17 @@ class OpenInvitations:
         return min((end for end in self._ends.values() if end > self._now), default=math.inf)
 
     def _offers(self) -> list[tuple[Statement, Offer]]:
-        return [(one, offer) for one in self._store.of(INVITATION) if (offer := read(one, Offer)) is not None]
+        return [
+            (statement, offer)
+            for statement in self._store.of(INVITATION)
+            if (offer := read(statement, Offer)) is not None
+        ]
 
     def _was_used(self, invitation: bytes, key: bytes) -> bool:
         """Whether another host than the one with this key has used the invitation."""
-        admissions = ((one, read(one, Admission)) for one in self._store.of(ADMISSION) if one.slot != key)
+        admissions = (
+            (statement, read(statement, Admission))
+            for statement in self._store.of(ADMISSION)
+            if statement.slot != key
+        )
         return any(found is not None and found.invitation == invitation for _, found in admissions)

@@ -50,9 +50,15 @@ def _counted(
     size = 0
     while size < len(found) + len(names):
         size = len(found) + len(names)
-        names |= {one.id for one in revocations if mark(one.by) in found and not names.isdisjoint(one.knew)}
+        names |= {
+            revocation.id
+            for revocation in revocations
+            if mark(revocation.by) in found and not names.isdisjoint(revocation.knew)
+        }
         found |= {
-            mark(one.key) for one in admissions if mark(one.by) in found and not names.isdisjoint(one.knew)
+            mark(admission.key)
+            for admission in admissions
+            if mark(admission.by) in found and not names.isdisjoint(admission.knew)
         } - {victim}
     return frozenset(found)
 
@@ -62,8 +68,8 @@ def considered(made: Iterable[Revoked], rank: Callable[[bytes], Any]) -> list[Re
 
     So a stolen host with thousands of keys cannot keep the others busy, or leave them no room.
     """
-    ordered = sorted(made, key=lambda one: (rank(one.by), rank(one.key)))
-    by_host = (islice(theirs, MAX_EACH) for _, theirs in groupby(ordered, lambda one: one.by))
+    ordered = sorted(made, key=lambda revocation: (rank(revocation.by), rank(revocation.key)))
+    by_host = (islice(theirs, MAX_EACH) for _, theirs in groupby(ordered, lambda revocation: revocation.by))
     return list(islice(chain.from_iterable(by_host), MAX_TOGETHER))
 
 
@@ -74,18 +80,20 @@ def valid_revocations(
 
     ``rank``: the lower, the more senior. The ``owner`` key always counts.
     """
-    left = sorted(made, key=lambda one: (rank(one.by), one.key))
-    informed = [one for one in admissions if one.knew]
-    counts = {one: _counted(one, left, informed, owner) for one in left}
-    authors = {one.by for one in left}
-    strangers = {one: {by for by in authors if mark(by) not in counts[one]} for one in left}
+    left = sorted(made, key=lambda revocation: (rank(revocation.by), revocation.key))
+    informed = [admission for admission in admissions if admission.knew]
+    counts = {revocation: _counted(revocation, left, informed, owner) for revocation in left}
+    authors = {revocation.by for revocation in left}
+    strangers = {
+        revocation: {by for by in authors if mark(by) not in counts[revocation]} for revocation in left
+    }
     valid: dict[Revoked, Marks] = {}
     while left:
-        questioned = set[bytes]().union(*(strangers[one] for one in left))
-        sure = [one for one in left if one.by not in questioned] or left[:1]
-        valid |= {one: counts[one] for one in sure}
-        void = set[bytes]().union(*(strangers[one] for one in sure))
-        left = [one for one in left if one not in valid and one.by not in void]
+        questioned = set[bytes]().union(*(strangers[revocation] for revocation in left))
+        sure = [revocation for revocation in left if revocation.by not in questioned] or left[:1]
+        valid |= {revocation: counts[revocation] for revocation in sure}
+        void = set[bytes]().union(*(strangers[revocation] for revocation in sure))
+        left = [revocation for revocation in left if revocation not in valid and revocation.by not in void]
     return valid
 
 
@@ -94,12 +102,14 @@ def confirmed_revocations(made: Iterable[Revoked], valid: Mapping[Revoked, Marks
 
     Only the victim counts: the author can change the rest later.
     """
-    void = {one.id: one for one in made if one not in valid}
+    void = {invalid.id: invalid for invalid in made if invalid not in valid}
     found: set[bytes] = set()
-    for one in valid if void else ():
-        named = {name for name in one.knew & void.keys() if mark(void[name].by) not in valid[one]}
+    for revocation in valid if void else ():
+        named = {
+            name for name in revocation.knew & void.keys() if mark(void[name].by) not in valid[revocation]
+        }
         for later in valid if named else ():
-            if one.id in later.knew:
+            if revocation.id in later.knew:
                 named &= later.knew
         found |= named
     return [void[name] for name in sorted(found)]

@@ -33,30 +33,36 @@ class Revoking:
         self._store, self._key, self._owner, self._since = store, key, owner, since
         joined, rank = store.seniority.joined, store.seniority.rank
 
-        def is_undone(one: Revoked, counted: Marks) -> bool:
-            is_theirs = one.by == key and since is not None and joined(one.id) >= since
-            outranked = owner is not None or rank(own) < rank(one.by)
+        def is_undone(revocation: Revoked, counted: Marks) -> bool:
+            is_theirs = revocation.by == key and since is not None and joined(revocation.id) >= since
+            outranked = owner is not None or rank(own) < rank(revocation.by)
             return is_theirs or (outranked and mark(own) not in counted)
 
         everybody = store.sets.confirmed.union(store.sets.in_force)
         authors = {own, owner.public if owner is not None else own}
-        replaced = {one for one in everybody if one.key == key and one.by in authors}
+        replaced = {
+            revocation for revocation in everybody if revocation.key == key and revocation.by in authors
+        }
         undone = replaced if since is not None else set()
         self._sets = compute_members(own, store.statements, store.seniority, without=undone)
         counted = frozenset((mark(own),))
         while more := {
-            one
-            for one in self._sets.confirmed.union(self._sets.in_force)
-            if is_undone(one, self._sets.in_force.get(one, counted))
+            revocation
+            for revocation in self._sets.confirmed.union(self._sets.in_force)
+            if is_undone(revocation, self._sets.in_force.get(revocation, counted))
         }:
             undone |= more  # without these, others may be valid that were void
             self._sets = compute_members(own, store.statements, store.seniority, without=undone)
-        self._confirmed = {one.id for one in self._sets.confirmed.union(self._sets.in_force)}
+        self._confirmed = {revocation.id for revocation in self._sets.confirmed.union(self._sets.in_force)}
         self._rebels = {
-            one.by for one in undone if mark(own) not in store.sets.in_force.get(one, {mark(own)})
+            revocation.by
+            for revocation in undone
+            if mark(own) not in store.sets.in_force.get(revocation, {mark(own)})
         }
         recent = store.now.wall - DAY if since is None else since
-        removals = {one.place for one in store.of(REMOVAL) if one.signer == key != one.slot}
+        removals = {
+            statement.place for statement in store.of(REMOVAL) if statement.signer == key != statement.slot
+        }
         removals = {place for place in removals if joined(action_id(place)) >= recent}
         removed = {place.slot for place in removals}
         if own in removed:
@@ -64,21 +70,27 @@ class Revoking:
         view = compute_view(self._sets, store.statements.without(removals), store.seniority)
         self._present = view.present - {
             key,
-            *(one for one in removed & view.present if self._has_new_key(one)),
+            *(removed_key for removed_key in removed & view.present if self._has_new_key(removed_key)),
         }
         admitted = [
-            Admitted(found.inviter or one.signer, one.slot, frozenset())
-            for one, found in contents(store.statements, ADMISSION, Admission)
+            Admitted(found.inviter or statement.signer, statement.slot, frozenset())
+            for statement, found in contents(store.statements, ADMISSION, Admission)
         ]
         self.guests = self._present - reachable(own, admitted, without=key)
         """Hosts that joined by the word of this one alone."""
-        older = {one.by for one in admitted if one.key == own and rank(one.by) < rank(own)}
+        older = {
+            admission.by for admission in admitted if admission.key == own and rank(admission.by) < rank(own)
+        }
         doubtful = math.inf if since is None and older == {key} else recent
         self.excluded = {guest for guest in self.guests if joined(guest) >= doubtful}
         """Those of them that joined so late. They must be admitted again."""
         self.restored = self._present - self.excluded - store.view.present
         """Hosts that are members again, because this one had revoked or removed them."""
-        self.kept_out = {one.key for one in self._sets.confirmed.union(self._sets.in_force) if one.by == key}
+        self.kept_out = {
+            revocation.key
+            for revocation in self._sets.confirmed.union(self._sets.in_force)
+            if revocation.by == key
+        }
         """Hosts that this one has revoked, and that stay so."""
 
     def _has_new_key(self, removed: bytes) -> bool:
@@ -100,7 +112,9 @@ class Revoking:
         changes_more = self._since is not None and (self.restored or self.excluded & store.view.present)
         if is_done and not changes_more and (owner is None or by == owner.public):
             raise UserError(f"{store.label(key)} is revoked already", 409)
-        earlier = {one.slot for one in store.of(REVOCATION) if one.signer == store.own.public}
+        earlier = {
+            statement.slot for statement in store.of(REVOCATION) if statement.signer == store.own.public
+        }
         if len(earlier - {key}) >= MAX_EACH:
             raise UserError(
                 f"this host has revoked {MAX_EACH} hosts, and no more are possible: use another", 409

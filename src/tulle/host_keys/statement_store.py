@@ -129,7 +129,11 @@ class StatementStore:
 
     def members_with(self, revocations: Iterable[Statement]) -> Set[bytes]:
         """The members if these revocations are stored, too."""
-        news = [one for one in revocations if self._statements.is_newer(one) and one.is_genuine()]
+        news = [
+            statement
+            for statement in revocations
+            if self._statements.is_newer(statement) and statement.is_genuine()
+        ]
         if not news:
             return self.sets.members
         together = Statements()
@@ -198,12 +202,14 @@ class StatementStore:
             if self._is_old_password(statement):
                 self._drop(statement.place)
         gone = self.sets.members - self.view.present
-        removals = [one for one in self.of(REMOVAL) if one.slot in gone]
-        ends = {one.slot: self.seniority.joined(action_id(one.place)) + DAY for one in removals}
+        removals = [statement for statement in self.of(REMOVAL) if statement.slot in gone]
+        ends = {
+            statement.slot: self.seniority.joined(action_id(statement.place)) + DAY for statement in removals
+        }
         doubtful = {host for host, end in ends.items() if end > self.now.wall}
         self.clean_at = min((ends[host] for host in doubtful), default=math.inf)
         for host in forgettable(self._statements, gone - doubtful):
-            for place in [one for one in self._statements.all if _is_about(one, host)]:
+            for place in [slot for slot in self._statements.all if _is_about(slot, host)]:
                 self._drop(place)
 
     def learn(self) -> None:

@@ -42,7 +42,7 @@ class Allocations:
         """Remove one or all (None) addresses of a holder. Returns the removed ones."""
         held = self._by_ident.get(ident, {})
         gone = [int(address)] if address is not None else list(held)
-        dropped = [held.pop(one) for one in gone if one in held]
+        dropped = [held.pop(released) for released in gone if released in held]
         for interface in dropped:
             del self._by_address[int(interface)]
         if not held:

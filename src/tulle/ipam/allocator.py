@@ -143,7 +143,7 @@ class Allocator:
     def set_isolated(self, subnets: Iterable[IPv4Network]) -> None:
         """Allocate the addresses of these subnets only to those who ask for one of them."""
         whole = self.config.allocation_range
-        self._owned.isolated = sorted(network_range(one) for one in subnets if one.subnet_of(whole))
+        self._owned.isolated = sorted(network_range(subnet) for subnet in subnets if subnet.subnet_of(whole))
 
     def has_free(self, subnet: IPv4Network) -> bool:
         """Whether an address of the subnet can be allocated without another peer."""
@@ -348,8 +348,8 @@ class Allocator:
         return IpamStatus(
             entries=tuple(entries(self._owned, self._directory)),
             paxos=paxos,
-            pending_allocates=tuple(one for one in waiting if isinstance(one, Allocate)),
-            pending_claims=tuple(one for one in waiting if isinstance(one, Claim)),
+            pending_allocates=tuple(request for request in waiting if isinstance(request, Allocate)),
+            pending_claims=tuple(request for request in waiting if isinstance(request, Claim)),
             conflicts=tuple(conflicts(self._owned, self._directory, self._reclaimer)),
             leaving=self.leaving,
         )

@@ -86,9 +86,9 @@ class Directory:
         if self._started_at is None:
             self._started_at = mono
         started, peers = self._started_at, list(away)
-        if any(mono - self._away_since.get(one, started) < ABSENCE or self.answers(one) for one in peers):
+        if any(mono - self._away_since.get(peer, started) < ABSENCE or self.answers(peer) for peer in peers):
             return ""
-        commands = " and ".join(f"`tulle rmpeer --force {format_name(one)}`" for one in peers)
+        commands = " and ".join(f"`tulle rmpeer --force {format_name(peer)}`" for peer in peers)
         subject = "it is" if len(peers) == 1 else "they are"
         return f"if {subject} gone for good, {commands} frees the addresses"
 

@@ -51,7 +51,7 @@ class OwnedRanges:
 
     def first_free(self, within: Range) -> int | None:
         """The lowest free address of a range; of an isolated network only if the range lies in that."""
-        others = [one for one in self.isolated if one.clip(within) != within]
+        others = [isolated for isolated in self.isolated if isolated.clip(within) != within]
         runs = (run for piece in subtract([within], others) for run in self.space.free_runs(piece))
         return next((run.start for run in runs), None)
 

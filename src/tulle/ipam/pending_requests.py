@@ -58,7 +58,9 @@ class PendingRequests:
     def claimant(self, address: int) -> str | None:
         """The container that has the address already, while it is still being claimed for it."""
         claims = (request for request in self.waiting.values() if isinstance(request, Claim))
-        return next((one.ident for one in claims if one.in_use and int(one.interface) == address), None)
+        return next(
+            (claim.ident for claim in claims if claim.in_use and int(claim.interface) == address), None
+        )
 
     def cancel(self, ticket: int) -> None:
         """Drop a request without an answer."""

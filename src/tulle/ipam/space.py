@@ -63,7 +63,9 @@ class Space:
                 if start < used[at]:
                     yield Range(start, used[at])
                 # The difference to the position is the same for all adjacent addresses.
-                at = bisect_right(range(len(used)), used[at] - at, at, key=lambda one: used[one] - one)
+                at = bisect_right(
+                    range(len(used)), used[at] - at, at, key=lambda position: used[position] - position
+                )
                 start = used[at - 1] + 1
             if start < piece.end:
                 yield Range(start, piece.end)

@@ -15,7 +15,7 @@ class MeshConfig:
     """Identity and settings of one peer.
 
     - ``uid``: random, not zero, new for each process.
-    - ``carriers``: in order of preference.
+    - ``transports``: in order of preference.
     - ``short_id``: None to choose one at random.
     - ``conn_limit``: the highest number of links.
     - ``discovery``: also connect to peers that are known only from gossip.
@@ -31,7 +31,7 @@ class MeshConfig:
     password: bytes | None = field(default=None, repr=False)
     conn_limit: int = 200
     discovery: bool = True
-    carriers: tuple[str, ...] = ("fastdp", "sleeve")
+    transports: tuple[str, ...] = ("fastdp", "sleeve")
     short_id: int | None = None
     trusted_subnets: tuple[IPv4Network | IPv6Network, ...] = ()
     known_peers: Mapping[PeerName, Address] = field(default_factory=dict)

@@ -14,7 +14,7 @@ from tulle.mesh.links.handshake import Unacceptable, shown
 from tulle.mesh.links.inbound_budget import InboundBudget
 from tulle.mesh.links.problems import ProblemKind, Problems
 from tulle.mesh.links.table import LinkTable
-from tulle.mesh.mesh_events import CarrierControl, MeshEvent
+from tulle.mesh.mesh_events import MeshEvent, TransportControl
 from tulle.mesh.topology import digests, encoding
 from tulle.mesh.topology.dissemination import CHANNEL
 from tulle.mesh.topology_updates import TopologyUpdates
@@ -123,7 +123,7 @@ class Inbound:
                 self._lifecycle.closed_by_peer(link, shown(reason, MAX_REASON), now)
 
     def _handle_control(self, link: Link, message: Control) -> None:
-        if message.carrier >= len(link.carriers):
-            raise BadMessage(f"a control message for carrier {message.carrier}, which was not agreed on")
+        if message.transport >= len(link.transports):
+            raise BadMessage(f"a control message for carrier {message.transport}, which was not agreed on")
         if link.is_up:
-            self._emit(CarrierControl(link.id, message.carrier, message.tag, message.payload))
+            self._emit(TransportControl(link.id, message.transport, message.tag, message.payload))

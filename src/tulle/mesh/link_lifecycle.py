@@ -23,7 +23,7 @@ from tulle.mesh.links.handshake import (
     Unacceptable,
     check_family,
     check_identity,
-    common_carriers,
+    common_transports,
     features,
     read_features,
 )
@@ -121,7 +121,7 @@ class LinkLifecycle:
         check_identity(self._config, theirs)
         check_family(theirs, link.remote[0])
         self._check_terms(link, said, now)
-        link.carriers = common_carriers(self._config, theirs)
+        link.transports = common_transports(self._config, theirs)
         link.both_trusted = theirs.trusted and self._config.trusts(link.remote[0])
         self._check_known(link, theirs)
         self._check_expected(link, theirs)
@@ -330,7 +330,7 @@ class LinkLifecycle:
                 local_ip=link.local[0],
                 outbound=link.outbound,
                 conn_uid=link.conn_uid,
-                carriers=link.carriers,
+                transports=link.transports,
                 session_key=link.session.session_key,
                 both_trusted=link.both_trusted,
                 native=link.hello.forwards_topology,

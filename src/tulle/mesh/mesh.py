@@ -219,10 +219,10 @@ class Mesh:
         self._writable.clear()
         return events
 
-    # -- carriers ----------------------------------------------------------------------------------------
+    # -- transports ----------------------------------------------------------------------------------------
 
     def set_established(self, link: LinkId, established: bool, now: Instant) -> None:
-        """A carrier reports whether container frames pass on this link."""
+        """A transport reports whether container frames pass on this link."""
         known = self._links.all.get(link)
         if known is None or known.peer is None or not known.is_up:
             return
@@ -231,14 +231,14 @@ class Mesh:
             self._lifecycle.probe(known, now)
         self._topology_updates.established(known.peer, established, now)
 
-    def send_control(self, link: LinkId, carrier: int, tag: int, payload: bytes, now: Instant) -> None:
-        """Send a message to the carrier at the other end. Ignored if the link has ended."""
+    def send_control(self, link: LinkId, transport: int, tag: int, payload: bytes, now: Instant) -> None:
+        """Send a message to the transport at the other end. Ignored if the link has ended."""
         known = self._links.all.get(link)
         if known is None or not known.is_up:
             return
-        if not 0 <= carrier < len(known.carriers):
-            raise ValueError(f"carrier {carrier} was not agreed on this link")
-        if known.queue.add_message(Control(carrier, tag, payload)):
+        if not 0 <= transport < len(known.transports):
+            raise ValueError(f"transport {transport} was not agreed on this link")
+        if known.queue.add_message(Control(transport, tag, payload)):
             self._wake(known)
         else:
             self._lifecycle.close(known, "the peer does not read what we send", now)
@@ -415,7 +415,7 @@ def _excess(
     newcomer: str, unfinished: Mapping[str, Sequence[Link]], is_known: Callable[[], bool]
 ) -> str | None:
     """The source that has too many unfinished connections if ``newcomer`` opens one more."""
-    counts = {newcomer: 0} | {one: len(links) for one, links in unfinished.items()}
+    counts = {newcomer: 0} | {address: len(links) for address, links in unfinished.items()}
     counts[newcomer] += 1
     if counts[newcomer] > MAX_FROM_ONE:
         return newcomer

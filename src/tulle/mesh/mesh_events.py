@@ -52,10 +52,10 @@ class Writable(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class LinkUp:
-    """There is a new link to ``peer``; its carriers can start.
+    """There is a new link to ``peer``; its transports can start.
 
     - ``conn_uid``: an id of the connection that both ends know.
-    - ``carriers``: what both ends support; control messages refer to them by index.
+    - ``transports``: what both ends support; control messages refer to them by index.
     - ``session_key``: the secret of this connection, None without a password.
     - ``both_trusted``: both ends trust each other's subnet, so frames need no encryption.
     - ``native``: the peer runs tulle, and its kernel answers echo requests.
@@ -70,7 +70,7 @@ class LinkUp:
     local_ip: str
     outbound: bool
     conn_uid: int
-    carriers: tuple[str, ...]
+    transports: tuple[str, ...]
     session_key: bytes | None = field(repr=False)
     both_trusted: bool
     native: bool = False
@@ -87,11 +87,11 @@ class LinkDown(msgspec.Struct, frozen=True):
     reason: str
 
 
-class CarrierControl(msgspec.Struct, frozen=True):
-    """A message from the other end's carrier; ``carrier`` is a valid index into ``LinkUp.carriers``."""
+class TransportControl(msgspec.Struct, frozen=True):
+    """A message from the other end's transport; ``transport`` is a valid index into ``LinkUp.transports``."""
 
     link: LinkId
-    carrier: int
+    transport: int
     tag: int
     payload: bytes
 
@@ -125,7 +125,7 @@ MeshEvent = (
     | Writable
     | LinkUp
     | LinkDown
-    | CarrierControl
+    | TransportControl
     | TopologyChanged
     | PeersGone
     | ShortIdChanged

@@ -31,7 +31,7 @@ class LinkView(msgspec.Struct, frozen=True):
     peer: PeerName | None
     nickname: str
     conn_uid: int
-    carriers: tuple[str, ...]
+    transports: tuple[str, ...]
     encrypted: bool
     both_trusted: bool
     opened: float

@@ -105,7 +105,7 @@ class Nameserver:
         ]
         if hostname is not None:  # the plain name stays as long as the container is not ready
             keys = [key for key in keys if not stands_in(key, self.directory)]
-            keys += [one for one in map(plain, keys) if stands_in(one, self.directory) and self._is_live(one)]
+            keys += [key for key in map(plain, keys) if stands_in(key, self.directory) and self._is_live(key)]
         self._remove(keys, now)
         return len(keys)
 
@@ -154,7 +154,7 @@ class Nameserver:
     def entries_without_daemon(self) -> list[Entry]:
         """The entries of hosts without a daemon, which are still answered, sorted by name."""
         kept = self._without_daemon.values.values()
-        return sorted((one for entries in kept for one in entries.values()), key=lambda entry: entry.key)
+        return sorted((entry for entries in kept for entry in entries.values()), key=lambda entry: entry.key)
 
     # -- the channel -----------------------------------------------------------------------------------------
 
@@ -254,7 +254,9 @@ class Nameserver:
         The next one answers them as if these had no daemon, as it may hear of them later: other daemons may
         be restarted at the same time, or be down.
         """
-        others = [one for one in self._state.entries.values() if one.live and one.key.origin != self.peer]
+        others = [
+            entry for entry in self._state.entries.values() if entry.live and entry.key.origin != self.peer
+        ]
         self._events.append(stored_names.save_others([*others, *self.entries_without_daemon()], now.wall))
 
     def host_alive(self, peer: PeerName, now: Instant) -> None:
@@ -293,7 +295,7 @@ class Nameserver:
         if self._migration or self._stand_ins.due or self._saved_others is not None:
             return -math.inf
         waiting = (self._tombstones, self._before_peer, self._without_daemon)
-        return min(self._learning_until, *(one.next_deadline() for one in waiting))
+        return min(self._learning_until, *(part.next_deadline() for part in waiting))
 
     def collect(self) -> list[Save | Log]:
         """Records to save and log lines since the last call. ``written`` follows when they are on disk."""
@@ -308,8 +310,8 @@ class Nameserver:
     # -- inside ----------------------------------------------------------------------------------------------
 
     @staticmethod
-    def _same_ignoring_case(one: Key, other: Key) -> bool:
-        return one[1:] == other[1:] and one.hostname.lower() == other.hostname.lower()
+    def _same_ignoring_case(key: Key, other: Key) -> bool:
+        return key[1:] == other[1:] and key.hostname.lower() == other.hostname.lower()
 
     def _is_live(self, key: Key) -> bool:
         entry = self._state.entries.get(key)

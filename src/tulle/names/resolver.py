@@ -260,7 +260,7 @@ class Resolver:
         known = self._addresses.get((name, ipv6))
         if known is None and (found := self._directory.addresses(name)):
             has_ipv6 = self._nameserver.directory.has_ipv6
-            shown = [with_prefix(one) for one in found if has_ipv6(one)] if ipv6 else found
+            shown = [with_prefix(address) for address in found if has_ipv6(address)] if ipv6 else found
             known = self._addresses[name, ipv6] = Addresses(shown, self._ttl, self._rng)
         return known
 

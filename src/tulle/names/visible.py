@@ -69,15 +69,15 @@ class VisibleNames:
     def addresses(self, name: bytes) -> tuple[IPv4Address, ...]:
         """All reachable addresses of a name under the domain."""
         found, not_ready = self._addresses(b"", name), self._addresses(_UNHEALTHY, name)
-        return tuple(one for one in found if one not in not_ready) or not_ready
+        return tuple(address for address in found if address not in not_ready) or not_ready
 
     def _addresses(self, before: bytes, name: bytes) -> tuple[IPv4Address, ...]:
         found = set(self._reached(before + name))
         if self._zones:
             start = before + name[: -len(self._domain)]
-            for zone, one in self._zones:
+            for zone, reachable in self._zones:
                 inside = self._reached(start + zone + self._domain)
-                found.update(address for address in inside if address in one.subnet)
+                found.update(address for address in inside if address in reachable.subnet)
         return tuple(sorted(found))
 
     def _reached(self, name: bytes) -> Iterator[IPv4Address]:
@@ -126,7 +126,7 @@ class VisibleNames:
 @lru_cache(maxsize=16)
 def _bounds(subnets: frozenset[IPv4Network]) -> tuple[Sequence[int], Sequence[int]]:
     """The first and the last addresses of subnets, in order. Cached, as it is the same for all views."""
-    bounds = sorted((int(one.network_address), int(one.broadcast_address)) for one in subnets)
+    bounds = sorted((int(subnet.network_address), int(subnet.broadcast_address)) for subnet in subnets)
     return [start for start, _ in bounds], [end for _, end in bounds]
 
 

@@ -30,7 +30,7 @@ LONGEST_NAME, LONGEST_CONTAINER = 255, 1024
 """Characters of a host name in DNS (RFC 1035, 2.3.4), and of a container's id: more than tulle accepts."""
 
 
-MOST_CHARACTERS = 2_400_000
+MAX_CHARACTERS = 2_400_000
 """In all entries of a message, with ``_OTHER_FIELDS`` for each. In UTF-8, they have less than 10 MiB."""
 
 _OTHER_FIELDS = 50
@@ -57,7 +57,7 @@ def encode_parts(timestamp: int, entries: Iterable[Entry]) -> list[bytes]:
         size = len(entry.key.hostname) + len(entry.key.container) + _OTHER_FIELDS
         if size > room:
             parts.append({})
-            room = MOST_CHARACTERS
+            room = MAX_CHARACTERS
         parts[-1][entry.key] = entry
         room -= size
     return [encode(timestamp, part) for part in parts]

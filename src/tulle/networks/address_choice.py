@@ -18,7 +18,7 @@ import msgspec
 from tulle.ipam.ring import Range
 from tulle.networks.network import Network, number_of
 
-MOST_BITS = 15
+MAX_BITS = 15
 """The size of the reserve, as a power of two: half of the largest subnet of a network."""
 
 SMALLEST_PIECE = 16
@@ -27,7 +27,7 @@ SMALLEST_PIECE = 16
 
 def reserve_of(allocation_range: IPv4Network) -> IPv4Network:
     """The reserve of this range, at most half of it."""
-    bits = min(MOST_BITS, 31 - allocation_range.prefixlen)
+    bits = min(MAX_BITS, 31 - allocation_range.prefixlen)
     return IPv4Network((int(allocation_range.broadcast_address) + 1 - (1 << bits), 32 - bits))
 
 
@@ -116,11 +116,11 @@ def stand_ins(
     held = list(held)
     window, shares = Window.of(network, allocation_range), Shares.of(network, allocation_range)
     found: set[IPv4Interface] = set()
-    for one in held:
-        if one.network != network.range or one.network.subnet_of(allocation_range):
+    for address in held:
+        if address.network != network.range or address.network.subnet_of(allocation_range):
             continue
-        if window.deals(one.ip):
-            found.add(window.in_ring(one.ip))
-        elif (piece := shares.piece(one.ip)) is not None:
+        if window.deals(address.ip):
+            found.add(window.in_ring(address.ip))
+        elif (piece := shares.piece(address.ip)) is not None:
             found.update(other for other in held if other.network == piece)
     return found.intersection(held)

@@ -32,13 +32,13 @@ from tulle.networks.network import LARGEST_BODY, Network, check, id_of, number_o
 from tulle.networks.subnets import choose_subnet, rivals
 
 FORMAT = 1
-MOST_NETWORKS = 4096
-MOST_RECEIVED = 65_536
+MAX_NETWORKS = 4096
+MAX_RECEIVED = 65_536
 """Maximum number of networks that exist on all hosts together, for example after a partition."""
-MOST_REMOVED = 32_768
+MAX_REMOVED = 32_768
 """Maximum number of stored removals. A host that was disconnected during more of them restores its networks.
 Versions up to 0.5 have room for twice as many networks and removals."""
-MOST_NUMBERS = 1 << 16
+MAX_NUMBERS = 1 << 16
 """Maximum number of attempts to find a free number for a network."""
 PER_MESSAGE = 512
 """Maximum number of networks in one message."""
@@ -104,7 +104,7 @@ class NetworkChannel:
         self._changes = 0
         self._entries: dict[str, Entry] = {}
         """The networks that exist, by id."""
-        self._removed = RemovedRecords[str, Entry](MOST_REMOVED)
+        self._removed = RemovedRecords[str, Entry](MAX_REMOVED)
         self._numbers: dict[NetworkNumber, str] = {}
         """The ids of the existing networks, by number."""
         self._unsaved: dict[str, Entry | None] = {}
@@ -126,8 +126,8 @@ class NetworkChannel:
         there = self.find(wanted.name)
         if there is not None and not wanted.engine:
             raise UserError(f"there is a network {wanted.name} already ({there.subnet})", 409)
-        if len(self.live) >= MOST_NETWORKS:
-            raise UserError(f"there are {MOST_NETWORKS} networks; remove one that is not needed", 409)
+        if len(self.live) >= MAX_NETWORKS:
+            raise UserError(f"there are {MAX_NETWORKS} networks; remove one that is not needed", 409)
         if not wanted.subnet:
             taken = self.taken() | ({self._shared_range} if self._shared_range is not None else set())
             wanted = msgspec.structs.replace(wanted, subnet=str(choose_subnet(wanted, taken)))
@@ -177,13 +177,13 @@ class NetworkChannel:
         if self._live is None:
             self._live = {ident: parse_body(self._entries[ident].body) for ident in sorted(self._entries)}
             self._by_subnet = {}
-            self._by_name = {one.name: one for one in reversed(self._live.values())}
+            self._by_name = {network.name: network for network in reversed(self._live.values())}
             for network in self._live.values():
                 self._by_subnet.setdefault(network.range, []).append(network)
             self._subnets = frozenset(self._by_subnet)
             self._namesakes = len(self._by_name) < len(self._live)
             self.hosts.set_engine_networks(
-                ident for ident, one in self._live.items() if one.engine == self._own_name
+                ident for ident, network in self._live.items() if network.engine == self._own_name
             )
         return self._live
 
@@ -325,7 +325,7 @@ class NetworkChannel:
         """Store a received entry. Returns whether it was new. Creates the network again if it is in use
         here."""
         old = self._latest(ident)
-        if not entry.removed and ident not in self._entries and len(self._entries) >= MOST_RECEIVED:
+        if not entry.removed and ident not in self._entries and len(self._entries) >= MAX_RECEIVED:
             return False
         new = entry if old is None else old.merged(entry)
         if new == old:
@@ -342,8 +342,10 @@ class NetworkChannel:
         self._numbers[number] = first
         for other in others:
             entry = self._entries[other]
-            attempts = range(entry.renumbered + 1, MOST_NUMBERS)
-            found = next((one for one in attempts if number_of(other, one) not in self._numbers), None)
+            attempts = range(entry.renumbered + 1, MAX_NUMBERS)
+            found = next(
+                (attempt for attempt in attempts if number_of(other, attempt) not in self._numbers), None
+            )
             if found is not None:
                 self._put(other, msgspec.structs.replace(entry, renumbered=found))
                 self.outbox.append(Broadcast(frozenset((other,))))
@@ -360,7 +362,7 @@ def _decode(payload: bytes) -> list[Entry]:
 
 
 def _is_possible(entry: Entry) -> bool:
-    if not (0 <= entry.renumbered < MOST_NUMBERS and len(entry.body) <= LARGEST_BODY):
+    if not (0 <= entry.renumbered < MAX_NUMBERS and len(entry.body) <= LARGEST_BODY):
         return False
     try:
         parse_body(entry.body)

@@ -21,9 +21,15 @@ def chosen_addresses(given: Sequence[AddressSpec | str], subnet: IPv4Network | N
 
     ``subnet``: that of addresses without a prefix length.
     """
-    ipv6 = [one for one in given if isinstance(one, str) and ":" in one]
-    chosen = [_address(one, subnet) if isinstance(one, str) else one for one in given if one not in ipv6]
-    following = {str(with_prefix(one.interface.ip)) for one in chosen if isinstance(one, ManualAddress)}
+    ipv6 = [text for text in given if isinstance(text, str) and ":" in text]
+    chosen = [
+        _address(choice, subnet) if isinstance(choice, str) else choice
+        for choice in given
+        if choice not in ipv6
+    ]
+    following = {
+        str(with_prefix(choice.interface.ip)) for choice in chosen if isinstance(choice, ManualAddress)
+    }
     for text in ipv6:
         if text.partition("/")[0] not in following:
             reason = "IPv6 addresses follow from IPv4 addresses; choose one of these"

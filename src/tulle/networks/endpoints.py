@@ -114,7 +114,10 @@ class Endpoint:
     @property
     def ips(self) -> tuple[IPv4Address | IPv6Address, ...]:
         """All IP addresses under which others reach the container."""
-        ipv4, ipv6 = (one.ip for one in self.addresses), (one.ip for one in self.ipv6_addresses)
+        ipv4, ipv6 = (
+            (address.ip for address in self.addresses),
+            (ipv6_address.ip for ipv6_address in self.ipv6_addresses),
+        )
         return (*ipv4, *ipv6)
 
     @property
@@ -147,7 +150,7 @@ class Change(msgspec.Struct, frozen=True):
     @property
     def endpoints(self) -> tuple[Endpoint, ...]:
         """Those of both that are not None."""
-        return tuple(one for one in (self.before, self.after) if one is not None)
+        return tuple(endpoint for endpoint in (self.before, self.after) if endpoint is not None)
 
 
 class Endpoints:
@@ -195,13 +198,17 @@ class Endpoints:
 
     def of(self, container_id: str, network: Network | None = None) -> list[Endpoint]:
         """The endpoints of a container, oldest first: all, or those on one network."""
-        return [one for one in self._with("container", container_id) if network in (None, one.network)]
+        return [
+            endpoint
+            for endpoint in self._with("container", container_id)
+            if network in (None, endpoint.network)
+        ]
 
     def beside(self, container: Container) -> list[Endpoint]:
         """The endpoints in the network namespace of a container, whoever connected them."""
         places = [place for place in (container.namespace, container.reference) if place]
-        found = {one.port: one for place in places for one in self._with("place", place)}
-        return [one for one in found.values() if one.container.may_share(container)]
+        found = {endpoint.port: endpoint for place in places for endpoint in self._with("place", place)}
+        return [endpoint for endpoint in found.values() if endpoint.container.may_share(container)]
 
     def on(self, network: Network) -> list[Endpoint]:
         """The endpoints on a network."""
@@ -235,5 +242,5 @@ def _keys(endpoint: Endpoint) -> set[tuple[str, object]]:
         ("place", container.namespace),
         ("place", container.reference),
         ("network", endpoint.network.id),
-        *(("address", one.ip) for one in endpoint.addresses),
+        *(("address", address.ip) for address in endpoint.addresses),
     }

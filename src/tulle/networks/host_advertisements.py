@@ -28,10 +28,10 @@ from tulle.networks.network import Network
 MAX_VERSION = 1 << 53
 """Versions up to 0.5 refuse messages with a higher one."""
 
-MOST_PARTS = 4096
+MAX_PARTS = 4096
 """Maximum number of notes of one host, without empty ones."""
 
-MOST_EMPTY = 16_384
+MAX_EMPTY = 16_384
 """Maximum number of empty notes of all hosts. The oldest are forgotten."""
 
 PER_MESSAGE = 512
@@ -152,7 +152,7 @@ class HostAdvertisements:
         self._me = me
         self._notes: dict[PeerName, dict[int, Advertisement]] = {}
         """Those that are not empty."""
-        self._empty = RemovedRecords[AdvertisementKey, Advertisement](MOST_EMPTY)
+        self._empty = RemovedRecords[AdvertisementKey, Advertisement](MAX_EMPTY)
         self._version = 0
         """The highest version of a note of this host. All have different ones, so empty notes can be
         forgotten."""
@@ -194,8 +194,8 @@ class HostAdvertisements:
     def _content(self, part: int) -> tuple[tuple[str, ...], bytes]:
         """The words and bits of a note of this host."""
         content = self._contents[part]
-        bits = sum(1 << one for one in content if isinstance(one, int))
-        words = tuple(sorted(one for one in content if isinstance(one, str)))
+        bits = sum(1 << bit for bit in content if isinstance(bit, int))
+        words = tuple(sorted(text for text in content if isinstance(text, str)))
         return words, bits.to_bytes(_BLOCK // 8, "little").rstrip(b"\0")
 
     def _publish(self, part: int, words: tuple[str, ...], bits: bytes) -> bool:
@@ -230,7 +230,7 @@ class HostAdvertisements:
         notes, old = self._notes.setdefault(name, {}), self._latest(note.key)
         if note.order <= old.order:
             return False
-        if not note.is_empty and note.part not in notes and len(notes) >= MOST_PARTS:
+        if not note.is_empty and note.part not in notes and len(notes) >= MAX_PARTS:
             return False
         self._put(note)
         self.network_changes += note.part < _WITH_IPV6
@@ -272,7 +272,7 @@ class HostAdvertisements:
         for part in self._notes.pop(name, {}):
             self.address_changes += part >> 8 in self._engine_networks
             self._unlist(AdvertisementKey(name, part))
-        for key in [one for one in self._empty if one.peer == name]:
+        for key in [advertisement_key for advertisement_key in self._empty if advertisement_key.peer == name]:
             self._empty.drop(key)
 
     # -- results of all notes

@@ -138,7 +138,7 @@ def check(network: Network) -> None:
     check_name(network.name)
     try:
         subnet = network.range
-        inside = [IPv4Address(one) for one in (*network.shared, *filter(None, [network.gateway]))]
+        inside = [IPv4Address(text) for text in (*network.shared, *filter(None, [network.gateway]))]
     except ValueError as error:
         raise UserError(f"the network {network.name} cannot be created: {error}") from None
     check_size(subnet)

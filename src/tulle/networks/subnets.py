@@ -21,7 +21,9 @@ PRIVATE = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16
 
 def choose_subnet(wanted: Network, taken: Iterable[IPv4Network]) -> IPv4Network:
     """A private subnet that does not overlap these. Raises UserError if there is none."""
-    ranges = sorted((int(one.network_address), int(one.broadcast_address)) for one in taken if one.prefixlen)
+    ranges = sorted(
+        (int(subnet.network_address), int(subnet.broadcast_address)) for subnet in taken if subnet.prefixlen
+    )
     for subnet in _candidates(wanted.body):
         first, last = int(subnet.network_address), int(subnet.broadcast_address)
         if not any(start <= last and first <= end for start, end in ranges):
@@ -53,8 +55,8 @@ def rivals(networks: Iterable[Network]) -> dict[str, list[Network]]:
     """For each network with an overlapping subnet, by id, the networks that it overlaps."""
     found = defaultdict[str, list[Network]](list)
     before: list[Network] = []
-    for network in sorted(networks, key=lambda one: one.bounds[0]):
-        before = [one for one in before if one.bounds[1] >= network.bounds[0]]
+    for network in sorted(networks, key=lambda network: network.bounds[0]):
+        before = [earlier for earlier in before if earlier.bounds[1] >= network.bounds[0]]
         for other in before:
             found[network.id].append(other)
             found[other.id].append(network)
@@ -64,5 +66,7 @@ def rivals(networks: Iterable[Network]) -> dict[str, list[Network]]:
 
 def private_part(routes: Iterable[IPv4Network]) -> frozenset[IPv4Network]:
     """Those of these routes that overlap private ranges, without default routes and single addresses."""
-    inside = (one for one in routes if one.prefixlen and any(one.overlaps(part) for part in PRIVATE))
-    return frozenset(one for one in inside if one.prefixlen < 32)
+    inside = (
+        subnet for subnet in routes if subnet.prefixlen and any(subnet.overlaps(part) for part in PRIVATE)
+    )
+    return frozenset(subnet for subnet in inside if subnet.prefixlen < 32)

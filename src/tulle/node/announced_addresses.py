@@ -42,7 +42,7 @@ class AnnouncedAddresses(PeerValues):
 
     def set_own(self, interfaces: Mapping[Interface, Reach], now: Instant) -> None:
         """Set the addresses of this host, the most important of each family first."""
-        reachable = [one.ip for one, reach in interfaces.items() if reach is Reach.NETWORK]
+        reachable = [address.ip for address, reach in interfaces.items() if reach is Reach.NETWORK]
         outside = [ip for ip in reachable if not _is_nobody(ip)]
         self._has = frozenset(ip.version for ip in outside)
         ipv4 = [ip.packed for ip in outside if ip.version == 4][:_MAX_IPV4]

@@ -77,7 +77,7 @@ class Departures:
             for name, uid in self._left.items()
             if name in keys
         ]
-        return [pack(_FORMAT, [one for one in chosen if one.minutes > 0])]
+        return [pack(_FORMAT, [departure for departure in chosen if departure.minutes > 0])]
 
     def digest(self, fine: bool, now: Instant) -> bytes:
         """See ``mesh.channel.Comparable``. Empty if nobody has left."""
@@ -91,13 +91,17 @@ class Departures:
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
         """See ``Channel``. Raises BadMessage."""
         said: list[_Departure] = unpack(payload, _FORMAT, list[_Departure], "hosts that have left") or []
-        told = [one for one in said if is_peer(one.name) and 0 < one.uid < 1 << 64 and one.minutes > 0]
+        told = [
+            departure
+            for departure in said
+            if is_peer(departure.name) and 0 < departure.uid < 1 << 64 and departure.minutes > 0
+        ]
         fresh = {
-            PeerName(one.name)
-            for one in told
-            if self._add(PeerName(one.name), one.uid, min(60.0 * one.minutes, SEARCH), now)
+            PeerName(departure.name)
+            for departure in told
+            if self._add(PeerName(departure.name), departure.uid, min(60.0 * departure.minutes, SEARCH), now)
         }
-        return Merged(frozenset(PeerName(one.name) for one in told), frozenset(fresh))
+        return Merged(frozenset(PeerName(departure.name) for departure in told), frozenset(fresh))
 
     def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
         """Ignored: this channel sends nothing to single peers."""

@@ -3,24 +3,24 @@
 from collections.abc import Iterator, Mapping, Set
 
 from tulle.datapath.forwarding import MeshView
-from tulle.datapath.tables import CarrierKind, Hop, ShortId, sleeve_hop
-from tulle.datapath.wireguard import WireguardCarrier
+from tulle.datapath.tables import Hop, ShortId, TransportKind, sleeve_hop
+from tulle.datapath.wireguard import WireguardTransport
 from tulle.mesh.mesh import Mesh
 from tulle.mesh.mesh_events import LinkId
 from tulle.mesh.peer_summary import PeerSummary
 from tulle.mesh.peername import PeerName
-from tulle.node.carriers import Carriers
+from tulle.node.transports import Transports
 
 
-def hop_of(carriers: Carriers, link: LinkId) -> Hop | None:
-    """The hop for frames over a link; None if no carrier works."""
-    kind = carriers.kind(link)
+def hop_of(transports: Transports, link: LinkId) -> Hop | None:
+    """The hop for frames over a link; None if no transport works."""
+    kind = transports.kind(link)
     if kind is None:
         return None
-    neighbour = carriers.choices[link].neighbour
-    if carriers.chosen(link) == WireguardCarrier.name:
-        return carriers.encrypted_hop(link)
-    if kind is CarrierKind.VXLAN:
+    neighbour = transports.choices[link].neighbour
+    if transports.chosen(link) == WireguardTransport.name:
+        return transports.encrypted_hop(link)
+    if kind is TransportKind.VXLAN:
         return Hop(neighbour.remote_ip, neighbour.local_ip)
     return None if neighbour.short_id is None else sleeve_hop(neighbour.short_id)
 
@@ -57,25 +57,25 @@ class AnnouncedConnections(Mapping[PeerName, frozenset[PeerName]]):
 
 def view_of(
     mesh: Mesh,
-    carriers: Carriers,
+    transports: Transports,
     recent: Mapping[PeerName, Hop],
-    shortcuts: Mapping[PeerName, Hop],
+    direct_paths: Mapping[PeerName, Hop],
     former_members: Set[PeerName] = frozenset(),
 ) -> MeshView:
     """The current state of the mesh, without ``former_members``, even if others still forward frames."""
     hops = {}
     relays = {}
     direct = {}
-    for link, choice in carriers.choices.items():
+    for link, choice in transports.choices.items():
         neighbour = choice.neighbour
         if not neighbour.secret and "%" not in neighbour.remote_ip:
             direct[neighbour.peer] = Hop(neighbour.remote_ip, neighbour.local_ip)
-        elif (encrypted := carriers.encrypted_hop(link)) is not None:
+        elif (encrypted := transports.encrypted_hop(link)) is not None:
             direct[neighbour.peer] = encrypted
-        hop = hop_of(carriers, link)
+        hop = hop_of(transports, link)
         if hop is not None:
             hops[neighbour.peer] = hop
-        if choice.chosen == WireguardCarrier.name and neighbour.short_id is not None:
+        if choice.chosen == WireguardTransport.name and neighbour.short_id is not None:
             relays[neighbour.peer] = sleeve_hop(neighbour.short_id)
     return MeshView(
         me=mesh.self_name,
@@ -90,6 +90,6 @@ def view_of(
         hops=hops,
         direct=direct,
         recent=recent,
-        shortcuts=shortcuts,
+        direct_paths=direct_paths,
         relays=relays,
     )

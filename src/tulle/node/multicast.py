@@ -40,7 +40,7 @@ class Multicast:
         self._trees, self._generation = tables, self.channel.generation
         mesh = self._mesh
         live = {*mesh.routes.unicast, mesh.self_name}
-        owners = {ShortId(one): name for one, name in mesh.short_ids.items() if name in live}
+        owners = {ShortId(short_id): name for short_id, name in mesh.short_ids.items() if name in live}
         pruned = prune(tables, owners, mesh.routes.trees, outages, self.channel.interests)
         self._due = now.mono + min(MIN_INTERVAL + INTERVAL_PER_BRANCH * len(pruned.branches), MAX_INTERVAL)
         if pruned == self._last:

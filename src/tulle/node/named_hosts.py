@@ -29,10 +29,10 @@ def named_hosts(views: Iterable[TargetView]) -> NamedHosts:
             by_name.setdefault(view.target, []).append(view)
     counted = [_count(addresses) for addresses in by_name.values()]
     return NamedHosts(
-        count=sum(one.count for one in counted),
-        own=sum(one.own for one in counted),
-        found=frozenset().union(*(one.found for one in counted)),
-        missing=sum(one.missing for one in counted),
+        count=sum(named_hosts.count for named_hosts in counted),
+        own=sum(named_hosts.own for named_hosts in counted),
+        found=frozenset().union(*(named_hosts.found for named_hosts in counted)),
+        missing=sum(named_hosts.missing for named_hosts in counted),
     )
 
 

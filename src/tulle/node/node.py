@@ -11,9 +11,6 @@ anything that others already know.
 import math
 from collections.abc import Mapping, Sequence, Set
 
-from tulle.datapath.carrier import (
-    CarrierStatus,
-)
 from tulle.datapath.sleeve.commands import (
     PathCounters,
     PathId,
@@ -21,12 +18,14 @@ from tulle.datapath.sleeve.commands import (
     SendRefused,
 )
 from tulle.datapath.tables import ShortId, Tables
+from tulle.datapath.transport import (
+    TransportStatus,
+)
 from tulle.errors import StorageError
 from tulle.events import Log, Save
 from tulle.host_keys.member_events import FormerMembers, PasswordChanged
 from tulle.instant import Instant
 from tulle.mesh.mesh_events import (
-    CarrierControl,
     CloseLink,
     Dial,
     KnownPeersChanged,
@@ -38,10 +37,13 @@ from tulle.mesh.mesh_events import (
     Resolve,
     ShortIdChanged,
     TopologyChanged,
+    TransportControl,
     Writable,
 )
 from tulle.mesh.peername import PeerName
+from tulle.node.datapath import NodeDatapath
 from tulle.node.departures import Departures
+from tulle.node.direct_paths import DirectPathView
 from tulle.node.node_events import (
     NewPassword,
     NodeEvent,
@@ -49,12 +51,10 @@ from tulle.node.node_events import (
     RunSleeveCommand,
 )
 from tulle.node.parts import Parts
-from tulle.node.question_channel import QuestionChannel
 from tulle.node.reach import Interface, Reach
 from tulle.node.records import known_peers_record, short_id_record
+from tulle.node.rpc_channel import RpcChannel
 from tulle.node.shared_state import SharedState
-from tulle.node.shortcuts import ShortcutView
-from tulle.node.transport import Transport
 from tulle.node.write_ahead import Write
 
 __all__ = ["Node", "Parts"]
@@ -84,20 +84,20 @@ class Node:
         self.settings, self.versions = parts.settings, parts.versions
         self._events: list[NodeEvent] = []
         self._state = SharedState(parts, write, self._events)
-        self._transport = Transport(parts, self._state.names, self._events, now, adopted, keep_open)
+        self._datapath = NodeDatapath(parts, self._state.names, self._events, now, adopted, keep_open)
         self._write_ahead = self._state.write_ahead
-        self._sleeve, self._carriers = parts.sleeve, self._transport.carriers
-        self._shortcuts, self._routing = self._transport.shortcuts, self._transport.routing
+        self._sleeve, self._transports = parts.sleeve, self._datapath.transports
+        self._direct_paths, self._routing = self._datapath.direct_paths, self._datapath.routing
         self.multicast = self._routing.multicast
-        self.carrier_changes = self._transport.carrier_changes
-        """How often a neighbour was switched to each carrier from another one."""
-        self.questions = QuestionChannel(parts.mesh, parts.versions)
+        self.transport_changes = self._datapath.transport_changes
+        """How often a neighbour was switched to each transport from another one."""
+        self.rpc = RpcChannel(parts.mesh, parts.versions)
         self._departures = Departures()
         self._returned: frozenset[PeerName] = frozenset()
         """Former members that are connected again with the password alone, as older versions have no keys."""
-        self._timed = (self.mesh, self.questions, self._departures, self._state, self._routing)
+        self._timed = (self.mesh, self.rpc, self._departures, self._state, self._routing)
         self._others_due = -math.inf
-        """When a part other than the carriers has something to do; -inf: it may have something now."""
+        """When a part other than the transports has something to do; -inf: it may have something now."""
         for channel in (
             parts.ipam,
             parts.names,
@@ -106,7 +106,7 @@ class Node:
             parts.members,
             self._routing.outage_channel,
             self._departures,
-            self.questions,
+            self.rpc,
             parts.settings,
             *parts.values,
         ):
@@ -121,7 +121,7 @@ class Node:
 
     def frame(self, data: bytes, now: Instant) -> None:
         """Handle a frame for the daemon itself from the data path."""
-        self._carriers.frame(data, now)
+        self._transports.frame(data, now)
 
     def arrived(self, arrival: ReceivedMessage, now: Instant) -> None:
         """Handle a message from a path of the sleeve."""
@@ -134,7 +134,7 @@ class Node:
     def relayed(self, pairs: Set[tuple[ShortId, ShortId]], now: Instant) -> None:
         """The sleeve has sent frames over relays, with these pairs of source and destination."""
         self._others_due = -math.inf
-        self._transport.relayed(pairs, now)
+        self._datapath.relayed(pairs, now)
 
     def refused(self, refusal: SendRefused, now: Instant) -> None:
         """The kernel refused to send a message of the sleeve."""
@@ -142,27 +142,27 @@ class Node:
 
     def wireguard_device_changed(self, missing: str, now: Instant) -> None:
         """This host has no WireGuard device now for the reason ``missing``, or has one again ("")."""
-        self._transport.wireguard_device_changed(missing, now)
+        self._datapath.wireguard_device_changed(missing, now)
 
     def addresses_changed(self, addresses: Mapping[Interface, Reach], now: Instant) -> None:
         """Set the addresses of this host, the most useful first."""
         inside = {str(address.ip) for address, reach in addresses.items() if reach is Reach.INSIDE}
         self.mesh.set_local_ips({str(address.ip) for address in addresses}, now, inside)
-        self._transport.addresses_changed(addresses, now)
+        self._datapath.addresses_changed(addresses, now)
 
     def tick(self, now: Instant) -> None:
         """Do what is due in every part."""
-        self._handle_carrier_events(now)  # a path that works by now needs no replacement
-        self._carriers.tick(now)
-        self._routing.renew_shortcuts(now)
-        if self._shortcuts.tick(now) or now.mono >= self._others_due:
+        self._handle_transport_events(now)  # a path that works by now needs no replacement
+        self._transports.tick(now)
+        self._routing.renew_direct_paths(now)
+        if self._direct_paths.tick(now) or now.mono >= self._others_due:
             self._others_due = -math.inf
             for part in self._timed:
                 part.tick(now)
 
     def next_deadline(self) -> float:
         """When to call ``tick`` next, on the monotonic clock. Call ``collect`` before."""
-        return min(self._others_due, self._carriers.next_deadline())
+        return min(self._others_due, self._transports.next_deadline())
 
     def connect(self, targets: Sequence[str], replace: bool, now: Instant) -> None:
         """Connect to these peers; with ``replace``, only to these. Raises UserError."""
@@ -179,8 +179,8 @@ class Node:
         self._departures.leave(self.mesh.self_name, self.mesh.config.uid, now)
 
     def test_sleeve(self, now: Instant) -> None:
-        """Test at once whether the sleeve reaches the neighbours, also if another carrier is used."""
-        for link in self._carriers.choices:
+        """Test at once whether the sleeve reaches the neighbours, also if another transport is used."""
+        for link in self._transports.choices:
             self._sleeve.check_now(link, now)
 
     def forget_host(self, peer: PeerName) -> None:
@@ -192,22 +192,22 @@ class Node:
 
     # -- status --------------------------------------------------------------------------------------------
 
-    def carrier(self, link: LinkId) -> str | None:
-        """The name of the carrier in use for a link; None if none works."""
-        return self._carriers.chosen(link)
+    def transport(self, link: LinkId) -> str | None:
+        """The name of the transport in use for a link; None if none works."""
+        return self._transports.chosen(link)
 
-    def carrier_status(self, link: LinkId, now: float) -> list[tuple[str, CarrierStatus]]:
-        """The status of each carrier for a link, best first. ``now`` is monotonic."""
-        return self._carriers.statuses(link, now)
+    def transport_status(self, link: LinkId, now: float) -> list[tuple[str, TransportStatus]]:
+        """The status of each transport for a link, best first. ``now`` is monotonic."""
+        return self._transports.statuses(link, now)
 
-    def shortcuts(self) -> list[ShortcutView]:
+    def direct_paths(self) -> list[DirectPathView]:
         """How each peer without a working link is reached."""
-        return self._shortcuts.views()
+        return self._direct_paths.views()
 
     def encrypts_end_to_end(self, peer: PeerName) -> bool:
         """Whether relays cannot read frames to this peer. This does not include broadcasts."""
         known = self.keys is not None and self.keys.knows(peer)
-        return known and self._routing.uses_sleeve(self._transport.short_id_of(peer) or ShortId(-1))
+        return known and self._routing.uses_sleeve(self._datapath.short_id_of(peer) or ShortId(-1))
 
     @property
     def generation(self) -> tuple[int, ...]:
@@ -216,7 +216,7 @@ class Node:
 
     def last_reached(self) -> dict[PeerName, float]:
         """When each peer that cannot be reached now was reached last (monotonic), as far as known."""
-        return self._transport.missed_time.last_reached()
+        return self._datapath.missed_time.last_reached()
 
     def without_daemon(self, now: float) -> frozenset[PeerName]:
         """Hosts whose kernel still transports frames, but which have no daemon. ``now`` is monotonic."""
@@ -249,19 +249,19 @@ class Node:
     def collect(self, now: Instant, *, called: bool = True) -> list[NodeEvent]:
         """Events for the daemon since the last call.
 
-        The carriers test their paths every second, and all other parts have nothing to do for most of the
-        time. So these are only asked if they are due, if an event of a carrier concerns them, or if one was
+        The transports test their paths every second, and all other parts have nothing to do for most of the
+        time. So these are only asked if they are due, if an event of a transport concerns them, or if one was
         ``called`` since the last time.
         """
-        self._handle_carrier_events(now)
+        self._handle_transport_events(now)
         if called or now.mono >= self._others_due:
             self._ask_all(now)
-            self._others_due = min([part.next_deadline() for part in (*self._timed, self._shortcuts)])
+            self._others_due = min([part.next_deadline() for part in (*self._timed, self._direct_paths)])
         else:
-            self._transport.configure_wireguard()  # a path that does not work may need another endpoint
-        events = [*self._events, *self._transport.frames]  # the first frames to a neighbour need the tables
+            self._datapath.configure_wireguard()  # a path that does not work may need another endpoint
+        events = [*self._events, *self._datapath.frames]  # the first frames to a neighbour need the tables
         self._events.clear()
-        self._transport.frames.clear()
+        self._datapath.frames.clear()
         return events
 
     # -- inside --------------------------------------------------------------------------------------------
@@ -271,31 +271,31 @@ class Node:
 
         Only the order that is stated here matters.
         """
-        self._transport.update_wireguard_keys(now)  # before new links, which need the key of their peer
+        self._datapath.update_wireguard_keys(now)  # before new links, which need the key of their peer
         for _ in range(_MAX_ROUNDS):
             if not self._round(now):
                 break
         else:
             raise RuntimeError("the parts of a node never stop exchanging events")
         self._forget_peers()  # before the tables, which must not lead to them any more
-        self._transport.configure_wireguard()  # before the tables send anything to its peers
+        self._datapath.configure_wireguard()  # before the tables send anything to its peers
         self._routing.update(now)
         self._state.report_changes()
         if self.keys is not None:
             self._events += [RunSleeveCommand(order) for order in self.keys.collect()]
-        self._events += self.questions.collect()
+        self._events += self.rpc.collect()
 
     def _round(self, now: Instant) -> int:
         """Ask each part once. Returns the number of events; any of them may cause others."""
         # These two are not counted, so they come before the mesh, which sends the gossip that waited for the
         # disk, and dials the addresses. And the last round saves what all events before it have changed.
         self._state.save(now)
-        self._transport.use_announced_addresses(now)
-        # Former members are refused before the mesh reports their links, and carriers hear of closed links
+        self._datapath.use_announced_addresses(now)
+        # Former members are refused before the mesh reports their links, and transports hear of closed links
         # before they are asked, because their messages need the link.
         moved = self._handle_member_events(now) + self._handle_mesh_events(now)
-        moved += self._handle_carrier_events(now)
-        return moved + self._transport.update_shortcuts(now) + self._routing.learn_outages(now)
+        moved += self._handle_transport_events(now)
+        return moved + self._datapath.update_direct_paths(now) + self._routing.learn_outages(now)
 
     def _handle_member_events(self, now: Instant) -> int:
         events = self.members.collect(now) if self.members is not None else []
@@ -329,11 +329,11 @@ class Node:
                 if event.peer in self._routing.former_members:
                     self._returned |= {event.peer}
                     self._refuse(self._routing.former_members, now)
-                self._transport.link_up(event, now)
+                self._datapath.link_up(event, now)
             case LinkDown():
-                self._transport.link_down(event, now)
-            case CarrierControl(link, carrier, tag, payload):
-                self._carriers.control(link, carrier, tag, payload, now)
+                self._datapath.link_down(event, now)
+            case TransportControl(link, transport, tag, payload):
+                self._transports.control(link, transport, tag, payload, now)
             case KnownPeersChanged(peers):
                 self.keep(known_peers_record(peers))
             case ShortIdChanged(short_id):
@@ -345,28 +345,28 @@ class Node:
                 self.multicast.channel.peers_gone(names)
                 self._topology_changed(now)
 
-    def _handle_carrier_events(self, now: Instant) -> int:
+    def _handle_transport_events(self, now: Instant) -> int:
         """Returns how many events concern the other parts, which are asked again then."""
-        concern_others = self._transport.handle_events(now)
+        concern_others = self._datapath.handle_events(now)
         if concern_others:
             self._others_due = -math.inf
         return concern_others
 
     def _own_short_id(self, short_id: ShortId, now: Instant) -> None:
         self.keep(short_id_record(short_id))
-        self._transport.own_short_id(short_id, now)
+        self._datapath.own_short_id(short_id, now)
 
     def _topology_changed(self, now: Instant) -> None:
         self._departures.changed |= bool(self._departures.left)
         self._state.topology_changed(now)
-        self._transport.topology_changed(now)
+        self._datapath.topology_changed(now)
 
     def _refuse(self, names: frozenset[PeerName], now: Instant) -> None:
         """Accept no connections and no frames from these former members."""
         self._returned &= names
         names -= self._returned
         new, self._routing.former_members = names - self._routing.former_members, names
-        self._shortcuts.refuse(names, now)
+        self._direct_paths.refuse(names, now)
         found = (self.mesh.address_of(peer) for peer in new)
         if addresses := frozenset(address[0] for address in found if address is not None):
             self._events.append(RefuseSenders(addresses))

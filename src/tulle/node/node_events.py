@@ -12,7 +12,7 @@ from tulle.events import Log
 from tulle.ipam.allocator_events import Done, Failed
 from tulle.mesh.mesh_events import CloseLink, Dial, Resolve, Writable
 from tulle.networks.host_advertisements import AddressBlock
-from tulle.node.question_channel import Question
+from tulle.node.rpc_channel import RpcRequest
 
 
 class Frame(msgspec.Struct, frozen=True):
@@ -92,7 +92,7 @@ NodeEvent = (
     | NetworksChanged
     | NewPassword
     | ServicesChanged
-    | Question
+    | RpcRequest
     | RefuseSenders
     | RunSleeveCommand
     | UseTables

@@ -73,16 +73,16 @@ class OutageChannel:
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
         """See ``Channel``. Raises BadMessage."""
         told: list[_Report] = unpack(payload, _FORMAT, list[_Report], "hosts without a daemon") or []
-        reports = [one for one in told if one.is_possible]
+        reports = [outage for outage in told if outage.is_possible]
         fresh = set()
-        for one in reports:
-            neighbours = frozenset(map(PeerName, one.neighbours))
-            host = Outage(ShortId(one.short_id), PeerName(one.name), now.mono, neighbours)
-            host.address = parse_host_address(one.address)
+        for report in reports:
+            neighbours = frozenset(map(PeerName, report.neighbours))
+            host = Outage(ShortId(report.short_id), PeerName(report.name), now.mono, neighbours)
+            host.address = parse_host_address(report.address)
             if self._outages.is_new(host):
-                self._reported[PeerName(one.name)] = host
-                fresh.add(PeerName(one.name))
-        return Merged(frozenset(PeerName(one.name) for one in reports), frozenset(fresh))
+                self._reported[PeerName(report.name)] = host
+                fresh.add(PeerName(report.name))
+        return Merged(frozenset(PeerName(outage.name) for outage in reports), frozenset(fresh))
 
     def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
         """Ignored: this channel sends nothing to single peers."""

@@ -2,9 +2,9 @@
 
 import msgspec
 
-from tulle.datapath.sleeve.carrier import SleeveCarrier
-from tulle.datapath.vxlan import VxlanCarrier
-from tulle.datapath.wireguard import WireguardCarrier
+from tulle.datapath.sleeve.transport import SleeveTransport
+from tulle.datapath.vxlan import VxlanTransport
+from tulle.datapath.wireguard import WireguardTransport
 from tulle.host_keys.channel import MembersChannel
 from tulle.ipam.allocator import Allocator
 from tulle.mesh.mesh import Mesh
@@ -13,9 +13,9 @@ from tulle.networks.channel import NetworkChannel
 from tulle.networks.host_advertisements import HostAdvertisements
 from tulle.node.announced_addresses import AnnouncedAddresses
 from tulle.node.closed_ports import ClosedPorts
+from tulle.node.direct_paths import DirectPaths
 from tulle.node.keys import PublicKeys
 from tulle.node.peer_values import PeerValues
-from tulle.node.shortcuts import Shortcuts
 from tulle.node.versions import PeerVersions
 from tulle.node.wireguard_keys import WireguardKeys
 from tulle.resources.channel import SettingsChannel
@@ -24,25 +24,25 @@ from tulle.resources.channel import SettingsChannel
 class Parts(msgspec.Struct, frozen=True):
     """The parts of a node. Those that are None are turned off.
 
-    Without ``ipam`` or ``names``, the mesh still forwards their channels. Without ``shortcuts``, peers
+    Without ``ipam`` or ``names``, the mesh still forwards their channels. Without ``direct_paths``, peers
     without a link are only reached over relays. Without ``keys``, relays can read the frames that they
     forward. Without ``networks``, this host has only the shared network. ``members``, ``wireguard`` and its
-    keys are None if there is no password. ``no_tunnels``, ``no_wireguard``: why a carrier is not offered, if
-    one is not.
+    keys are None if there is no password. ``no_tunnels``, ``no_wireguard``: why a transport is not offered,
+    if one is not.
     """
 
     mesh: Mesh
     ipam: Allocator | None
     names: Nameserver | None
-    vxlan: VxlanCarrier
-    sleeve: SleeveCarrier
-    shortcuts: Shortcuts | None = None
+    vxlan: VxlanTransport
+    sleeve: SleeveTransport
+    direct_paths: DirectPaths | None = None
     keys: PublicKeys | None = None
     networks: NetworkChannel | None = None
     versions: PeerVersions | None = None
     ports: ClosedPorts | None = None
     addresses: AnnouncedAddresses | None = None
-    wireguard: WireguardCarrier | None = None
+    wireguard: WireguardTransport | None = None
     wireguard_keys: WireguardKeys | None = None
     members: MembersChannel | None = None
     settings: SettingsChannel = msgspec.field(default_factory=SettingsChannel)
@@ -57,4 +57,8 @@ class Parts(msgspec.Struct, frozen=True):
     @property
     def values(self) -> list[PeerValues]:
         """The channels with one value from each peer."""
-        return [one for one in (self.keys, self.versions, self.ports, self.addresses) if one is not None]
+        return [
+            channel
+            for channel in (self.keys, self.versions, self.ports, self.addresses)
+            if channel is not None
+        ]

@@ -10,20 +10,20 @@ from dataclasses import replace
 from tulle.datapath.forwarding import Forwarding
 from tulle.datapath.outages import Outage
 from tulle.datapath.sleeve.commands import UdpAddress
-from tulle.datapath.tables import BY_ROUTE, CarrierKind, Hop, ShortId, Tables
+from tulle.datapath.tables import BY_ROUTE, Hop, ShortId, Tables, TransportKind
 from tulle.datapath.wireguard import inside_address
 from tulle.events import Log
 from tulle.instant import Instant
 from tulle.mesh.outages import NOTICE, RESTART, Kept
 from tulle.mesh.peername import PeerName
 from tulle.names.nameserver import Nameserver
-from tulle.node.carriers import Carriers
+from tulle.node.direct_paths import DirectPaths
 from tulle.node.mesh_view import view_of
 from tulle.node.multicast import Multicast
 from tulle.node.node_events import NodeEvent, UseGroups, UseTables
 from tulle.node.outage_channel import OutageChannel
 from tulle.node.parts import Parts
-from tulle.node.shortcuts import Shortcuts
+from tulle.node.transports import Transports
 
 MIN_TABLES_INTERVAL = 0.1
 TABLES_INTERVAL_PER_PEER = 3e-3
@@ -44,15 +44,15 @@ class Routing:
         self,
         parts: Parts,
         forwarding: Forwarding,
-        carriers: Carriers,
-        shortcuts: Shortcuts,
+        transports: Transports,
+        direct_paths: DirectPaths,
         names: Nameserver,
         events: list[NodeEvent],
     ) -> None:
         self._mesh, self._vxlan = parts.mesh, parts.vxlan
         self._forwarding = forwarding
-        self._carriers = carriers
-        self._shortcuts = shortcuts
+        self._transports = transports
+        self._direct_paths = direct_paths
         self._names = names
         self._events = events
         self.multicast = Multicast(parts.mesh)
@@ -68,7 +68,7 @@ class Routing:
         self._given: Tables | None = None
         """The tables that the data path has."""
         self._done = self._due = -math.inf
-        shortcuts.adopt(forwarding.tables)
+        direct_paths.adopt(forwarding.tables)
 
     # -- the tables ----------------------------------------------------------------------------------------
 
@@ -101,7 +101,7 @@ class Routing:
     def uses_sleeve(self, short_id: ShortId) -> bool:
         """Whether the route to a host begins with the sleeve."""
         hop = self._forwarding.tables.routes.get(short_id)
-        return hop is not None and hop.carrier is CarrierKind.SLEEVE
+        return hop is not None and hop.transport is TransportKind.SLEEVE
 
     def _schedule(self, interval: float) -> None:
         """Compute the tables this many seconds after the last time, unless it is scheduled earlier."""
@@ -110,13 +110,13 @@ class Routing:
     def _compute(self, now: Instant) -> None:
         self.stale, self._done, self._due = False, now.mono, math.inf
         recent = dict(self.former_neighbours.values)
-        view = view_of(self._mesh, self._carriers, recent, self._shortcuts.hops(), self.former_members)
-        if direct := self._shortcuts.direct():
+        view = view_of(self._mesh, self._transports, recent, self._direct_paths.hops(), self.former_members)
+        if direct := self._direct_paths.direct():
             view = replace(view, direct={**direct, **view.direct})
         tables = self._forwarding.update(view, now)
         self._vxlan.watch(self._forwarding.watched(), now)
         without_daemon = {host.name for host in self._forwarding.without_daemon() if host.name is not None}
-        self._shortcuts.keep(without_daemon | self._mesh.routes.unicast_all.keys(), now)
+        self._direct_paths.keep(without_daemon | self._mesh.routes.unicast_all.keys(), now)
         if tables is not self._given:
             self._given = tables
             self._events.append(UseTables(tables))
@@ -147,9 +147,9 @@ class Routing:
         if (name := self._name_of(host)) is not None:
             self._names.host_alive(name, now)
 
-    def renew_shortcuts(self, now: Instant) -> None:
-        """A host to which a shortcut works is there, whatever the mesh knows."""
-        for short_id in self._shortcuts.working():
+    def renew_direct_paths(self, now: Instant) -> None:
+        """A host to which a direct path works is there, whatever the mesh knows."""
+        for short_id in self._direct_paths.working():
             self._forwarding.answered(short_id, now)
 
     def learn_outages(self, now: Instant) -> int:
@@ -175,11 +175,11 @@ class Routing:
     def _former_hop(self, host: Outage, peer: PeerName, now: Instant) -> Hop | None:
         """The hop to a neighbour of an earlier run, whose kernel expects our frames from this host."""
         config, address = self._mesh.config, self._mesh.address_of(peer) or host.address
-        if address is None or "%" in address[0] or self._vxlan.name not in config.carriers:
+        if address is None or "%" in address[0] or self._vxlan.name not in config.transports:
             return None
         if config.password is None or config.trusts(address[0]):
             return Hop(address[0], BY_ROUTE)
-        return self._shortcuts.rejoin(peer, host.short_id, UdpAddress(*address), now)
+        return self._direct_paths.rejoin(peer, host.short_id, UdpAddress(*address), now)
 
 
 def _by_address(parts: Parts) -> dict[str, PeerName]:

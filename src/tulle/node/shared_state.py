@@ -33,8 +33,12 @@ class SharedState:
         self.names = parts.names or Nameserver(mesh.self_name, "invalid.")
         self._networks = parts.networks or NetworkChannel(mesh.self_name)
         self._values = parts.values
-        by_peer = [one for one in (parts.names, parts.advertisements, parts.members, *self._values) if one]
-        self._timed = [one for one in (parts.ipam, *by_peer) if one]
+        by_peer = [
+            channel
+            for channel in (parts.names, parts.advertisements, parts.members, *self._values)
+            if channel
+        ]
+        self._timed = [channel for channel in (parts.ipam, *by_peer) if channel]
         self.write_ahead = WriteAhead(write, parts.ipam, parts.names)
         self._events = events
         self._networks_seen = () if parts.networks else self._networks.generation

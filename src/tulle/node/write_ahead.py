@@ -109,7 +109,7 @@ class WriteAhead:
             if self.error is None:
                 self._events.append(Log("error", str(error)))
             self.error, self.retry_at = error, self._now + RETRY_SECONDS
-            self._events += [Failed(one.ticket, _refusal(one.result, error)) for one in self._answers]
+            self._events += [Failed(done.ticket, _refusal(done.result, error)) for done in self._answers]
             self._answers.clear()
             return
         if self.error is not None:

@@ -13,12 +13,12 @@ from tulle.networks.container_reference import EXPOSED_HOST
 from tulle.report.problems import find_problems
 from tulle.report.schema import (
     CONNECTION_STATES,
-    SHORTCUT_STATES,
+    DIRECT_PATH_STATES,
     ConnectionReport,
+    DirectPathReport,
     DnsReport,
     IpamReport,
     Report,
-    ShortcutReport,
     Traffic,
     nicknames,
 )
@@ -49,14 +49,14 @@ def exposition(report: Report) -> bytes:
 def metrics(report: Report) -> Iterator[Metric]:
     yield from _mesh(report)
     yield from _connections(report)
-    yield from _shortcuts(report.router.shortcuts)
+    yield from _direct_paths(report.router.direct_paths)
     yield from _container_traffic(report)
     yield _refused(report)
     if report.ipam is not None:
         yield from _ipam(report, report.ipam)
     if report.dns is not None:
         yield from _dns(report, report.dns)
-    attached = [one for one in report.containers if one.container != EXPOSED_HOST]
+    attached = [container for container in report.containers if container.container != EXPOSED_HOST]
     yield _gauge("tulle_containers", "Containers attached on this host.", len(attached))
     yield _gauge("tulle_warnings", "Problems that the daemon itself knows of.", len(report.warnings))
     repairs = CounterMetricFamily(
@@ -96,8 +96,8 @@ def _mesh(report: Report) -> Iterator[Metric]:
     changes = CounterMetricFamily(
         "tulle_carrier_changes", "Times that frames to a peer went over to this carrier.", labels=["carrier"]
     )
-    for carrier, value in sorted(router.carrier_changes.items()):
-        changes.add_metric([carrier], value)
+    for transport, value in sorted(router.transport_changes.items()):
+        changes.add_metric([transport], value)
     yield changes
     for key, value in sorted(router.counters.items()):
         yield _counter(f"tulle_{key}", f"Counter {key} of the router.", value)
@@ -109,11 +109,11 @@ def _connections(report: Report) -> Iterator[Metric]:
         "weave_connections", "Number of peer-to-peer connections.", labels=["state", "type", "encryption"]
     )
     kinds = Counter((link.state, link.attrs.name or "unknown", link.attrs.encrypted) for link in found)
-    carriers = {_FASTDP, *(carrier for _, carrier, _ in kinds)}
+    transports = {_FASTDP, *(transport for _, transport, _ in kinds)}
     for state in dict.fromkeys([*CONNECTION_STATES, *(state for state, _, _ in kinds)]):
-        for carrier in sorted(carriers):
-            family.add_metric([state, carrier, "yes"], kinds[state, carrier, True])
-            family.add_metric([state, carrier, ""], kinds[state, carrier, False])
+        for transport in sorted(transports):
+            family.add_metric([state, transport, "yes"], kinds[state, transport, True])
+            family.add_metric([state, transport, ""], kinds[state, transport, False])
     yield family
     yield from _each_connection(report, list(_by_peer(found).values()))
 
@@ -163,17 +163,17 @@ def _each_connection(report: Report, links: list[ConnectionReport]) -> Iterator[
         "Round-trip time over the carrier in use.",
         [None if link.attrs.rtt is None else link.attrs.rtt / 1000 for link in links],
     )
-    ways: list[ConnectionReport | ShortcutReport] = [*links, *report.router.shortcuts]
+    ways: list[ConnectionReport | DirectPathReport] = [*links, *report.router.direct_paths]
     counted = [([way.peer, known.get(way.peer, "")], way.traffic) for way in ways if way.traffic is not None]
     yield from _traffic("connection", ["peer", "nickname"], counted, "over the connection")
 
 
-def _shortcuts(shortcuts: Sequence[ShortcutReport]) -> Iterator[Metric]:
-    states = Counter(shortcut.state for shortcut in shortcuts)
+def _direct_paths(direct_paths: Sequence[DirectPathReport]) -> Iterator[Metric]:
+    states = Counter(direct_path.state for direct_path in direct_paths)
     counted = GaugeMetricFamily(
         "tulle_shortcuts", "Peers without a connection, by how they are reached.", labels=["state"]
     )
-    for state in SHORTCUT_STATES:
+    for state in DIRECT_PATH_STATES:
         counted.add_metric([state], states[state])
     yield counted
     labels = ["peer", "nickname"]
@@ -183,19 +183,22 @@ def _shortcuts(shortcuts: Sequence[ShortcutReport]) -> Iterator[Metric]:
     times = GaugeMetricFamily(
         "tulle_shortcut_rtt_seconds", "Round-trip time of the direct path.", labels=labels
     )
-    for shortcut in shortcuts:
-        who = [shortcut.peer, shortcut.nick_name]
-        direct.add_metric(who, int(shortcut.state == "direct"))
-        if shortcut.attrs.rtt is not None:
-            times.add_metric(who, shortcut.attrs.rtt / 1000)
+    for direct_path in direct_paths:
+        who = [direct_path.peer, direct_path.nick_name]
+        direct.add_metric(who, int(direct_path.state == "direct"))
+        if direct_path.attrs.rtt is not None:
+            times.add_metric(who, direct_path.attrs.rtt / 1000)
     yield direct
     yield times
 
 
 def _container_traffic(report: Report) -> Iterator[Metric]:
-    networks = [([one.network], one) for one in report.network_traffic]
+    networks = [([network_totals.network], network_totals) for network_totals in report.network_traffic]
     yield from _traffic("network", ["network"], networks, "by this host's containers on a network")
-    containers = [([one.container, one.name, one.network], one) for one in report.container_traffic]
+    containers = [
+        ([container_totals.container, container_totals.name, container_totals.network], container_totals)
+        for container_totals in report.container_traffic
+    ]
     yield from _traffic("container", ["container", "name", "network"], containers, "by a container")
 
 
@@ -206,10 +209,13 @@ def _refused(report: Report) -> Metric:
         labels=["container", "name"],
     )
     domain, names, sums = "" if report.dns is None else report.dns.domain, dict[str, str](), Counter[str]()
-    for one in report.containers:
-        if one.allow is not None:
-            names.setdefault(one.container, container_name(one.container, one.name, one.names, domain))
-            sums[one.container] += one.refused
+    for container in report.containers:
+        if container.allow is not None:
+            names.setdefault(
+                container.container,
+                container_name(container.container, container.name, container.names, domain),
+            )
+            sums[container.container] += container.refused
     for ident, name in names.items():
         family.add_metric([ident, name], sums[ident])
     return family

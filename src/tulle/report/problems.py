@@ -24,7 +24,10 @@ def find_problems(report: Report) -> list[str]:
     """All problems: first the warnings of the daemon, then those that the report shows."""
     problems = list(report.warnings)
     problems += _about_docker(report)
-    if any(one.name == report.router.name and one.state in ("revoked", "excluded") for one in report.members):
+    if any(
+        member.name == report.router.name and member.state in ("revoked", "excluded")
+        for member in report.members
+    ):
         return problems  # this host is out: what it lacks are the other hosts, and nothing is wrong with them
     problems += _about_connections(report)
     problems += _about_members(report)
@@ -72,13 +75,17 @@ def ipam_status(report: Report) -> str:
 
 def unconnected(report: Report) -> str:
     """The hosts to which this one cannot connect, each with the reason."""
-    failed = (one for one in others(report) if one.state != "established")
-    return "; ".join(f"{one.address}: {one.reason or one.state}" for one in failed)
+    failed = (connection for connection in others(report) if connection.state != "established")
+    return "; ".join(
+        f"{connection.address}: {connection.reason or connection.state}" for connection in failed
+    )
 
 
 def others(report: Report) -> list[ConnectionReport]:
     """The connections, without targets that are this host: all hosts may be launched with one list."""
-    return [one for one in report.router.connections if one.failure != DialFailure.ITSELF]
+    return [
+        connection for connection in report.router.connections if connection.failure != DialFailure.ITSELF
+    ]
 
 
 def _about_docker(report: Report) -> list[str]:
@@ -91,17 +98,18 @@ def _about_docker(report: Report) -> list[str]:
 
 
 def _about_members(report: Report) -> list[str]:
-    nicknames = Counter(one.nick_name for one in report.members)
-    late = [one for one in report.members if one.state == "outdated"]
+    nicknames = Counter(member.nick_name for member in report.members)
+    late = [member for member in report.members if member.state == "outdated"]
     if not late:
         return []
     hosts = ", ".join(
-        one.nick_name if one.nick_name and nicknames[one.nick_name] == 1 else one.name for one in late
+        member.nick_name if member.nick_name and nicknames[member.nick_name] == 1 else member.name
+        for member in late
     )
     gone = ", and `tulle rmpeer --force` removes those that never will"
     return [
         f"the latest password and revocations have not reached {hosts} yet; hosts that are off receive them"
-        f" when they return{'' if any(one.name in report.router.awaited for one in late) else gone}"
+        f" when they return{'' if any(member.name in report.router.awaited for member in late) else gone}"
     ]
 
 
@@ -128,15 +136,15 @@ def _about_domains(report: Report) -> list[str]:
 def _about_connections(report: Report) -> list[str]:
     """Connections that are down, except those of hosts that ``_about_addresses`` names."""
     lost = {share.peer for share in shares(report) if not share.reachable}
-    found = [one for one in others(report) if one.peer not in lost]
+    found = [connection for connection in others(report) if connection.peer not in lost]
     problems = []
     explained = " ".join(report.ipam.incompatible) if report.ipam is not None else ""  # has its own lines
-    down = [one for one in found if one.state in ("failed", "retrying")]
+    down = [connection for connection in found if connection.state in ("failed", "retrying")]
     for never, outlook in (
         (False, "down and will be tried again"),
         (True, "refused and will not be tried again"),
     ):
-        these = [one for one in down if one.final == never]
+        these = [connection for connection in down if connection.final == never]
         if these:
             noun, gone = "connections are", "; `tulle forget` gives up hosts that are gone"
             if len(these) == 1:
@@ -144,9 +152,10 @@ def _about_connections(report: Report) -> list[str]:
                     "connection is",
                     f"; `tulle forget {these[0].address}` gives up a host that is gone",
                 )
-            reasons = ["" if one.reason in explained else one.reason for one in these]
+            reasons = ["" if connection.reason in explained else connection.reason for connection in these]
             returning = [
-                one.failure == DialFailure.REJECTED or one.peer in report.router.awaited for one in these
+                connection.failure == DialFailure.REJECTED or connection.peer in report.router.awaited
+                for connection in these
             ]
             remedy = "" if all(returning) else gone
             problems.append(f"{len(these)} {noun} {outlook}{_main_reason(reasons)}{remedy}")
@@ -157,25 +166,29 @@ def about_paths(report: Report) -> list[str]:
     """Connections that are slow, lose frames or carry none."""
     found = others(report)
     known, problems = nicknames(report), []
-    names = {one.address: known.get(one.peer) or one.address for one in found}
-    mute = [one for one in found if one.state == "pending" and one.attrs.reason]
+    names = {connection.address: known.get(connection.peer) or connection.address for connection in found}
+    mute = [connection for connection in found if connection.state == "pending" and connection.attrs.reason]
     if mute:
         noun = "peer is" if len(mute) == 1 else "peers are"
         problems.append(
             f"{len(mute)} {noun} connected, but no frames get through; `tulle status connections` says what"
-            f" is in the way to {some_of(names[one.address] for one in mute)}"
+            f" is in the way to {some_of(names[connection.address] for connection in mute)}"
         )
-    slow = [one for one in found if one.state == "established" and one.attrs.degraded]
+    slow = [
+        connection for connection in found if connection.state == "established" and connection.attrs.degraded
+    ]
     if slow:
         noun = "connection does" if len(slow) == 1 else "connections do"
         problems.append(
             f"{len(slow)} {noun} not use the fastest carrier; `tulle status connections` says what is in"
-            f" the way to {some_of(names[one.address] for one in slow)}"
+            f" the way to {some_of(names[connection.address] for connection in slow)}"
         )
     lossy = [
-        f"{one.attrs.loss:.0%} to {names[one.address]}"
-        for one in found
-        if one.state == "established" and one.attrs.loss is not None and one.attrs.loss >= MUCH_LOSS
+        f"{connection.attrs.loss:.0%} to {names[connection.address]}"
+        for connection in found
+        if connection.state == "established"
+        and connection.attrs.loss is not None
+        and connection.attrs.loss >= MUCH_LOSS
     ]
     if lossy:
         problems.append(f"the network between the hosts loses packets: {some_of(lossy)}")
@@ -192,7 +205,9 @@ def _main_reason(reasons: list[str]) -> str:
 
 def _about_addresses(report: Report, ipam: IpamReport) -> list[str]:
     lost = [share for share in shares(report) if not share.reachable]
-    nicknames = Counter([*{peer.nick_name for peer in report.router.peers}, *[one.nickname for one in lost]])
+    nicknames = Counter(
+        [*{peer.nick_name for peer in report.router.peers}, *[share.nickname for share in lost]]
+    )
     problems = [_missing(report, ipam, share, nicknames[share.nickname] == 1) for share in lost]
     if not ipam.entries and ipam.paxos is not None:
         problems.append(_no_ring(ipam))
@@ -223,7 +238,9 @@ def _used_elsewhere(report: Report, ipam: IpamReport) -> list[str]:
     """Addresses that belong to containers here, but according to DNS also to a container on another host."""
     lost = {conflict.address for conflict in ipam.conflicts}
     ours = {
-        address.partition("/")[0]: one.container for one in report.containers for address in one.addresses
+        address.partition("/")[0]: container.container
+        for container in report.containers
+        for address in container.addresses
     }
     nicknames = {peer.name: peer.nick_name for peer in report.router.peers}
     others = {
@@ -249,7 +266,7 @@ def _missing(report: Report, ipam: IpamReport, share: Share, unique: bool) -> st
     who = label(share.peer, share.nickname)
     owned = f"{share.addresses * 100 / max(ipam.range_num_ips, 1):.1f}% of the addresses"
     remedy = f"`tulle rmpeer --force {share.nickname if share.nickname and unique else share.peer}`"
-    state = next((one.state for one in report.members if one.name == share.peer), "")
+    state = next((member.state for member in report.members if member.name == share.peer), "")
     if state == "revoked":
         return f"{who} was revoked and still owns {owned}; run {remedy} on one host to free them"
     if state == "excluded":
@@ -257,12 +274,15 @@ def _missing(report: Report, ipam: IpamReport, share: Share, unique: bool) -> st
             f"{who} was locked out with a revoked host and still owns {owned}: launch it with the current"
             f" password or an invitation to admit it again, or run {remedy} on one host to free them"
         )
-    failed = [one for one in report.router.connections if one.peer == share.peer]
-    rejected = next((one for one in failed if one.failure == DialFailure.REJECTED), None)
-    reason = next((f" ({one.reason})" for one in failed if one.reason), "")
+    failed = [connection for connection in report.router.connections if connection.peer == share.peer]
+    rejected = next((connection for connection in failed if connection.failure == DialFailure.REJECTED), None)
+    reason = next((f" ({connection.reason})" for connection in failed if connection.reason), "")
     start = "Start it with `tulle launch`, or `systemctl start tulle` for a service"
-    if unique and any(one.name == share.peer and one.forwarding for one in report.router.unreachable):
-        if any(one.failure != DialFailure.CLOSED for one in failed):
+    if unique and any(
+        unreachable_report.name == share.peer and unreachable_report.forwarding
+        for unreachable_report in report.router.unreachable
+    ):
+        if any(connection.failure != DialFailure.CLOSED for connection in failed):
             return (
                 f"the daemon of {who} cannot be reached{reason}, but its containers can. Start it if it does"
                 f" not run; otherwise let TCP port {report.router.port} pass between the hosts"
@@ -272,7 +292,7 @@ def _missing(report: Report, ipam: IpamReport, share: Share, unique: bool) -> st
         )
     if rejected is not None:
         return f"peer {who} does not connect and owns {owned}: {rejected.reason}"
-    if any(one.failure == DialFailure.CLOSED for one in failed):
+    if any(connection.failure == DialFailure.CLOSED for connection in failed):
         return f"peer {who} owns {owned}, and its host answers, but no daemon runs there. {start}"
     if share.peer in report.router.awaited:
         return (

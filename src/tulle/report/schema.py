@@ -60,8 +60,8 @@ class BroadcastRoute(_Shape, frozen=True, kw_only=True):
     via: list[str] = field(default_factory=list)
 
 
-class CarrierAttempt(msgspec.Struct, frozen=True, kw_only=True):
-    """New: a carrier of a connection, in order of preference.
+class TransportAttempt(msgspec.Struct, frozen=True, kw_only=True):
+    """New: a transport of a connection, in order of preference.
 
     ``state`` is "in use", "standby", "probing", "failed", or "unusable" if this connection can never use it.
     ``reason``: why it is not in use.
@@ -73,10 +73,10 @@ class CarrierAttempt(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ConnectionAttrs(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Details of an established connection. ``name`` is the carrier in use, ``mtu`` that of containers.
+    """Details of an established connection. ``name`` is the transport in use, ``mtu`` that of containers.
 
     New: ``path_mtu`` (of the network between the hosts, if measured), ``rtt`` in milliseconds, ``loss``
-    (share of lost packets, 0 to 1), ``reason`` (why no better carrier is in use) and ``carriers``.
+    (share of lost packets, 0 to 1), ``reason`` (why no better transport is in use) and ``transports``.
     """
 
     name: str = ""
@@ -86,14 +86,18 @@ class ConnectionAttrs(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     rtt: float | None = None
     loss: float | None = None
     reason: str = ""
-    carriers: list[CarrierAttempt] = field(default_factory=list)
+    transports: list[TransportAttempt] = field(default_factory=list, name="Carriers")
 
     @property
     def degraded(self) -> bool:
-        """Whether a better carrier should be in use. Unusable ones do not count."""
-        better = list(takewhile(lambda one: one.state != "in use", self.carriers))
-        in_use = len(better) < len(self.carriers)
-        return bool(self.reason) and not (in_use and all(one.state == "unusable" for one in better))
+        """Whether a better transport should be in use. Unusable ones do not count."""
+        better = list(
+            takewhile(lambda transport_attempt: transport_attempt.state != "in use", self.transports)
+        )
+        in_use = len(better) < len(self.transports)
+        return bool(self.reason) and not (
+            in_use and all(transport_attempt.state == "unusable" for transport_attempt in better)
+        )
 
 
 class Traffic(_Shape, frozen=True, kw_only=True):
@@ -108,7 +112,7 @@ class Traffic(_Shape, frozen=True, kw_only=True):
 class ConnectionReport(_Shape, frozen=True, kw_only=True):
     """A connection of this host, or a target without one.
 
-    ``state`` is one of CONNECTION_STATES. ``info`` is text: for a connection the carrier and the peer (see
+    ``state`` is one of CONNECTION_STATES. ``info`` is text: for a connection the transport and the peer (see
     ``established_info``), for a target the reason and the time of the next attempt. ``peer`` (new) is the
     name of the other peer, for a target the last one that answered there; "" if unknown.
 
@@ -132,7 +136,7 @@ class ConnectionReport(_Shape, frozen=True, kw_only=True):
 CONNECTION_STATES = ("established", "pending", "retrying", "failed", "connecting")
 
 
-class ShortcutReport(_Shape, frozen=True, kw_only=True):
+class DirectPathReport(_Shape, frozen=True, kw_only=True):
     """New: the path to a peer without a connection.
 
     ``state`` is one of SHORTCUT_STATES. If it is "direct", the sleeve sends frames to ``address`` (UDP), and
@@ -154,7 +158,7 @@ class ShortcutReport(_Shape, frozen=True, kw_only=True):
     traffic: Traffic | None = None
 
 
-SHORTCUT_STATES = ("direct", "trying", "lost", "relayed")
+DIRECT_PATH_STATES = ("direct", "trying", "lost", "relayed")
 
 
 class MacReport(_Shape, frozen=True, kw_only=True):
@@ -192,12 +196,12 @@ class UnreachableReport(_Shape, frozen=True, kw_only=True):
 class RouterReport(_Shape, frozen=True, kw_only=True):
     """The mesh and the data path. ``counters`` (new) become metrics ``tulle_<key>_total``.
 
-    ``carrier_changes`` (new): how often a connection changed to each carrier. ``data_path`` (new): "kernel"
-    or "user space". ``data_path_reason`` (new): the missing kernel features. ``host_key`` (new): the
+    ``transport_changes`` (new): how often a connection changed to each transport. ``data_path`` (new):
+    "kernel" or "user space". ``data_path_reason`` (new): the missing kernel features. ``host_key`` (new): the
     fingerprint of this host's key. ``unreachable`` (new): known peers that cannot be reached now. ``awaited``
-    (new): the names of those that may only be restarting.
-    ``refused`` (new): machines that tried to connect lately and cannot join: address and reason.
-    ``open_at`` (new): a public address of this host, if the network has no password.
+    (new): the names of those that may only be restarting. ``refused`` (new): machines that tried to connect
+    lately and cannot join: address and reason. ``open_at`` (new): a public address of this host, if the
+    network has no password.
     """
 
     protocol: str = "weave"
@@ -212,7 +216,7 @@ class RouterReport(_Shape, frozen=True, kw_only=True):
     unicast_routes: list[UnicastRoute] = field(default_factory=list)
     broadcast_routes: list[BroadcastRoute] = field(default_factory=list)
     connections: list[ConnectionReport] = field(default_factory=list)
-    shortcuts: list[ShortcutReport] = field(default_factory=list)
+    direct_paths: list[DirectPathReport] = field(default_factory=list, name="Shortcuts")
     termination_count: int = 0
     targets: list[str] = field(default_factory=list)
     overlay_diagnostics: dict[str, Any] = field(default_factory=dict)
@@ -222,7 +226,7 @@ class RouterReport(_Shape, frozen=True, kw_only=True):
     data_path_reason: str = ""
     host_key: str = ""
     macs: list[MacReport] = field(name="MACs", default_factory=list)
-    carrier_changes: dict[str, int] = field(default_factory=dict)
+    transport_changes: dict[str, int] = field(default_factory=dict, name="CarrierChanges")
     counters: dict[str, int] = field(default_factory=dict)
     multicast_interests: list[MulticastInterest] = field(default_factory=list)
     unreachable: list[UnreachableReport] = field(default_factory=list)
@@ -379,7 +383,7 @@ class MemberReport(_Shape, frozen=True, kw_only=True):
     invited: bool = False
 
 
-MOST_COUNTED = 100
+MAX_COUNTED = 100
 """So that the number of metrics stays bounded."""
 
 
@@ -390,7 +394,7 @@ class Report(_Shape, frozen=True, kw_only=True):
     ``warnings``: the present problems, each one line; ``repairs``: how often something that other programs
     changed on this host was restored, by kind; ``plugins``: those installed for other engines than Docker;
     ``plugin_advice``: what to do for engines that cannot use tulle, by engine; ``network_traffic``;
-    ``bridge_mac``: that of this host; ``container_traffic``: that of the MOST_COUNTED containers that have
+    ``bridge_mac``: that of this host; ``container_traffic``: that of the MAX_COUNTED containers that have
     been attached longest; ``rule_notes``: which containers have rules, and where these end.
     """
 
@@ -419,7 +423,7 @@ def nicknames(report: Report) -> dict[str, str]:
     """The nicknames of all known peers by name. Those of peers that cannot be reached come from their address
     ranges."""
     owners = report.ipam.entries if report.ipam is not None else ()
-    return {one.peer: one.nickname for one in owners} | {
+    return {ipam_entry.peer: ipam_entry.nickname for ipam_entry in owners} | {
         peer.name: peer.nick_name for peer in report.router.peers
     }
 
@@ -429,13 +433,13 @@ def label(name: str, nick_name: str) -> str:
     return f"{name}({nick_name})" if nick_name else name
 
 
-def established_info(carrier: str, name: str, nick_name: str, encrypted: bool | None) -> str:
+def established_info(transport: str, name: str, nick_name: str, encrypted: bool | None) -> str:
     """The ``info`` of a connection: ``encrypted   fastdp 02:00:00:00:00:02(h2)``.
 
     ``encrypted``: whether frames are; None: there is no password, and this is not mentioned.
     """
     shield = "" if encrypted is None else "encrypted   " if encrypted else "unencrypted "
-    return f"{shield}{carrier} {label(name, nick_name)}".strip()
+    return f"{shield}{transport} {label(name, nick_name)}".strip()
 
 
 def to_json(report: Report) -> bytes:

@@ -9,16 +9,16 @@ from tulle.report.openness import openness
 from tulle.report.problems import find_problems, ipam_status
 from tulle.report.schema import (
     CONNECTION_STATES,
-    SHORTCUT_STATES,
+    DIRECT_PATH_STATES,
     ConnectionAttrs,
     ConnectionReport,
     ContainerReport,
+    DirectPathReport,
     DnsReport,
     MemberReport,
     PeerReport,
     Report,
     RouterReport,
-    ShortcutReport,
     Traffic,
     established_info,
     label,
@@ -47,10 +47,10 @@ def attention(report: Report) -> str:
 def _overview(report: Report, has_problems: bool) -> str:
     """How many hosts and containers there are, in one line."""
     connected = {report.router.name, *(peer.name for peer in report.router.peers)}
-    revoked = {one.name for one in report.members if one.state == "revoked"}
+    revoked = {member.name for member in report.members if member.state == "revoked"}
     known = connected | {share.peer for share in shares(report)} - revoked
     hosts = f"{len(connected)} of {len(known)} hosts" if known > connected else f"{len(connected)} hosts"
-    attached = len({one.container for one in report.containers} - {EXPOSED_HOST})
+    attached = len({container.container for container in report.containers} - {EXPOSED_HOST})
     words = [
         f"{hosts} connected" if len(known) > 1 else "no other hosts",
         f"{attached} container{'' if attached == 1 else 's'} attached here",
@@ -93,9 +93,14 @@ def _upstream(dns: DnsReport) -> str:
 
 
 def _container_section(report: Report) -> list[tuple[str, str]]:
-    by_id = {one.container: one for one in report.containers}  # one may be on several networks
-    attached = [one for one in by_id.values() if one.container != EXPOSED_HOST]
-    names = ", ".join(one.name or short_id(one.engine_id or one.container) for one in attached[:_SHOWN])
+    by_id = {
+        container.container: container for container in report.containers
+    }  # one may be on several networks
+    attached = [container for container in by_id.values() if container.container != EXPOSED_HOST]
+    names = ", ".join(
+        container.name or short_id(container.engine_id or container.container)
+        for container in attached[:_SHOWN]
+    )
     more = ", ..." if len(attached) > _SHOWN else ""
     rows = [
         ("Service", "containers"),
@@ -132,7 +137,7 @@ def _router_section(report: Report) -> list[tuple[str, str]]:
         ("Targets", str(len(router.targets))),
         ("Connections", f"{len(router.connections)}" + (f" ({counted})" if counted else "")),
         ("Peers", f"{len(router.peers)}" + (f" (with {linked} connections)" if linked else "")),
-        *_shortcut_rows(router.shortcuts),
+        *_direct_path_rows(router.direct_paths),
         ("DataPath", _data_path(router)),
         ("TrustedSubnets", ", ".join(router.trusted_subnets) or "none"),
     ]
@@ -146,9 +151,13 @@ def _data_path(router: RouterReport) -> str:
     )
 
 
-def _shortcut_rows(shortcuts: Sequence[ShortcutReport]) -> list[tuple[str, str]]:
-    states = Counter(shortcut.state for shortcut in shortcuts)
-    return [("Shortcuts", f"{len(shortcuts)} ({_counts(states, SHORTCUT_STATES)})")] if shortcuts else []
+def _direct_path_rows(direct_paths: Sequence[DirectPathReport]) -> list[tuple[str, str]]:
+    states = Counter(direct_path.state for direct_path in direct_paths)
+    return (
+        [("Shortcuts", f"{len(direct_paths)} ({_counts(states, DIRECT_PATH_STATES)})")]
+        if direct_paths
+        else []
+    )
 
 
 def targets(report: Report) -> str:
@@ -156,14 +165,17 @@ def targets(report: Report) -> str:
     return _lines(report.router.targets)
 
 
-SHORTCUT = "~>"
-"""Marks shortcuts, in the column with the direction of connections."""
+DIRECT_PATH = "~>"
+"""Marks direct paths, in the column with the direction of connections."""
 
 
 def connections(report: Report) -> str:
     """Connections of this host, targets without one, and peers that are reached without a connection."""
     router = report.router
-    rows = [*map(_connection, router.connections), *(_shortcut(one, report) for one in router.shortcuts)]
+    rows = [
+        *map(_connection, router.connections),
+        *(_direct_path(direct_path, report) for direct_path in router.direct_paths),
+    ]
     return _lines(rows)
 
 
@@ -176,18 +188,18 @@ def _connection(connection: ConnectionReport) -> str:
     return " ".join(words).rstrip()
 
 
-def _shortcut(shortcut: ShortcutReport, report: Report) -> str:
-    begin = f"{SHORTCUT} {shortcut.address or '-':<21} {shortcut.state:<11}"
-    shield = shortcut.attrs.encrypted if report.router.encryption else None
-    info = established_info(shortcut.attrs.name, shortcut.peer, shortcut.nick_name, shield)
-    if shortcut.state == "direct":
-        measures = _measures(shortcut.attrs, shortcut.traffic)
+def _direct_path(direct_path: DirectPathReport, report: Report) -> str:
+    begin = f"{DIRECT_PATH} {direct_path.address or '-':<21} {direct_path.state:<11}"
+    shield = direct_path.attrs.encrypted if report.router.encryption else None
+    info = established_info(direct_path.attrs.name, direct_path.peer, direct_path.nick_name, shield)
+    if direct_path.state == "direct":
+        measures = _measures(direct_path.attrs, direct_path.traffic)
         return " ".join((begin, info, *measures, "(direct path without a control connection)"))
-    over = f"over {shortcut.via}" if shortcut.via else "not reached"
-    if shortcut.via and report.router.encryption:
-        over += ", encrypted end to end" if shortcut.sealed else ", which can read it"
-    when = "" if shortcut.retry_in is None else f", next try in {shortcut.retry_in:.0f} s"
-    return f"{begin} {info} {over} ({shortcut.reason}{when})"
+    over = f"over {direct_path.via}" if direct_path.via else "not reached"
+    if direct_path.via and report.router.encryption:
+        over += ", encrypted end to end" if direct_path.sealed else ", which can read it"
+    when = "" if direct_path.retry_in is None else f", next try in {direct_path.retry_in:.0f} s"
+    return f"{begin} {info} {over} ({direct_path.reason}{when})"
 
 
 def _measures(attrs: ConnectionAttrs, traffic: Traffic | None) -> list[str]:
@@ -230,23 +242,23 @@ def size(count: int) -> str:
 
 
 def peers(report: Report) -> str:
-    """All peers with version and connections. This host is first, also with its shortcuts."""
+    """All peers with version and connections. This host is first, also with its direct paths."""
     router = report.router
     ordered = sorted(router.peers, key=lambda peer: (peer.name != router.name, peer.name))
-    direct = [shortcut for shortcut in router.shortcuts if shortcut.state == "direct"]
+    direct = [direct_path for direct_path in router.direct_paths if direct_path.state == "direct"]
     return "".join(_peer(peer, direct if peer.name == router.name else []) for peer in ordered)
 
 
-def _peer(peer: PeerReport, shortcuts: Sequence[ShortcutReport]) -> str:
+def _peer(peer: PeerReport, direct_paths: Sequence[DirectPathReport]) -> str:
     version = f" tulle {peer.tulle_version}" if peer.tulle_version else ""
     rows = [label(peer.name, peer.nick_name) + version]
     for link in peer.connections:
         other = label(link.name, link.nick_name)
         state = "established" if link.established else "pending"
         rows.append(f"   {_arrow(link.outbound)} {link.address:<21} {other:<37} {state}")
-    for shortcut in shortcuts:
-        other = label(shortcut.peer, shortcut.nick_name)
-        rows.append(f"   {SHORTCUT} {shortcut.address:<21} {other:<37} {shortcut.state}")
+    for direct_path in direct_paths:
+        other = label(direct_path.peer, direct_path.nick_name)
+        rows.append(f"   {DIRECT_PATH} {direct_path.address:<21} {other:<37} {direct_path.state}")
     return _lines(rows)
 
 
@@ -256,7 +268,9 @@ def dns(report: Report) -> str:
         return "the DNS server is turned off (launched with --no-dns)\n"
     suffix = "." + report.dns.domain.lower()
     known = nicknames(report)
-    in_engine = {one.container: one.engine_id for one in report.containers if one.engine_id}
+    in_engine = {
+        container.container: container.engine_id for container in report.containers if container.engine_id
+    }
     rows = [
         (
             entry.hostname[: -len(suffix)] if entry.hostname.lower().endswith(suffix) else entry.hostname,
@@ -317,7 +331,10 @@ def groups(report: Report) -> str:
 
 def members(report: Report) -> str:
     """Hosts with a key: nickname, name, fingerprint, who admitted them when, state."""
-    rows = ((one.nick_name, one.name, one.key, _origin(one), one.state) for one in report.members)
+    rows = (
+        (member.nick_name, member.name, member.key, _origin(member), member.state)
+        for member in report.members
+    )
     return _table(rows, (12, 17, 39, 30))
 
 

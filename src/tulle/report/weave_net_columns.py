@@ -22,9 +22,9 @@ def table(view: Callable[[Report], str], report: Report) -> str:
     router = report.router
     reduced = replace(
         router,
-        connections=[_connection(one) for one in router.connections],
-        peers=[] if view is status_tables.dns else [_peer(one) for one in router.peers],
-        shortcuts=[],
+        connections=[_connection(connection) for connection in router.connections],
+        peers=[] if view is status_tables.dns else [_peer(peer) for peer in router.peers],
+        direct_paths=[],
     )
     ipam = report.ipam
     if ipam is not None and view is status_tables.dns:
@@ -34,8 +34,8 @@ def table(view: Callable[[Report], str], report: Report) -> str:
 
 def ps(containers: Iterable[ContainerReport], bridge_mac: str) -> str:
     """Attached containers: id, MAC and addresses. The host comes first, also if it is not exposed."""
-    rows = [replace(one, name="") for one in containers]
-    if bridge_mac and not any(one.container == EXPOSED_HOST for one in rows):
+    rows = [replace(container, name="") for container in containers]
+    if bridge_mac and not any(container.container == EXPOSED_HOST for container in rows):
         rows.insert(0, ContainerReport(container=EXPOSED_HOST, mac=bridge_mac))
     return status_tables.ps(rows)
 

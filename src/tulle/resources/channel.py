@@ -26,11 +26,11 @@ from tulle.resources.vpn import Client
 FORMAT = 1
 KIND = "setting"
 """Of stored records; the key is the id in hexadecimal digits."""
-MOST_SETTINGS = 4096
+MAX_SETTINGS = 4096
 """More are refused."""
-MOST_REMOVED = 1 << 16
+MAX_REMOVED = 1 << 16
 """Ids of removed settings that are remembered. Those that existed here always are."""
-MOST_HOSTS = 16
+MAX_HOSTS = 16
 """Of one gateway or client."""
 ID_SIZE = 8
 _LARGEST = 1024
@@ -109,20 +109,22 @@ class SettingsChannel:
     def all(self) -> Sequence[Setting]:
         """Each setting once, in order."""
         if self._sorted is None:
-            self._sorted = sorted(set(self._known.values()), key=lambda one: (type(one).__name__, one))
+            self._sorted = sorted(
+                set(self._known.values()), key=lambda setting: (type(setting).__name__, setting)
+            )
         return self._sorted
 
     def of_kind(self, kind: type[S]) -> list[S]:
         """The same for one type."""
-        return [one for one in self.all() if isinstance(one, kind)]
+        return [setting for setting in self.all() if isinstance(setting, kind)]
 
     def add(self, ident: bytes, setting: Setting) -> None:
         """Set this on all hosts; ``ident`` is random, or a client's digest. Raises UserError."""
         check(setting)
         if ident in self._removed:
             raise UserError("this client was removed, and cannot return; give it a new key", 409)
-        if len(self._bodies) >= MOST_SETTINGS:
-            raise UserError(f"there are {MOST_SETTINGS} ports, gateways and clients; remove some first", 409)
+        if len(self._bodies) >= MAX_SETTINGS:
+            raise UserError(f"there are {MAX_SETTINGS} ports, gateways and clients; remove some first", 409)
         if setting not in self._known.values():
             self._store(ident, msgspec.msgpack.encode(setting))
             self.outbox.append(Broadcast(frozenset((ident,))))
@@ -147,12 +149,16 @@ class SettingsChannel:
 
     def encode_some(self, dialect: str, keys: Keys, now: Instant) -> list[bytes]:
         known = sorted(key for key in keys if isinstance(key, bytes) and self._has(key))
-        return [pack(FORMAT, ([(one, self._bodies.get(one, b"")) for one in known],))] if known else []
+        return (
+            [pack(FORMAT, ([(setting_id, self._bodies.get(setting_id, b"")) for setting_id in known],))]
+            if known
+            else []
+        )
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
         """Merge the settings of another host. Raises BadMessage."""
         message: _Message = unpack(payload, FORMAT, _Message, "settings") or _Message()
-        possible = [one for one in message.entries if len(one[0]) == ID_SIZE and _is_possible(*one)]
+        possible = [entry for entry in message.entries if len(entry[0]) == ID_SIZE and _is_possible(*entry)]
         fresh = {ident for ident, body in possible if self._store(ident, body)}
         received = {ident for ident, _ in possible if self._has(ident)}
         return Merged(frozenset(received), frozenset(fresh))
@@ -173,9 +179,9 @@ class SettingsChannel:
         before = self._bodies.get(ident, b"")
         if ident in self._removed or (body and body <= before):
             return False
-        if body and not before and len(self._bodies) >= MOST_SETTINGS:
+        if body and not before and len(self._bodies) >= MAX_SETTINGS:
             return False
-        if not body and ident not in self._bodies and len(self._removed) >= MOST_REMOVED:
+        if not body and ident not in self._bodies and len(self._removed) >= MAX_REMOVED:
             return False
         if body:
             self._bodies[ident] = body
@@ -203,7 +209,7 @@ def _is_possible(ident: bytes, body: bytes) -> bool:
     return not isinstance(setting, Client) or ident == setting.digest(ID_SIZE)
 
 
-@lru_cache(MOST_SETTINGS)  # all arrive again and again, and signatures take long to check
+@lru_cache(MAX_SETTINGS)  # all arrive again and again, and signatures take long to check
 def _decode(body: bytes) -> Setting | None:
     """The setting with this encoding; None if only a later version knows it. Raises BadMessage."""
     if not body:
@@ -242,8 +248,8 @@ def _check_gateway(setting: Gateway) -> None:
 
 
 def _check_hosts(hosts: Sequence[int]) -> None:
-    if not 0 < len(hosts) <= MOST_HOSTS or not all(map(is_peer, hosts)):
-        raise UserError(f"name 1 to {MOST_HOSTS} hosts as gateways")
+    if not 0 < len(hosts) <= MAX_HOSTS or not all(map(is_peer, hosts)):
+        raise UserError(f"name 1 to {MAX_HOSTS} hosts as gateways")
 
 
 def _check_port(setting: PublishedPort) -> None:

@@ -31,7 +31,7 @@ def parse_outside(text: str) -> Subnet:
         raise UserError(f"{text!r} is an address inside a subnet; did you mean {subnet}?")
     if not subnet.prefixlen:
         return INTERNET
-    if any(contains(one, subnet) for one in _OF_EACH_HOST):
+    if any(contains(prefix, subnet) for prefix in _OF_EACH_HOST):
         raise UserError(f"{subnet} cannot have a gateway: each host has its own link-local addresses")
     if isinstance(subnet, IPv6Network) and subnet.overlaps(_MAPPED):
         raise UserError(f"{subnet} includes addresses that stand for IPv4; name a subnet of IPv4, or another")

@@ -14,7 +14,7 @@ from tulle.mesh.gossip.packed_message import pack, unpack
 from tulle.mesh.peername import PeerName
 
 FORMAT = 1
-MOST_REPORTS = 8192
+MAX_REPORTS = 8192
 """Further ones are ignored."""
 _LONGEST = 400
 """Characters of a subject, and of a problem."""
@@ -53,7 +53,7 @@ class GatewayReports:
 
     def keep_only(self, subjects: Container[str]) -> None:
         """Forget the reports about what was removed. All hosts do the same, so nothing is sent."""
-        self._reports = {subject: one for subject, one in self._reports.items() if subject in subjects}
+        self._reports = {subject: report for subject, report in self._reports.items() if subject in subjects}
 
     # -- the channel
 
@@ -61,7 +61,7 @@ class GatewayReports:
         return self.encode_some(dialect, frozenset(self._reports), now)
 
     def encode_some(self, dialect: str, keys: Keys, now: Instant) -> list[bytes]:
-        known = sorted(one for one in self._reports.items() if one[0] in keys)
+        known = sorted(report for report in self._reports.items() if report[0] in keys)
         return [pack(FORMAT, _Message(known))] if known else []
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
@@ -79,7 +79,7 @@ class GatewayReports:
         if not (is_text and is_version(report.version) and is_peer(report.host)):
             return False
         before = self._reports.get(subject)
-        is_new = len(self._reports) < MOST_REPORTS if before is None else report > before
+        is_new = len(self._reports) < MAX_REPORTS if before is None else report > before
         if is_new:
             self._reports[subject] = report
         return is_new

@@ -27,9 +27,9 @@ from tulle.resources.channel import PublishedPort
 LABEL = "tulle.publish"
 """The label of containers whose value ``names_for`` reads."""
 HIGHEST_PORT = 65535
-MOST_IN_LABEL = 128
+MAX_IN_LABEL = 128
 """Ports of one container. Each needs a name on all hosts."""
-MOST_TARGETS = 64
+MAX_TARGETS = 64
 """Containers behind one port. More would get too unequal numbers of connections."""
 _LONGEST_NAME = 100
 """Leaves room for the ports, a network and the domain."""
@@ -69,12 +69,12 @@ def parse_ports(text: str) -> list[tuple[Port, int]]:
     """Ports of the hosts with those of the container, from "443:8443, 53/udp". Raises UserError."""
     found: list[tuple[Port, int]] = []
     words = text.replace(",", " ").split() or [""]
-    if len(words) > MOST_IN_LABEL:
-        raise UserError(f"these are {len(words)} ports, and {MOST_IN_LABEL} are allowed")
+    if len(words) > MAX_IN_LABEL:
+        raise UserError(f"these are {len(words)} ports, and {MAX_IN_LABEL} are allowed")
     for word in words:
         match = _WANTED.match(word)
-        numbers = [int(one) for one in match.groups()[:2] if one] if match else []
-        if match is None or not all(0 < one <= HIGHEST_PORT for one in numbers):
+        numbers = [int(group) for group in match.groups()[:2] if group] if match else []
+        if match is None or not all(0 < number <= HIGHEST_PORT for number in numbers):
             raise UserError(f"{word[:40]!r} is not a port to publish; write 443, 443:8443 or 53/udp")
         port = Port((match[3] or "tcp").lower(), numbers[0])
         if port in dict(found):
@@ -104,12 +104,14 @@ def queued(name: str, directory: Directory, domain: str, settings: Iterable[Publ
     wanted = _claim(name, domain)
     if wanted is None:
         return name
-    same = (one for one in directory.services if one.startswith(f"_{wanted.port.number}-"))
-    set_by_users = (one for one in settings if one.port == wanted.port.number)
-    known = [*(_claim(one, domain) for one in same), *map(_claim_of_user, set_by_users)]
-    queue = [one for one in known if one is not None and one.port == wanted.port]
-    last = max((one.place for one in queue), default=-1)
-    place = min((one.place for one in queue if one.name == wanted.name), default=last + 1)
+    same = (service for service in directory.services if service.startswith(f"_{wanted.port.number}-"))
+    set_by_users = (
+        published_port for published_port in settings if published_port.port == wanted.port.number
+    )
+    known = [*(_claim(dns_name, domain) for dns_name in same), *map(_claim_of_user, set_by_users)]
+    queue = [claim for claim in known if claim is not None and claim.port == wanted.port]
+    last = max((claim.place for claim in queue), default=-1)
+    place = min((claim.place for claim in queue if claim.name == wanted.name), default=last + 1)
     return name.replace("._", f"-{place}._", 1) if place else name
 
 
@@ -117,7 +119,11 @@ def _claim(full: str, domain: str) -> _Claim | None:
     full = full.lower().rstrip(".")
     inside = full.removesuffix(f".{domain.lower().rstrip('.')}")
     match = _SERVICE.match(inside)
-    if match is None or inside == full or not all(0 < int(one) <= HIGHEST_PORT for one in match.groups()[:2]):
+    if (
+        match is None
+        or inside == full
+        or not all(0 < int(group) <= HIGHEST_PORT for group in match.groups()[:2])
+    ):
         return None
     return _Claim(int(match[3] or 0), match[5], Port(match[4], int(match[1])), int(match[2]))
 
@@ -157,7 +163,7 @@ def services(
         ill = {key.address for key in directory.named(wire_form(f"{UNHEALTHY}.{name}.{domain}."))}
         keys = directory.named(wire_form(f"{name}.{domain}."))
         found = {key.address for key in keys if takes_part(key.origin)} - ill
-        return [IPv4Address(one) for one in sorted(found)[:MOST_TARGETS]]
+        return [IPv4Address(address) for address in sorted(found)[:MAX_TARGETS]]
 
     def choose(queue: Sequence[tuple[_Claim, str]]) -> Service:
         first, *others = dict.fromkeys(claim.name for claim, _ in sorted(queue))
@@ -167,7 +173,7 @@ def services(
         for claim, name in queue:
             for address in healthy(name) if claim.name == first and not zones.get(zone) else ():
                 ports.setdefault(address, claim.target)
-        targets = (Target(one, ports[one], zone) for one in sorted(ports)[:MOST_TARGETS])
+        targets = (Target(address, ports[address], zone) for address in sorted(ports)[:MAX_TARGETS])
         return Service(first, frozenset(targets), tuple(others))
 
     return {port: choose(queue) for port, queue in claims.items()}

@@ -18,9 +18,9 @@ LABEL = "tulle.allow"
 OUTSIDE, NOBODY = "outside", "nobody"
 LONGEST = 32_768
 """Characters of the rules of one container."""
-MOST_PORTS = 1024
+MAX_PORTS = 1024
 """In all rules of one container. Each is an entry in the kernel for each sender."""
-MOST_PERMITS = 16_384
+MAX_PERMITS = 16_384
 """Of these entries for one endpoint, so that it leaves room for others."""
 
 ANY, PING, TCP, UDP = 0, 1, 6, 17
@@ -84,15 +84,15 @@ def parse_rules(text: str) -> Rules:
         raise UserError(f"the rules have {len(text)} characters, and {LONGEST} are the most; name subnets")
     words = ":".join(part.strip() for part in text.lower().split(":")).replace(",", " ").split()
     found: list[Rule] = []
-    for word in filter(None, (one.strip("\"'") for one in words)):
+    for word in filter(None, (word.strip("\"'") for word in words)):
         if found and found[-1].ports and _PORTS.match(word):  # web:80,443
             word = f"{found[-1].who}:{word}"
         if word != NOBODY:
             found.append(_parse_rule(word))
     rules = tuple(dict.fromkeys(found))
-    if (ports := sum(len(one.ports) for one in rules)) > MOST_PORTS:
+    if (ports := sum(len(rule.ports) for rule in rules)) > MAX_PORTS:
         raise UserError(
-            f"the rules name {ports} ports, and {MOST_PORTS} are the most; a name alone allows all"
+            f"the rules name {ports} ports, and {MAX_PORTS} are the most; a name alone allows all"
         )
     return rules
 
@@ -137,7 +137,7 @@ def permits(
     for rule in rules:
         ports = [(protocol, port) for protocol in _PROTOCOLS[rule.protocol] for port in rule.ports]
         uses, senders = [(PING, 0), *(ports or [(ANY, 0)])], list(_senders(rule, endpoint, addresses))
-        if len(found) + len(uses) * len(senders) > MOST_PERMITS:
+        if len(found) + len(uses) * len(senders) > MAX_PERMITS:
             left_out.append(rule)
         else:
             found.update(
@@ -152,10 +152,10 @@ def accepts(
     """What the kernel decides about a beginning. ``sender`` None: an IPv6 address that tulle did not give."""
     address = int(sender or _EVERYBODY.broadcast_address)
     return any(
-        one.outside == outside
-        and (one.protocol, one.port) in ((ANY, 0), (protocol, port))
-        and not (address ^ one.first) >> (32 - one.prefixlen)
-        for one in allowed
+        permit.outside == outside
+        and (permit.protocol, permit.port) in ((ANY, 0), (protocol, port))
+        and not (address ^ permit.first) >> (32 - permit.prefixlen)
+        for permit in allowed
     )
 
 
@@ -170,12 +170,12 @@ def _senders(
         yield from ((False, address, 32) for address in addresses(rule.who))
     else:
         network = endpoint.network
-        own = [network.range] if network.isolated else [one.network for one in endpoint.addresses]
+        own = [network.range] if network.isolated else [address.network for address in endpoint.addresses]
         inside = _parts_in(subnet, [_EVERYBODY if network.gateway else network.range])
-        yield from ((False, int(one.network_address), one.prefixlen) for one in inside)
+        yield from ((False, int(subnet.network_address), subnet.prefixlen) for subnet in inside)
         if not any(map(subnet.subnet_of, own)):
             yield True, int(subnet.network_address), subnet.prefixlen
 
 
 def _parts_in(subnet: IPv4Network, others: Sequence[IPv4Network]) -> list[IPv4Network]:
-    return [subnet if subnet.subnet_of(one) else one for one in others if subnet.overlaps(one)]
+    return [subnet if subnet.subnet_of(prefix) else prefix for prefix in others if subnet.overlaps(prefix)]

@@ -38,7 +38,9 @@ def configuration(containers: Iterable[tuple[Labelled, bool]]) -> Options:
     A container with a wrong label is left out completely: without that label, a site might be open to all.
     """
     found: Options = {}
-    for container, is_healthy in sorted(containers, key=lambda one: (one[0].name, one[0].address)):
+    for container, is_healthy in sorted(
+        containers, key=lambda replica: (replica[0].name, replica[0].address)
+    ):
         for protocol, kind, name, options in _parts(container):
             there = found.setdefault(protocol, {}).setdefault(kind, {}).setdefault(name, options)
             if "loadbalancer" in options:
@@ -64,8 +66,8 @@ def _nested(options: Mapping[Path, object]) -> Any:
     for path, value in options.items():
         if path:
             below.setdefault(path[0], {})[path[1:]] = value
-    if items := sorted(one for one in below if isinstance(one, int)):
-        return [_nested(below[one]) for one in items]
+    if items := sorted(index for index in below if isinstance(index, int)):
+        return [_nested(below[index]) for index in items]
     return {key: _nested(inner) for key, inner in below.items()} or options.get((), {})
 
 

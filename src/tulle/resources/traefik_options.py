@@ -119,4 +119,4 @@ def parse_label(key: str, value: str) -> tuple[Path, str | list[str]]:
     pattern, expected = _TYPES[node[""]]
     if not re.fullmatch(pattern, value):
         raise UserError(f"the value of {key} is not {expected}")
-    return tuple(path), [one.strip() for one in value.split(",")] if node[""] == "," else value
+    return tuple(path), [item.strip() for item in value.split(",")] if node[""] == "," else value

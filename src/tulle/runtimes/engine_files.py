@@ -8,7 +8,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
-from tulle.networks.channel import MOST_NETWORKS
+from tulle.networks.channel import MAX_NETWORKS
 from tulle.networks.network import Network
 
 log = logging.getLogger(__name__)
@@ -17,7 +17,7 @@ Description = Mapping[str, Any]
 
 
 class EngineFiles:
-    """The files below ``root``. Places are relative to it."""
+    """The files below ``root``. Paths are relative to it."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -64,7 +64,7 @@ def descriptions(directory: Path, *kinds: str) -> Iterator[tuple[Path, Descripti
                 yield path, found
 
 
-@lru_cache(maxsize=2 * MOST_NETWORKS)
+@lru_cache(maxsize=2 * MAX_NETWORKS)
 def _parsed(path: Path, _changed: int) -> Any:
     return json.loads(path.read_bytes())
 
@@ -91,7 +91,7 @@ def names_here(
     A network keeps its second name among ``ours``, because stopped containers know it.
     """
     found = {}
-    for one in networks:
-        second = second_name(one.name, shared)
-        found[second if one.name in others or second in ours else one.name] = one
+    for network in networks:
+        second = second_name(network.name, shared)
+        found[second if network.name in others or second in ours else network.name] = network
     return found

@@ -86,7 +86,7 @@ class InstalledFiles:
     def update(self, networks: Iterable[Network]) -> None:
         """Write what is missing, and remove the descriptions of networks that no longer exist."""
         if self._program is not None:
-            known = [one for one in networks if _NAME.match(one.name)]
+            known = [network for network in networks if _NAME.match(network.name)]
             self.install_plugins()
             self._cni.update(known)
             self._podman.update(known)
@@ -99,4 +99,4 @@ class InstalledFiles:
     def changes(self) -> list[int]:
         """Times that change when a network is added or removed."""
         places = [podman_files.NETWORKS, *cni_files.NETWORKS]
-        return [one.stat().st_mtime_ns for one in self._files.directories(places)]
+        return [path.stat().st_mtime_ns for path in self._files.directories(places)]

@@ -37,9 +37,9 @@ class Labels(msgspec.Struct, frozen=True):
         labels does.
         """
         inherited = set(map(_comparable, of_image))
-        started = dict(one for one in every.items() if _comparable(one) not in inherited)
-        programs = [one for one in _SERVICES if any(key.startswith(one) for key in started)]
-        service = next(filter(None, (every.get(one + _SERVICES[one]) for one in programs)), "")
+        started = dict(label for label in every.items() if _comparable(label) not in inherited)
+        programs = [service for service in _SERVICES if any(key.startswith(service) for key in started)]
+        service = next(filter(None, (every.get(program + _SERVICES[program]) for program in programs)), "")
         own = {key: value for key, value in started.items() if key.startswith(prefix)}
         return cls(
             every, own, service, every.get(_PROJECT, "") if _PROJECT.startswith(tuple(programs)) else ""
@@ -63,4 +63,4 @@ class Labels(msgspec.Struct, frozen=True):
 
 def _comparable(label: tuple[str, str]) -> tuple[bytes, ...]:
     """Only ASCII: engines replace invalid characters in their own ways."""
-    return tuple(one.encode("ascii", "ignore") for one in label)
+    return tuple(text.encode("ascii", "ignore") for text in label)

@@ -100,7 +100,7 @@ class Plugins:
         if self._files is None:
             return
         there = self._connecting.networks.all()
-        for network in [one for one in self._files.removed_by_user() if one in there]:
+        for network in [network for network in self._files.removed_by_user() if network in there]:
             try:
                 self._connecting.networks.remove(network, pruned=True)
             except UserError as error:

@@ -245,9 +245,9 @@ class Meet(Operation):
                 raise Violation(f"{apart} have not met after {self.within:g} s")
             world.clock.run_until(world.clock.mono + CHECK_INTERVAL)
 
-    def _is_direct(self, world: World, one: int, other: int) -> bool:
+    def _is_direct(self, world: World, first: int, other: int) -> bool:
         machines = tuple(world.machines.values())
-        return direct_both_ways(world.machines[one], world.machines[other], machines)
+        return direct_both_ways(world.machines[first], world.machines[other], machines)
 
 
 @dataclass(frozen=True, slots=True)

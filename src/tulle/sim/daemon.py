@@ -7,10 +7,10 @@ from ipaddress import ip_interface
 from random import Random
 from typing import Any, Protocol, cast
 
-from tulle.datapath.sleeve.carrier import SleeveCarrier
 from tulle.datapath.sleeve.commands import ReceivedMessage, UdpAddress
+from tulle.datapath.sleeve.transport import SleeveTransport
 from tulle.datapath.tables import Tables
-from tulle.datapath.vxlan import VxlanCarrier
+from tulle.datapath.vxlan import VxlanTransport
 from tulle.events import Log
 from tulle.host_keys.channel import MembersChannel, ThisHost
 from tulle.host_keys.host_key import HostKey
@@ -31,13 +31,12 @@ from tulle.names.resolver import Resolver
 from tulle.networks.channel import NetworkChannel
 from tulle.networks.stored_networks import restored_networks
 from tulle.node.announced_addresses import AnnouncedAddresses
+from tulle.node.direct_paths import DirectPaths
 from tulle.node.node import Node, Parts
 from tulle.node.node_events import Frame, RunSleeveCommand, UseTables
 from tulle.node.reach import outside
 from tulle.node.records import restored_known_peers, restored_short_id
-from tulle.node.shortcuts import Shortcuts
 from tulle.node.write_ahead import at_once
-from tulle.sim.carrier import SimulatedCarrier
 from tulle.sim.clock import Clock
 from tulle.sim.connection_ends import own_address
 from tulle.sim.counting_allocator import CountingAllocator
@@ -46,6 +45,7 @@ from tulle.sim.kernel import Kernel
 from tulle.sim.network import Network
 from tulle.sim.settings import DOMAIN, PORT, Settings, host_of
 from tulle.sim.sleeve import SimulatedSleeve
+from tulle.sim.transport import SimulatedTransport
 from tulle.sim.users import Watcher
 from tulle.sim.weave_net import WeaveNetAllocator, WeaveNetSession
 
@@ -101,7 +101,7 @@ class Daemon:
         self._second = -1
         self._alive = True
         self._suspended: list[Callable[[], None]] | None = None
-        self.reach = None if settings.frames else SimulatedCarrier(reaches)
+        self.reach = None if settings.frames else SimulatedTransport(reaches)
         self.sleeve = SimulatedSleeve(
             [UdpAddress(ip, PORT) for ip in self.addresses], network.internet, self._arrived
         )
@@ -242,25 +242,27 @@ class Daemon:
             password=self._machine.password,
             conn_limit=settings.conn_limit,
             discovery=settings.discovery,
-            carriers=("fastdp", "sleeve") if settings.sleeve else ("fastdp",),
+            transports=("fastdp", "sleeve") if settings.sleeve else ("fastdp",),
             short_id=short_id,
             known_peers=restored_known_peers(records),
         )
         is_weave_net = number in settings.weave_net
         bootstrap = Consensus(len(self._machine.targets) + 1) if is_weave_net else settings.bootstrap(number)
         ipam_config = IpamConfig(self.name, uid, settings.universe, settings.universe, bootstrap)
-        carrier = self.reach or VxlanCarrier(None, DEFAULT_MTU, PORT + 1, rng.getrandbits(64))
+        transport = self.reach or VxlanTransport(None, DEFAULT_MTU, PORT + 1, rng.getrandbits(64))
         session = WeaveNetSession if is_weave_net else WeaveSession
         mesh = Mesh(mesh_config, rng, host_key_sessions(members) if members is not None else session)
-        sleeve = SleeveCarrier(self.name, DEFAULT_MTU, PORT)
-        has_shortcuts = settings.sleeve and settings.discovery
+        sleeve = SleeveTransport(self.name, DEFAULT_MTU, PORT)
+        has_direct_paths = settings.sleeve and settings.discovery
         parts = Parts(
             mesh=mesh,
             ipam=self._make_allocator(ipam_config, rng, records, settings),
             names=Nameserver(self.name, DOMAIN, records),
-            vxlan=cast(VxlanCarrier, carrier),
+            vxlan=cast(VxlanTransport, transport),
             sleeve=sleeve,
-            shortcuts=Shortcuts(mesh, sleeve, settings.universe, rng, members) if has_shortcuts else None,
+            direct_paths=DirectPaths(mesh, sleeve, settings.universe, rng, members)
+            if has_direct_paths
+            else None,
             networks=NetworkChannel(self.name, restored_networks(records)),
             members=members,
             addresses=AnnouncedAddresses(self.name, uid, PORT) if settings.both else None,

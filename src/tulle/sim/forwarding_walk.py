@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
-from tulle.datapath.tables import CarrierKind, Hop, HopId, ShortId
+from tulle.datapath.tables import Hop, HopId, ShortId, TransportKind
 from tulle.sim.connection_ends import own_address
 from tulle.sim.kernel import HOPS
 from tulle.sim.machine import Machine
@@ -61,10 +61,10 @@ def route_faults(machines: Sequence[Machine]) -> str:
     return ""
 
 
-def direct_both_ways(one: Machine, other: Machine, machines: Sequence[Machine]) -> bool:
+def direct_both_ways(machine: Machine, other: Machine, machines: Sequence[Machine]) -> bool:
     """Whether frames between these two hosts pass without a relay."""
     hosts = _hosts(machines)
-    return _relays(one, other, hosts) == 0 == _relays(other, one, hosts)
+    return _relays(machine, other, hosts) == 0 == _relays(other, machine, hosts)
 
 
 def _relays(source: Machine, target: Machine, hosts: Hosts) -> int | None:
@@ -83,7 +83,7 @@ def _relays(source: Machine, target: Machine, hosts: Hosts) -> int | None:
 
 def _next_stop(here: Machine, hop: Hop, hosts: Hosts) -> tuple[Machine | None, HopId | None]:
     """The host that a frame reaches by this hop now, and the sender's id there."""
-    if hop.carrier is CarrierKind.VXLAN:
+    if hop.transport is TransportKind.VXLAN:
         source = own_address(here.addresses, hop.remote_ip)
         return (hosts.get(hop.remote_ip), source) if here.kernel.reaches(hop.remote_ip) else (None, None)
     assert hop.peer is not None

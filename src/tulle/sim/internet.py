@@ -60,18 +60,18 @@ class Internet:
 
     # -- what passes
 
-    def direct(self, one: str, other: str) -> bool:
+    def direct(self, first: str, other: str) -> bool:
         """Whether there is no router between two hosts."""
-        return self._router_by_host.get(one) is self._router_by_host.get(other)
+        return self._router_by_host.get(first) is self._router_by_host.get(other)
 
-    def may_dial(self, one: str, other: str) -> bool:
+    def may_dial(self, first: str, other: str) -> bool:
         """Whether ``one`` can connect to the address of ``other``."""
         nat = self._router_by_host.get(other)
-        return nat is None or nat is self._router_by_host.get(one)
+        return nat is None or nat is self._router_by_host.get(first)
 
-    def may_link(self, one: str, other: str) -> bool:
+    def may_link(self, first: str, other: str) -> bool:
         """Whether one of the two can connect to the other."""
-        return self.may_dial(one, other) or self.may_dial(other, one)
+        return self.may_dial(first, other) or self.may_dial(other, first)
 
     def appears_as(self, ip: str, target: str) -> str:
         """The source address that the target sees."""

@@ -180,8 +180,8 @@ class Invariants:
         for other, theirs in self._owned.items():
             shared = other != name and _overlap(owned, theirs)
             if shared:
-                one, two = host_of(name), host_of(other)
-                raise Violation(f"both h{one} and h{two} own {shared} according to their own state")
+                first, two = host_of(name), host_of(other)
+                raise Violation(f"both h{first} and h{two} own {shared} according to their own state")
 
     def voted(self, machine: Machine) -> None:
         """A message of the election is sent."""
@@ -227,8 +227,8 @@ class Invariants:
         self._log.add(machine.number, f"closes a connection: {reason}")
 
 
-def _overlap(one: list[Range], other: list[Range]) -> Range | None:
-    for piece in one:
+def _overlap(ranges: list[Range], other: list[Range]) -> Range | None:
+    for piece in ranges:
         for another in other:
             shared = piece.clip(another)
             if shared.size > 0:

@@ -94,4 +94,4 @@ def _resolve(machine: Machine, network: Network, client: IPv4Address, hostname: 
     query = dns.message.make_query(f"{hostname}.{machine.daemon.names.domain}", "A", id=1).to_wire()
     answer = machine.daemon.answers.answer_tcp(query, client.packed)
     assert isinstance(answer, bytes)
-    return {IPv4Address(str(one)) for each in dns.message.from_wire(answer).answer for one in each}
+    return {IPv4Address(str(rdata)) for each in dns.message.from_wire(answer).answer for rdata in each}

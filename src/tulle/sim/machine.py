@@ -157,7 +157,7 @@ class Machine:
         """The highest free address of this host's ranges."""
         if self.daemon is None:
             return None
-        held = {int(one.ip) for all_ in self.daemon.ipam.held().values() for one in all_}
+        held = {int(address.ip) for all_ in self.daemon.ipam.held().values() for address in all_}
         length = self._settings.universe.prefixlen
         for piece in reversed(self.daemon.ipam.ring.owned_ranges(self.name)):
             for address in range(piece.end - 1, piece.start - 1, -1):
@@ -376,7 +376,7 @@ class Machine:
         daemon.ipam.release(ident, None, daemon.now)
         daemon.names.container_gone(ident, daemon.now)
         self.promised.pop(ident, None)
-        self.named = {one for one in self.named if one[0] != ident}
+        self.named = {entry for entry in self.named if entry[0] != ident}
 
     def _leave(self, daemon: Daemon, may: bool) -> None:
         if self.daemon is not daemon:

@@ -23,9 +23,9 @@ OPEN = frozenset({Kind.FULL_CONE, Kind.RESTRICTED})
 """Types that let in datagrams from any port of a known host."""
 
 
-def can_meet(one: Kind, other: Kind) -> bool:
+def can_meet(kind: Kind, other: Kind) -> bool:
     """Whether hosts behind two such routers can exchange datagrams if both start at the same time."""
-    return Kind.SYMMETRIC not in (one, other) or bool(OPEN & {one, other})
+    return Kind.SYMMETRIC not in (kind, other) or bool(OPEN & {kind, other})
 
 
 @dataclass(slots=True)
@@ -89,7 +89,7 @@ class Nat:
 
     def _port_of(self, source: UdpAddress, target: UdpAddress) -> int | None:
         owner = (source, target if self.kind is Kind.SYMMETRIC else None)
-        return next((port for port, one in self._mappings.items() if one.owner == owner), None)
+        return next((port for port, mapping in self._mappings.items() if mapping.owner == owner), None)
 
     def _lets_in(self, mapping: _Mapping, source: UdpAddress) -> bool:
         if self.kind is Kind.FULL_CONE:
@@ -100,4 +100,4 @@ class Nat:
 
     def _expire(self, now: float) -> None:
         limit = now - self.lifetime
-        self._mappings = {port: one for port, one in self._mappings.items() if one.used >= limit}
+        self._mappings = {port: mapping for port, mapping in self._mappings.items() if mapping.used >= limit}

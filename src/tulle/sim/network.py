@@ -68,7 +68,7 @@ class Network:
     def remove(self, ip: str, silently: bool = False) -> None:
         """Remove a host. Its connections are reset, or with ``silently`` just stop."""
         host = self._hosts[ip]
-        self._hosts = {one: other for one, other in self._hosts.items() if other is not host}
+        self._hosts = {address: other for address, other in self._hosts.items() if other is not host}
         for end in [end for end in self._ends.values() if end.host is host]:
             if not silently:
                 self.close(end.connection)

@@ -55,11 +55,11 @@ class Paths:
         """Packets pass only within a group. Hosts in no group form another one."""
         self._groups = {ip: number for number, group in enumerate(groups, 1) for ip in group}
 
-    def filter(self, one: str, other: str, datagrams: bool) -> None:
+    def filter(self, first: str, other: str, datagrams: bool) -> None:
         """Block the kernel's tunnels between two hosts, and with ``datagrams`` all UDP; streams pass."""
-        self._no_tunnels.add(frozenset((one, other)))
+        self._no_tunnels.add(frozenset((first, other)))
         if datagrams:
-            self._no_datagrams.add(frozenset((one, other)))
+            self._no_datagrams.add(frozenset((first, other)))
 
     def heal(self) -> None:
         """Remove all interruptions."""
@@ -76,9 +76,9 @@ class Paths:
             return False
         return (source, target) not in self._blocked
 
-    def both_ways(self, one: str, other: str) -> bool:
+    def both_ways(self, first: str, other: str) -> bool:
         """Whether packets pass in both directions."""
-        return self.passes(one, other) and self.passes(other, one)
+        return self.passes(first, other) and self.passes(other, first)
 
     def tunnels_pass(self, source: str, target: str) -> bool:
         """Whether frames of the kernel's tunnels pass in this direction now."""

@@ -33,9 +33,9 @@ class Settings:
     the start, without an election. ``observers`` take no part in the election. ``start_spread``: all hosts
     start within this time. ``frames``: simulate every frame of the daemons instead of only their results;
     slow with many hosts. ``audit``: count messages of the election. ``sleeve``: hosts also have the second
-    carrier, with all its datagrams. ``sites``: hosts behind NAT. With a ``password`` hosts have keys, except
-    the ``keyless`` ones, which know the password alone. ``weave_net`` hosts run Weave Net. Hosts have IPv4;
-    those in ``ipv6`` have only IPv6, and those in ``both`` both.
+    transport, with all its datagrams. ``sites``: hosts behind NAT. With a ``password`` hosts have keys,
+    except the ``keyless`` ones, which know the password alone. ``weave_net`` hosts run Weave Net. Hosts have
+    IPv4; those in ``ipv6`` have only IPv6, and those in ``both`` both.
     """
 
     hosts: int = 3

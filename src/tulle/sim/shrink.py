@@ -67,7 +67,7 @@ def _drop_portions(
         first = max(start, 0)
         dropped = [step for step in steps[first : start + portion] if not step.do.is_check]
         if dropped:
-            rest = [step for step in steps if not any(step is one for one in dropped)]
+            rest = [step for step in steps if not any(step is dropped_step for dropped_step in dropped)]
             if fails(rest):
                 steps = rest
         start -= portion

@@ -126,4 +126,6 @@ class SimulatedSleeve:
 
     def _source(self, target: UdpAddress) -> UdpAddress | None:
         """The address of this host with the family of the target."""
-        return next((one for one in self._here if is_ipv6(one.ip) == is_ipv6(target.ip)), None)
+        return next(
+            (udp_address for udp_address in self._here if is_ipv6(udp_address.ip) == is_ipv6(target.ip)), None
+        )

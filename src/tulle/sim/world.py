@@ -108,7 +108,9 @@ class World:
         """See ``operations.RestartRouter``."""
         inside = {ip_of(host) for host in self.settings.sites[site - 1].hosts}
         self.routers[site - 1].forget_all()
-        self.network.reset_between((one, other) for one in inside for other in self._by_ip.keys() - inside)
+        self.network.reset_between(
+            (source, other) for source in inside for other in self._by_ip.keys() - inside
+        )
 
     def paths_changed(self) -> None:
         """A path has changed: retransmit data, and notify everybody who checks paths."""
@@ -118,18 +120,18 @@ class World:
             if machine.daemon is not None:
                 machine.daemon.paths_changed()
 
-    def reaches(self, one: str, other: str) -> bool:
+    def reaches(self, first: str, other: str) -> bool:
         """Whether frames pass between two hosts, in both directions."""
         far = self._by_ip.get(other)
-        both = self.network.tunnels_pass(one, other) and self.network.tunnels_pass(other, one)
+        both = self.network.tunnels_pass(first, other) and self.network.tunnels_pass(other, first)
         return far is not None and far.powered and both
 
-    def connects(self, one: int, other: int) -> bool:
+    def connects(self, first: int, other: int) -> bool:
         """Whether two hosts can connect to each other."""
         network = self.network
         return any(
             network.internet.may_link(*path) and network.paths.both_ways(*path)
-            for path in self.settings.paths(one, other)
+            for path in self.settings.paths(first, other)
         )
 
     def reset_divided(self) -> None:
@@ -147,10 +149,10 @@ class World:
                 machine.wipe()
             self.start(machine.number)
 
-    def _are_peers(self, one: Machine, other: Machine) -> bool:
+    def _are_peers(self, machine: Machine, other: Machine) -> bool:
         """Whether two hosts can connect, and accept each other."""
-        alike = (one.number in self._cut_off) == (other.number in self._cut_off)
-        return alike and self.connects(one.number, other.number)
+        alike = (machine.number in self._cut_off) == (other.number in self._cut_off)
+        return alike and self.connects(machine.number, other.number)
 
     def lost_owners(self) -> list[PeerName]:
         """Owners of ranges whose names no host has any more, because a disk was lost."""
@@ -176,9 +178,9 @@ class World:
             component, frontier = [first], [first]
             while frontier:
                 here = frontier.pop()
-                near = [one for one in left.values() if self._are_peers(here, one)]
-                for one in near:
-                    del left[one.number]
+                near = [machine for machine in left.values() if self._are_peers(here, machine)]
+                for neighbour in near:
+                    del left[neighbour.number]
                 component += near
                 frontier += near
             found.append(sorted(component, key=lambda machine: machine.number))
@@ -195,7 +197,9 @@ def _state_of(now: float, machine: Machine) -> list[Line]:
     owners = "; ".join(
         f"h{host_of(owner)} {', '.join(map(str, ring.owned_ranges(owner)))}" for owner in sorted(ring.owners)
     )
-    held = ", ".join(f"{who} {one.ip}" for who, all_ in sorted(daemon.ipam.held().items()) for one in all_)
+    held = ", ".join(
+        f"{who} {address.ip}" for who, all_ in sorted(daemon.ipam.held().items()) for address in all_
+    )
     waiting = ", ".join(f"{asked.what} {asked.ident}" for asked in machine.waiting.values())
     texts = (
         f"knows {peers or 'nobody'}; frames pass to {frames or 'nobody'}",

@@ -37,8 +37,8 @@ def diagnose(way: Way) -> Trace:
     elif way.answers is not None and not any(step.status == "problem" for step in steps):
         steps.append(where_lost(way))
     places = [
-        (one.place, one.detail)
-        for one in (way.start.step("ok", ""), way.step("ok", ""), way.end.step("ok", ""))
+        (step.place, step.detail)
+        for step in (way.start.step("ok", ""), way.step("ok", ""), way.end.step("ok", ""))
     ]
     steps.sort(key=lambda step: [*places, (step.place, step.detail)].index((step.place, step.detail)))
     return Trace(reached=way.is_reached, steps=steps, start=way.start.place, end=way.end.place)
@@ -223,7 +223,7 @@ def networks(way: Way) -> Iterator[Step]:
     start, end = way.start, way.end
     if way.on_one_network or not (start.place.address and end.place.address):
         return
-    where = " and ".join(f"{one} is on {_network(one.place)}" for one in (start, end))
+    where = " and ".join(f"{side} is on {_network(side.place)}" for side in (start, end))
     joins, network = way.joining
     command = way.join or (
         f"{joins.engine} network connect {network} {joins}"
@@ -271,7 +271,7 @@ def _rules(way: Way) -> str:
 
 def _working_path(way: Way) -> Step:
     first, relays = way.hops[0], [hop.via for hop in way.hops if hop.via]
-    texts = list(dict.fromkeys(hop.carrier for hop in way.hops if hop.carrier))
+    texts = list(dict.fromkeys(hop.transport for hop in way.hops if hop.transport))
     delays = [hop.rtt for hop in way.hops if hop.rtt is not None]
     texts += [f"{sum(delays):.1f} ms"] if delays else []
     loss = max(hop.loss or 0.0 for hop in way.hops)

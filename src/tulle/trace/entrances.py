@@ -26,7 +26,7 @@ def through_port(
     udp = port.endswith("udp")
     ways = [_entrance(host, client, port, found) for host, found in at.items()]
     served = [_served(end, inside, udp) for end, inside in ends]
-    reached = any(one.status == "ok" for one in ways) and all(one.status != "problem" for one in served)
+    reached = any(step.status == "ok" for step in ways) and all(step.status != "problem" for step in served)
     text = "is outside, so packets were sent from the hosts; firewalls before these are not tested"
     steps = [Step(place=client, detail="", status="note", text=text), *ways, *served]
     return Trace(reached=reached, steps=steps, end=ends[0][0].place if ends else None)
@@ -83,7 +83,7 @@ def from_laptop(client: Place, gateways: Sequence[str], way: Way) -> Trace:
         last = end.refusal or end.step("ok", "accepts this client")
         steps = [here.step("note", "is a connected client; no packets were sent from it"), *hosts(way)]
         steps.append(last if way.port is None else _served(end, way.port, way.udp))
-    reached = all(one.status in ("ok", "note") for one in steps)
+    reached = all(step.status in ("ok", "note") for step in steps)
     return Trace(reached=reached, steps=steps, end=end.place)
 
 

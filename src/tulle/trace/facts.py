@@ -47,7 +47,7 @@ class Place(_Fact, frozen=True, kw_only=True):
     @property
     def is_unhealthy(self) -> bool:
         """Whether its health check has not passed. Then DNS leads to others, if there are any."""
-        return any(one.startswith(f"{UNHEALTHY}.") for one in self.names)
+        return any(name.startswith(f"{UNHEALTHY}.") for name in self.names)
 
 
 class Found(_Fact, frozen=True, kw_only=True):
@@ -153,7 +153,7 @@ class Hop(_Fact, frozen=True, kw_only=True):
     to: str
     via: str = ""
     via_peer: str = ""
-    carrier: str = ""
+    transport: str = msgspec.field(default="", name="carrier")
     rtt: float | None = None
     loss: float | None = None
     problem: str = ""

@@ -152,7 +152,9 @@ class Way:
     def is_reached(self) -> bool:
         """Whether a program in the start can use the end, or its port."""
         ends = [end.place for end, _ in self.ends]
-        if self.answers is None and (all(one.is_host for one in ends) or any(one.is_silent for one in ends)):
+        if self.answers is None and (
+            all(place.is_host for place in ends) or any(place.is_silent for place in ends)
+        ):
             return not any(hop.problem for hop in self.hops)
         is_paused = self.end.interface is not None and self.end.interface.paused
         works = self.answered and self.is_resolved and not self.is_narrow and not is_paused

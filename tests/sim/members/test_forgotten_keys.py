@@ -8,10 +8,10 @@ from unittest.mock import patch
 
 from nacl.bindings import crypto_scalarmult, crypto_scalarmult_base
 
-from tulle.datapath.carrier import Neighbour
-from tulle.datapath.sleeve import carrier
+from tulle.datapath.sleeve import transport
 from tulle.datapath.sleeve.commands import NativePath
 from tulle.datapath.sleeve.key_derivation import link_path
+from tulle.datapath.transport import Neighbour
 from tulle.host_keys import session
 from tulle.host_keys.session import HostKeySession
 from tulle.sim.settings import Settings
@@ -44,7 +44,7 @@ def test_hosts_forget_the_secrets_from_which_the_first_epoch_follows() -> None:
             super().__init__(*settings)  # type: ignore[arg-type]
             private_keys.add(self._private_key)
 
-    with patch.object(carrier, "link_path", open_path), patch.object(session, "HostKeySession", Session):
+    with patch.object(transport, "link_path", open_path), patch.object(session, "HostKeySession", Session):
         world = World(Settings(hosts=2, sleeve=True, password=b"secret"), "1")
         for number in (1, 2):
             world.start(number)

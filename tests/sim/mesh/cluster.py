@@ -1,4 +1,4 @@
-"""Meshes on a network in memory: each behaves like a daemon whose carriers work as a test wants."""
+"""Meshes on a network in memory: each behaves like a daemon whose transports work as a test wants."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random

@@ -233,7 +233,8 @@ def test_a_wrong_password_is_reported_and_retried_slowly() -> None:
 
 
 def test_link_up_is_only_reported_for_open_connections() -> None:
-    """The race of the original: state that carriers keep by peer belonged to a link that was about to die."""
+    """The race of the original: state that transports keep by peer belonged to a link that was about to
+    die."""
     for seed in range(10):
         cluster = Cluster(seed, latency=0.01)
         cluster.start(1, 2)

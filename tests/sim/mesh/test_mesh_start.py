@@ -11,20 +11,20 @@ MEGABYTE = 1_000_000
 
 
 def _start(
-    count: int, full_lists: bool, seed: int = 1, latency: float = 0.001, carrier: float = 0.0
+    count: int, full_lists: bool, seed: int = 1, latency: float = 0.001, transport: float = 0.0
 ) -> Cluster:
     cluster = Cluster(seed, latency)
     for number in range(1, count + 1):
         others = [other for other in range(1, count + 1) if other != number]
         targets = others if full_lists else [1] * (number != 1)
-        cluster.start(number, *targets, establish=lambda peer: carrier)
+        cluster.start(number, *targets, establish=lambda peer: transport)
     return cluster
 
 
 @pytest.mark.parametrize("full_lists", [False, True], ids=["one seed peer", "full lists"])
-@pytest.mark.parametrize(("latency", "carrier"), [(0.0002, 0.0), (0.02, 0.5), (0.1, 0.5)])
-def test_twenty_hosts_at_once(full_lists: bool, latency: float, carrier: float) -> None:
-    cluster = _start(20, full_lists, latency=latency, carrier=carrier)
+@pytest.mark.parametrize(("latency", "transport"), [(0.0002, 0.0), (0.02, 0.5), (0.1, 0.5)])
+def test_twenty_hosts_at_once(full_lists: bool, latency: float, transport: float) -> None:
+    cluster = _start(20, full_lists, latency=latency, transport=transport)
     cluster.run_until(cluster.is_full_mesh, limit=5)
     cluster.run_until(cluster.agrees, limit=3)
     cluster.run(5)

@@ -19,14 +19,14 @@ class Network:
 
     def __init__(self) -> None:
         self.members: dict[str, Taker] = {}
-        self.way_out: Router | None = None
+        self.default_gateway: Router | None = None
 
     def send(self, data: object, source: UdpAddress, target: UdpAddress) -> None:
         taker = self.members.get(target.ip)
         if taker is not None:
             taker.take(data, source, target)
-        elif self.way_out is not None:
-            self.way_out.take_out(data, source, target)
+        elif self.default_gateway is not None:
+            self.default_gateway.take_out(data, source, target)
 
 
 class Router:
@@ -37,7 +37,7 @@ class Router:
     ) -> None:
         self.nat = Nat(kind, outside, hairpin=hairpin)
         self.lan = Network()
-        self.lan.way_out = self
+        self.lan.default_gateway = self
         self._outer = outer
         self._clock = clock
         outer.members[outside] = self

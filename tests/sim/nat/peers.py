@@ -1,4 +1,4 @@
-"""Hosts with a real sleeve and real shortcuts, but a mesh that is only played."""
+"""Hosts with a real sleeve and real direct paths, but a mesh that is only played."""
 
 from collections.abc import Callable, Set
 from dataclasses import dataclass, field
@@ -7,8 +7,6 @@ from random import Random
 from typing import cast
 
 from sim.nat.internet import Network
-from tulle.datapath.carrier import Established, Lost, Neighbour, ShortcutDown, ShortcutUp
-from tulle.datapath.sleeve.carrier import SleeveCarrier
 from tulle.datapath.sleeve.commands import (
     ClosePath,
     NativePath,
@@ -19,7 +17,9 @@ from tulle.datapath.sleeve.commands import (
     UdpAddress,
     UsePath,
 )
+from tulle.datapath.sleeve.transport import SleeveTransport
 from tulle.datapath.tables import ShortId
+from tulle.datapath.transport import DirectPathDown, DirectPathUp, Established, Lost, Neighbour
 from tulle.instant import Instant
 from tulle.mesh.channel import Channel
 from tulle.mesh.config import MeshConfig
@@ -27,8 +27,8 @@ from tulle.mesh.mesh import Mesh
 from tulle.mesh.mesh_events import Address, LinkId
 from tulle.mesh.peer_summary import ConnectionSummary, PeerSummary
 from tulle.mesh.peername import PeerName
+from tulle.node.direct_paths import DirectPaths
 from tulle.node.reach import outside
-from tulle.node.shortcuts import Shortcuts
 
 PORT = 6783
 OVERLAY = IPv4Network("10.32.0.0/12")
@@ -41,7 +41,7 @@ class FakeRoutes:
 
 @dataclass
 class FakeMesh:
-    """As much of a mesh as shortcuts ask."""
+    """As much of a mesh as direct paths ask."""
 
     self_name: PeerName
     password: bytes | None = b"secret"
@@ -102,8 +102,8 @@ class Host:
     ) -> None:
         self.name = name
         self.mesh = FakeMesh(name, password)
-        self.sleeve = SleeveCarrier(name, 1376, PORT)
-        self.shortcuts = Shortcuts(cast(Mesh, self.mesh), self.sleeve, OVERLAY, Random(name))
+        self.sleeve = SleeveTransport(name, 1376, PORT)
+        self.direct_paths = DirectPaths(cast(Mesh, self.mesh), self.sleeve, OVERLAY, Random(name))
         self.log: list[str] = []
         self.linked: set[PeerName] = set()
         """Neighbours that frames reach by the link's own path."""
@@ -126,7 +126,7 @@ class Host:
         """Be at this address from now on."""
         self.network, self.endpoint = network, UdpAddress(ip, PORT)
         network.members[ip] = self
-        self.shortcuts.addresses_changed(outside([IPv4Interface(f"{ip}/24")]), self._clock())
+        self.direct_paths.addresses_changed(outside([IPv4Interface(f"{ip}/24")]), self._clock())
 
     def leave(self) -> None:
         """Unplug the cable."""
@@ -139,7 +139,7 @@ class Host:
 
     def topology_changed(self) -> None:
         known = {peer: short_id(peer) for peer in (self.name, *self.mesh.others)}
-        self.shortcuts.topology_changed(known, self._clock())
+        self.direct_paths.topology_changed(known, self._clock())
 
     def link(self, other: "Host", outbound: bool) -> None:
         """A TCP connection to a neighbour."""
@@ -176,18 +176,18 @@ class Host:
             if datagram.index in self._open:
                 path, _ = self._open[datagram.index]
                 self.sleeve.arrived(ReceivedMessage(path, datagram.message, source, datagram.size), now)
-        self.shortcuts.tick(now)
+        self.direct_paths.tick(now)
         self.sleeve.tick(now)
         known = {peer: short_id(peer) for peer in (self.name, *self.mesh.others)}
-        moved = self.shortcuts.apply_changes(known, now)
+        moved = self.direct_paths.apply_changes(known, now)
         return self._hear(now) or moved or bool(waiting)
 
     def next_deadline(self) -> float:
-        return min(self.shortcuts.next_deadline(), self.sleeve.next_deadline())
+        return min(self.direct_paths.next_deadline(), self.sleeve.next_deadline())
 
     def reaches(self, peer: PeerName) -> bool:
-        """Whether frames for this peer take a shortcut."""
-        return peer in self.shortcuts.hops()
+        """Whether frames for this peer take a direct path."""
+        return peer in self.direct_paths.hops()
 
     def _hear(self, now: Instant) -> bool:
         events = self.sleeve.collect()
@@ -198,9 +198,9 @@ class Host:
                 case ClosePath(number):
                     self._open = {index: one for index, one in self._open.items() if one[0] != number}
                 case UsePath():
-                    self.shortcuts.endpoint_found(event, now)
-                case ShortcutUp() | ShortcutDown():
-                    self.log += filter(None, [self.shortcuts.path_changed(event, now)])
+                    self.direct_paths.endpoint_found(event, now)
+                case DirectPathUp() | DirectPathDown():
+                    self.log += filter(None, [self.direct_paths.path_changed(event, now)])
                 case Established(link):
                     self.linked.add(self._links[link])
                 case Lost(link):

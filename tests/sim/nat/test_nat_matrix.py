@@ -27,7 +27,7 @@ def meeting(one: Router, two: Router, world: World) -> tuple[Host, Host]:
 
 
 @pytest.mark.parametrize(("one", "two"), [*KINDS, *((two, one) for one, two in KINDS if one is not two)])
-def test_which_peers_get_shortcuts(one: Kind, two: Kind) -> None:
+def test_which_peers_get_direct_paths(one: Kind, two: Kind) -> None:
     world = World()
     ends = meeting(world.nat(one), world.nat(two), world)
     assert ends[0].linked == ends[1].linked == {world.hub.name}
@@ -35,7 +35,7 @@ def test_which_peers_get_shortcuts(one: Kind, two: Kind) -> None:
 
 
 @pytest.mark.parametrize("kind", Kind)
-def test_a_public_host_that_accepts_no_connections_gets_shortcuts_to_all(kind: Kind) -> None:
+def test_a_public_host_that_accepts_no_connections_gets_direct_paths_to_all(kind: Kind) -> None:
     world = World()
     one = world.host(ONE, world.nat(kind).lan, "192.168.1.2")
     two = world.host(TWO, world.internet, "203.0.113.2")
@@ -135,7 +135,7 @@ def test_idle_paths_stay_open_in_routers_with_short_timeouts(kind: Kind) -> None
 
 
 @pytest.mark.parametrize("kind", [Kind.FULL_CONE, Kind.RESTRICTED, Kind.PORT_RESTRICTED])
-def test_a_host_that_changes_its_address_gets_a_shortcut_again(kind: Kind) -> None:
+def test_a_host_that_changes_its_address_gets_a_direct_path_again(kind: Kind) -> None:
     world = World()
     one, two = meeting(world.nat(kind), world.nat(kind), world)
     one.leave()

@@ -7,7 +7,7 @@ import pytest
 
 from tulle.mesh.links import patience
 from tulle.mesh.views import LinkState
-from tulle.node.carrier_choice import NEW_LINK_TIMEOUT
+from tulle.node.transport_choice import NEW_LINK_TIMEOUT
 from tulle.sim.checks import AllGranted, Settle
 from tulle.sim.operations import Connect, Crash, Heal, Partition, Reset, Rmpeer, Start
 from tulle.sim.plan import Plan
@@ -37,7 +37,7 @@ def test_hosts_reconnect_soon_after_a_long_interruption(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_a_connection_that_fails_before_the_first_frame_is_closed_soon(seed: int) -> None:
-    """No carrier had worked on it, so none said that it was lost, and the kernel took 20 seconds."""
+    """No transport had worked on it, so none said that it was lost, and the kernel took 20 seconds."""
     world = World(Settings(hosts=2, start_spread=0.0), f"cut at once/{seed}")
     for number in world.machines:
         world.start(number)

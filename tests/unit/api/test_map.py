@@ -54,7 +54,7 @@ async def test_gossip_tells_of_hosts_that_do_not_answer(ask: Ask, daemon: FakeDa
 async def test_a_host_tells_what_only_it_knows(ask: Ask, daemon: FakeDaemon) -> None:
     daemon.current = troubled()
     path = PathView(
-        peer="02:00:00:00:00:01", carrier="sleeve", encrypted=True, rtt=0.1234, reason="UDP is blocked"
+        peer="02:00:00:00:00:01", transport="sleeve", encrypted=True, rtt=0.1234, reason="UDP is blocked"
     )
     web = ContainerView(id="f" * 64, name="web", image="nginx", addresses=["10.32.0.7"], names=["www"])
     daemon.host_views.told = {

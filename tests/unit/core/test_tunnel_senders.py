@@ -51,7 +51,7 @@ def tables(*addresses: str) -> Tables:
     return Tables(self_id=1, routes=hops, trees={}, direct=hops)
 
 
-async def settle() -> None:
+async def reconcile() -> None:
     for _ in range(5):
         await asyncio.sleep(0)
 
@@ -66,9 +66,9 @@ async def open_kernel(monkeypatch: pytest.MonkeyPatch) -> tuple[Any, Firewall]:
 async def test_an_address_may_send_for_a_while_after_it_left(monkeypatch: pytest.MonkeyPatch) -> None:
     kernel, firewall = await open_kernel(monkeypatch)
     kernel.use_tables(tables("10.99.0.2", "10.99.0.3"))
-    await settle()
+    await reconcile()
     kernel.use_tables(tables("10.99.0.2"))
-    await settle()
+    await reconcile()
     assert firewall.allowed == [{"10.99.0.2", "10.99.0.3"}]
     await kernel._stop_tasks()
 
@@ -78,7 +78,7 @@ async def test_a_neighbour_by_the_sleeve_may_not_write_to_the_tunnel(monkeypatch
     kernel.use_tables(
         Tables(ShortId(1), {}, {ShortId(2): sleeve_hop(ShortId(2)), ShortId(3): Hop("10.99.0.3", "")})
     )
-    await settle()
+    await reconcile()
     assert firewall.allowed == [{"10.99.0.3"}]
     await kernel._stop_tasks()
 
@@ -87,9 +87,9 @@ async def test_and_no_longer_than_that(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "SENDER_GRACE", 0.0)
     kernel, firewall = await open_kernel(monkeypatch)
     kernel.use_tables(tables("10.99.0.2", "10.99.0.3"))
-    await settle()
+    await reconcile()
     kernel.use_tables(tables("10.99.0.2"))
-    await settle()
+    await reconcile()
     assert firewall.allowed[-1] == {"10.99.0.2"}
     await kernel._stop_tasks()
 
@@ -99,7 +99,7 @@ async def test_one_that_returns_stays(monkeypatch: pytest.MonkeyPatch) -> None:
     for addresses in (["10.99.0.2"], [], ["10.99.0.2"]):
         kernel.use_tables(tables(*addresses))
     assert kernel._senders == {"10.99.0.2": float("inf")}
-    await settle()
+    await reconcile()
     assert firewall.allowed == [{"10.99.0.2"}]
     await kernel._stop_tasks()
 
@@ -109,7 +109,7 @@ async def test_a_change_that_the_firewall_refuses_is_tried_again(monkeypatch: py
     kernel, firewall = await open_kernel(monkeypatch)
     firewall.errors = [OSError("busy"), UserError("busy")]
     kernel.use_tables(tables("10.99.0.2"))
-    await settle()
-    await settle()
+    await reconcile()
+    await reconcile()
     assert firewall.allowed == [{"10.99.0.2"}]
     await kernel._stop_tasks()

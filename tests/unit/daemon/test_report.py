@@ -6,9 +6,9 @@ from typing import Any, cast
 from node.world import RANGE, Member, World
 
 from tulle.daemon.status.sections import dns_report, ipam_report, router_report, timestamp
-from tulle.datapath.carrier import CarrierState, CarrierStatus
 from tulle.datapath.multicast.record import group_of
 from tulle.datapath.tables import ShortId
+from tulle.datapath.transport import TransportState, TransportStatus
 from tulle.host.bpf.layout import Counter, Traffic
 from tulle.host.vxlan.device import Names
 from tulle.report.schema import ConnectionReport, RouterReport
@@ -48,7 +48,7 @@ def only(router: RouterReport) -> ConnectionReport:
     return connection
 
 
-def test_an_established_connection_with_its_carrier_and_traffic() -> None:
+def test_an_established_connection_with_its_transport_and_traffic() -> None:
     world = World()
     one, _ = world.pair()
     router = report(world, one)
@@ -96,15 +96,15 @@ def test_peers_and_routes() -> None:
 def test_a_pending_connection_says_once_what_is_in_the_way() -> None:
     world = World()
     one, _ = world.pair()
-    one.carrier.fail("blocked")
-    one.carrier.status = lambda link: CarrierStatus(  # type: ignore[method-assign]
-        CarrierState.LOST, None, None, False, "blocked"
+    one.transport.fail("blocked")
+    one.transport.status = lambda link: TransportStatus(  # type: ignore[method-assign]
+        TransportState.LOST, None, None, False, "blocked"
     )
     world.pass_time(1)
     connection = only(report(world, one))
     assert (connection.state, connection.info) == ("pending", f"{TWO}(h2)")
     assert connection.attrs.reason == "fastdp: blocked; sleeve: turned off here"
-    assert [attempt.state for attempt in connection.attrs.carriers] == ["failed", "unusable"]
+    assert [attempt.state for attempt in connection.attrs.transports] == ["failed", "unusable"]
 
 
 def test_a_target_that_nobody_answers_at() -> None:

@@ -180,7 +180,7 @@ def test_the_last_parent_is_remembered_while_there_is_no_tree() -> None:
     assert forwarding.tables.accepts(source, ip_of(3), changed + PARENT_DELAY)
 
 
-def test_a_parent_with_another_carrier_is_accepted_at_once() -> None:
+def test_a_parent_with_another_transport_is_accepted_at_once() -> None:
     network = Network([(1, 2)])
     sleeve = {PeerName(2): sleeve_hop(ShortId(2))}
     tables = network.nodes[1].forwarding.update(replace(network.picture(1), hops=sleeve), network.now)
@@ -390,33 +390,33 @@ def test_two_peers_reached_by_the_sleeve_get_a_copy_each() -> None:
     assert tables.trees[ShortId(2)] == Tree(ShortId(2), ((ShortId(3), sleeve_hop(ShortId(3))),))
 
 
-def test_a_shortcut_only_transports_frames_to_its_peer() -> None:
+def test_a_direct_path_only_transports_frames_to_its_peer() -> None:
     network = Network([(1, 2), (2, 3), (3, 4)])
     far, picture = sleeve_hop(ShortId(3)), network.picture(1)
-    tables = build(replace(picture, shortcuts={PeerName(3): far}), ())
+    tables = build(replace(picture, direct_paths={PeerName(3): far}), ())
     assert tables.routes[ShortId(3)] == far
     assert tables.routes[ShortId(4)] == network.hop(1, 2)
     assert tables.trees == network.nodes[1].tables.trees
 
 
-def test_a_shortcut_is_used_for_a_vanished_peer() -> None:
+def test_a_direct_path_is_used_for_a_vanished_peer() -> None:
     """The relay that both ends knew was restarted, and has met one of them again."""
     network = Network([(1, 2), (2, 3)])
     far = sleeve_hop(ShortId(3))
     forwarding = network.nodes[1].forwarding
     network.kill(3)
-    shortcuts = {PeerName(3): far}
+    direct_paths = {PeerName(3): far}
     known = {name: one for name, one in network.picture(1).short_ids.items() if name != PeerName(3)}
-    picture = replace(network.picture(1), short_ids=known, shortcuts=shortcuts, direct=shortcuts)
+    picture = replace(network.picture(1), short_ids=known, direct_paths=direct_paths, direct=direct_paths)
     tables = forwarding.update(picture, network.now)
     assert tables.direct[ShortId(3)] == far, "the kernel goes on testing it"
     assert tables.routes[ShortId(3)] == far
     assert forwarding.update(network.picture(1), network.now).routes[ShortId(3)] == network.hop(1, 2)
 
 
-def test_an_established_neighbour_needs_no_shortcut() -> None:
+def test_an_established_neighbour_needs_no_direct_path() -> None:
     network = Network([(1, 2), (2, 3)])
-    picture = replace(network.picture(1), shortcuts={PeerName(2): sleeve_hop(ShortId(2))})
+    picture = replace(network.picture(1), direct_paths={PeerName(2): sleeve_hop(ShortId(2))})
     assert build(picture, ()).routes == network.nodes[1].tables.routes
 
 

@@ -1,4 +1,4 @@
-"""The kernel carrier, against another carrier or a Weave Net peer played by the test."""
+"""The kernel transport, against another transport or a Weave Net peer played by the test."""
 
 import itertools
 from dataclasses import replace
@@ -8,21 +8,21 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tulle.datapath import heartbeat
-from tulle.datapath.carrier import (
+from tulle.datapath.echo import SMALL, Echo
+from tulle.datapath.tables import ShortId
+from tulle.datapath.tap_frame import ECHO_ETHERTYPE, ControlFrame, Delivery, decode
+from tulle.datapath.transport import (
     Answered,
-    CarrierEvent,
-    CarrierState,
     Established,
     Lost,
     Neighbour,
     SendControl,
     SendFrame,
     Silent,
+    TransportEvent,
+    TransportState,
 )
-from tulle.datapath.echo import SMALL, Echo
-from tulle.datapath.tables import ShortId
-from tulle.datapath.tap_frame import ECHO_ETHERTYPE, ControlFrame, Delivery, decode
-from tulle.datapath.vxlan import ACKNOWLEDGE, VxlanCarrier
+from tulle.datapath.vxlan import ACKNOWLEDGE, VxlanTransport
 from tulle.instant import Instant
 from tulle.mesh.mesh_events import LinkId
 from tulle.mesh.peername import PeerName
@@ -36,24 +36,24 @@ WEAVE = replace(NATIVE, native=False)
 
 
 class World:
-    """A carrier, and the other host: its kernel, and the daemon if it has one."""
+    """A transport, and the other host: its kernel, and the daemon if it has one."""
 
     def __init__(self, neighbour: Neighbour = NATIVE) -> None:
         self.now = Instant(1000.0, 0.0)
-        self.carrier = VxlanCarrier(ME, MTU, 6784, watch_uid=99)
+        self.transport = VxlanTransport(ME, MTU, 6784, watch_uid=99)
         self.neighbour = neighbour
-        self.events: list[CarrierEvent] = []
+        self.events: list[TransportEvent] = []
         self.largest = FULL
         self.kernel_answers = True
         self.sent: list[ControlFrame] = []
 
     def up(self) -> None:
-        self.carrier.link_up(self.neighbour, self.now)
+        self.transport.link_up(self.neighbour, self.now)
         self.settle()
 
     def settle(self) -> None:
-        """Carry out what the carrier wants; the other kernel answers at once."""
-        while events := self.carrier.collect():
+        """Carry out what the transport wants; the other kernel answers at once."""
+        while events := self.transport.collect():
             for event in events:
                 if isinstance(event, SendFrame):
                     self.carry(decode(event.data))
@@ -68,7 +68,7 @@ class World:
             self.arrive(ControlFrame(frame.src, frame.dst, ECHO_ETHERTYPE, payload, "10.0.0.2"))
 
     def arrive(self, frame: ControlFrame) -> None:
-        self.carrier.frame(frame.encode(), self.now)
+        self.transport.frame(frame.encode(), self.now)
 
     def heartbeat(self, uid: int = 77, size: int = FULL) -> None:
         payload = heartbeat.encode(uid, size)
@@ -78,19 +78,19 @@ class World:
     def run(self, seconds: float) -> None:
         """Let time pass, with a tick whenever one is due."""
         end = self.now.mono + seconds
-        while (due := self.carrier.next_deadline()) <= end:
+        while (due := self.transport.next_deadline()) <= end:
             self.now = Instant(max(due, self.now.mono), 0.0)
-            self.carrier.tick(self.now)
+            self.transport.tick(self.now)
             self.settle()
         self.now = Instant(end, 0.0)
 
-    def news(self) -> list[CarrierEvent]:
+    def news(self) -> list[TransportEvent]:
         events, self.events = self.events, []
         return events
 
     @property
-    def state(self) -> CarrierState:
-        return self.carrier.status(LINK).state
+    def state(self) -> TransportState:
+        return self.transport.status(LINK).state
 
 
 def heartbeat_type() -> int:
@@ -110,8 +110,8 @@ def test_a_native_peer_is_established_by_its_kernel_alone() -> None:
     w = world()
     w.run(0.1)
     assert w.news() == [Established(LINK, MTU)]
-    status = w.carrier.status(LINK)
-    assert status.state is CarrierState.ESTABLISHED
+    status = w.transport.status(LINK)
+    assert status.state is TransportState.ESTABLISHED
     assert (status.mtu, status.encrypted, status.reason) == (MTU, False, "")
     assert status.rtt == 0
 
@@ -134,7 +134,7 @@ def test_answers_over_another_path_are_ignored() -> None:
         payload = question.payload[:4] + b"\x02" + question.payload[5:]
         w.arrive(ControlFrame(ME, OTHER, ECHO_ETHERTYPE, payload, "10.0.0.3"))
     assert w.news() == []
-    assert w.state is not CarrierState.ESTABLISHED
+    assert w.state is not TransportState.ESTABLISHED
 
 
 def test_a_lost_path_and_its_return_are_detected_within_two_seconds() -> None:
@@ -147,7 +147,7 @@ def test_a_lost_path_and_its_return_are_detected_within_two_seconds() -> None:
     assert silent == Silent(LINK)
     assert isinstance(lost, Lost)
     assert "6784" in lost.reason
-    assert w.state is CarrierState.LOST
+    assert w.state is TransportState.LOST
     w.run(300)
     assert w.news() == []
     w.kernel_answers = True
@@ -161,12 +161,12 @@ def test_a_path_with_too_small_an_mtu_is_reported_as_such() -> None:
     w.up()
     w.run(5)
     assert w.news() == []
-    assert w.carrier.needed_path_mtu(LINK) == MTU + 50
-    assert w.state is CarrierState.TRYING
-    assert "full size (1376 bytes)" in w.carrier.status(LINK).reason
+    assert w.transport.needed_path_mtu(LINK) == MTU + 50
+    assert w.state is TransportState.TRYING
+    assert "full size (1376 bytes)" in w.transport.status(LINK).reason
     w.largest = FULL
     w.run(1)
-    assert w.state is CarrierState.ESTABLISHED
+    assert w.state is TransportState.ESTABLISHED
 
 
 def test_a_path_that_works_in_one_direction_is_reported_as_such() -> None:
@@ -174,9 +174,9 @@ def test_a_path_that_works_in_one_direction_is_reported_as_such() -> None:
     w.kernel_answers = False
     w.up()
     w.run(1)
-    assert "no answer" in w.carrier.status(LINK).reason
+    assert "no answer" in w.transport.status(LINK).reason
     w.heartbeat()
-    assert "ours do not" in w.carrier.status(LINK).reason
+    assert "ours do not" in w.transport.status(LINK).reason
 
 
 def test_a_stopped_daemon_does_not_lose_its_paths() -> None:
@@ -184,7 +184,7 @@ def test_a_stopped_daemon_does_not_lose_its_paths() -> None:
     w.run(10)
     w.news()
     w.now = w.now.later(50)
-    w.carrier.tick(w.now)
+    w.transport.tick(w.now)
     w.settle()
     w.run(10)
     assert w.news() == []
@@ -216,7 +216,7 @@ def test_a_weave_peer_is_established_by_its_acknowledgement() -> None:
     assert not any(frame.ethertype == ECHO_ETHERTYPE for frame in w.sent)
     assert len(w.sent) == 5
     assert all(heartbeat.is_valid(frame.payload, 77) for frame in w.sent)
-    w.carrier.control(LINK, ACKNOWLEDGE, b"", w.now)
+    w.transport.control(LINK, ACKNOWLEDGE, b"", w.now)
     w.settle()
     assert w.news() == [Established(LINK, MTU)]
     w.sent.clear()
@@ -243,7 +243,7 @@ def test_a_foreign_or_shortened_heartbeat_is_not() -> None:
 
 def test_a_minute_of_silence_loses_a_weave_peer_and_a_heartbeat_brings_it_back() -> None:
     w = world(WEAVE)
-    w.carrier.control(LINK, ACKNOWLEDGE, b"", w.now)
+    w.transport.control(LINK, ACKNOWLEDGE, b"", w.now)
     w.heartbeat()
     w.run(59)
     w.news()
@@ -257,8 +257,8 @@ def test_a_minute_of_silence_loses_a_weave_peer_and_a_heartbeat_brings_it_back()
 
 def test_unknown_control_messages_are_ignored() -> None:
     w = world(WEAVE)
-    w.carrier.control(LINK, 1, bytes(64), w.now)
-    w.carrier.control(LinkId(5), ACKNOWLEDGE, b"", w.now)
+    w.transport.control(LINK, 1, bytes(64), w.now)
+    w.transport.control(LinkId(5), ACKNOWLEDGE, b"", w.now)
     w.settle()
     assert w.news() == []
 
@@ -269,18 +269,18 @@ def test_unknown_control_messages_are_ignored() -> None:
 @pytest.mark.parametrize(
     ("neighbour", "state", "word"),
     [
-        (replace(NATIVE, secret=True), CarrierState.UNUSABLE, "encrypted"),
-        (replace(NATIVE, remote_ip="fe80::2%eth0"), CarrierState.UNUSABLE, "one interface"),
-        (replace(NATIVE, mesh_port=7000), CarrierState.UNUSABLE, "--port 7000 and we 6783"),
-        (replace(NATIVE, short_id=None), CarrierState.TRYING, "short id"),
+        (replace(NATIVE, secret=True), TransportState.UNUSABLE, "encrypted"),
+        (replace(NATIVE, remote_ip="fe80::2%eth0"), TransportState.UNUSABLE, "one interface"),
+        (replace(NATIVE, mesh_port=7000), TransportState.UNUSABLE, "--port 7000 and we 6783"),
+        (replace(NATIVE, short_id=None), TransportState.TRYING, "short id"),
     ],
 )
-def test_a_carrier_that_cannot_be_used_gives_a_reason_and_sends_nothing(
-    neighbour: Neighbour, state: CarrierState, word: str
+def test_a_transport_that_cannot_be_used_gives_a_reason_and_sends_nothing(
+    neighbour: Neighbour, state: TransportState, word: str
 ) -> None:
     w = world(neighbour)
     w.run(30)
-    status = w.carrier.status(LINK)
+    status = w.transport.status(LINK)
     assert status.state is state
     assert word in status.reason
     assert w.sent == []
@@ -292,21 +292,21 @@ def test_through_a_nat_nothing_is_expected_but_all_is_tried() -> None:
     w.kernel_answers = False
     w.up()
     w.run(10)
-    status = w.carrier.status(LINK)
-    assert status.state is CarrierState.UNUSABLE
+    status = w.transport.status(LINK)
+    assert status.state is TransportState.UNUSABLE
     assert "NAT" in status.reason
     w.kernel_answers = True
     w.run(3)
-    assert w.state is CarrierState.ESTABLISHED
+    assert w.state is TransportState.ESTABLISHED
     w.kernel_answers = False
     w.run(10)
-    assert w.state is CarrierState.LOST
-    assert "NAT" not in w.carrier.status(LINK).reason
+    assert w.state is TransportState.LOST
+    assert "NAT" not in w.transport.status(LINK).reason
 
 
 def test_a_peer_gets_its_short_id_later() -> None:
     w = world(replace(NATIVE, short_id=None))
-    w.carrier.short_id_changed(LINK, OTHER, w.now)
+    w.transport.short_id_changed(LINK, OTHER, w.now)
     w.run(1)
     assert w.news() == [Established(LINK, MTU)]
 
@@ -315,8 +315,8 @@ def test_changed_ids_do_not_interrupt() -> None:
     w = world()
     w.run(5)
     w.news()
-    w.carrier.short_id_changed(LINK, ShortId(200), w.now)
-    w.carrier.own_short_id(ShortId(201), w.now)
+    w.transport.short_id_changed(LINK, ShortId(200), w.now)
+    w.transport.own_short_id(ShortId(201), w.now)
     w.sent.clear()
     w.run(5)
     assert {(frame.dst, frame.src) for frame in w.sent} == {(200, 201)}
@@ -327,7 +327,7 @@ def test_losing_the_short_id_loses_the_path() -> None:
     w = world()
     w.run(5)
     w.news()
-    w.carrier.short_id_changed(LINK, None, w.now)
+    w.transport.short_id_changed(LINK, None, w.now)
     w.settle()
     (lost,) = w.news()
     assert isinstance(lost, Lost)
@@ -339,14 +339,14 @@ def test_losing_the_short_id_loses_the_path() -> None:
 def test_a_new_link_to_the_same_peer_takes_over() -> None:
     w = world()
     newer = replace(NATIVE, link=LinkId(12), conn_uid=78)
-    w.carrier.link_up(newer, w.now)
-    w.carrier.link_down(LINK, w.now)
+    w.transport.link_up(newer, w.now)
+    w.transport.link_down(LINK, w.now)
     w.run(1)
     assert Established(LinkId(12), MTU) in w.news()
-    w.carrier.link_down(LinkId(12), w.now)
-    assert w.carrier.next_deadline() == float("inf")
+    w.transport.link_down(LinkId(12), w.now)
+    assert w.transport.next_deadline() == float("inf")
     with pytest.raises(KeyError):
-        w.carrier.status(LINK)
+        w.transport.status(LINK)
 
 
 def test_an_answer_for_an_earlier_link_does_not_count() -> None:
@@ -365,27 +365,27 @@ def test_an_answer_for_an_earlier_link_does_not_count() -> None:
 
 def test_watched_peers_get_echoes_and_their_answers_are_reported() -> None:
     w = World()
-    w.carrier.watch({ShortId(5): False, ShortId(6): True}, w.now)
+    w.transport.watch({ShortId(5): False, ShortId(6): True}, w.now)
     w.run(4.5)
     assert w.news() == [Answered(ShortId(5)), Answered(ShortId(6))] * 3
     assert {(frame.dst, frame.delivery) for frame in w.sent} == {(5, Delivery.DIRECT), (6, Delivery.ROUTED)}
     assert {len(frame.payload) + 14 for frame in w.sent} == {SMALL}
-    w.carrier.watch({}, w.now)
-    assert w.carrier.next_deadline() == float("inf")
+    w.transport.watch({}, w.now)
+    assert w.transport.next_deadline() == float("inf")
     w.arrive(ControlFrame(ME, ShortId(5), ECHO_ETHERTYPE, b"tule\x02" + bytes(19)))
     w.settle()
     assert w.news() == []
 
 
 def test_many_paths_are_served_in_few_turns() -> None:
-    carrier = VxlanCarrier(ME, MTU, 6784, watch_uid=99)
+    transport = VxlanTransport(ME, MTU, 6784, watch_uid=99)
     starts = itertools.count()
     for number in range(2, 202):
         neighbour = replace(NATIVE, link=LinkId(number), short_id=ShortId(number))
-        carrier.link_up(neighbour, Instant(next(starts) * 0.0025, 0))
+        transport.link_up(neighbour, Instant(next(starts) * 0.0025, 0))
     turns = 0
-    while (due := carrier.next_deadline()) < 10:
-        carrier.tick(Instant(due, 0))
+    while (due := transport.next_deadline()) < 10:
+        transport.tick(Instant(due, 0))
         turns += 1
     assert turns < 10 / 0.02
 
@@ -394,8 +394,8 @@ def test_many_paths_are_served_in_few_turns() -> None:
 def test_garbage_from_the_tap_is_ignored(frames: list[bytes]) -> None:
     w = world()
     for data in frames:
-        w.carrier.frame(data, w.now)
-        w.carrier.frame(ControlFrame(ME, OTHER, ECHO_ETHERTYPE, data).encode(), w.now)
-        w.carrier.frame(ControlFrame(ME, OTHER, 0, data).encode(), w.now)
+        w.transport.frame(data, w.now)
+        w.transport.frame(ControlFrame(ME, OTHER, ECHO_ETHERTYPE, data).encode(), w.now)
+        w.transport.frame(ControlFrame(ME, OTHER, 0, data).encode(), w.now)
     w.settle()
     assert not any(isinstance(event, Lost) for event in w.news())

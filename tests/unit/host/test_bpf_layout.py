@@ -58,7 +58,7 @@ def test_no_hop() -> None:
     assert layout.unpack_hop(layout.pack_hop(None)) is None
 
 
-def test_a_hop_of_a_later_version_s_carrier_is_left_out() -> None:
+def test_a_hop_of_a_later_version_s_transport_is_left_out() -> None:
     raw = layout.pack_hop(Hop("10.0.0.1", "10.0.0.2"))
     strange = raw[:8] + (250).to_bytes(4, "little")
     assert layout.unpack_hop(strange) is None

@@ -31,10 +31,10 @@ def test_what_is_told_of_containers_ports() -> None:
 
 
 def test_ports_to_which_a_bridge_does_not_forward_everything() -> None:
-    def told(has_carrier: bool, **options: int) -> bool:
+    def told(has_transport: bool, **options: int) -> bool:
         numbers = {"state": 1, "learning": 8, "flood": 9, "isolated": 33}
         nested = b"".join(attribute(numbers[key], bytes([value])) for key, value in options.items())
-        flags = 0x10000 if has_carrier else 0
+        flags = 0x10000 if has_transport else 0
         body = struct.pack("=BxHiII", socket.AF_BRIDGE, 1, 4, flags, 0) + attribute(NAME, b"tl0123456789ab\0")
         body += attribute(12 | 0x8000, nested)
         ((index, name, is_open),) = port_options(

@@ -91,7 +91,7 @@ def test_all_requests_during_a_call_lead_to_one_more() -> None:
 
 def test_requests_wait_for_further_changes_and_keep_their_distance() -> None:
     work = Work()
-    play(Check("it", work, settle=0.2, pace=1), 100, requests=[0.1, 0.5, 7, 7.1])
+    play(Check("it", work, debounce=0.2, pace=1), 100, requests=[0.1, 0.5, 7, 7.1])
     assert work.calls == [0, 1, 7.2]
 
 

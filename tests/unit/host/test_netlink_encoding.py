@@ -13,7 +13,7 @@ from pyroute2.netlink.rtnl.nsidmsg import nsidmsg
 from pyroute2.netlink.rtnl.rtmsg import rtmsg
 from pyroute2.netlink.rtnl.tcmsg import tcmsg
 
-from tulle.host.containers.bridge import CARRIER_PORT, OPEN_PORT
+from tulle.host.containers.bridge import OPEN_PORT, TRANSPORT_PORT
 from tulle.host.dns import redirect_setup
 from tulle.host.firewall import marks
 from tulle.host.netlink import requests as netlink
@@ -34,7 +34,7 @@ REQUESTS = [
     netlink.delete_named_link("tl1"),
     netlink.get_link("tl1", 5),
     netlink.bridge_options(9, BRIDGE),
-    netlink.port_options(9, OPEN_PORT | CARRIER_PORT | {"IFLA_BRPORT_ISOLATED": 0}),
+    netlink.port_options(9, OPEN_PORT | TRANSPORT_PORT | {"IFLA_BRPORT_ISOLATED": 0}),
     netlink.early_filter_hooks(9),
     netlink.add_address(9, IPv4Interface("10.32.0.1/12"), label="tulle:1"),
     netlink.add_address(9, IPv6Interface("fd00::1/64")),
@@ -43,8 +43,8 @@ REQUESTS = [
     netlink.on_link_route(9, IPv4Network("224.0.0.0/4"), yielding=True),
     netlink.on_link_route(9, IPv4Network("0.0.0.0/0"), table=6783),
     netlink.on_link_route(9, IPv6Network("fd00::/64")),
-    netlink.way_out(9, IPv4Address("169.254.53.53")),
-    netlink.way_out(9, IPv6Address("fd00::53"), IPv6Address("fd00::1")),
+    netlink.default_gateway(9, IPv4Address("169.254.53.53")),
+    netlink.default_gateway(9, IPv6Address("fd00::53"), IPv6Address("fd00::1")),
     netlink.permanent_neighbour(9, IPv4Address("169.254.53.53"), "76:6f:01:02:03:04"),
     netlink.correct_neighbour(9, IPv4Address("10.32.0.1"), "76:6f:01:02:03:04"),
     netlink.find_bridge_entry(9, "76:6f:01:02:03:04"),

@@ -298,7 +298,7 @@ def by_a_tunnel(sleeve: Sleeve, tap: Tap, parcel: bytes) -> None:
 
 
 @pytest.mark.parametrize("way", [by_a_path_of_ours, by_a_path_of_weave_s, by_a_tunnel])
-def test_encrypted_frames_are_decrypted_from_any_carrier(
+def test_encrypted_frames_are_decrypted_from_any_transport(
     host: tuple[Sleeve, Tap], way: Callable[[Sleeve, Tap, bytes], None]
 ) -> None:
     sleeve, tap = host

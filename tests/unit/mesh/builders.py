@@ -96,7 +96,7 @@ def make_link(
         if not forwards_topology:
             del said["TopologyPush"]
         link.set_hello(read_features(said), conn_uid)
-        link.carriers = ("fastdp",)
+        link.transports = ("fastdp",)
     return link
 
 

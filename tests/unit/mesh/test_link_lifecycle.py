@@ -9,7 +9,7 @@ from mesh.stage import Stage
 from tulle.errors import BadMessage
 from tulle.mesh.links.connection import DUPLICATE_SECONDS, NAME_CHECK_SECONDS, WEAVE_NAME_CHECK_SECONDS
 from tulle.mesh.links.problems import ProblemKind
-from tulle.mesh.mesh_events import CarrierControl, CloseLink, Dial, LinkDown, LinkId, LinkUp, Log, MeshEvent
+from tulle.mesh.mesh_events import CloseLink, Dial, LinkDown, LinkId, LinkUp, Log, MeshEvent, TransportControl
 from tulle.mesh.peername import PeerName
 from tulle.mesh.views import LinkState, TargetState
 from tulle.mesh.wire_protocol import (
@@ -35,12 +35,12 @@ def _dial(stage: Stage, *texts: str) -> LinkId:
     return stage.dialled(dial.target)
 
 
-def test_link_up_says_all_a_carrier_needs() -> None:
-    stage = Stage(carriers=("fastdp", "sleeve"), trusted_subnets=(ip_network("10.0.0.0/8"),))
+def test_link_up_says_all_a_transport_needs() -> None:
+    stage = Stage(transports=("fastdp", "sleeve"), trusted_subnets=(ip_network("10.0.0.0/8"),))
     link = _dial(stage)
     stage.sessions[link].session_key = b"k" * 32
     stage.receive_hello(
-        link, 2, conn_id=5, carriers=("sleeve", "fastdp"), trusted_subnets=(ip_network("10.0.0.0/8"),)
+        link, 2, conn_id=5, transports=("sleeve", "fastdp"), trusted_subnets=(ip_network("10.0.0.0/8"),)
     )
     (up,) = _of(LinkUp, stage.mesh.collect())
     assert up == LinkUp(
@@ -50,7 +50,7 @@ def test_link_up_says_all_a_carrier_needs() -> None:
         local_ip="10.0.0.1",
         outbound=True,
         conn_uid=stage.our_conn_id(link) ^ 5,
-        carriers=("fastdp", "sleeve"),
+        transports=("fastdp", "sleeve"),
         session_key=b"k" * 32,
         both_trusted=True,
         native=True,
@@ -224,7 +224,7 @@ def test_messages_during_a_name_conflict_are_processed_after_it() -> None:
     assert stage.mesh.peers()[PeerName(2)].version == 0
     stage.mesh.closed(first, "connection reset", stage.now)
     assert stage.mesh.peers()[PeerName(2)].version == 3
-    assert _of(CarrierControl, stage.mesh.collect())
+    assert _of(TransportControl, stage.mesh.collect())
 
 
 def test_too_many_messages_during_a_name_conflict_close_the_connection() -> None:
@@ -295,10 +295,10 @@ def test_another_host_with_our_name_is_not_dialled_again() -> None:
     assert "same name" in (view.reason or "")
 
 
-def test_no_carriers_in_common_is_retried() -> None:
+def test_no_transports_in_common_is_retried() -> None:
     stage = Stage()
     link = _dial(stage)
-    stage.receive_hello(link, 2, carriers=("pigeon",))
+    stage.receive_hello(link, 2, transports=("pigeon",))
     (view,) = stage.mesh.target_views()
     assert "no carriers in common" in (view.reason or "")
     assert _of(Dial, stage.pass_time(100))

@@ -11,7 +11,7 @@ from mesh.stage import RecordingChannel, Stage
 from tulle.errors import UserError
 from tulle.mesh.links.handshake import features
 from tulle.mesh.mesh import Mesh
-from tulle.mesh.mesh_events import CarrierControl, CloseLink, LinkId, LinkUp, Log, Writable
+from tulle.mesh.mesh_events import CloseLink, LinkId, LinkUp, Log, TransportControl, Writable
 from tulle.mesh.peername import PeerName
 from tulle.mesh.wire_protocol import Control
 from tulle.mesh.wire_protocol.weave.gob import BYTES, STRING, UINT
@@ -131,17 +131,17 @@ def test_unfinished_handshakes_are_limited_and_every_address_gets_its_share() ->
 
 
 def test_control_messages_go_both_ways() -> None:
-    stage = Stage(carriers=("fastdp", "sleeve"))
-    link = stage.meet(2, carriers=("sleeve",))
+    stage = Stage(transports=("fastdp", "sleeve"))
+    link = stage.meet(2, transports=("sleeve",))
     stage.mesh.send_control(link, 0, 7, b"hello", stage.now)
     assert Control(0, 7, b"hello") in stage.sent(link)
     stage.give(link, Control(0, 7, b"back"))
-    assert CarrierControl(link, 0, 7, b"back") in stage.mesh.collect()
+    assert TransportControl(link, 0, 7, b"back") in stage.mesh.collect()
     with pytest.raises(ValueError, match="not agreed"):
         stage.mesh.send_control(link, 1, 7, b"", stage.now)
 
 
-def test_control_for_a_carrier_that_was_not_agreed_on() -> None:
+def test_control_for_a_transport_that_was_not_agreed_on() -> None:
     stage = Stage()
     link = stage.meet(2)
     stage.give(link, Control(2, 0, b""))

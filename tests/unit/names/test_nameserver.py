@@ -170,7 +170,7 @@ def test_removed_names_take_no_room_from_others(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_a_large_state_goes_out_in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(weave, "MOST_CHARACTERS", 150)
+    monkeypatch.setattr(weave, "MAX_CHARACTERS", 150)
     server = nameserver()
     tell(server, *(entry(name) for name in "abcde"))
     payloads = server.encode_all("weave", START)

@@ -404,7 +404,7 @@ def test_a_host_that_was_away_hears_of_removals_however_many_there_were() -> Non
 
 
 def test_the_oldest_removals_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "MOST_REMOVED", 3)
+    monkeypatch.setattr(module, "MAX_REMOVED", 3)
     (one,) = hosts(1)
     made = [one.create(Network(name=f"n{number}", subnet="10.9.0.0/24"), NOW) for number in range(5)]
     for network in made:

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import pytest
 
 from node.world import RANGE, Disk, Member, World
-from tulle.datapath.carrier import SendControl, SendFrame
 from tulle.datapath.sleeve.commands import EncryptEndToEnd
 from tulle.datapath.tables import Hop, ShortId, Tables
+from tulle.datapath.transport import SendControl, SendFrame
 from tulle.datapath.wireguard import WireguardPeer
 from tulle.errors import StorageError, UserError
 from tulle.ipam.election import PATIENCE
@@ -27,7 +27,7 @@ def test_two_nodes_meet_and_carry_each_others_frames() -> None:
     other = one.node.mesh.peers()[PeerName(2)].short_id
     assert own is not None
     assert other is not None
-    assert one.carrier.own_id == own == one.tables.self_id
+    assert one.transport.own_id == own == one.tables.self_id
     assert one.tables.routes == {ShortId(other): Hop(two.ip, one.ip)}
     assert two.tables.routes == {ShortId(own): Hop(one.ip, two.tables.routes[ShortId(own)].local_ip)}
     assert any("frames to 00:00:00:00:00:02(h2) go by fastdp" in note for note in one.notes)
@@ -133,7 +133,7 @@ def test_a_neighbour_whose_daemon_dies_is_still_sent_frames() -> None:
     world.kill(two)
     assert one.tables.routes == there
     world.pass_time(NOTICE + 1)
-    assert one.carrier.watched, "its kernel is asked whether it lives"
+    assert one.transport.watched, "its kernel is asked whether it lives"
 
 
 def test_a_peer_that_was_removed_is_sent_nothing() -> None:
@@ -182,27 +182,27 @@ def test_adopted_unencrypted_hops_are_removed_if_there_is_a_password() -> None:
 def test_a_lost_path_is_logged_and_its_link_is_not_established() -> None:
     world = World()
     one, two = world.pair()
-    one.carrier.fail("nothing comes back")
+    one.transport.fail("nothing comes back")
     world.pass_time(1)
     assert "no frames get through to 00:00:00:00:00:02(h2): nothing comes back" in one.notes
     (link,) = one.node.mesh.links()
     assert link.state == "pending"
     assert PeerName(1) not in two.node.mesh.routes.unicast
-    one.carrier.recover()
+    one.transport.recover()
     world.pass_time(1)
     assert PeerName(1) in two.node.mesh.routes.unicast
 
 
-def test_only_results_of_carriers_concern_other_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_results_of_transports_concern_other_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     world = World()
     one, _ = world.pair()
     asked: list[str] = []
     collect = one.node.mesh.collect
     monkeypatch.setattr(one.node.mesh, "collect", lambda: asked.append("mesh") or collect())
-    one.carrier.events.append(SendFrame(b"echo"))
+    one.transport.events.append(SendFrame(b"echo"))
     assert one.node.collect(world.now, called=False) == [Frame(b"echo")]
     assert not asked
-    one.carrier.fail("nothing comes back")
+    one.transport.fail("nothing comes back")
     one.node.collect(world.now, called=False)
     assert asked
     assert [link.state for link in one.node.mesh.links()] == ["pending"]
@@ -215,8 +215,8 @@ def test_wireguard_is_told_the_next_endpoint_of_a_path_that_does_not_work(
     one, _ = world.pair()
     peer = WireguardPeer(b"key", "fd00::1", None, attempt=1)
     changed = SimpleNamespace(changed_peers=lambda again: frozenset({peer}))
-    monkeypatch.setattr(one.node._transport, "_wireguard", changed)
-    monkeypatch.setattr(one.node._transport, "_wireguard_keys", SimpleNamespace(addresses=frozenset()))
+    monkeypatch.setattr(one.node._datapath, "_wireguard", changed)
+    monkeypatch.setattr(one.node._datapath, "_wireguard_keys", SimpleNamespace(addresses=frozenset()))
     assert one.node.collect(world.now, called=False) == [UseWireguard(frozenset({peer}), frozenset())]
 
 
@@ -269,24 +269,24 @@ def test_control_messages_for_closed_links_are_dropped() -> None:
     """Both happen in one turn of the daemon's loop: a heartbeat came, and the link's time is over."""
     world = World()
     one, _ = world.pair()
-    (link,) = one.carrier.links
-    one.carrier.events.append(SendControl(link, 0, b""))
+    (link,) = one.transport.links
+    one.transport.events.append(SendControl(link, 0, b""))
     one.node.mesh.closed(link, "nothing was heard", world.now)
     world.settle()
-    assert one.carrier.links == {}
+    assert one.transport.links == {}
 
 
-@pytest.mark.parametrize("carriers", [("sleeve",), ("fastdp",)])
-def test_with_a_password_the_sleeve_learns_the_keys_of_all_peers(carriers: tuple[str, ...]) -> None:
+@pytest.mark.parametrize("transports", [("sleeve",), ("fastdp",)])
+def test_with_a_password_the_sleeve_learns_the_keys_of_all_peers(transports: tuple[str, ...]) -> None:
     world = World(sleeve=True)
-    world.carriers = carriers
+    world.transports = transports
     one, two, three = (world.add(number, password=b"secret") for number in (1, 2, 3))
     world.join(one, two)
     world.join(two, three)
     world.pass_time(10)
     told = [order for order in one.orders if isinstance(order, EncryptEndToEnd)]
     assert set(told[-1].keys) == {PeerName(2), PeerName(3)}
-    assert one.node.encrypts_end_to_end(PeerName(2)) == (carriers == ("sleeve",))
+    assert one.node.encrypts_end_to_end(PeerName(2)) == (transports == ("sleeve",))
     world.kill(three)
     world.pass_time(60)
     told = [order for order in one.orders if isinstance(order, EncryptEndToEnd)]

@@ -1,11 +1,11 @@
-"""Whole nodes with both carriers: the better one is used, the other stands by, and all is said."""
+"""Whole nodes with both transports: the better one is used, the other stands by, and all is said."""
 
 from collections.abc import Callable
 
 from node.world import Member, World
 from tulle.datapath.sleeve.commands import OpenPath, SetPeerNames, UsePath
 from tulle.datapath.sleeve.native import STANDBY_DELAY
-from tulle.datapath.tables import CarrierKind
+from tulle.datapath.tables import TransportKind
 from tulle.mesh.peername import PeerName
 
 
@@ -15,9 +15,9 @@ def pair() -> tuple[World, Member, Member]:
     return world, one, two
 
 
-def carrier(member: Member) -> str | None:
+def transport(member: Member) -> str | None:
     (link,) = member.node.mesh.links()
-    return member.node.carrier(link.link)
+    return member.node.transport(link.link)
 
 
 def established(member: Member) -> int:
@@ -37,13 +37,13 @@ def waits(world: World, done: Callable[[], bool], limit: float) -> float:
 def test_the_sleeve_stands_by_while_the_kernel_carries_frames() -> None:
     world, one, two = pair()
     world.pass_time(0.2)
-    assert [carrier(one), carrier(two)] == ["fastdp", "fastdp"]
+    assert [transport(one), transport(two)] == ["fastdp", "fastdp"]
     world.pass_time(2 * STANDBY_DELAY)
     (link,) = one.node.mesh.links()
-    states = [(name, status.state) for name, status in one.node.carrier_status(link.link, world.now.mono)]
+    states = [(name, status.state) for name, status in one.node.transport_status(link.link, world.now.mono)]
     assert states == [("fastdp", "established"), ("sleeve", "established")]
     (hop,) = one.tables.routes.values()
-    assert hop.carrier is CarrierKind.VXLAN
+    assert hop.transport is TransportKind.VXLAN
 
 
 def test_traffic_moves_to_the_sleeve_and_back_and_the_mesh_does_not_notice() -> None:
@@ -51,53 +51,53 @@ def test_traffic_moves_to_the_sleeve_and_back_and_the_mesh_does_not_notice() -> 
     world.pass_time(2 * STANDBY_DELAY)
     before = established(one)
     for member in (one, two):
-        member.carrier.fail("blocked")
+        member.transport.fail("blocked")
     world.pass_time(0.1)
-    assert [carrier(one), carrier(two)] == ["sleeve", "sleeve"]
+    assert [transport(one), transport(two)] == ["sleeve", "sleeve"]
     (hop,) = one.tables.routes.values()
-    assert hop.carrier is CarrierKind.SLEEVE
+    assert hop.transport is TransportKind.SLEEVE
     aims = [order for order in one.orders if isinstance(order, UsePath)]
     assert aims[-1].short_id == hop.peer
     assert any("go by sleeve now, no longer by fastdp: blocked" in note for note in one.notes)
     for member in (one, two):
-        member.carrier.recover()
+        member.transport.recover()
     world.pass_time(1)
-    assert carrier(one) == "sleeve"
+    assert transport(one) == "sleeve"
     (link,) = one.node.mesh.links()
-    (_, better), _ = one.node.carrier_status(link.link, world.now.mono)
+    (_, better), _ = one.node.transport_status(link.link, world.now.mono)
     assert "works again; will be used if it works for" in better.reason
-    waits(world, lambda: carrier(one) == carrier(two) == "fastdp", 9)
-    assert one.node.carrier_changes == {"sleeve": 1, "fastdp": 1}
+    waits(world, lambda: transport(one) == transport(two) == "fastdp", 9)
+    assert one.node.transport_changes == {"sleeve": 1, "fastdp": 1}
     assert established(one) == before
 
 
-def test_a_link_without_any_carrier_is_not_established_and_says_why() -> None:
+def test_a_link_without_any_transport_is_not_established_and_says_why() -> None:
     world, one, two = pair()
     world.udp = False
     for member in (one, two):
-        member.carrier.fail("blocked")
+        member.transport.fail("blocked")
     world.pass_time(8)
-    assert carrier(one) is None
+    assert transport(one) is None
     assert any("no frames get through to" in note for note in one.notes)
     world.udp = True
     world.pass_time(3)
-    assert carrier(one) == "sleeve"
+    assert transport(one) == "sleeve"
 
 
-def test_a_change_with_an_interruption_counts_and_a_return_to_the_same_carrier_does_not() -> None:
+def test_a_change_with_an_interruption_counts_and_a_return_to_the_same_transport_does_not() -> None:
     world, one, two = pair()
     world.pass_time(2 * STANDBY_DELAY)
-    assert carrier(one) == "fastdp"
+    assert transport(one) == "fastdp"
     world.udp = False
     for member in (one, two):
-        member.carrier.fail("blocked")
-    waits(world, lambda: carrier(one) is None, 60)
+        member.transport.fail("blocked")
+    waits(world, lambda: transport(one) is None, 60)
     for _ in range(2):
         world.udp = True
-        waits(world, lambda: carrier(one) == "sleeve", 60)
-        assert one.node.carrier_changes == {"sleeve": 1, "fastdp": 0}
+        waits(world, lambda: transport(one) == "sleeve", 60)
+        assert one.node.transport_changes == {"sleeve": 1, "fastdp": 0}
         world.udp = False
-        waits(world, lambda: carrier(one) is None, 60)
+        waits(world, lambda: transport(one) is None, 60)
 
 
 def test_the_commands_for_a_path_come_together_with_its_link() -> None:

@@ -1,4 +1,4 @@
-"""Whole nodes in memory: real mesh, allocator and nameserver, a carrier that the test commands, no I/O."""
+"""Whole nodes in memory: real mesh, allocator and nameserver, a transport that the test commands, no I/O."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -6,16 +6,7 @@ from ipaddress import IPv4Interface, IPv4Network
 from random import Random
 from typing import cast
 
-from tulle.datapath.carrier import (
-    CarrierEvent,
-    CarrierState,
-    CarrierStatus,
-    Established,
-    Lost,
-    Neighbour,
-)
 from tulle.datapath.multicast.pruning import GroupTables
-from tulle.datapath.sleeve.carrier import SleeveCarrier
 from tulle.datapath.sleeve.commands import (
     ClosePath,
     NativePath,
@@ -26,8 +17,17 @@ from tulle.datapath.sleeve.commands import (
     SleeveCommand,
     UdpAddress,
 )
-from tulle.datapath.tables import CarrierKind, ShortId, Tables
-from tulle.datapath.vxlan import VxlanCarrier
+from tulle.datapath.sleeve.transport import SleeveTransport
+from tulle.datapath.tables import ShortId, Tables, TransportKind
+from tulle.datapath.transport import (
+    Established,
+    Lost,
+    Neighbour,
+    TransportEvent,
+    TransportState,
+    TransportStatus,
+)
+from tulle.datapath.vxlan import VxlanTransport
 from tulle.errors import StorageError
 from tulle.events import Log, Save
 from tulle.instant import Instant
@@ -42,8 +42,8 @@ from tulle.names.nameserver import Nameserver
 from tulle.node.keys import PublicKeys
 from tulle.node.node import Node, Parts
 from tulle.node.node_events import NodeEvent, RunSleeveCommand, UseGroups, UseTables
-from tulle.node.question_channel import Question
 from tulle.node.records import restored_known_peers
+from tulle.node.rpc_channel import RpcRequest
 from tulle.node.write_ahead import Write, at_once
 
 RANGE = IPv4Network("10.40.0.0/24")
@@ -51,10 +51,10 @@ DOMAIN = "tulle.internal."
 SavedRecords = list[tuple[str, str, bytes]]
 
 
-class FakeCarrier:
-    """A carrier that does what the test says, and works at once unless it is told ``works = False``."""
+class FakeTransport:
+    """A transport that does what the test says, and works at once unless it is told ``works = False``."""
 
-    kind = CarrierKind.VXLAN
+    kind = TransportKind.VXLAN
 
     def __init__(self, name: str = "fastdp") -> None:
         self.name = name
@@ -67,7 +67,7 @@ class FakeCarrier:
         self.frames: list[bytes] = []
         self.own_id: ShortId | None = None
         self.watched: Mapping[ShortId, bool] = {}
-        self.events: list[CarrierEvent] = []
+        self.events: list[TransportEvent] = []
 
     def link_up(self, neighbour: Neighbour, now: Instant) -> None:
         self.links[neighbour.link] = neighbour
@@ -110,10 +110,10 @@ class FakeCarrier:
     def next_deadline(self) -> float:
         return float("inf")
 
-    def status(self, link: LinkId) -> CarrierStatus:
-        return CarrierStatus(CarrierState.ESTABLISHED, 1376, 0.001, False, "", self.path_mtu)
+    def status(self, link: LinkId) -> TransportStatus:
+        return TransportStatus(TransportState.ESTABLISHED, 1376, 0.001, False, "", self.path_mtu)
 
-    def collect(self) -> list[CarrierEvent]:
+    def collect(self) -> list[TransportEvent]:
         events, self.events = self.events, []
         return events
 
@@ -144,7 +144,7 @@ class Member:
 
     ip: str
     node: Node
-    carrier: FakeCarrier
+    transport: FakeTransport
     disk: Disk
     answers: dict[int, object] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
@@ -152,7 +152,7 @@ class Member:
     groups: GroupTables = field(default_factory=GroupTables)
     orders: list[SleeveCommand] = field(default_factory=list)
     paths: dict[PathId, NativePath] = field(default_factory=dict)
-    questions: list[Question] = field(default_factory=list)
+    rpc: list[RpcRequest] = field(default_factory=list)
 
     @property
     def ipam(self) -> Allocator:
@@ -169,10 +169,10 @@ class Member:
 
 
 class World:
-    """Members, the connections between them, and the time. ``sleeve``: they have that carrier too."""
+    """Members, the connections between them, and the time. ``sleeve``: they have that transport too."""
 
     def __init__(self, sleeve: bool = False) -> None:
-        self.carriers = ("fastdp", "sleeve") if sleeve else ("fastdp",)
+        self.transports = ("fastdp", "sleeve") if sleeve else ("fastdp",)
         self.udp = True
         """Whether the network carries datagrams of the sleeve."""
         self.now = Instant(1000.0, 1_700_000_000.0)
@@ -193,22 +193,22 @@ class World:
         name = PeerName(number)
         rng = Random(number * 1000 + self._count)
         uid = rng.randrange(1, 1 << 63)
-        carrier = FakeCarrier()
+        transport = FakeTransport()
         config = IpamConfig(name, uid, RANGE, RANGE, Consensus(None))
         known = restored_known_peers(disk.load())
         mesh_config = MeshConfig(
-            name, f"h{number}", uid, password=password, carriers=self.carriers, known_peers=known
+            name, f"h{number}", uid, password=password, transports=self.transports, known_peers=known
         )
         parts = Parts(
             mesh=Mesh(mesh_config, rng),
             ipam=Allocator(config, rng, disk.load()),
             names=Nameserver(name, DOMAIN, disk.load()),
-            vxlan=cast(VxlanCarrier, carrier),
-            sleeve=SleeveCarrier(name, 1376, 6783),
+            vxlan=cast(VxlanTransport, transport),
+            sleeve=SleeveTransport(name, 1376, 6783),
             keys=PublicKeys(name, uid, password, 1376, rng) if password else None,
         )
         node = Node(parts, write or at_once(disk.commit), self.now, adopted)
-        member = self.members[f"10.0.0.{number}"] = Member(f"10.0.0.{number}", node, carrier, disk)
+        member = self.members[f"10.0.0.{number}"] = Member(f"10.0.0.{number}", node, transport, disk)
         self.settle()
         return member
 
@@ -277,8 +277,8 @@ class World:
                 member.groups = groups
             case RunSleeveCommand(order):
                 self._carry(member, order)
-            case Question():
-                member.questions.append(event)
+            case RpcRequest():
+                member.rpc.append(event)
             case Log(_, text):
                 member.notes.append(text)
 

@@ -7,9 +7,9 @@ from prometheus_client.parser import text_string_to_metric_families
 from report.reports import recorded
 from tulle.report import tables as status_tables
 from tulle.report.metrics import exposition
-from tulle.report.schema import ConnectionAttrs, Report, ShortcutReport, Traffic
+from tulle.report.schema import ConnectionAttrs, DirectPathReport, Report, Traffic
 
-DIRECT = ShortcutReport(
+DIRECT = DirectPathReport(
     peer="02:00:00:00:00:02",
     nick_name="cellar",
     state="direct",
@@ -18,7 +18,7 @@ DIRECT = ShortcutReport(
     attrs=ConnectionAttrs(name="sleeve", mtu=1376, encrypted=True, path_mtu=1500, rtt=12.5),
     traffic=Traffic(sent_bytes=1000, received_bytes=2000),
 )
-RELAYED = ShortcutReport(
+RELAYED = DirectPathReport(
     peer="02:00:00:00:00:03",
     nick_name="attic",
     state="relayed",
@@ -30,9 +30,9 @@ RELAYED = ShortcutReport(
 LEFT_TO_THE_OTHER = msgspec.structs.replace(RELAYED, retry_in=None, via="")
 
 
-def report_with(*shortcuts: ShortcutReport, encryption: bool = False) -> Report:
+def report_with(*direct_paths: DirectPathReport, encryption: bool = False) -> Report:
     report = recorded("three-peers")
-    router = msgspec.structs.replace(report.router, shortcuts=list(shortcuts), encryption=encryption)
+    router = msgspec.structs.replace(report.router, direct_paths=list(direct_paths), encryption=encryption)
     return msgspec.structs.replace(report, router=router)
 
 
@@ -40,7 +40,7 @@ def last_line(report: Report) -> str:
     return status_tables.connections(report).splitlines()[-1]
 
 
-def test_a_direct_shortcut_is_a_line_of_its_own() -> None:
+def test_a_direct_direct_path_is_a_line_of_its_own() -> None:
     assert last_line(report_with(DIRECT)) == (
         "~> 198.51.100.7:20000    direct      sleeve 02:00:00:00:00:02(cellar) mtu=1376 path-mtu=1500"
         " rtt=12.5ms sent=1kB received=2kB (direct path without a control connection)"
@@ -71,7 +71,7 @@ def test_when_the_other_end_decides_no_time_is_shown() -> None:
     assert last_line(report_with(LEFT_TO_THE_OTHER)).endswith("not reached (no packets get through)")
 
 
-def test_direct_shortcuts_stand_among_our_own_connections_in_the_list_of_peers() -> None:
+def test_direct_direct_paths_stand_among_our_own_connections_in_the_list_of_peers() -> None:
     report = report_with(DIRECT, RELAYED)
     first, *rest = status_tables.peers(report).splitlines()
     assert report.router.name in first

@@ -10,7 +10,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from report.reports import recorded, troubled
 from tulle.report.metrics import exposition
-from tulle.report.schema import CarrierAttempt, ConnectionAttrs, ContainerTotals, NetworkTotals, Report
+from tulle.report.schema import ConnectionAttrs, ContainerTotals, NetworkTotals, Report, TransportAttempt
 
 Sample = tuple[str, frozenset[tuple[str, str]]]
 
@@ -27,7 +27,7 @@ def key(metric: str, /, **labels: str) -> Sample:
     return metric, frozenset(labels.items())
 
 
-def test_connections_by_state_carrier_and_encryption() -> None:
+def test_connections_by_state_transport_and_encryption() -> None:
     found = scrape(recorded("three-peers"))
     assert found[key("weave_connections", state="established", type="sleeve", encryption="")] == 2
     assert found[key("weave_connections", state="established", type="sleeve", encryption="yes")] == 0
@@ -78,7 +78,7 @@ def test_each_peer_has_one_sample_whatever_there_is_to_it() -> None:
         page = exposition(msgspec.structs.replace(report, router=router)).decode()
         assert page.count("tulle_connection_established{") == 1
         assert scrape(msgspec.structs.replace(report, router=router))[
-            key("tulle_connection_established", peer=link.peer, nickname="h2", carrier=link.attrs.name)
+            key("tulle_connection_established", peer=link.peer, nickname="h2", transport=link.attrs.name)
         ]
 
 
@@ -86,10 +86,12 @@ def test_our_metrics() -> None:
     found = scrape(troubled())
     who = {"peer": "02:00:00:00:00:02", "nickname": "h2"}
     assert found[key("tulle_info", version="0.1.0", name="02:00:00:00:00:01", nickname="h1")] == 1
-    assert found[key("tulle_connection_degraded", carrier="sleeve", **who)] == 1
-    assert found[key("tulle_connection_established", carrier="", peer="02:00:00:00:00:03", nickname="")] == 0
-    assert found[key("tulle_connection_mtu_bytes", carrier="sleeve", **who)] == 1376
-    assert math.isclose(found[key("tulle_connection_rtt_seconds", carrier="sleeve", **who)], 0.0004567)
+    assert found[key("tulle_connection_degraded", transport="sleeve", **who)] == 1
+    assert (
+        found[key("tulle_connection_established", transport="", peer="02:00:00:00:00:03", nickname="")] == 0
+    )
+    assert found[key("tulle_connection_mtu_bytes", transport="sleeve", **who)] == 1376
+    assert math.isclose(found[key("tulle_connection_rtt_seconds", transport="sleeve", **who)], 0.0004567)
     assert found[key("tulle_connection_sent_bytes_total", **who)] == 1234567
     assert found[key("tulle_topology_connections", state="pending")] == 1
     assert found[key("tulle_drop_no_route_total")] == 4711
@@ -118,17 +120,17 @@ def test_the_process_is_measured() -> None:
     assert scrape(recorded("three-peers"))[key("process_resident_memory_bytes")] > 0
 
 
-def test_changes_of_carriers_and_what_paths_are_like() -> None:
+def test_changes_of_transports_and_what_paths_are_like() -> None:
     report = recorded("three-peers")
     attempts = [
-        CarrierAttempt(name="fastdp", state="failed", reason="no answer"),
-        CarrierAttempt(name="sleeve", state="in use"),
+        TransportAttempt(name="fastdp", state="failed", reason="no answer"),
+        TransportAttempt(name="sleeve", state="in use"),
     ]
     attrs = ConnectionAttrs(
-        name="sleeve", path_mtu=1492, loss=0.25, reason="fastdp: no answer", carriers=attempts
+        name="sleeve", path_mtu=1492, loss=0.25, reason="fastdp: no answer", transports=attempts
     )
     link = msgspec.structs.replace(report.router.connections[0], attrs=attrs, peer="02:00:00:00:00:02")
-    router = msgspec.structs.replace(report.router, connections=[link], carrier_changes={"sleeve": 3})
+    router = msgspec.structs.replace(report.router, connections=[link], transport_changes={"sleeve": 3})
     found = scrape(msgspec.structs.replace(report, router=router))
     values = {name: value for (name, labels), value in found.items() if ("carrier", "sleeve") in labels}
     assert values["tulle_carrier_changes_total"] == 3
@@ -137,12 +139,12 @@ def test_changes_of_carriers_and_what_paths_are_like() -> None:
     assert values["tulle_connection_degraded"] == 1
 
 
-def test_a_better_carrier_that_cannot_be_used_at_all_is_no_trouble() -> None:
-    unusable = CarrierAttempt(name="fastdp", state="unusable", reason="must be encrypted")
-    failed = CarrierAttempt(name="sleeve", state="failed", reason="no answer")
-    used = CarrierAttempt(name="sleeve", state="in use")
-    for carriers, degraded in (([unusable, used], False), ([unusable, failed], True), ([], True)):
-        assert ConnectionAttrs(reason="something", carriers=carriers).degraded is degraded
+def test_a_better_transport_that_cannot_be_used_at_all_is_no_trouble() -> None:
+    unusable = TransportAttempt(name="fastdp", state="unusable", reason="must be encrypted")
+    failed = TransportAttempt(name="sleeve", state="failed", reason="no answer")
+    used = TransportAttempt(name="sleeve", state="in use")
+    for transports, degraded in (([unusable, used], False), ([unusable, failed], True), ([], True)):
+        assert ConnectionAttrs(reason="something", transports=transports).degraded is degraded
 
 
 def test_the_documentation_lists_exactly_these_metrics() -> None:

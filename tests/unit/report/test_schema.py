@@ -51,7 +51,7 @@ def test_json_there_and_back() -> None:
 
 
 @pytest.mark.parametrize(
-    ("carrier", "encrypted", "text"),
+    ("transport", "encrypted", "text"),
     [
         ("fastdp", None, "fastdp 02:00:00:00:00:02(h2)"),
         ("sleeve", True, "encrypted   sleeve 02:00:00:00:00:02(h2)"),
@@ -60,6 +60,6 @@ def test_json_there_and_back() -> None:
     ],
 )
 def test_a_connection_is_described_like_the_original_does(
-    carrier: str, encrypted: bool | None, text: str
+    transport: str, encrypted: bool | None, text: str
 ) -> None:
-    assert established_info(carrier, "02:00:00:00:00:02", "h2", encrypted) == text
+    assert established_info(transport, "02:00:00:00:00:02", "h2", encrypted) == text

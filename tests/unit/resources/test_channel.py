@@ -98,8 +98,8 @@ def test_settings_of_later_versions_are_passed_on() -> None:
 
 
 def test_what_exists_can_always_be_removed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(settings_channel, "MOST_SETTINGS", 1)
-    monkeypatch.setattr(settings_channel, "MOST_REMOVED", 1)
+    monkeypatch.setattr(settings_channel, "MAX_SETTINGS", 1)
+    monkeypatch.setattr(settings_channel, "MAX_REMOVED", 1)
     channel = SettingsChannel()
     assert hear(channel, (b"removed1", None), (b"removed2", None), (IDENT, WEB)) == 2
     with pytest.raises(UserError, match="remove some first"):

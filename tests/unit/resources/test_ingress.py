@@ -14,7 +14,7 @@ from tulle.names.hostname import wire_form
 from tulle.names.visible import View, VisibleNames
 from tulle.resources.channel import PublishedPort
 from tulle.resources.ingress import (
-    MOST_TARGETS,
+    MAX_TARGETS,
     Port,
     Service,
     Target,
@@ -161,7 +161,7 @@ def test_only_the_containers_that_get_connections_are_listed() -> None:
     places = [(f"10.32.0.{number}", 80) for number in range(1, 100)]
     there = containers(*(("web", address) for address, _ in places))
     assert behind(there, PublishedPort("tcp", 443, "web", 80))[HTTPS].targets == targets(
-        *places[:MOST_TARGETS]
+        *places[:MAX_TARGETS]
     )
 
 
@@ -170,4 +170,4 @@ def test_more_containers_need_no_more_rules_or_sets() -> None:
         replicas = frozenset(Target(IPv4Address(number), 80) for number in range(count))
         return len(nft.encode(table([Forward(HTTPS, replicas, ANY[4])])))
 
-    assert requests(MOST_TARGETS) == requests(2)
+    assert requests(MAX_TARGETS) == requests(2)

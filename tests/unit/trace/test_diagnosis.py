@@ -23,7 +23,7 @@ def interface(address: str, **changes: Any) -> Interface:
 
 ANSWERED = Answers(ping=True, sent=10, size=1376, full_size=1376)
 SILENT = Answers(full_size=1376)
-DIRECT = Hop(at="h1", to="h3", carrier="fastdp", rtt=0.4, loss=0.0)
+DIRECT = Hop(at="h1", to="h3", transport="fastdp", rtt=0.4, loss=0.0)
 HEALTHY = Way(
     start=End(WEB, interface(WEB.address)),
     end=End(DB, interface(DB.address)),
@@ -68,13 +68,13 @@ def replace_answers(**changes: Any) -> Answers:
 
 
 def test_a_relay_and_a_closed_port() -> None:
-    relayed = Hop(at="h1", to="h3", via="h2", via_peer="2", carrier="fastdp", rtt=0.2, advice="open UDP")
+    relayed = Hop(at="h1", to="h3", via="h2", via_peer="2", transport="fastdp", rtt=0.2, advice="open UDP")
     way = replace(
         HEALTHY,
         port=5432,
         end=End(DB, interface(DB.address, port="closed")),
         answers=Answers(ping=True, size=1376, full_size=1376, port="closed"),
-        hops=[relayed, Hop(at="h2", to="h3", carrier="fastdp", rtt=0.2)],
+        hops=[relayed, Hop(at="h2", to="h3", transport="fastdp", rtt=0.2)],
     )
     found = diagnose(way)
     assert not found.reached

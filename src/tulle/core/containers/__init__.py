@@ -1,4 +1,5 @@
-"""Connects containers to networks: ``attachments`` say what each should have, and ``settle`` makes it so."""
+"""Connects containers to networks: ``attachments`` say what each should have, and ``reconcile`` makes it
+so."""
 
 from tulle.core.containers.attach import Containers
 

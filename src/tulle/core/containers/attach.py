@@ -1,4 +1,4 @@
-"""The requests that connect and disconnect containers. Each changes the records, and then settles."""
+"""The requests that connect and disconnect containers. Each changes the records, and then reconciles."""
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
@@ -8,7 +8,7 @@ from ipaddress import IPv4Interface
 from msgspec import structs
 
 from tulle.core.containers.attachments import Attachment, network_key
-from tulle.core.containers.settle import Settler
+from tulle.core.containers.reconcile import AttachmentReconciler
 from tulle.core.ipam.addresses import while_alive
 from tulle.core.requests import AttachRequest, DetachRequest
 from tulle.errors import Kind, UserError
@@ -23,11 +23,11 @@ from tulle.networks.mac_address import SHARED_PREFIX, mac_bytes
 from tulle.networks.network import SHARED, Network
 
 
-class Containers(Settler):
+class Containers(AttachmentReconciler):
     """The containers of this host."""
 
     with_rules: Callable[[AttachRequest], AbstractContextManager[object]] = nullcontext
-    """See ``AccessRules.requested``."""
+    """See ``PolicyEnforcer.requested``."""
 
     async def attach(self, request: AttachRequest) -> list[IPv4Interface]:
         """Connect a container to a network, or give it more addresses there. Returns the requested ones.
@@ -60,7 +60,7 @@ class Containers(Settler):
             wanted = self._want(request, container, network, specs, before)
             addresses = await while_alive(ref.reference, wanted)
             await self.attachments.saved()
-            await self.settle(ref.id, self.attachments.of(ref.id), repaired=network_key(network))
+            await self.reconcile(ref.id, self.attachments.of(ref.id), repaired=network_key(network))
             if request.engine == NAMESPACE:  # others write the files of their containers
                 self.files.write(request, addresses)
         return addresses
@@ -77,7 +77,7 @@ class Containers(Settler):
         records = self.attachments.of(container.id)
         if records and not records[0].kind.keeps_addresses:
             now = await naming.find_container(container.reference, container.id)
-            if any(one.container.namespace != now.namespace for one in records):
+            if any(record.container.namespace != now.namespace for record in records):
                 await uncancelled(self.end(container.id))
 
     async def _want(
@@ -102,7 +102,7 @@ class Containers(Settler):
         if before is None:
             following = self.networks.mac(network, addresses[0].ip)
             others = self.endpoints if request.mac else ()
-            given = [one.mac for one in others if mac_bytes(one.mac).startswith(SHARED_PREFIX)]
+            given = [endpoint.mac for endpoint in others if mac_bytes(endpoint.mac).startswith(SHARED_PREFIX)]
             wanted = structs.replace(wanted, mac=chosen_mac(request.mac, network, [following, *given]) or "")
         self.attachments.put(wanted)
         if not request.without_dns:
@@ -114,11 +114,11 @@ class Containers(Settler):
     ) -> list[IPv4Interface]:
         """The requested addresses for a container. Waits without a limit."""
         found = []
-        for one in specs:
+        for spec in specs:
             if not network.isolated:
-                found.append(await self.addresses.obtain(container_id, one))
-            elif isinstance(one, ManualAddress):
-                found.append(await self.networks.addresses.claim(network, container_id, one.interface.ip))
+                found.append(await self.addresses.obtain(container_id, spec))
+            elif isinstance(spec, ManualAddress):
+                found.append(await self.networks.addresses.claim(network, container_id, spec.interface.ip))
             elif before is not None:
                 found.append(before.addresses[0])
             else:
@@ -140,11 +140,11 @@ class Containers(Settler):
             for name, address in self.names.records_of(container_id):
                 if address == former.ip:
                     self.names.put(container_id, name, [new.ip])
-            addresses = tuple(new if one == former else one for one in record.addresses)
-            chosen = tuple(one for one in record.chosen if one != former)
+            addresses = tuple(new if address == former else address for address in record.addresses)
+            chosen = tuple(address for address in record.chosen if address != former)
             self.attachments.put(structs.replace(record, addresses=addresses, chosen=chosen))
             await self.attachments.saved()
-            await self.settle(container_id, self.attachments.of(container_id))
+            await self.reconcile(container_id, self.attachments.of(container_id))
         self.release_addresses(container_id, [former])
         return new
 
@@ -153,10 +153,10 @@ class Containers(Settler):
         async with self.ports.locks.of(container_id):
             for record in self.attachments.of(container_id):
                 zone = self.networks.zone(self.networks.with_id(record.network))
-                names = tuple(name if one == former else one for one in record.names)
+                names = tuple(name if stored_name == former else stored_name for stored_name in record.names)
                 end = f"{zone}." if zone else f".{self.names.domain}"
                 new = {f"{former}{end}".lower(): name + end}
-                aliases = tuple((new.get(one.lower(), one), at) for one, at in record.aliases)
+                aliases = tuple((new.get(alias.lower(), alias), at) for alias, at in record.aliases)
                 container = replace(record.container, name=name)
                 self.attachments.put(
                     structs.replace(record, names=names, aliases=aliases, container=container)
@@ -177,11 +177,13 @@ class Containers(Settler):
         there: Sequence[IPv4Interface] = record.addresses if record is not None else ()
         if record is None:  # addresses that were allocated for it by the API
             held = self.networks.addresses.by_network(self.addresses.held_by(container_id))
-            there = next((some for one, some in held if one == network), ())
+            there = next((some for held_network, some in held if held_network == network), ())
             if not there and not is_engine_id(container_id) and not network.isolated:
                 await _check_exists(container_id)
         whole = network.isolated and not request.addresses
-        leaving = [one for one in there if whole or self.addresses.matches(one, request.addresses)]
+        leaving = [
+            address for address in there if whole or self.addresses.matches(address, request.addresses)
+        ]
         if leaving:
             await self.withdraw(container_id, network, leaving)
         else:

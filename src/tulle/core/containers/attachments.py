@@ -1,6 +1,6 @@
 """The stored records of connected containers: what each should have on each of its networks.
 
-``settle`` makes the kernel, the allocator and the names follow them. So a restart continues from the same
+``reconcile`` makes the kernel, the allocator and the names follow them. So a restart continues from the same
 records as a request.
 """
 
@@ -76,9 +76,9 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """The record after this request, for which the container gets these addresses."""
         known = before or cls(container=container)
         own = (request.container.hostname,) if request.container.hostname is not None else ()
-        manual = {one.interface for one in request.addresses if isinstance(one, ManualAddress)}
+        manual = {address.interface for address in request.addresses if isinstance(address, ManualAddress)}
         there = tuple(dict.fromkeys([*known.addresses, *addresses]))
-        chosen = tuple(one for one in there if one in manual or one in known.chosen)
+        chosen = tuple(address for address in there if address in manual or address in known.chosen)
         hostname = request.hostname or known.hostname
         if known.kind.routed:  # a user adds something to what the engine has asked for
             return msgspec.structs.replace(known, addresses=there, chosen=chosen, hostname=hostname)
@@ -185,7 +185,7 @@ class Attachments:
                 keep(Save(kind, key, None))  # the kernel still describes the container
 
     def __iter__(self) -> Iterator[Attachment]:
-        return iter([one for there in self._known.values() for one in there.values()])
+        return iter([record for there in self._known.values() for record in there.values()])
 
     def of(self, container_id: str) -> list[Attachment]:
         """The records of a container, oldest first."""
@@ -207,7 +207,7 @@ class Attachments:
 
     def restore(self, container_id: str, records: Iterable[Attachment]) -> None:
         """Let a container have only these records."""
-        former = {one.network for one in self.of(container_id)}
+        former = {record.network for record in self.of(container_id)}
         for record in records:
             self.put(record)
             former.discard(record.network)

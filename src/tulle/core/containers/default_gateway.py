@@ -1,4 +1,4 @@
-"""The step of ``settle`` that makes this host the gateway of containers.
+"""The step of ``reconcile`` that makes this host the gateway of containers.
 
 Docker's network driver does that for its own networks.
 """
@@ -21,7 +21,7 @@ from tulle.networks.endpoints import Change, Endpoint
 log = logging.getLogger(__name__)
 
 
-class WayOut:
+class DefaultGateway:
     """``route`` makes the host the gateway of networks."""
 
     def __init__(
@@ -53,22 +53,22 @@ class WayOut:
 
     async def take_over(self, was_gateway: bool) -> None:
         """Remain the gateway of containers that an earlier daemon connected."""
-        ours = [one for one in self._ports.endpoints if not one.engine.moves_interface]
-        if any(one.engine.routed or (was_gateway and one.ipv6) for one in ours):
+        ours = [endpoint for endpoint in self._ports.endpoints if not endpoint.engine.moves_interface]
+        if any(endpoint.engine.routed or (was_gateway and endpoint.ipv6) for endpoint in ours):
             await self._route_networks()
 
     def describe(self) -> list[KernelObject]:
         """What the reconciler restores."""
-        there = any(one.engine.routed for one in self._ports.endpoints)
+        there = any(endpoint.engine.routed for endpoint in self._ports.endpoints)
         return loopback_access(self._ports.bridge) if there else []
 
     async def _route_networks(self) -> None:
         every = self._networks.all()
         open_ones = [
-            *(one.range for one in every if one.routed),
+            *(network.range for network in every if network.routed),
             *filter(None, [self._addresses.default_subnet]),
         ]
-        routed = Routed.of(open_ones, [one.range for one in every if not one.routed])
+        routed = Routed.of(open_ones, [network.range for network in every if not network.routed])
         if routed != self._routed:
             await uncancelled(self._route(routed))  # the firewall would count a half of it as done
             self._routed = routed

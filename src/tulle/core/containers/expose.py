@@ -86,8 +86,8 @@ class Exposures:
         """Give the host these addresses, and the requested name."""
         async with self._lock:
             there = await self._there()
-            held = {one.ip for one in self._addresses.held_by(EXPOSED_HOST)}
-            released = [str(one) for one in interfaces if one.ip not in held]
+            held = {address.ip for address in self._addresses.held_by(EXPOSED_HOST)}
+            released = [str(interface) for interface in interfaces if interface.ip not in held]
             if released and self._addresses.default_subnet is not None:
                 raise UserError(f"{released[0]} was hidden at the same time; repeat this command", 409)
             for interface in interfaces:
@@ -96,7 +96,9 @@ class Exposures:
                 if interface in self._unconfirmed or not keep_masquerade:
                     await self._exposure.expose(interface, not request.without_masquerade)
             if request.hostname is not None:
-                await self._names.add(EXPOSED_HOST, request.hostname, [one.ip for one in interfaces])
+                await self._names.add(
+                    EXPOSED_HOST, request.hostname, [interface.ip for interface in interfaces]
+                )
             await self._withdraw_unconfirmed()  # a request that has failed may have left them for this one
 
     async def _withdraw_unconfirmed(self) -> None:
@@ -113,9 +115,9 @@ class Exposures:
         async with self._lock:
             await self._withdraw_unconfirmed()
             there = await self._there()
-            for one in self._addresses.held_by(EXPOSED_HOST):
-                if one not in there and not self._is_wanted(one):
-                    self._release(one)
+            for address in self._addresses.held_by(EXPOSED_HOST):
+                if address not in there and not self._is_wanted(address):
+                    self._release(address)
 
     def _is_wanted(self, interface: IPv4Interface) -> bool:
         return any(self._addresses.matches(interface, specs) for specs in self._waiting.values())
@@ -136,14 +138,14 @@ class Exposures:
                 subnet = AutoAddress(former.address.network)
                 new = await self.expose(ExposeRequest((subnet,), without_masquerade=not former.masquerade))
                 for name in names:
-                    await self._names.add(EXPOSED_HOST, name, [one.ip for one in new])
+                    await self._names.add(EXPOSED_HOST, name, [interface.ip for interface in new])
                 return new
         self._addresses.release(EXPOSED_HOST, address)
         return []
 
     async def hide(self, specs: Sequence[AddressSpec]) -> list[IPv4Interface]:
         """Remove addresses from the host; no specs mean those of the default subnet."""
-        return await uncancelled(self._hide(lambda one: self._addresses.matches(one, specs)))
+        return await uncancelled(self._hide(lambda address: self._addresses.matches(address, specs)))
 
     async def hide_all(self) -> None:
         """Remove all addresses from the host."""
@@ -171,7 +173,7 @@ class Exposures:
 
     async def _there(self) -> list[IPv4Interface]:
         """The addresses that the bridge has."""
-        return [one.address for one in await self._exposure.exposed()]
+        return [exposed.address for exposed in await self._exposure.exposed()]
 
     def _release(self, interface: IPv4Interface) -> None:
         self._unconfirmed.discard(interface)

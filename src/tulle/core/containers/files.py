@@ -36,7 +36,7 @@ class ContainerFiles:
                 self._write_resolv_conf(name, self._dns)
             if request.rewrite_hosts or request.extra_hosts:
                 names = self._host_names(request.hostname or name)
-                own = [(names, one.ip) for one in addresses if request.rewrite_hosts]
+                own = [(names, address.ip) for address in addresses if request.rewrite_hosts]
                 _write_hosts(name, [*own, *request.extra_hosts])
         except (OSError, UserError) as error:
             log.warning("%s: the files for its names could not be written: %s", request.container.id, error)

@@ -5,7 +5,7 @@ from ipaddress import IPv4Address
 
 import msgspec
 
-from tulle.core.node.questions import Questions
+from tulle.core.node.rpc import Rpc
 from tulle.errors import UserError
 from tulle.host.containers import naming
 from tulle.mesh.peername import format_name
@@ -26,12 +26,12 @@ HowToJoin = Callable[[str, str], Awaitable[str]]
 """Returns the next command that connects a container of Docker to a network; "": the shared one."""
 
 
-class Places:
+class ContainerLookup:
     """Answers the subject ``trace-find`` of questions. The body is what the user wrote."""
 
     def __init__(
         self,
-        questions: Questions,
+        rpc: Rpc,
         node: Node,
         endpoints: Endpoints,
         containers: Callable[[], Awaitable[Sequence[ContainerReport]]],
@@ -46,8 +46,8 @@ class Places:
         self._report = report
         self._network_of = network_of
         self._how_to_join = how_to_join
-        questions.answer("trace-find", self.find)
-        questions.answer("trace-join", self.join)
+        rpc.serve("trace-find", self.find)
+        rpc.serve("trace-join", self.join)
 
     async def all(self) -> list[Place]:
         """Each address of each container of this host."""
@@ -65,7 +65,7 @@ class Places:
             return Found(places=found)
         try:
             owner = await self._owner_of_network(text)
-            if found := [one for one in await self.all() if one.container == owner] if owner else []:
+            if found := [place for place in await self.all() if place.container == owner] if owner else []:
                 return Found(places=found)
             in_docker = exists = owner is not None
             problem, advice = "", f"run `docker network connect tulle {text}`"
@@ -106,10 +106,13 @@ class Places:
         host, ipam = self._node.mesh.config.nickname, self._node.ipam
         if ipam is None:
             return Found(problem=problem, advice=advice)
-        pending, waiting = [one.ident for one in ipam.status().pending_allocates], ""
+        pending, waiting = (
+            [pending_allocate.ident for pending_allocate in ipam.status().pending_allocates],
+            "",
+        )
         if pending:
             waiting = f"containers on {host} wait for an address: {waiting_for(await self._report())}"
-        if any(text in (one, one.removeprefix("netns:")) for one in pending):
+        if any(text in (holder, holder.removeprefix("netns:")) for holder in pending):
             problem, advice = "waits for an address", ""
         return Found(
             problem=problem and f"{problem} (on {host})",
@@ -122,10 +125,10 @@ class Places:
     def _places(self, rows: Sequence[ContainerReport]) -> Iterator[tuple[ContainerReport, Place]]:
         """A place for each address of each container, and of the host itself."""
         mesh, host = self._node.mesh, self._node.mesh.config.nickname
-        there = {str(address.ip): one for one in self._endpoints for address in one.addresses}
+        there = {str(address.ip): endpoint for endpoint in self._endpoints for address in endpoint.addresses}
         for row in rows:
             is_host = row.container == EXPOSED_HOST
-            for address in (one.partition("/")[0] for one in row.addresses):
+            for address in (address.partition("/")[0] for address in row.addresses):
                 names, endpoint = self._names_at(address), there.get(address)
                 network = endpoint.network.name if endpoint is not None else ""
                 name = container_name(row.container, row.name, names, self._domain, network)

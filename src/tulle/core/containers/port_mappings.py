@@ -41,7 +41,7 @@ _FILTERS_BRIDGED = "bridge/bridge-nf-call-ip6tables"
 """
 
 
-class PublishedPorts:
+class PortMappings:
     """The step of ``Containers`` that publishes ports.
 
     If another program changes the tables, such as a firewall that starts again, or a container gets another
@@ -70,8 +70,8 @@ class PublishedPorts:
         for port, ports in published.items():
             if (endpoint := self._ports.endpoints.at(port)) is not None:
                 self._there[port] = self._reachable(endpoint), ports
-                for version, one in self._tables_of(port).items():
-                    one.expect(commands(port, version, *self._there[port]))
+                for version, owned_table in self._tables_of(port).items():
+                    owned_table.expect(commands(port, version, *self._there[port]))
         await remove_tables(but=self._there)
         for port in self.former:
             self._keep(Save(FORMER, port, None))
@@ -85,8 +85,8 @@ class PublishedPorts:
         wanted = self._reachable(endpoint), ports
         if self._there.get(endpoint.port) == wanted:
             return
-        for one in ports:
-            _check(one, wanted[0])
+        for port in ports:
+            _check(port, wanted[0])
         async with self._changing:
             self._there[endpoint.port] = wanted
             await uncancelled(self._apply(endpoint.port))
@@ -95,25 +95,25 @@ class PublishedPorts:
         """Withdraw the ports of a container. Raises OSError."""
         if port in self._there:
             async with self._changing:
-                for one in self._tables_of(port).values():
-                    await asyncio.to_thread(one.remove)
+                for owned_table in self._tables_of(port).values():
+                    await asyncio.to_thread(owned_table.remove)
                 del self._there[port], self._tables[port]
 
     async def _apply(self, port: str) -> None:
         addresses, ports = self._there[port]
         try:
-            for version, one in self._tables_of(port).items():
-                await asyncio.to_thread(one.write, commands(port, version, addresses, ports))
+            for version, owned_table in self._tables_of(port).items():
+                await asyncio.to_thread(owned_table.write, commands(port, version, addresses, ports))
         except OSError as error:
             reason = f"the kernel says {error.strerror}"
             raise UserError(f"the ports cannot be published: {reason}", 500) from error
         await move_udp_clients(
             {
-                Port(protocol, one.host_port + offset): [Target(address, one.container_port + offset)]
+                Port(protocol, mapping.host_port + offset): [Target(address, mapping.container_port + offset)]
                 for address in set(addresses.values())
-                for one in ports
-                for protocol in one.protocol.split(",")
-                for offset in range(one.range)
+                for mapping in ports
+                for protocol in mapping.protocol.split(",")
+                for offset in range(mapping.range)
             }
         )
 
@@ -124,11 +124,16 @@ class PublishedPorts:
     def _reachable(self, endpoint: Endpoint) -> Addresses:
         """The addresses at which this host can reach a container. Over IPv6, answers need the gateway."""
         versions = (4, 6) if endpoint.ipv6 and self._ports.has_gateway else (4,)
-        return {version: one.ip for one in endpoint.addresses[:1] for version in versions}
+        return {version: address.ip for address in endpoint.addresses[:1] for version in versions}
 
     async def differences(self, complete: bool) -> list[Difference]:
         """See ``reconciler.Part``."""
-        tables = [(port, one) for port, both in self._tables.items() for one in both.values() if complete]
+        tables = [
+            (port, owned_table)
+            for port, both in self._tables.items()
+            for owned_table in both.values()
+            if complete
+        ]
         changed = await asyncio.to_thread(_changed, tables) if tables else set()
         found = []
         for port, (addresses, _) in self._there.items():
@@ -152,7 +157,7 @@ class PublishedPorts:
 
 
 def _changed(tables: Iterable[tuple[str, OwnedTable]]) -> set[str]:
-    return {port for port, one in tables if one.difference()}
+    return {port for port, owned_table in tables if owned_table.difference()}
 
 
 async def remove_tables(but: Container[str] = ()) -> None:
@@ -169,7 +174,7 @@ def commands(
     """What replaces a table of the container at this port of the bridge; nothing if it needs none."""
     if version not in addresses:
         return []
-    forwards = [found for one in ports for found in _forwards(one, addresses[version], version)]
+    forwards = [found for port in ports for found in _forwards(port, addresses[version], version)]
     return table(forwards, TABLE + container, FAMILIES[version], _PRIORITY)
 
 

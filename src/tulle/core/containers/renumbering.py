@@ -5,20 +5,22 @@ from collections.abc import Iterable
 from dataclasses import replace
 from functools import partial
 
-from tulle.core.containers.settle import Settler
+from tulle.core.containers.reconcile import AttachmentReconciler
 from tulle.errors import UserError
 from tulle.networks.endpoints import Endpoint
 
 log = logging.getLogger(__name__)
 
 
-async def renumber(containers: Settler, endpoints: Iterable[Endpoint]) -> None:
+async def renumber(containers: AttachmentReconciler, endpoints: Iterable[Endpoint]) -> None:
     """Give these endpoints the MAC addresses of their networks. That fails while an engine moves one."""
-    outdated = [one.port for one in endpoints if containers.networks.outdated_mac(one) is not None]
+    outdated = [
+        endpoint.port for endpoint in endpoints if containers.networks.outdated_mac(endpoint) is not None
+    ]
     await containers.ports.each(outdated, partial(_renumber, containers))
 
 
-async def _renumber(containers: Settler, endpoint: Endpoint) -> None:
+async def _renumber(containers: AttachmentReconciler, endpoint: Endpoint) -> None:
     mac = containers.networks.outdated_mac(endpoint)
     if mac is None:
         return

@@ -9,7 +9,7 @@ from ipaddress import IPv4Interface
 from msgspec import structs
 
 from tulle.core.containers.attachments import Attachment
-from tulle.core.containers.settle import Settler
+from tulle.core.containers.reconcile import AttachmentReconciler
 from tulle.core.ipam.addresses import while_alive
 from tulle.errors import UserError
 from tulle.networks.address_arguments import AutoAddress, ManualAddress
@@ -20,7 +20,7 @@ from tulle.networks.network import SHARED
 log = logging.getLogger(__name__)
 
 
-async def resume(containers: Settler, container: Container, name: str) -> Attachment | None:
+async def resume(containers: AttachmentReconciler, container: Container, name: str) -> Attachment | None:
     """A container runs: it gets what its record says, if possible with the addresses from before.
 
     ``name`` is its default name. Returns the record if it was connected now. Raises UserError.
@@ -38,21 +38,21 @@ async def resume(containers: Settler, container: Container, name: str) -> Attach
         wanted = _want_again(containers, structs.replace(record, container=container, names=(name,)))
         record = await while_alive(container.reference, wanted)
         await containers.attachments.saved()
-        await containers.settle(container.id, containers.attachments.of(container.id))
+        await containers.reconcile(container.id, containers.attachments.of(container.id))
     return record
 
 
-async def _want_again(containers: Settler, record: Attachment) -> Attachment:
+async def _want_again(containers: AttachmentReconciler, record: Attachment) -> Attachment:
     """Write down what a container gets when it starts again: other addresses, if its own are taken."""
     ident, found = record.container.id, []
-    for one in record.addresses:
+    for address in record.addresses:
         try:
-            found.append(await containers.addresses.obtain(ident, ManualAddress(one)))
+            found.append(await containers.addresses.obtain(ident, ManualAddress(address)))
         except UserError as error:
-            if one in record.chosen:
+            if address in record.chosen:
                 raise
-            log.warning("%s cannot have %s as before: %s", ident[:12], one, error)
-            found.append(await containers.addresses.obtain(ident, AutoAddress(one.network)))
+            log.warning("%s cannot have %s as before: %s", ident[:12], address, error)
+            found.append(await containers.addresses.obtain(ident, AutoAddress(address.network)))
     record = structs.replace(record, addresses=tuple(dict.fromkeys(found)))
     containers.attachments.put(record)
     containers.register_names(record, SHARED, record.hostname, found)
@@ -60,7 +60,7 @@ async def _want_again(containers: Settler, record: Attachment) -> Attachment:
     return record
 
 
-def _keep_name(containers: Settler, record: Attachment, name: str) -> None:
+def _keep_name(containers: AttachmentReconciler, record: Attachment, name: str) -> None:
     """Let the default name of a running container follow the one in its engine."""
     ident, renamed = record.container.id, structs.replace(record, names=(name,))
     if record.names and record.names != renamed.names:
@@ -70,15 +70,15 @@ def _keep_name(containers: Settler, record: Attachment, name: str) -> None:
     containers.attachments.put(renamed)
 
 
-async def free(containers: Settler, container_id: str, *addresses: IPv4Interface) -> None:
+async def free(containers: AttachmentReconciler, container_id: str, *addresses: IPv4Interface) -> None:
     """Release these addresses of a container that has ended; without any, all that no user chose."""
-    chosen = {one for record in containers.attachments.of(container_id) for one in record.chosen}
-    unchosen = (one for one in containers.addresses.held_by(container_id) if one not in chosen)
+    chosen = {address for record in containers.attachments.of(container_id) for address in record.chosen}
+    unchosen = (address for address in containers.addresses.held_by(container_id) if address not in chosen)
     containers.release_addresses(container_id, addresses or [*unchosen])
     await containers.attachments.saved()
 
 
-def engine_container_ids(containers: Settler) -> set[str]:
+def engine_container_ids(containers: AttachmentReconciler) -> set[str]:
     """The Docker containers with a record, addresses or names on this host."""
     recorded = {record.container.id for record in containers.attachments}
     return set(filter(is_engine_id, {*recorded, *containers.addresses.held(), *containers.names.holders()}))

@@ -8,8 +8,8 @@ from functools import partial
 from msgspec import structs
 
 from tulle.core.containers.attachments import Attachment
+from tulle.core.containers.reconcile import AttachmentReconciler
 from tulle.core.containers.renumbering import renumber
-from tulle.core.containers.settle import Settler
 from tulle.errors import UserError
 from tulle.host.containers import naming
 from tulle.host.containers.applied_settings import AppliedSettings
@@ -20,7 +20,7 @@ log = logging.getLogger(__name__)
 
 
 async def take_over(
-    containers: Settler,
+    containers: AttachmentReconciler,
     applied: AppliedSettings | None = None,
     names_lost: bool = False,
     names_were_off: bool = False,
@@ -34,20 +34,21 @@ async def take_over(
     for endpoint in containers.endpoints:
         if not endpoint.engine.moves_interface:
             _compare(containers, endpoint, names_lost, names_were_off)
-    for container_id in {one.container.id for one in containers.attachments}:
+    for container_id in {attachment.container.id for attachment in containers.attachments}:
         async with containers.ports.locks.of(container_id):
             if containers.lacks_interface(container_id) and not await containers.end_if_gone(container_id):
-                containers.unsettled.add(container_id)
+                containers.unreconciled.add(container_id)
     records = {
-        one.port: containers.attachments.get(one.container.id, one.network) for one in containers.endpoints
+        endpoint.port: containers.attachments.get(endpoint.container.id, endpoint.network)
+        for endpoint in containers.endpoints
     }
-    published = {port: one.published for port, one in records.items() if one and one.published}
+    published = {port: record.published for port, record in records.items() if record and record.published}
     await containers.published.take_over(published)
     await compare_addresses(containers)
     await renumber(containers, containers.endpoints)
 
 
-async def compare_again(containers: Settler) -> None:
+async def compare_again(containers: AttachmentReconciler) -> None:
     """Compare what can change unnoticed, because notifications of the kernel can be lost."""
     containers.ports.check()
     await containers.ports.check_ipv6()
@@ -55,12 +56,14 @@ async def compare_again(containers: Settler) -> None:
     await renumber(containers, containers.endpoints)  # in case the kernel refused it before
 
 
-def _compare(containers: Settler, endpoint: Endpoint, names_lost: bool, names_were_off: bool) -> None:
+def _compare(
+    containers: AttachmentReconciler, endpoint: Endpoint, names_lost: bool, names_were_off: bool
+) -> None:
     """Compare an endpoint with its record. An earlier version has left none, or a crash an older one."""
     ident = endpoint.container.id
     containers.files.update(ident)
     held = containers.addresses.held_by(ident)
-    ours = tuple(one for one in endpoint.addresses if one in held) or endpoint.addresses
+    ours = tuple(address for address in endpoint.addresses if address in held) or endpoint.addresses
     if ours != endpoint.addresses:
         containers.ports.put(replace(endpoint, addresses=ours))  # others were added inside
     if endpoint.lacks_network:
@@ -70,10 +73,10 @@ def _compare(containers: Settler, endpoint: Endpoint, names_lost: bool, names_we
     if record is None or (is_former and not endpoint.engine.keeps_addresses):
         former = containers.published.former.get(endpoint.port, ())
         record = structs.replace(Attachment.of(endpoint), published=former)
-    wanted = dict.fromkeys([*(one for one in record.addresses if one in held), *ours])
+    wanted = dict.fromkeys([*(address for address in record.addresses if address in held), *ours])
     containers.attachments.put(structs.replace(record, addresses=tuple(wanted), container=endpoint.container))
     if len(wanted) > len(ours):
-        containers.unsettled.add(ident)
+        containers.unreconciled.add(ident)
     default = containers.files.namespace_using_dns(ident) if names_lost else None
     if names_were_off and not containers.names.records_of(ident) and naming.is_reference(ident):
         default = parse_container(ident).hostname
@@ -81,7 +84,7 @@ def _compare(containers: Settler, endpoint: Endpoint, names_lost: bool, names_we
         containers.register_names(structs.replace(record, names=(default,)), endpoint.network, None, ours)
 
 
-async def compare_addresses(containers: Settler) -> None:
+async def compare_addresses(containers: AttachmentReconciler) -> None:
     """Claim the addresses of connected containers, and release what others hold that have ended."""
     connected: dict[str, list[Endpoint]] = {}
     for endpoint in containers.endpoints:
@@ -97,7 +100,7 @@ async def compare_addresses(containers: Settler) -> None:
                     containers.release_all(container_id)
 
 
-def _adopt(containers: Settler, container_id: str, endpoints: Iterable[Endpoint]) -> None:
+def _adopt(containers: AttachmentReconciler, container_id: str, endpoints: Iterable[Endpoint]) -> None:
     """Claim the addresses of a container if the saved allocations were lost."""
     if containers.addresses.held_by(container_id) or containers.addresses.default_subnet is None:
         return
@@ -106,14 +109,14 @@ def _adopt(containers: Settler, container_id: str, endpoints: Iterable[Endpoint]
             _claim(containers, endpoint)
 
 
-async def networks_changed(containers: Settler) -> None:
+async def networks_changed(containers: AttachmentReconciler) -> None:
     """Find the networks of containers that ran when the state was lost, and update MAC addresses."""
-    unknown = [one.port for one in containers.endpoints if one.lacks_network]
+    unknown = [endpoint.port for endpoint in containers.endpoints if endpoint.lacks_network]
     await containers.ports.each(unknown, partial(_find_network, containers))
     await renumber(containers, containers.endpoints)
 
 
-async def _find_network(containers: Settler, endpoint: Endpoint) -> None:
+async def _find_network(containers: AttachmentReconciler, endpoint: Endpoint) -> None:
     network = containers.networks.network_behind("", endpoint.mac, endpoint.addresses)
     if not network.isolated:
         return
@@ -129,7 +132,7 @@ async def _find_network(containers: Settler, endpoint: Endpoint) -> None:
         _claim(containers, found)
 
 
-def _claim(containers: Settler, endpoint: Endpoint) -> None:
+def _claim(containers: AttachmentReconciler, endpoint: Endpoint) -> None:
     for interface in endpoint.addresses:
         log.info("claiming %s for %s, which already uses it", interface, endpoint.container.id)
         containers.networks.addresses.adopt(endpoint.network, endpoint.container.id, interface)

@@ -129,7 +129,7 @@ class Names:
         last = nameserver.latest_at(address) if nameserver is not None else None
         if nameserver is None or last is None:
             return None
-        known = (one.key for one in (*nameserver.entries(), *nameserver.entries_without_daemon()))
+        known = (entry.key for entry in (*nameserver.entries(), *nameserver.entries_without_daemon()))
         hostnames = [key.hostname for key in known if key[1:] == last[1:]] or [last.hostname]
         names = dict.fromkeys(short_name(name, zone.lstrip(".") or self.domain) for name in hostnames)
         return f"the container {' or '.join(names)}", self._runner.node.mesh.label(last.origin)

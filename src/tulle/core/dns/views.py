@@ -50,9 +50,13 @@ class DnsViews:
         if self._node.networks is None:
             return
         views: dict[IPv4Address, View] = {}
-        for address, one in self._clients.items():
-            zone = Zone(zone_of(one.name), one.range, frozenset(self._node.networks.strangers(one)))
-            views[address] = View(frozenset([zone]), shared=False) if one.isolated else View()
+        for address, client_network in self._clients.items():
+            zone = Zone(
+                zone_of(client_network.name),
+                client_network.range,
+                frozenset(self._node.networks.strangers(client_network)),
+            )
+            views[address] = View(frozenset([zone]), shared=False) if client_network.isolated else View()
         for network in self._endpoints.networks():
             for endpoint in self._endpoints.on(network):
                 views |= self._views(self._endpoints.beside(endpoint.container) or [endpoint])
@@ -64,10 +68,12 @@ class DnsViews:
         assert self._node.networks is not None
         strangers = self._node.networks.strangers
         zones = frozenset(
-            Zone(zone_of(one.network.name), one.network.range, frozenset(strangers(one.network)))
-            for one in endpoints
-            if one.network.isolated
+            Zone(
+                zone_of(endpoint.network.name), endpoint.network.range, frozenset(strangers(endpoint.network))
+            )
+            for endpoint in endpoints
+            if endpoint.network.isolated
         )
-        closed = all(one.network.internal for one in endpoints)
-        view = View(zones, any(not one.network.isolated for one in endpoints), closed)
-        return {address.ip: view for one in endpoints for address in one.addresses}
+        closed = all(endpoint.network.internal for endpoint in endpoints)
+        view = View(zones, any(not endpoint.network.isolated for endpoint in endpoints), closed)
+        return {address.ip: view for endpoint in endpoints for address in endpoint.addresses}

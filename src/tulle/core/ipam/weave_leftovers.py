@@ -46,9 +46,12 @@ class WeaveLeftovers:
             ident = HOLDER + port.name
             if ident not in self._claims:
                 self._claims[ident] = [
-                    self._tasks.spawn(self._addresses.claim_and_log(ident, one)) for one in port.addresses
+                    self._tasks.spawn(self._addresses.claim_and_log(ident, address))
+                    for address in port.addresses
                 ]
-        for ident in [one for one in self._addresses.held() if one.startswith(HOLDER) and one not in there]:
+        for ident in [
+            holder for holder in self._addresses.held() if holder.startswith(HOLDER) and holder not in there
+        ]:
             self._addresses.release(ident, None)
 
     async def release_if_unused(self, holder: str, interface: IPv4Interface) -> None:
@@ -61,7 +64,7 @@ class WeaveLeftovers:
         if not self._ports:
             return []
         some = ", ".join(
-            f"{port.name} ({' '.join(str(one) for one in port.addresses) or 'no address'})"
+            f"{port.name} ({' '.join(str(address) for address in port.addresses) or 'no address'})"
             for port in self._ports[:SHOWN]
         )
         more = f" and {len(self._ports) - SHOWN} more" if len(self._ports) > SHOWN else ""

@@ -107,8 +107,8 @@ class NetworkAddresses:
         claims = [interface]
         if network.isolated and (window := self._window(network)).deals(interface.ip):
             claims.append(window.in_ring(interface.ip))
-        for one in {claim.ip: claim for claim in claims}.values():
-            self._addresses.claim_later(ident, one)
+        for address in {claim.ip: claim for claim in claims}.values():
+            self._addresses.claim_later(ident, address)
 
     async def _check_free(self, network: Network, address: IPv4Address) -> None:
         """Raises UserError if another host uses the address and does not release it in time."""
@@ -123,7 +123,11 @@ class NetworkAddresses:
     def outside_of_ring(self, network: Network, addresses: Iterable[IPv4Interface]) -> list[IPv4Address]:
         """Those addresses of a network that are not allocated through its window."""
         window = self._window(network)
-        return [one.ip for one in addresses if one.ip in network.range and not window.deals(one.ip)]
+        return [
+            address.ip
+            for address in addresses
+            if address.ip in network.range and not window.deals(address.ip)
+        ]
 
     async def _note(
         self, ident: str, held: IPv4Interface, found: IPv4Interface, had: Sequence[IPv4Interface]
@@ -136,7 +140,7 @@ class NetworkAddresses:
             try:
                 await self._addresses.claim(ident, found)
             except BaseException:
-                if held.ip not in (one.ip for one in had):
+                if held.ip not in (address.ip for address in had):
                     self._addresses.release(ident, held.ip)
                 raise
 
@@ -146,11 +150,11 @@ class NetworkAddresses:
     def held_for(self, network: Network, held: Iterable[IPv4Interface]) -> list[IPv4Interface]:
         """The addresses of a container among ``held`` that it has only for this network."""
         held = list(held)
-        inside = {one for one in held if one.network == network.range}
+        inside = {address for address in held if address.network == network.range}
         whole = self._addresses.allocator.config.allocation_range
-        elsewhere = self._stand_ins([one for one in held if one not in inside])
+        elsewhere = self._stand_ins([address for address in held if address not in inside])
         only_here = inside | (stand_ins(network, whole, held) - elsewhere)
-        return [one for one in held if one in only_here]
+        return [address for address in held if address in only_here]
 
     def held(self) -> dict[str, list[IPv4Interface]]:
         """The addresses in use on this host, by holder, without those that only represent others."""
@@ -159,27 +163,29 @@ class NetworkAddresses:
             known, shown = before.get(ident, ((), []))
             if known != held:
                 hidden = self._stand_ins(held) if len(held) > 1 else ()
-                shown = [one for one in held if one not in hidden]
+                shown = [address for address in held if address not in hidden]
             self._shown[ident] = held, shown
         return {ident: shown for ident, (_, shown) in self._shown.items()}
 
     def _stand_ins(self, held: Sequence[IPv4Interface]) -> set[IPv4Interface]:
         """Those addresses of one holder that only represent its addresses on isolated networks."""
         whole = self._addresses.allocator.config.allocation_range
-        networks = (network for one in held for network in self._networks().with_subnet(one.network))
-        return {one for network in networks for one in stand_ins(network, whole, held)}
+        networks = (network for address in held for network in self._networks().with_subnet(address.network))
+        return {address for network in networks for address in stand_ins(network, whole, held)}
 
     def by_network(self, held: Iterable[IPv4Interface]) -> list[tuple[Network, list[IPv4Interface]]]:
         """The addresses that a container holds, for each of its networks."""
         found: list[tuple[Network, list[IPv4Interface]]] = []
         rest = list(held)
-        possible = {one.id: one for each in rest for one in self._networks().with_subnet(each.network)}
-        for network in sorted(possible.values(), key=lambda one: (one.name, one.id)):
+        possible = {
+            network.id: network for each in rest for network in self._networks().with_subnet(each.network)
+        }
+        for network in sorted(possible.values(), key=lambda network: (network.name, network.id)):
             ours = self.held_for(network, rest)
-            on_network = [one for one in ours if one.ip in network.range]
+            on_network = [address for address in ours if address.ip in network.range]
             if on_network:
                 found.append((network, on_network))
-                rest = [one for one in rest if one not in ours]
+                rest = [address for address in rest if address not in ours]
         return [(SHARED, rest), *found] if rest else found
 
 

@@ -63,7 +63,7 @@ class Advertiser:
 
     def _facts(self, endpoint: Endpoint) -> Iterator[Fact]:
         """What other hosts must know of a container."""
-        yield from (has_ipv6_beside(one.ip) for one in endpoint.addresses if endpoint.ipv6)
+        yield from (has_ipv6_beside(address.ip) for address in endpoint.addresses if endpoint.ipv6)
         if endpoint.network.isolated:
             yield uses_network(endpoint.network)
             yield from self._chosen(endpoint.network, endpoint.addresses)

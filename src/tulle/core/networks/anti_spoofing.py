@@ -47,9 +47,11 @@ class AntiSpoofing:
         path, after = self._path(), change.after
         if not isinstance(path, KernelPath):
             return
-        containers = {one.container for one in change.endpoints if not one.network.isolated}
-        there = [one for container in containers for one in self._endpoints.beside(container)]
-        ours = {one.port: one for one in there if one.index and not one.network.isolated}
+        containers = {endpoint.container for endpoint in change.endpoints if not endpoint.network.isolated}
+        there = [endpoint for container in containers for endpoint in self._endpoints.beside(container)]
+        ours = {
+            endpoint.port: endpoint for endpoint in there if endpoint.index and not endpoint.network.isolated
+        }
         if after is not None and after.index and not after.network.isolated:
             ours[after.port] = after
         for endpoint in ours.values():
@@ -61,7 +63,7 @@ class AntiSpoofing:
     @staticmethod
     def _permit(path: KernelPath, endpoint: Endpoint, owners: tuple[Endpoint, ...]) -> None:
         """Allow the addresses of all ``owners`` at the port of one of them."""
-        addresses = [address.ip for one in owners for address in one.addresses]
+        addresses = [address.ip for owner in owners for address in owner.addresses]
         path.guard.protect(endpoint.index, endpoint.mac, endpoint.network.range, addresses)
 
     async def forget_ports(self) -> None:

@@ -138,9 +138,9 @@ class IsolatedNetworks:
     def report(self, network: Network, ids: Mapping[str, str] | None = None) -> NetworkReport:
         """One network, for the HTTP API. ``ids`` are those of containers in their engines, by MAC address."""
         containers = {}
-        for one in self._endpoints.on(network):
-            container = (ids or {}).get(one.mac) or one.container.id or one.port
-            containers[container] = " ".join(str(address.ip) for address in one.addresses)
+        for endpoint in self._endpoints.on(network):
+            container = (ids or {}).get(endpoint.mac) or endpoint.container.id or endpoint.port
+            containers[container] = " ".join(str(address.ip) for address in endpoint.addresses)
         return NetworkReport(
             name=network.name,
             id=network.id,
@@ -167,9 +167,13 @@ class IsolatedNetworks:
             return SHARED
         if ident in channel.live:
             return channel.live[ident]
-        networks = [one for one in channel.live.values() if number in channel.numbers_until_now(one)]
-        inside = {one.id for one in networks if any(address.ip in one.range for address in addresses)}
-        networks.sort(key=lambda one: (one.id not in inside, channel.number(one) != number))
+        networks = [
+            network for network in channel.live.values() if number in channel.numbers_until_now(network)
+        ]
+        inside = {
+            network.id for network in networks if any(address.ip in network.range for address in addresses)
+        }
+        networks.sort(key=lambda network: (network.id not in inside, channel.number(network) != number))
         return next(iter(networks), SHARED)
 
     def zone(self, network: Network) -> str:
@@ -192,7 +196,7 @@ class IsolatedNetworks:
 
     def forget_macs(self, *macs: str) -> None:
         """Forget where these MAC addresses were."""
-        self._path().forget_macs(mac_bytes(one) for one in macs)
+        self._path().forget_macs(mac_bytes(mac) for mac in macs)
 
     def changed(self, change: Change) -> None:
         """A container was connected, disconnected or changed."""
@@ -225,9 +229,10 @@ class IsolatedNetworks:
             *self._used_twice(),
             *self._created_twice(),
             *(
-                f"the networks {one.name} ({one.subnet}) and {other.name} ({other.subnet}) overlap, so a host"
+                f"the networks {network.name} ({network.subnet}) and {other.name} ({other.subnet}) overlap,"
+                " so a host"
                 " may be unable to start containers of both; remove one, and create it with another --subnet"
-                for one, other in overlaps
+                for network, other in overlaps
             ),
         ]
 
@@ -236,8 +241,8 @@ class IsolatedNetworks:
         chosen = {
             (network.name, address.ip): self.channel.hosts.holder(network, address.ip)
             for network in self._endpoints.networks()
-            for one in self._endpoints.on(network)
-            for address in one.addresses
+            for endpoint in self._endpoints.on(network)
+            for address in endpoint.addresses
             if address.ip not in network.shared_addresses
         }
         return [
@@ -249,7 +254,7 @@ class IsolatedNetworks:
 
     def _created_twice(self) -> list[str]:
         """A line if containers here are on other networks than those of other hosts, with the same names."""
-        joined = {one.id: one.name for one in self._endpoints.networks()}
+        joined = {network.id: network.name for network in self._endpoints.networks()}
         apart = []
         for name in sorted(set(joined.values())):
             preferred = self.channel.find(name)
@@ -268,7 +273,7 @@ class IsolatedNetworks:
         path = self._path()
         if isinstance(path, KernelPath):
             sharing = (network for network in self.channel.live.values() if network.shared)
-            path.guard.share({self.channel.number(one): one.shared_addresses for one in sharing})
+            path.guard.share({self.channel.number(network): network.shared_addresses for network in sharing})
         self._tell_listeners()
 
     def _tell_listeners(self) -> None:

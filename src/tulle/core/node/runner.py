@@ -46,8 +46,8 @@ from tulle.node.node_events import (
     UseTables,
     UseWireguard,
 )
-from tulle.node.question_channel import Question
 from tulle.node.reach import Interface, Reach
+from tulle.node.rpc_channel import RpcRequest
 
 log = logging.getLogger("tulle")
 LEVELS = {name: getattr(logging, name.upper()) for name in ("debug", "info", "warning", "error")}
@@ -84,7 +84,7 @@ class NodeRunner:
         """Called when names, or the settings of all hosts, have changed."""
         self.on_addresses: list[Callable[[Mapping[int, AddressBlock]], None]] = []
         """Called with blocks of the shared network in which containers have other addresses than before."""
-        self.on_question: Callable[[Question], object] = lambda question: None
+        self.on_rpc_request: Callable[[RpcRequest], object] = lambda question: None
         """Called when another host asks something."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_set_at = 0.0
@@ -112,7 +112,7 @@ class NodeRunner:
             NewPassword: lambda _: self.on_password(),
             ServicesChanged: lambda _: self.on_services(),
             AddressesGiven: lambda event: [tell(event.blocks) for tell in self.on_addresses],
-            Question: lambda event: self.on_question(event),
+            RpcRequest: lambda event: self.on_rpc_request(event),
             Done: lambda answer: self.tickets.done(answer.ticket, answer.result),
             Failed: lambda answer: self.tickets.failed(answer.ticket, answer.error),
             Log: lambda event: log.log(LEVELS[event.level], "%s", event.text),
@@ -150,8 +150,8 @@ class NodeRunner:
     def commit(self, changes: Iterable[Change]) -> None:
         """Save these records soon; ``saved`` waits for that. Raises StorageError after a failed write."""
         self.node.raise_unsaved()
-        for one in changes:
-            self.node.keep(Save(one.kind, one.key, one.value))
+        for change in changes:
+            self.node.keep(Save(change.kind, change.key, change.value))
         self._pump_soon()
 
     async def saved(self) -> None:
@@ -256,7 +256,7 @@ class NodeRunner:
         return self.node.mesh.pull(link, now())
 
     def _withdraw(self, ticket: int) -> None:
-        self.node.questions.cancel(ticket)
+        self.node.rpc.cancel(ticket)
         if self.node.ipam is not None:
             self.node.ipam.cancel(ticket)
             self.pump()

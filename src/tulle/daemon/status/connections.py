@@ -3,32 +3,32 @@
 from collections.abc import Sequence
 from itertools import takewhile
 
-from tulle.datapath.carrier import CarrierState, CarrierStatus
 from tulle.datapath.tables import ShortId
+from tulle.datapath.transport import TransportState, TransportStatus
 from tulle.host.userspace.path import DataPath
 from tulle.mesh.mesh import Mesh
 from tulle.mesh.peer_addresses import format_address
 from tulle.mesh.peername import PeerName, format_name
 from tulle.mesh.views import LinkState, LinkView, TargetState, TargetView
+from tulle.node.direct_paths import DirectPathView
 from tulle.node.nat_traversal.encounter import Path
 from tulle.node.node import Node
-from tulle.node.shortcuts import ShortcutView
 from tulle.report.schema import (
-    CarrierAttempt,
     ConnectionAttrs,
     ConnectionReport,
-    ShortcutReport,
+    DirectPathReport,
     Traffic,
+    TransportAttempt,
     established_info,
 )
 
 _ATTEMPT = {
-    CarrierState.ESTABLISHED: "standby",
-    CarrierState.TRYING: "probing",
-    CarrierState.LOST: "failed",
-    CarrierState.UNUSABLE: "unusable",
+    TransportState.ESTABLISHED: "standby",
+    TransportState.TRYING: "probing",
+    TransportState.LOST: "failed",
+    TransportState.UNUSABLE: "unusable",
 }
-"""The state of a carrier that is not in use."""
+"""The state of a transport that is not in use."""
 
 
 def link_report(node: Node, path: DataPath, link: LinkView, now: float) -> ConnectionReport:
@@ -38,9 +38,9 @@ def link_report(node: Node, path: DataPath, link: LinkView, now: float) -> Conne
             address=address, outbound=link.outbound, state="connecting", info="handshake under way"
         )
     peer = node.mesh.peers().get(link.peer)
-    statuses = node.carrier_status(link.link, now)
-    best = node.carrier(link.link) or ""
-    better = takewhile(lambda one: one[0] != best, statuses)
+    statuses = node.transport_status(link.link, now)
+    best = node.transport(link.link) or ""
+    better = takewhile(lambda attempt: attempt[0] != best, statuses)
     reason = "; ".join(f"{name}: {status.reason}" for name, status in better)
     encrypted = link.encrypted and not link.both_trusted
     shown = encrypted if node.mesh.config.password is not None else None
@@ -55,9 +55,9 @@ def link_report(node: Node, path: DataPath, link: LinkView, now: float) -> Conne
     )
 
 
-def _attempts(best: str, statuses: Sequence[tuple[str, CarrierStatus]]) -> list[CarrierAttempt]:
+def _attempts(best: str, statuses: Sequence[tuple[str, TransportStatus]]) -> list[TransportAttempt]:
     return [
-        CarrierAttempt(
+        TransportAttempt(
             name=name,
             state="in use" if name == best else _ATTEMPT[status.state],
             reason=status.reason,
@@ -67,9 +67,9 @@ def _attempts(best: str, statuses: Sequence[tuple[str, CarrierStatus]]) -> list[
 
 
 def target_reports(node: Node, now: float) -> list[ConnectionReport]:
-    """Targets without a connection, except peers that are reported as a shortcut."""
+    """Targets without a connection, except peers that are reported as a direct path."""
     shown = {link.remote for link in node.mesh.links()}
-    covered = {view.encounter.peer for view in node.shortcuts() if view.encounter.tries}
+    covered = {view.encounter.peer for view in node.direct_paths() if view.encounter.tries}
     waiting = [
         view
         for view in node.mesh.target_views()
@@ -106,17 +106,17 @@ def _retry_in(view: TargetView, now: float) -> int | None:
     return None if view.never or view.retry_at is None else max(0, round(view.retry_at - now))
 
 
-def shortcut_reports(node: Node, path: DataPath, now: float) -> list[ShortcutReport]:
+def direct_path_reports(node: Node, path: DataPath, now: float) -> list[DirectPathReport]:
     """All peers without a connection to which a direct path was tried."""
-    return [_shortcut(node, path, view, now) for view in node.shortcuts() if view.encounter.tries]
+    return [_direct_path(node, path, view, now) for view in node.direct_paths() if view.encounter.tries]
 
 
-def _shortcut(node: Node, path: DataPath, view: ShortcutView, now: float) -> ShortcutReport:
+def _direct_path(node: Node, path: DataPath, view: DirectPathView, now: float) -> DirectPathReport:
     mesh = node.mesh
     encounter, direct = view.encounter, view.encounter.path is Path.MET
     encrypted, retry_at = mesh.config.password is not None, encounter.retry_at
     peer = mesh.peers().get(encounter.peer)
-    return ShortcutReport(
+    return DirectPathReport(
         peer=format_name(encounter.peer),
         nick_name=mesh.nickname(encounter.peer),
         state=encounter.path.value,
@@ -126,7 +126,7 @@ def _shortcut(node: Node, path: DataPath, view: ShortcutView, now: float) -> Sho
         reason=encounter.reason,
         tries=encounter.tries,
         retry_in=None if retry_at is None else max(0.0, round(retry_at - now, 1)),
-        attrs=_attributes(view.carrier, view.status, encrypted),
+        attrs=_attributes(view.transport, view.status, encrypted),
         traffic=_traffic(path, peer.short_id if peer and direct else None),
     )
 
@@ -139,14 +139,15 @@ def _relay(mesh: Mesh, peer: PeerName) -> str:
 
 def _attributes(
     name: str,
-    status: CarrierStatus | None,
+    status: TransportStatus | None,
     encrypted: bool,
     reason: str = "",
-    carriers: Sequence[CarrierAttempt] = (),
+    transports: Sequence[TransportAttempt] = (),
 ) -> ConnectionAttrs:
-    """The carrier in use. ``encrypted``: whether traffic will be encrypted, while no carrier works yet."""
+    """The transport in use. ``encrypted``: whether traffic will be encrypted, while no transport works
+    yet."""
     if status is None:
-        return ConnectionAttrs(name=name, encrypted=encrypted, reason=reason, carriers=list(carriers))
+        return ConnectionAttrs(name=name, encrypted=encrypted, reason=reason, transports=list(transports))
     return ConnectionAttrs(
         name=name,
         mtu=status.mtu,
@@ -155,7 +156,7 @@ def _attributes(
         rtt=None if status.rtt is None else round(status.rtt * 1000, 3),
         loss=None if status.loss is None else round(status.loss, 5),
         reason=reason,
-        carriers=list(carriers),
+        transports=list(transports),
     )
 
 

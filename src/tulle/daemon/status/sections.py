@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from ipaddress import IPv4Address, IPv4Interface
 from typing import Any
 
-from tulle.daemon.status.connections import link_report, shortcut_reports, target_reports
+from tulle.daemon.status.connections import direct_path_reports, link_report, target_reports
 from tulle.datapath.multicast.record import address_of
 from tulle.host.userspace.path import DataPath
 from tulle.host_keys.admitted_by import Origin
@@ -47,7 +47,8 @@ from tulle.report.schema import (
 def router_report(
     node: Node, path: DataPath, now: float, started: float, sleeve: dict[str, int]
 ) -> RouterReport:
-    """Mesh and data path. ``started``: when this daemon did. ``sleeve`` are the counters of that carrier."""
+    """Mesh and data path. ``started``: when this daemon did. ``sleeve`` are the counters of that
+    transport."""
     mesh = node.mesh
     config = mesh.config
     return RouterReport(
@@ -70,7 +71,7 @@ def router_report(
             *(link_report(node, path, link, now) for link in mesh.links()),
             *target_reports(node, now),
         ],
-        shortcuts=shortcut_reports(node, path, now),
+        direct_paths=direct_path_reports(node, path, now),
         termination_count=mesh.terminations,
         targets=mesh.targets(),
         trusted_subnets=[str(subnet) for subnet in config.trusted_subnets],
@@ -78,7 +79,7 @@ def router_report(
         data_path="kernel" if path.in_kernel else "user space",
         data_path_reason=path.reason,
         macs=_macs(mesh, path),
-        carrier_changes=dict(node.carrier_changes),
+        transport_changes=dict(node.transport_changes),
         counters={counter.name.lower(): count for counter, count in path.counters().items()} | sleeve,
         multicast_interests=_interests(node),
         unreachable=_unreachable(node, now, started),

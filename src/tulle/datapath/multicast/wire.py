@@ -66,4 +66,4 @@ def _groups(packed: bytes, four: int) -> frozenset[Group]:
     middle = 4 * four
     short = [packed[at : at + 4] for at in range(0, middle, 4)]
     long = [packed[at : at + 16] for at in range(middle, len(packed), 16)]
-    return frozenset(parse_group(one) for one in (*short, *long))
+    return frozenset(parse_group(encoded) for encoded in (*short, *long))

@@ -1,1 +1,1 @@
-"""The carrier in user space: for NAT, small MTUs, and encrypted connections."""
+"""The transport in user space: for NAT, small MTUs, and encrypted connections."""

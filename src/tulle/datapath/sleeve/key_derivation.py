@@ -5,8 +5,8 @@ ready at the same time as the link.
 """
 
 from tulle import hkdf
-from tulle.datapath.carrier import Neighbour
 from tulle.datapath.sleeve.commands import Keys, NativePath
+from tulle.datapath.transport import Neighbour
 from tulle.mesh.peername import PeerName, name_bytes
 
 _PURPOSE = b"tulle sleeve 1"

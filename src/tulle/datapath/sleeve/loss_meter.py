@@ -70,5 +70,5 @@ def _group(share: float) -> int:
     return next(group for border, group in _LEVELS if share <= border)
 
 
-def _smaller(one: int, other: int) -> int:
-    return min(one or 1 << 30, other or 1 << 30) if one or other else 0
+def _smaller(first: int, other: int) -> int:
+    return min(first or 1 << 30, other or 1 << 30) if first or other else 0

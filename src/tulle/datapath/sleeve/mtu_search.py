@@ -10,7 +10,7 @@ import math
 
 import msgspec
 
-from tulle.datapath.carrier import TIMER_SLACK
+from tulle.datapath.transport import TIMER_SLACK
 
 SAFE = 548
 """Bytes of UDP payload that every network transports (RFC 1122: packets of 576 bytes)."""

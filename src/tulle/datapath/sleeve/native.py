@@ -11,7 +11,6 @@ from collections.abc import Iterable
 
 import msgspec
 
-from tulle.datapath.carrier import TIMER_SLACK, CarrierState, CarrierStatus
 from tulle.datapath.echo import INTERVAL, OVERLOADED, EchoMonitor
 from tulle.datapath.sleeve.commands import PathCounters, ReceivedMessage, SendMessage, UdpAddress, UsePath
 from tulle.datapath.sleeve.loss_meter import LossMeter
@@ -20,6 +19,7 @@ from tulle.datapath.sleeve.path_monitor import PathDown, PathEvent, PathUp, Setu
 from tulle.datapath.sleeve.peer_addresses import PeerAddresses
 from tulle.datapath.sleeve.probe_messages import Answer, Ask, decode
 from tulle.datapath.tables import ShortId
+from tulle.datapath.transport import TIMER_SLACK, TransportState, TransportStatus
 from tulle.errors import BadMessage
 from tulle.instant import Instant
 from tulle.mesh.token_bucket import TokenBucket
@@ -189,17 +189,17 @@ class NativePathMonitor:
         """See ``PathMonitor``; at most ``BUSY_FOR`` after the last frame."""
         return self._busy_until
 
-    def status(self) -> CarrierStatus:
+    def status(self) -> TransportStatus:
         encrypted, rtt = self._setup.encrypted, self._echoes.rtt
         if self._short_id is None:
-            return CarrierStatus(CarrierState.UNUSABLE, None, rtt, encrypted, "the peer has no short id")
+            return TransportStatus(TransportState.UNUSABLE, None, rtt, encrypted, "the peer has no short id")
         if self._established and self._addresses.current is not None:
             path_mtu = self._size.size + _headers(self._addresses.current)
             loss = self._echoes.loss if self._loss.loss is None else self._loss.loss
             mtu = self._setup.mtu
-            return CarrierStatus(CarrierState.ESTABLISHED, mtu, rtt, encrypted, "", path_mtu, loss)
-        state = CarrierState.LOST if self._ever else CarrierState.TRYING
-        return CarrierStatus(state, None, rtt, encrypted, self._reason())
+            return TransportStatus(TransportState.ESTABLISHED, mtu, rtt, encrypted, "", path_mtu, loss)
+        state = TransportState.LOST if self._ever else TransportState.TRYING
+        return TransportStatus(state, None, rtt, encrypted, self._reason())
 
     def observed(self) -> UdpAddress | None:
         return self._seen

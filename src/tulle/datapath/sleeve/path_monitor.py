@@ -1,6 +1,6 @@
 """The interface of the objects that test one sleeve path each.
 
-``SleeveCarrier`` has one per path: ``NativePathMonitor`` for peers that run tulle, ``WeavePathMonitor`` for
+``SleeveTransport`` has one per path: ``NativePathMonitor`` for peers that run tulle, ``WeavePathMonitor`` for
 Weave Net. A monitor tests continuously whether its path works and which packets pass. It is pure; ``collect``
 returns what to do.
 """
@@ -9,7 +9,6 @@ from typing import Protocol
 
 import msgspec
 
-from tulle.datapath.carrier import CarrierStatus
 from tulle.datapath.sleeve.commands import (
     PathCounters,
     PathId,
@@ -19,6 +18,7 @@ from tulle.datapath.sleeve.commands import (
     UsePath,
 )
 from tulle.datapath.tables import ShortId
+from tulle.datapath.transport import TransportStatus
 from tulle.instant import Instant
 
 
@@ -63,7 +63,7 @@ class SendControlMessage(msgspec.Struct, frozen=True):
 
 
 PathEvent = SendMessage | UsePath | PathUp | PathDown | SendControlMessage
-"""``OpenPath`` and ``ClosePath`` come from the carrier."""
+"""``OpenPath`` and ``ClosePath`` come from the transport."""
 
 
 class PathMonitor(Protocol):
@@ -102,7 +102,7 @@ class PathMonitor(Protocol):
     def busy_until(self) -> float:
         """When frames last passed, or a little later (monotonic); -inf if nobody needs it."""
 
-    def status(self) -> CarrierStatus:
+    def status(self) -> TransportStatus:
         """The status of the path."""
 
     def observed(self) -> UdpAddress | None:

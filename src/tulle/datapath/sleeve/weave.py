@@ -7,13 +7,13 @@ others that must arrive whole. Test frames consist of zeros and differ only in t
 
 from math import inf
 
-from tulle.datapath.carrier import TIMER_SLACK, CarrierState, CarrierStatus
 from tulle.datapath.heartbeat import FAST, SILENCE, SLOW
 from tulle.datapath.sleeve.commands import PathCounters, ReceivedMessage, SendMessage, UdpAddress, UsePath
 from tulle.datapath.sleeve.path_monitor import PathDown, PathEvent, PathUp, SendControlMessage, Setup
 from tulle.datapath.sleeve.weave_mtu import MtuSearch
 from tulle.datapath.sleeve.weave_packet import ETHERNET_HEADER, UDP_OVERHEAD, datagram_size, overlay_mtu
 from tulle.datapath.tables import ShortId
+from tulle.datapath.transport import TIMER_SLACK, TransportState, TransportStatus
 from tulle.instant import Instant
 from tulle.mesh.token_bucket import TokenBucket
 
@@ -73,7 +73,7 @@ class WeavePathMonitor:
         self._target: UsePath | None = None
         self._events: list[PathEvent] = []
 
-    # What the carrier tells
+    # What the transport tells
 
     def start(self, now: Instant) -> None:
         """The end that opened the connection sends first; the other one does not know its address before."""
@@ -150,16 +150,16 @@ class WeavePathMonitor:
         """Not needed: such paths have links, and are not closed when idle."""
         return -inf
 
-    def status(self) -> CarrierStatus:
+    def status(self) -> TransportStatus:
         encrypted = self._setup.encrypted
         if self._works:
             mtu = self._search.in_use
             path_mtu = datagram_size(mtu, encrypted) + UDP_OVERHEAD
-            return CarrierStatus(
-                CarrierState.ESTABLISHED, mtu, self._search.rtt, encrypted, "", path_mtu, self._loss()
+            return TransportStatus(
+                TransportState.ESTABLISHED, mtu, self._search.rtt, encrypted, "", path_mtu, self._loss()
             )
-        state = CarrierState.LOST if self._ever else CarrierState.TRYING
-        return CarrierStatus(state, None, self._search.rtt, encrypted, self._reason())
+        state = TransportState.LOST if self._ever else TransportState.TRYING
+        return TransportStatus(state, None, self._search.rtt, encrypted, self._reason())
 
     def observed(self) -> UdpAddress | None:
         """None: Weave Net peers do not send it."""

@@ -27,7 +27,7 @@ from tulle.resources.channel import ID_SIZE, Gateway, check
 from tulle.resources.egress import INTERNET, Subnet, contains, parse_check, parse_outside, shown
 from tulle.resources.gateway_reports import GatewayReports
 
-MOST_GATEWAYS = 256
+MAX_GATEWAYS = 256
 """Subnets with gateways, on all networks together."""
 
 
@@ -45,7 +45,7 @@ class GatewayReport(msgspec.Struct, frozen=True):
     problems: dict[str, str]
 
 
-class Gateways:
+class EgressGateways:
     """See the module."""
 
     def __init__(
@@ -83,12 +83,12 @@ class Gateways:
         )
         check(new)
         former = self._settings_for(new.prefix, new.network)
-        if not former and len(self.all()) >= MOST_GATEWAYS:
-            raise UserError(f"{MOST_GATEWAYS} subnets have gateways; remove some, or name larger ones", 409)
+        if not former and len(self.all()) >= MAX_GATEWAYS:
+            raise UserError(f"{MAX_GATEWAYS} subnets have gateways; remove some, or name larger ones", 409)
         self._node.settings.add(secrets.token_bytes(ID_SIZE), new)
-        for one in former:
-            if one != new:
-                self._node.settings.remove(one)
+        for gateway in former:
+            if gateway != new:
+                self._node.settings.remove(gateway)
         await self._runner.saved()
 
     async def remove(self, subnet: str, network: str = "") -> None:
@@ -98,8 +98,8 @@ class Gateways:
         if not former:
             where = f"the network {network[:60]}" if network else "the shared network"
             raise UserError(f"{where} has no gateway to {shown(outside)}; `tulle gateway` lists all", 404)
-        for one in former:
-            self._node.settings.remove(one)
+        for gateway in former:
+            self._node.settings.remove(gateway)
         await self._runner.saved()
 
     def _able_host(self, text: str) -> PeerName:
@@ -113,28 +113,28 @@ class Gateways:
 
     def _settings_for(self, prefix: str, network: str) -> list[Gateway]:
         found = self._node.settings.of_kind(Gateway)
-        return [one for one in found if (one.prefix, one.network) == (prefix, network)]
+        return [gateway for gateway in found if (gateway.prefix, gateway.network) == (prefix, network)]
 
     def all(self) -> list[Gateway]:
         """One for each subnet and network: the first if two sides of a partition set different ones."""
         found: dict[tuple[str, str], Gateway] = {}
-        for one in self._node.settings.of_kind(Gateway):
-            found.setdefault((one.prefix, one.network), one)
+        for gateway in self._node.settings.of_kind(Gateway):
+            found.setdefault((gateway.prefix, gateway.network), gateway)
         return list(found.values())
 
     # -- this host
 
     def own(self) -> list[Gateway]:
         """Those that name this host."""
-        return [one for one in self.all() if self._hosts.me in one.hosts]
+        return [gateway for gateway in self.all() if self._hosts.me in gateway.hosts]
 
     def own_networks(self) -> list[Network]:
         """The networks whose containers this host may lead out."""
-        return [network for one in self.own() for network in self._networks_of(one)]
+        return [network for gateway in self.own() for network in self._networks_of(gateway)]
 
     def own_subnets(self) -> list[IPv4Network]:
         """The addresses of these containers."""
-        return list(filter(None, (subnet_of(self._node, one) for one in self.own_networks())))
+        return list(filter(None, (subnet_of(self._node, own_network) for own_network in self.own_networks())))
 
     async def update(self, path: KernelPath) -> None:
         """Tell the kernel which host leads to each subnet. Raises OSError.
@@ -147,15 +147,15 @@ class Gateways:
         chosen: dict[Destination, ShortId] = {}
         direct: dict[Destination, ShortId] = {}
         for gateway in self.all():
-            near = [one for one in self._attached if contains(gateway.subnet, one)]
-            for number in (number_of(self._node, one) for one in self._networks_of(gateway)):
+            near = [subnet for subnet in self._attached if contains(gateway.subnet, subnet)]
+            for number in (number_of(self._node, network) for network in self._networks_of(gateway)):
                 to = Destination(number, gateway.subnet)
                 before = path.ways.gateways.written.get(to, NOBODY)
                 is_old = self._kept is None or gateway in self._kept
                 if is_old and before in path.tables.routes and self._hosts.is_unknown(before):
                     kept.add(gateway)
                 chosen[to] = before if gateway in kept else self._id_for(gateway)
-                direct |= {Destination(number, one): NOBODY if here is None else here for one in near}
+                direct |= {Destination(number, subnet): NOBODY if here is None else here for subnet in near}
         self._kept = kept
         path.ways.gateways.apply(direct | chosen)
 
@@ -186,7 +186,7 @@ class Gateways:
         if not gateway.network:
             return [SHARED]
         live = self._node.networks.live.values() if self._node.networks is not None else ()
-        return [one for one in live if one.name == gateway.network and one.routed]
+        return [network for network in live if network.name == gateway.network and network.routed]
 
     # -- for people
 
@@ -195,18 +195,18 @@ class Gateways:
         name = self._hosts.name
         return [
             GatewayReport(
-                subnet="internet" if one.subnet == INTERNET else one.prefix,
-                network=one.network,
-                hosts=[name(PeerName(host)) for host in one.hosts],
-                check=one.check,
-                through=self._through(one),
+                subnet="internet" if gateway.subnet == INTERNET else gateway.prefix,
+                network=gateway.network,
+                hosts=[name(PeerName(host)) for host in gateway.hosts],
+                check=gateway.check,
+                through=self._through(gateway),
                 problems={
                     name(host): problem
-                    for host in map(PeerName, one.hosts)
-                    if (problem := self._problem(one, host))
+                    for host in map(PeerName, gateway.hosts)
+                    if (problem := self._problem(gateway, host))
                 },
             )
-            for one in self.all()
+            for gateway in self.all()
         ]
 
     def _through(self, gateway: Gateway) -> str:

@@ -16,7 +16,7 @@ PAUSE, PAUSE_FOR_EACH = 2.0, 0.1
 """Seconds between two looks, and further ones for each container: engines change routes without a word."""
 
 
-class GatewayBypasses:
+class EgressBypasses:
     """See the module."""
 
     def __init__(self, endpoints: Endpoints, names: Nameserver | None) -> None:
@@ -31,7 +31,7 @@ class GatewayBypasses:
             return
         found: dict[Gateway, list[Endpoint]] = {}
         for endpoint in self._endpoints:
-            own = [one for one in gateways if one.network == endpoint.network.name]
+            own = [gateway for gateway in gateways if gateway.network == endpoint.network.name]
             for gateway, mac in zip(own, await _macs_towards(endpoint, own), strict=False):
                 if mac not in ("", endpoint.mac) and mac not in self._macs_to(gateway, endpoint, gateways):
                     found.setdefault(gateway, []).append(endpoint)
@@ -40,8 +40,12 @@ class GatewayBypasses:
 
     def _macs_to(self, to: Gateway, endpoint: Endpoint, gateways: Sequence[Gateway]) -> set[str]:
         """The interfaces of a container on networks that have a gateway to these addresses."""
-        networks = {one.network for one in gateways if contains(one.subnet, to.subnet)}
-        return {one.mac for one in self._endpoints.beside(endpoint.container) if one.network.name in networks}
+        networks = {gateway.network for gateway in gateways if contains(gateway.subnet, to.subnet)}
+        return {
+            sibling.mac
+            for sibling in self._endpoints.beside(endpoint.container)
+            if sibling.network.name in networks
+        }
 
     def problems(self) -> list[str]:
         """A line for each gateway that containers do not use."""
@@ -69,7 +73,7 @@ async def _macs_towards(endpoint: Endpoint, gateways: Sequence[Gateway]) -> list
         return []
     try:
         return await naming.run_inside(
-            endpoint.container, lambda: [mac_towards(one.subnet) for one in gateways]
+            endpoint.container, lambda: [mac_towards(gateway.subnet) for gateway in gateways]
         )
     except UserError as error:
         if not naming.means_gone(error):

@@ -17,7 +17,7 @@ AGREEING = 3
 """Results in a row that change the report. Each change of the gateway ends the connections through it."""
 
 
-class GatewayChecks:
+class EgressHealth:
     """See the module. ``obstacle``: why this host leads no containers out at all; "" if it does."""
 
     def __init__(self, me: PeerName, reports: GatewayReports, obstacle: str) -> None:
@@ -29,11 +29,13 @@ class GatewayChecks:
 
     async def check(self, gateways: Sequence[Gateway]) -> None:
         """Check each of these once. Raises OSError."""
-        watched = [one for one in gateways if not one.check]
-        self._next_hops = {one: self._next_hops.get(one) or NextHops(one.subnet) for one in watched}
-        self._results = {one: self._results.get(one, deque(maxlen=AGREEING)) for one in gateways}
+        watched = [gateway for gateway in gateways if not gateway.check]
+        self._next_hops = {
+            gateway: self._next_hops.get(gateway) or NextHops(gateway.subnet) for gateway in watched
+        }
+        self._results = {gateway: self._results.get(gateway, deque(maxlen=AGREEING)) for gateway in gateways}
         found = await asyncio.to_thread(self._ask_next_hops) if watched else {}
-        found |= await _ping([one for one in gateways if one.check])
+        found |= await _ping([gateway for gateway in gateways if gateway.check])
         for gateway, problem in found.items():
             self._note(gateway, self._obstacle or problem)
 
@@ -53,9 +55,11 @@ async def _ping(gateways: Sequence[Gateway]) -> dict[Gateway, str]:
     if not gateways:
         return {}
     with ExitStack() as opened:
-        pings = {one: opened.enter_context(closing(Ping(ip_address(one.check)))) for one in gateways}
+        pings = {
+            gateway: opened.enter_context(closing(Ping(ip_address(gateway.check)))) for gateway in gateways
+        }
         await asyncio.sleep(PATIENCE)
         return {
-            one: "" if ping.is_answered() else f"{one.check} does not answer ping"
-            for one, ping in pings.items()
+            gateway: "" if ping.is_answered() else f"{gateway.check} does not answer ping"
+            for gateway, ping in pings.items()
         }

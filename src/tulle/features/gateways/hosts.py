@@ -44,12 +44,14 @@ class GatewayHosts:
         """Remember which hosts can be gateways, and find out which are reachable now."""
         node, mono = self._node, now().mono
         owners = node.mesh.short_ids
-        self._ids = {host: one for host, one in self._ids.items() if owners.get(one, host) == host}
-        for one, host in owners.items():
+        self._ids = {
+            host: known_id for host, known_id in self._ids.items() if owners.get(known_id, host) == host
+        }
+        for short_id, host in owners.items():
             if (is_able := self.is_able(host)) is False:
                 self._ids.pop(host, None)
             elif is_able:
-                self._ids[host], self._names[host] = ShortId(one), node.mesh.nickname(host)
+                self._ids[host], self._names[host] = ShortId(short_id), node.mesh.nickname(host)
         just_left = [host for host, left in node.last_reached().items() if mono < left + GRACE]
         connected = {self.me, *node.mesh.routes.unicast_all}
         self._reached = {*connected, *node.without_daemon(mono), *just_left}

@@ -16,7 +16,7 @@ from tulle.core.networks.isolated import IsolatedNetworks
 from tulle.core.node.runner import NodeRunner, now
 from tulle.errors import UserError
 from tulle.features.gateways.hosts import GatewayHosts, subnet_of
-from tulle.features.gateways.vpn_servers import ClientGateway, ClientGateways
+from tulle.features.gateways.vpn_servers import VpnServer, VpnServers
 from tulle.host.firewall.vpn import dns_address
 from tulle.host_keys.channel import MembersChannel
 from tulle.mesh.peername import PeerName
@@ -30,7 +30,7 @@ from tulle.resources.vpn import Client, check_client_name, holder_of
 
 log = logging.getLogger(__name__)
 
-MOST_CLIENTS = 1024
+MAX_CLIENTS = 1024
 ADDRESS_WAIT = 10.0
 """Seconds for other hosts to give this one addresses."""
 CERTAIN = 60.0
@@ -47,7 +47,7 @@ class NewClient(msgspec.Struct, frozen=True):
     dns: str
     domain: str
     mtu: int
-    gateways: list[ClientGateway]
+    gateways: list[VpnServer]
 
 
 class ClientReport(msgspec.Struct, frozen=True):
@@ -62,7 +62,7 @@ class ClientReport(msgspec.Struct, frozen=True):
     problem: str
 
 
-class Clients:
+class VpnClients:
     """See the module. ``mtu``: that of the shared network."""
 
     def __init__(
@@ -70,7 +70,7 @@ class Clients:
         runner: NodeRunner,
         hosts: GatewayHosts,
         reports: GatewayReports,
-        gateways: ClientGateways,
+        gateways: VpnServers,
         addresses: Addresses,
         networks: IsolatedNetworks,
         mtu: int,
@@ -89,7 +89,7 @@ class Clients:
         """Since when the host with each key is no member."""
 
     async def add(self, name: str, key: bytes, network: str = "", through: Sequence[str] = ()) -> NewClient:
-        """Add the client with this public key. ``through``: see ``ClientGateways.choose``.
+        """Add the client with this public key. ``through``: see ``VpnServers.choose``.
 
         Raises UserError and StorageError.
         """
@@ -124,16 +124,16 @@ class Clients:
 
     def _check_new(self, members: MembersChannel, name: str, key: bytes, network: Network) -> None:
         known, names = self.all(), self._node.names
-        if any(one.name == name for one in known):
+        if any(client.name == name for client in known):
             raise UserError(
                 f"there is a client {name}; choose another name, or run `tulle client rm {name}`", 409
             )
         if names is not None and names.lookup(f"{name}.{zone_of(network.name)}" if network.name else name):
             raise UserError(f"a container is called {name}; choose another name for the client", 409)
-        if key in _keys_of_hosts(members) or any(one.key == key for one in known):
+        if key in _keys_of_hosts(members) or any(client.key == key for client in known):
             raise UserError("a host or another client has this key; make a new one", 409)
-        if len(known) >= MOST_CLIENTS:
-            raise UserError(f"there are {MOST_CLIENTS} clients; remove some first", 409)
+        if len(known) >= MAX_CLIENTS:
+            raise UserError(f"there are {MAX_CLIENTS} clients; remove some first", 409)
 
     async def _allocate(self, network: Network, holder: str) -> IPv4Interface:
         try:
@@ -146,11 +146,11 @@ class Clients:
 
     async def remove(self, name: str) -> None:
         """Lock a client out on all hosts. Raises UserError and StorageError."""
-        found = [one for one in self._node.settings.of_kind(Client) if one.name == name]
+        found = [existing for existing in self._node.settings.of_kind(Client) if existing.name == name]
         if not found:
             raise UserError(f"there is no client {name[:70]}; `tulle client ls` lists all", 404)
-        for one in found:
-            self._node.settings.remove(one)
+        for client in found:
+            self._node.settings.remove(client)
         await self._runner.saved()
 
     def all(self) -> list[Client]:
@@ -159,7 +159,11 @@ class Clients:
         if members is None or not clients or members.own.public not in members.view.present:
             return []
         taken = _keys_of_hosts(members)
-        added = [one for one in clients if one.added_by in members.view.present and one.key not in taken]
+        added = [
+            client
+            for client in clients
+            if client.added_by in members.view.present and client.key not in taken
+        ]
         return list(filter(self._is_inside, added))
 
     def _is_inside(self, client: Client) -> bool:
@@ -174,19 +178,19 @@ class Clients:
             return SHARED
         return self._node.networks.live.get(client.network) if self._node.networks is not None else None
 
-    def settle(self) -> None:
+    def reconcile(self) -> None:
         """Remove the clients of former members, and hold the addresses of those that this host added."""
         members = self._node.members
         if members is None or members.own.public not in members.view.present or self._changing.locked():
             return
         former, mono = members.view.sets.known - members.view.present, now().mono
         self._former = {key: self._former.get(key, mono) for key in former}
-        for one in self._node.settings.of_kind(Client):
-            if mono > self._former.get(one.added_by, mono) + CERTAIN:
-                log.warning("the client %s was removed with the host that added it", one.name)
-                self._node.settings.remove(one)
-            elif one.added_by == members.own.public:
-                self._claim(one)
+        for client in self._node.settings.of_kind(Client):
+            if mono > self._former.get(client.added_by, mono) + CERTAIN:
+                log.warning("the client %s was removed with the host that added it", client.name)
+                self._node.settings.remove(client)
+            elif client.added_by == members.own.public:
+                self._claim(client)
         self._release_unused()
 
     def _claim(self, client: Client) -> None:
@@ -198,8 +202,10 @@ class Clients:
                 self._networks.addresses.adopt(network, client.holder, client.interface)
 
     def _release_unused(self) -> None:
-        used = {one.holder for one in self._node.settings.of_kind(Client)}
-        for holder in [one for one in self._addresses.held() if one.startswith(CLIENT) and one not in used]:
+        used = {client.holder for client in self._node.settings.of_kind(Client)}
+        for holder in [
+            holder for holder in self._addresses.held() if holder.startswith(CLIENT) and holder not in used
+        ]:
             self._addresses.release(holder, None)
 
     def reports(self) -> list[ClientReport]:
@@ -224,9 +230,9 @@ class Clients:
     def problems(self) -> list[str]:
         """The clients on networks that no longer exist."""
         return [
-            f"the network of the client {one.name} was removed; run `tulle client rm {one.name}`"
-            for one in self.all()
-            if self.network_of(one) is None
+            f"the network of the client {client.name} was removed; run `tulle client rm {client.name}`"
+            for client in self.all()
+            if self.network_of(client) is None
         ]
 
 

@@ -36,7 +36,7 @@ class _Heard(NamedTuple):
     since: float
 
 
-class ClientPresence:
+class VpnPresence:
     """See the module."""
 
     def __init__(
@@ -53,17 +53,26 @@ class ClientPresence:
     async def let_in(self, clients: Mapping[Client, Network]) -> None:
         """Be the gateway of exactly these clients. Raises OSError and UserError."""
         await self._tunnels.use(
-            [Tunnel(one.key, one.interface.ip, self._segment(one, on)) for one, on in clients.items()]
+            [
+                Tunnel(client.key, client.interface.ip, self._segment(client, on))
+                for client, on in clients.items()
+            ]
         )
         self._name(clients)
         peers = await asyncio.to_thread(self._tunnels.peers) if clients else {}
-        self._heard = {one.key: self._report(one, peers[one.key]) for one in clients if one.key in peers}
+        self._heard = {
+            client.key: self._report(client, peers[client.key]) for client in clients if client.key in peers
+        }
 
     def _segment(self, client: Client, network: Network) -> Segment:
         """Networks can overlap, and this host reaches its containers on all of them."""
         subnet, networks = client.interface.network, self._node.networks
         isolated = networks.live.values() if networks is not None else ()
-        others = {one.range for one in isolated if one.name != network.name and one.range.overlaps(subnet)}
+        others = {
+            other_network.range
+            for other_network in isolated
+            if other_network.name != network.name and other_network.range.overlaps(subnet)
+        }
         return Segment(number_of(self._node, network), subnet, tuple(sorted(others)))
 
     def _name(self, clients: Mapping[Client, Network]) -> None:
@@ -71,13 +80,17 @@ class ClientPresence:
         names = self._node.names
         if names is None:
             return
-        holders = {one.holder for one in clients}
-        for holder in [one for one in names.containers() if one.startswith(CLIENT) and one not in holders]:
+        holders = {vpn_client.holder for vpn_client in clients}
+        for holder in [
+            container
+            for container in names.containers()
+            if container.startswith(CLIENT) and container not in holders
+        ]:
             names.container_gone(holder, now())
-        for one, network in clients.items():
-            if not names.records_of(one.holder):
-                name = f"{one.name}.{zone_of(network.name)}" if network.isolated else one.name
-                names.add(one.holder, of_container(name, names.domain), one.interface.ip, now())
+        for client, network in clients.items():
+            if not names.records_of(client.holder):
+                name = f"{client.name}.{zone_of(network.name)}" if network.isolated else client.name
+                names.add(client.holder, of_container(name, names.domain), client.interface.ip, now())
 
     def _report(self, client: Client, peer: Peer) -> _Heard:
         """Each handshake is reported, as the client may have been at a gateway without a daemon meanwhile."""
@@ -97,12 +110,17 @@ class ClientPresence:
     def lead_to(self, clients: Mapping[Client, Network], path: KernelPath) -> None:
         """Tell the kernel the gateway of each of these clients. Raises OSError."""
         known = {
-            ClientAddress(number_of(self._node, on), one.interface.ip): one for one, on in clients.items()
+            ClientAddress(number_of(self._node, on), client.interface.ip): client
+            for client, on in clients.items()
         }
-        reports = {at: self._reports.about(one.holder) for at, one in known.items()}
+        reports = {at: self._reports.about(client.holder) for at, client in known.items()}
         written = path.ways.clients.written
-        wanted = {at: self._gateway(one, reports[at], written.get(at, NOBODY)) for at, one in known.items()}
-        path.ways.clients.apply(wanted, {at for at, one in reports.items() if one != self._applied.get(at)})
+        wanted = {
+            at: self._gateway(client, reports[at], written.get(at, NOBODY)) for at, client in known.items()
+        }
+        path.ways.clients.apply(
+            wanted, {at for at, report in reports.items() if report != self._applied.get(at)}
+        )
         self._applied = reports
 
     def _gateway(self, client: Client, report: Report | None, before: ShortId) -> ShortId:

@@ -25,7 +25,7 @@ _ASKED = 8
 """Other hosts that are considered if the user names none."""
 
 
-class ClientGateway(msgspec.Struct, frozen=True):
+class VpnServer(msgspec.Struct, frozen=True):
     """A gateway, as the configuration of WireGuard names it. ``is_public``: the internet may reach it."""
 
     host: str
@@ -34,7 +34,7 @@ class ClientGateway(msgspec.Struct, frozen=True):
     is_public: bool
 
 
-class ClientGateways:
+class VpnServers:
     """See the module. ``port``: that of the mesh."""
 
     def __init__(self, node: Node, kernel: Kernel, hosts: GatewayHosts, ask: Ask, port: int) -> None:
@@ -51,14 +51,14 @@ class ClientGateways:
         if self._kernel.client_tunnels.dns is None:
             raise UserError("its DNS server is off, or another program has port 53 (--dns-listen-address)")
         own = await asyncio.to_thread(own_addresses, self._kernel.bridge.name)
-        for ip in (self._node.mesh.public_address(), *(str(one.ip) for one in own)):
+        for ip in (self._node.mesh.public_address(), *(str(address.ip) for address in own)):
             if parse_host_address(address := format_address((ip, self._port))):
                 return address
         raise UserError("it has no IP address")
 
-    async def choose(self, members: MembersChannel, named: Sequence[str]) -> dict[PeerName, ClientGateway]:
+    async def choose(self, members: MembersChannel, named: Sequence[str]) -> dict[PeerName, VpnServer]:
         """The hosts ``named`` as HOST or HOST=ADDRESS, or else this one and another. Raises UserError."""
-        wanted = [one.partition("=") for one in named]
+        wanted = [text.partition("=") for text in named]
         addresses = {self._node.mesh.find_peer(host): address for host, _, address in wanted}
         found = {}
         for host, address in (addresses or {self._hosts.me: ""}).items():
@@ -75,7 +75,7 @@ class ClientGateways:
         advice = f"{able[0]} can: add --through {able[0]}" if able else "No other reachable host can either"
         return f"{self._hosts.name(host)} cannot be a gateway for clients: {reason}. {advice}"
 
-    async def _able(self, members: MembersChannel, without: PeerName) -> list[tuple[PeerName, ClientGateway]]:
+    async def _able(self, members: MembersChannel, without: PeerName) -> list[tuple[PeerName, VpnServer]]:
         """Other hosts that can be gateways, first those with public addresses."""
         reachable = {self._hosts.me, *self._node.mesh.routes.unicast_all} - {without}
         with_key = [host for host in reachable if members.published(host, PUBLISHED)]
@@ -83,14 +83,18 @@ class ClientGateways:
             with_key, key=lambda host: (not self._is_known_as_public(host), self._hosts.name(host))
         )
         answers = await asyncio.gather(*(self._describe(members, host) for host in asked[:_ASKED]))
-        able = [(host, one) for host, one in zip(asked, answers, strict=False) if not isinstance(one, str)]
-        return sorted(able, key=lambda one: not one[1].is_public)
+        able = [
+            (host, server)
+            for host, server in zip(asked, answers, strict=False)
+            if not isinstance(server, str)
+        ]
+        return sorted(able, key=lambda candidate: not candidate[1].is_public)
 
     def _is_known_as_public(self, host: PeerName) -> bool:
         address = self._node.mesh.address_of(host)
         return address is not None and ip_address(address[0]).is_global
 
-    async def _describe(self, members: MembersChannel, host: PeerName) -> ClientGateway | str:
+    async def _describe(self, members: MembersChannel, host: PeerName) -> VpnServer | str:
         """A host as a gateway, or why it cannot be one. Its key is the one that it has signed."""
         try:
             address = parse_host_address(str(await self._ask(host, SUBJECT, None)))
@@ -100,10 +104,10 @@ class ClientGateways:
         if key is None or address is None:
             return "it has not announced its key and address yet"
         name, is_public = self._hosts.name(host), ip_address(address[0]).is_global
-        return ClientGateway(name, b64encode(key).decode(), format_address(address), is_public)
+        return VpnServer(name, b64encode(key).decode(), format_address(address), is_public)
 
 
-def _at(gateway: ClientGateway, address: str) -> ClientGateway:
+def _at(gateway: VpnServer, address: str) -> VpnServer:
     """The same at an address or name that a user knows better. Raises UserError."""
     target = parse_target(address)
     port = target.port or int(gateway.endpoint.rpartition(":")[2])

@@ -12,7 +12,7 @@ from tulle.networks.host_advertisements import AddressBlock
 
 PAUSE = 0.05
 """Seconds between two changes of the kernel's table."""
-SETTLE = 0.003
+DEBOUNCE = 0.003
 """Seconds to wait after a change, so that the request that caused it is answered first."""
 _BLOCK = 256
 
@@ -34,7 +34,7 @@ class ReachableContainers:
         """A bit for each address of a container, by the first address of its block."""
         self._outdated: set[int] = set()
         self.check = Check(
-            "the list of containers that this host reaches", self._update, settle=SETTLE, pace=PAUSE
+            "the list of containers that this host reaches", self._update, debounce=DEBOUNCE, pace=PAUSE
         )
 
     def changed(self, blocks: Mapping[int, AddressBlock]) -> None:
@@ -47,20 +47,24 @@ class ReachableContainers:
         """These are the routes of this host, except those to the bridge. Everything is compared again."""
         self._hidden = [route.network for route in routes if route.hides_part_of(self._whole)]
         self._used = {first: bits for first, bits in self._used.items() if bits}
-        self._outdated.update(self._used, (one - one % _BLOCK for one in self._table.addresses))
+        self._outdated.update(self._used, (address - address % _BLOCK for address in self._table.addresses))
         self.check.request()
 
     async def _update(self) -> None:
         if self._hidden is not None:
             blocks, self._outdated = self._outdated, set()
-            compared = {one for first in blocks for one in range(first, first + _BLOCK)}
+            compared = {number for first in blocks for number in range(first, first + _BLOCK)}
             wanted = set(self._reachable(compared, self._hidden))
             await self._table.change(wanted, compared - wanted)
 
     def _reachable(self, addresses: Iterable[int], hidden: Sequence[IPv4Network]) -> Iterator[int]:
         needed = set(map(parse_ip_address, self._needed()))
         for address in map(IPv4Address, filter(self._is_used, addresses)):
-            if address in self._whole and address not in needed and not any(address in one for one in hidden):
+            if (
+                address in self._whole
+                and address not in needed
+                and not any(address in subnet for subnet in hidden)
+            ):
                 yield int(address)
 
     def _is_used(self, address: int) -> bool:

@@ -20,7 +20,7 @@ from tulle.errors import UserError
 from tulle.host.checks import Check
 from tulle.host.containers.ports import Ports
 from tulle.host.firewall import marks
-from tulle.host.firewall.ingress import PublishedPorts
+from tulle.host.firewall.ingress import IngressTable
 from tulle.host.netlink.connections import forget_connections
 from tulle.host.netlink.requests import answers_of_server
 from tulle.host.probes.listeners import taken_ports
@@ -36,9 +36,9 @@ from tulle.resources.ingress import LABEL, Port, Service, Target, name_of, servi
 
 PAUSE = 0.05
 """Seconds in which further changes are awaited."""
-MOST_PORTS = 1024
+MAX_PORTS = 1024
 """More are not published: the kernel compares each new connection with all of them."""
-_TOO_MANY = f"only the first {MOST_PORTS} ports are published"
+_TOO_MANY = f"only the first {MAX_PORTS} ports are published"
 _CLOSED = "this host does not let others publish it (--published-ports)"
 _SHOWN = 5
 """Maximum number of problems in the status."""
@@ -53,7 +53,7 @@ class OpenPorts(msgspec.Struct, frozen=True):
     own: Collection[int]
 
     def has(self, port: int) -> bool:
-        return port not in self.own and any(port in one for one in self.allowed)
+        return port not in self.own and any(port in allowed for allowed in self.allowed)
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,13 +75,13 @@ class PortReport(msgspec.Struct, frozen=True):
     problem: str
 
 
-class Publishing:
+class IngressController:
     """See the module."""
 
     def __init__(
         self,
         runner: NodeRunner,
-        published: PublishedPorts,
+        published: IngressTable,
         open_ports: OpenPorts,
         networks: IsolatedNetworks,
         ports: Ports,
@@ -96,7 +96,7 @@ class Publishing:
         self._published = published
         self._open = open_ports
         self._shares_gateways = shares_gateways
-        self._check = Check("the list of published ports", self._look, settle=PAUSE)
+        self._check = Check("the list of published ports", self._look, debounce=PAUSE)
         self._able: dict[PeerName, bool] = {}
         """The hosts whose containers can answer clients of others, also while they have no daemon."""
         self._served: set[IPv4Address] = set()
@@ -123,15 +123,15 @@ class Publishing:
         self._check_free(wanted)
         self._node.settings.add(secrets.token_bytes(ID_SIZE), wanted)
         port = wanted.protocol, wanted.port
-        for one in self._ports():
-            if (one.protocol, one.port) == port and one != wanted:
-                self._node.settings.remove(one)
+        for published_port in self._ports():
+            if (published_port.protocol, published_port.port) == port and published_port != wanted:
+                self._node.settings.remove(published_port)
         await self._runner.saved()
         return "" if self._open.has(wanted.port) else _CLOSED
 
     async def withdraw(self, port: Port) -> None:
         """Publish a port no longer, on all hosts. Raises UserError and StorageError."""
-        found = [one for one in self._ports() if Port(one.protocol, one.port) == port]
+        found = [published for published in self._ports() if Port(published.protocol, published.port) == port]
         if not found:
             service = self.services().get(port)
             raise UserError(
@@ -141,8 +141,8 @@ class Publishing:
                 " create that without it",
                 404 if service is None else 409,
             )
-        for one in found:
-            self._node.settings.remove(one)
+        for published_port in found:
+            self._node.settings.remove(published_port)
         await self._runner.saved()
 
     def _check_reachable(self, name: str, domain: str) -> None:
@@ -174,10 +174,13 @@ class Publishing:
     def _isolated(self) -> dict[str, Network]:
         """The isolated networks, by their label in DNS."""
         networks = self._node.networks
-        return {zone_of(one.name): one for one in (networks.live.values() if networks is not None else ())}
+        return {
+            zone_of(network.name): network
+            for network in (networks.live.values() if networks is not None else ())
+        }
 
     def _zones(self) -> dict[str, bool]:
-        return {zone: one.internal for zone, one in self._isolated().items()}
+        return {zone: network.internal for zone, network in self._isolated().items()}
 
     def _takes_part(self, host: PeerName) -> bool:
         """Whether containers of a host can answer clients of this one. It may have no daemon for now."""
@@ -196,27 +199,31 @@ class Publishing:
         """All published ports, for the HTTP API."""
         return [
             PortReport(
-                port=str(one.port),
-                name=one.service.name,
-                containers=[f"{target.address}:{target.port}" for target in sorted(one.service.targets)],
-                problem=one.problem,
+                port=str(port_status.port),
+                name=port_status.service.name,
+                containers=[
+                    f"{target.address}:{target.port}" for target in sorted(port_status.service.targets)
+                ],
+                problem=port_status.problem,
             )
-            for one in self.status
+            for port_status in self.status
         ]
 
     def problems(self) -> list[str]:
         """Hosts that cannot take part, ports that should lead to containers here and do not, and those that
         several names want."""
         faults = [
-            f"port {one.port} leads to {one.service.name} on other hosts, but not here: {one.problem}"
-            for one in self.status
-            if one.problem and one.service.targets and self._open.has(one.port.number)
+            f"port {port_status.port} leads to {port_status.service.name} on other hosts, but not here:"
+            f" {port_status.problem}"
+            for port_status in self.status
+            if port_status.problem and port_status.service.targets and self._open.has(port_status.port.number)
         ]
         faults += [
-            f"port {one.port} of all hosts leads to {one.service.name}, but {some_of(one.service.others)}"
+            f"port {port_status.port} of all hosts leads to {port_status.service.name}, but"
+            f" {some_of(port_status.service.others)}"
             " published it, too; choose another port there"
-            for one in self.status
-            if one.service.others
+            for port_status in self.status
+            if port_status.service.others
         ]
         faults[:0] = self._hosts_left_out() if self.status else []
         more = [f"{len(faults) - _SHOWN} more published ports have problems; `tulle publish` lists all"]
@@ -225,7 +232,7 @@ class Publishing:
     def _hosts_left_out(self) -> list[str]:
         mesh, versions = self._node.mesh, self._node.versions
         others = sorted(mesh.routes.unicast_all.keys() - {mesh.self_name})
-        unable = [mesh.label(one) for one in others if versions and not versions.shares_gateways(one)]
+        unable = [mesh.label(peer) for peer in others if versions and not versions.shares_gateways(peer)]
         if not unable:
             return []
         hosts = some_of(unable)
@@ -252,7 +259,7 @@ class Publishing:
         status: list[PortStatus] = []
         wanted: dict[Port, frozenset[Target]] = {}
         for port, service in sorted(found.items()):
-            problem = self._problem(port, service, taken) or (_TOO_MANY if len(wanted) == MOST_PORTS else "")
+            problem = self._problem(port, service, taken) or (_TOO_MANY if len(wanted) == MAX_PORTS else "")
             status.append(PortStatus(port, service, problem))
             if not problem:
                 wanted[port] = service.targets
@@ -263,9 +270,11 @@ class Publishing:
             try:
                 await published.publish(wanted, neighbours)
             except (OSError, UserError) as error:
-                self.status = [replace(one, problem=one.problem or str(error)) for one in status]
+                self.status = [
+                    replace(port_status, problem=port_status.problem or str(error)) for port_status in status
+                ]
                 raise
-            self._served.update(one.address for targets in wanted.values() for one in targets)
+            self._served.update(target.address for targets in wanted.values() for target in targets)
         await self._forget_ended()
 
     def _waits(self) -> bool:
@@ -276,7 +285,7 @@ class Publishing:
         """Let clients of containers that have ended reach others. Those that are only unhealthy continue with
         their connections."""
         names = self._node.names
-        ended = {one for one in self._served if names is None or not names.directory.at(int(one))}
+        ended = {address for address in self._served if names is None or not names.directory.at(int(address))}
         self._served -= ended
         if ended:
             both: list[IPv4Address | IPv6Address] = [*ended, *map(with_prefix, ended)]
@@ -285,17 +294,23 @@ class Publishing:
     async def _answer_from_udp_ports(self, found: Mapping[Port, Service]) -> None:
         """Many UDP servers let the kernel choose the source of an answer: see ``answers_of_server``. Their
         clients also come through other hosts if the port is not open here."""
-        targets = {one for port in found if port.protocol == "udp" for one in found[port].targets}
-        here = {ip: one for one in self._interfaces.endpoints for ip in one.ips} if targets else {}
-        there = ((here[one.address], one.port) for one in targets if one.address in here)
-        servers = {(one.index, one.container.reference, port): one for one, port in there}
+        targets = {target for port in found if port.protocol == "udp" for target in found[port].targets}
+        here = (
+            {ip: endpoint for endpoint in self._interfaces.endpoints for ip in endpoint.ips}
+            if targets
+            else {}
+        )
+        there = ((here[target.address], target.port) for target in targets if target.address in here)
+        servers = {(endpoint.index, endpoint.container.reference, port): endpoint for endpoint, port in there}
         for server in servers.keys() - self._answering:
             await self._interfaces.send_inside(servers[server], *answers_of_server(server[-1]))
         self._answering = set(servers)
 
     def _neighbours(self, ports: Mapping[Port, frozenset[Target]]) -> dict[IPv4Address, str]:
         """The MAC addresses of the containers on isolated networks, which answer only their own network."""
-        targets = {(one.address, one.zone) for targets in ports.values() for one in targets if one.zone}
+        targets = {
+            (target.address, target.zone) for targets in ports.values() for target in targets if target.zone
+        }
         networks = self._isolated() if targets else {}
         return {
             address: self._networks.mac(networks[zone], address)
@@ -318,8 +333,8 @@ class Publishing:
         """Those of these ports that programs of this host have, or may have, with the problem. Blocking."""
         found: dict[Port, str] = {}
         inodes: dict[Port, int] = {}
-        for protocol in {one.protocol for one in ports}:
-            these = [one for one in ports if one.protocol == protocol]
+        for protocol in {port.protocol for port in ports}:
+            these = [port for port in ports if port.protocol == protocol]
             try:
                 sockets = taken_ports(protocol == "udp")
             except OSError as error:
@@ -329,7 +344,7 @@ class Publishing:
                     these, f"the kernel lacks {protocol}_diag to tell whether a program has it"
                 )
             else:
-                inodes |= {one: sockets[one.number] for one in these if one.number in sockets}
+                inodes |= {port: sockets[port.number] for port in these if port.number in sockets}
         if self._programs.keys() != set(inodes.values()):  # the search takes long
             self._programs = programs_with(inodes.values())
         for port, inode in inodes.items():

@@ -17,14 +17,14 @@ from tulle.resources.policy import NOBODY
 
 
 class PathView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The path to a peer. ``carrier``: "" if no frames pass directly. ``via``: the host that relays them.
+    """The path to a peer. ``transport``: "" if no frames pass directly. ``via``: the host that relays them.
 
     ``rtt`` is in milliseconds, ``loss`` a share from 0 to 1. ``reason``: why it is not better. ``traffic``:
     bytes per second in both directions.
     """
 
     peer: str
-    carrier: str = ""
+    transport: str = msgspec.field(default="", name="carrier")
     encrypted: bool = False
     rtt: float | None = None
     loss: float | None = None
@@ -65,25 +65,30 @@ def host_view(report: Report) -> HostView:
 
 def with_traffic(view: HostView, traffic: HostTraffic) -> HostView:
     """The same with the present traffic."""
-    rates = {one.name: one.total_bytes for one in traffic.peers}
-    paths = [msgspec.structs.replace(one, traffic=rates.get(one.peer, 0)) for one in view.paths]
+    rates = {peer.name: peer.total_bytes for peer in traffic.peers}
+    paths = [msgspec.structs.replace(path, traffic=rates.get(path.peer, 0)) for path in view.paths]
     return msgspec.structs.replace(view, paths=paths)
 
 
 def _paths(report: Report) -> list[PathView]:
     router = report.router
     linked = [
-        _path(one.peer, one.attrs if one.state == "established" else ConnectionAttrs(reason=one.attrs.reason))
-        for one in router.connections
-        if one.peer and one.state in ("established", "pending")
+        _path(
+            connection.peer,
+            connection.attrs
+            if connection.state == "established"
+            else ConnectionAttrs(reason=connection.attrs.reason),
+        )
+        for connection in router.connections
+        if connection.peer and connection.state in ("established", "pending")
     ]
-    reached = {one.peer for one in linked if one.carrier}
+    reached = {path_view.peer for path_view in linked if path_view.transport}
     others = [
-        _path(one.peer, one.attrs)
-        if one.state == "direct"
-        else PathView(peer=one.peer, via=one.via, reason=one.reason)
-        for one in router.shortcuts
-        if one.peer not in reached
+        _path(direct_path.peer, direct_path.attrs)
+        if direct_path.state == "direct"
+        else PathView(peer=direct_path.peer, via=direct_path.via, reason=direct_path.reason)
+        for direct_path in router.direct_paths
+        if direct_path.peer not in reached
     ]
     return [*linked, *others]
 
@@ -91,7 +96,7 @@ def _paths(report: Report) -> list[PathView]:
 def _path(peer: str, attrs: ConnectionAttrs) -> PathView:
     return PathView(
         peer=peer,
-        carrier=attrs.name,
+        transport=attrs.name,
         encrypted=attrs.encrypted,
         rtt=attrs.rtt,
         loss=attrs.loss,

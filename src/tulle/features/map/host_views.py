@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from tulle.core.node.questions import Questions
+from tulle.core.node.rpc import Rpc
 from tulle.core.node.runner import NodeRunner
 from tulle.errors import UserError
 from tulle.features.map.host_view import HostView, host_view, with_traffic
@@ -35,12 +35,12 @@ class HostViews:
     def __init__(
         self,
         runner: NodeRunner,
-        questions: Questions,
+        rpc: Rpc,
         report: Callable[[], Awaitable[Report]],
         traffic: TrafficMeter,
     ) -> None:
         self._runner = runner
-        self._questions = questions
+        self._rpc = rpc
         self._report = report
         self._traffic = traffic
         self._views: dict[PeerName, HostView | str] = {}
@@ -48,7 +48,7 @@ class HostViews:
         self._asking = False
         self._answer: object = None
         self._answer_until = 0.0
-        questions.answer(SUBJECT, self._tell)
+        rpc.serve(SUBJECT, self._tell)
 
     def latest(self) -> Mapping[str, HostView | str]:
         """What each host that can be reached has told, or why it has not. Returns at once."""
@@ -76,7 +76,7 @@ class HostViews:
     async def _ask(self, peer: PeerName) -> None:
         view: HostView | str
         try:
-            view = await self._questions.ask_for(peer, SUBJECT, None, HostView)
+            view = await self._rpc.call_for(peer, SUBJECT, None, HostView)
         except UserError as error:
             view = str(error)
         if self._asking and view != self._views.get(peer):

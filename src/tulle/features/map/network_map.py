@@ -53,12 +53,16 @@ Numbers = dict[str, int]
 def hosts(report: Report, views: Views, numbers: Numbers) -> list[MapHost]:
     """All hosts that are known, also those that cannot be reached. New ones get a number."""
     router = report.router
-    called = nicknames(report) | {one.name: one.nick_name for one in report.members if one.nick_name}
+    called = nicknames(report) | {
+        member.name: member.nick_name for member in report.members if member.nick_name
+    }
     versions = {peer.name: peer.tulle_version for peer in router.peers}
     reached = {route.dest for route in router.unicast_routes}
-    unreachable = {one.name: one for one in router.unreachable}
+    unreachable = {unreachable_report.name: unreachable_report for unreachable_report in router.unreachable}
     addresses = {link.name: _host_of(link.address) for peer in router.peers for link in peer.connections}
-    addresses |= {one.peer: _host_of(one.address) for one in router.connections if one.peer}
+    addresses |= {
+        connection.peer: _host_of(connection.address) for connection in router.connections if connection.peer
+    }
 
     def describe(name: str) -> MapHost:
         away, view = unreachable.get(name), views.get(name)
@@ -76,7 +80,7 @@ def hosts(report: Report, views: Views, numbers: Numbers) -> list[MapHost]:
             unknown=view if isinstance(view, str) else "",
         )
 
-    members = {one.name for one in report.members if one.state in ("member", "outdated")}
+    members = {member.name for member in report.members if member.state in ("member", "outdated")}
     known = {router.name, *versions, *addresses, *members, *(share.peer for share in shares(report))}
     return list(map(describe, sorted(known)))
 
@@ -90,7 +94,11 @@ def unhealthy(report: Report) -> list[str]:
     """The addresses of containers whose health check has not passed. All hosts tell that by DNS names."""
     entries = report.dns.entries if report.dns is not None else ()
     return sorted(
-        {one.address for one in entries if not one.tombstone and one.hostname.startswith(f"{UNHEALTHY}.")}
+        {
+            entry.address
+            for entry in entries
+            if not entry.tombstone and entry.hostname.startswith(f"{UNHEALTHY}.")
+        }
     )
 
 
@@ -99,7 +107,12 @@ def networks(report: Report, isolated: Sequence[NetworkReport]) -> list[MapNetwo
     shared = MapNetwork(name="", subnet="" if report.ipam is None else report.ipam.range)
     return [
         shared,
-        *(MapNetwork(name=one.name, subnet=one.subnet, internal=one.internal) for one in isolated),
+        *(
+            MapNetwork(
+                name=network_report.name, subnet=network_report.subnet, internal=network_report.internal
+            )
+            for network_report in isolated
+        ),
     ]
 
 
@@ -107,23 +120,30 @@ def told(view: HostView, numbers: Numbers) -> dict[str, Any]:
     """What a host has told of itself, in a short form."""
     return {
         "problems": view.problems,
-        "paths": [_path(one, numbers[one.peer]) for one in view.paths if one.peer in numbers],
+        "paths": [_path(path, numbers[path.peer]) for path in view.paths if path.peer in numbers],
         "containers": list(map(_container, view.containers)),
     }
 
 
-def _path(one: PathView, number: int) -> list[Any]:
-    """``[number, carrier, encrypted, rtt, loss, reason, via, traffic]``, the last three only if necessary."""
-    row = [number, one.carrier, int(one.encrypted), _rounded(one.rtt), _rounded(one.loss)]
-    if one.reason or one.via or one.traffic:
-        row += [one.reason, one.via, int(_rounded(one.traffic) or 0)]
+def _path(path_view: PathView, number: int) -> list[Any]:
+    """``[number, transport, encrypted, rtt, loss, reason, via, traffic]``, the last three only if
+    necessary."""
+    row = [
+        number,
+        path_view.transport,
+        int(path_view.encrypted),
+        _rounded(path_view.rtt),
+        _rounded(path_view.loss),
+    ]
+    if path_view.reason or path_view.via or path_view.traffic:
+        row += [path_view.reason, path_view.via, int(_rounded(path_view.traffic) or 0)]
     return row
 
 
 def heard(report: Report, hosts: Collection[str], numbers: Numbers) -> dict[str, dict[str, Any]]:
     """The same for hosts that have told nothing, from gossip: connections, and containers with names.
 
-    The carrier is None, as it is unknown, and "" if no frames pass.
+    The transport is None, as it is unknown, and "" if no frames pass.
     """
     found: dict[str, dict[str, Any]] = {
         host: {"problems": [], "paths": [], "containers": []} for host in hosts
@@ -144,17 +164,22 @@ def heard(report: Report, hosts: Collection[str], numbers: Numbers) -> dict[str,
     for (host, container), (names, addresses) in named.items():
         if container not in (EXPOSED_HOST, EXTERNAL) and not container.startswith(CLIENT):
             short = [short_name(name, domain) for name in sorted(names, key=own_first)]
-            one = ContainerView(id=container, names=short, addresses=list(addresses))
-            found[host]["containers"].append(_container(one))
+            container_view = ContainerView(id=container, names=short, addresses=list(addresses))
+            found[host]["containers"].append(_container(container_view))
     return found
 
 
-def _container(one: ContainerView) -> list[Any]:
+def _container(container_view: ContainerView) -> list[Any]:
     """``[name, addresses, image, other names, rules, refused packets]``."""
-    shown = container_name(one.id, one.name, one.names)
-    others = " ".join(name for name in one.names if name != shown)
-    rules = [one.rules, int(_rounded(one.refused) or 0)] if one.rules else []
-    return [shown, one.addresses, *([one.image, others] if one.image or others or rules else []), *rules]
+    shown = container_name(container_view.id, container_view.name, container_view.names)
+    others = " ".join(name for name in container_view.names if name != shown)
+    rules = [container_view.rules, int(_rounded(container_view.refused) or 0)] if container_view.rules else []
+    return [
+        shown,
+        container_view.addresses,
+        *([container_view.image, others] if container_view.image or others or rules else []),
+        *rules,
+    ]
 
 
 def _rounded(value: float | None) -> float | None:

@@ -116,7 +116,9 @@ class OpenHosts:
         for peer in chosen:
             members.admit(peer, self.keys[peer])
         found = map(self._address_of, chosen)
-        return any(await asyncio.gather(*(self._knows_us(one, members) for one in found if one is not None)))
+        return any(
+            await asyncio.gather(*(self._knows_us(host, members) for host in found if host is not None))
+        )
 
     async def _knows_us(self, address: Address, members: MembersChannel) -> bool:
         features: Mapping[str, str] = {"Name": format_name(self._me.name)}

@@ -44,12 +44,16 @@ class Readdressing:
         self._by_engine = by_engine
         self._stored = stored
 
-    async def settle(self) -> list[str]:
+    async def reconcile(self) -> list[str]:
         """Wait until each address in use here is ours or replaced. Returns a line for each replaced one."""
         began = time.monotonic()
         lines: list[str] = []
         tried: set[IPv4Address] = set()
-        while conflicts := [one for one in self._addresses.reclaim() if one.address not in tried]:
+        while conflicts := [
+            conflict_status
+            for conflict_status in self._addresses.reclaim()
+            if conflict_status.address not in tried
+        ]:
             for conflict in conflicts:
                 if conflict.denied or time.monotonic() - began > PATIENCE:
                     tried.add(conflict.address)
@@ -93,8 +97,8 @@ class Readdressing:
         networks, held = self._containers.networks.addresses, self._addresses.held_by(holder)
         for network, there in networks.by_network(held):
             behind = networks.held_for(network, held) if network.isolated else there
-            if address in (one.ip for one in behind):
-                shown = next((one for one in there if one.ip == address), there[0])
+            if address in (interface.ip for interface in behind):
+                shown = next((interface for interface in there if interface.ip == address), there[0])
                 for endpoint in self._containers.endpoints.on(network):
                     if shown in endpoint.addresses:
                         return endpoint, shown

@@ -9,7 +9,7 @@ import asyncio
 import logging
 from collections.abc import Iterable, Sequence
 
-from tulle.features.policy.enforcer import AccessRules
+from tulle.features.policy.enforcer import PolicyEnforcer
 from tulle.features.policy.store import NOTHING
 from tulle.resources.policy import LABEL
 from tulle.runtimes.docker.client import DockerClient, EndpointSettings, EngineRefused, Event, Summary
@@ -26,7 +26,7 @@ PARALLEL = 8
 class AllowLabel:
     """A service that listens to Docker's events."""
 
-    def __init__(self, engine: DockerClient, rules: AccessRules) -> None:
+    def __init__(self, engine: DockerClient, rules: PolicyEnforcer) -> None:
         self._engine = engine
         self._rules = rules
         self._limit = asyncio.Semaphore(PARALLEL)
@@ -49,11 +49,11 @@ class AllowLabel:
     def on_resync(self, containers: Sequence[Summary]) -> None:
         """All containers may have changed."""
         stored = {ident for ident, given in self._rules.stored.all().items() if given.in_docker}
-        for one in containers:
-            if LABEL in (one.labels or {}):
-                self._consider(one.id, has_label=True)
-            elif one.id not in stored:
-                self._rules.named_by_docker(one.id, _ports(one.networks.values()), None, False)
+        for summary in containers:
+            if LABEL in (summary.labels or {}):
+                self._consider(summary.id, has_label=True)
+            elif summary.id not in stored:
+                self._rules.named_by_docker(summary.id, _ports(summary.networks.values()), None, False)
         for ident in stored:
             self._consider(ident, has_label=False)
 
@@ -98,4 +98,4 @@ class AllowLabel:
 
 
 def _ports(places: Iterable[EndpointSettings]) -> list[str]:
-    return [port_of(one.endpoint) for one in places if one.endpoint]
+    return [port_of(endpoint_settings.endpoint) for endpoint_settings in places if endpoint_settings.endpoint]

@@ -17,28 +17,28 @@ from tulle.core.node.runner import NodeRunner
 from tulle.core.requests import AttachRequest
 from tulle.errors import UserError
 from tulle.features.policy.senders import Senders
-from tulle.features.policy.store import NOTHING, Given, StoredRules
+from tulle.features.policy.store import NOTHING, PolicyStore, StoredPolicy
 from tulle.host.checks import Check
 from tulle.host.maps.anti_spoofing import RuleState
 from tulle.host.userspace.path import DataPath
 from tulle.host.vxlan.device import KernelPath
 from tulle.networks.container_reference import is_engine_id
 from tulle.networks.endpoints import Change, Container, Endpoint, Endpoints, id_in
-from tulle.resources.policy import LABEL, MOST_PERMITS, Permit, Rules, format_rules, parse_rules, permits
+from tulle.resources.policy import LABEL, MAX_PERMITS, Permit, Rules, format_rules, parse_rules, permits
 
 CHECK = 0.5
 """Seconds between two looks at what has no event, while containers have rules."""
 RETRY = 30.0
 """Seconds until rules are written again that the kernel has refused."""
-MOST_KEPT = 1000
+MAX_KEPT = 1000
 """Rules of containers that do not run, and whose removal no engine tells."""
 
 
-class AccessRules:
+class PolicyEnforcer:
     """See the module. ``path`` returns the current data path."""
 
     def __init__(
-        self, runner: NodeRunner, endpoints: Endpoints, path: Callable[[], DataPath], stored: StoredRules
+        self, runner: NodeRunner, endpoints: Endpoints, path: Callable[[], DataPath], stored: PolicyStore
     ) -> None:
         self._runner = runner
         self._endpoints = endpoints
@@ -62,7 +62,7 @@ class AccessRules:
         """The ports whose rules have each name."""
         self._again: dict[str, float] = {}
         """When to look again at ports that are not as they should be."""
-        self.check = Check("the list of rules", self._look, settle=CHECK)
+        self.check = Check("the list of rules", self._look, debounce=CHECK)
         self.faults: dict[str, str] = {}
         """What is wrong with the rules at each port, and what to do."""
 
@@ -118,7 +118,7 @@ class AccessRules:
     def _set_or_restore(self, ident: str, text: str, request: AttachRequest) -> Iterator[None]:
         field, before = "label" if request.engine.routed else "command", self.stored.get(ident)
         beside = self._endpoints.beside(Container("", request.namespace, ""))
-        of_docker = [one.port for one in beside if one.engine.moves_interface]
+        of_docker = [endpoint.port for endpoint in beside if endpoint.engine.moves_interface]
         self._owners.update(dict.fromkeys(of_docker, ident))
 
         def put(value: str | None) -> None:
@@ -150,9 +150,9 @@ class AccessRules:
         ident = in_docker or self.owner(endpoint)
         if not ident:
             raise UserError("Docker has not told yet which container that is; try it again", 503)
-        ports = tuple(one.port for one in there if one.engine.moves_interface)
+        ports = tuple(endpoint.port for endpoint in there if endpoint.engine.moves_interface)
         self._owners.update(dict.fromkeys(ports, ident))
-        self._seen.update(one.port for one in there)
+        self._seen.update(endpoint.port for endpoint in there)
         text = None if rules is None else format_rules(rules)
         given = structs.replace(self.stored.get(ident), command=text, in_docker=bool(in_docker), ports=ports)
         self._set(ident, given, there)
@@ -161,10 +161,10 @@ class AccessRules:
         """Docker has described a container: the ports of its endpoints, and its label."""
         self.unread.discard(ident)
         there = list(filter(None, map(self._endpoints.at, ports)))
-        ours = tuple(one.port for one in there)
+        ours = tuple(endpoint.port for endpoint in there)
         self._owners.update(dict.fromkeys(ours, ident))
         command = self.stored.get(ident).command
-        given = Given(label=label, command=command, of_image=of_image, in_docker=True, ports=ours)
+        given = StoredPolicy(label=label, command=command, of_image=of_image, in_docker=True, ports=ours)
         self._set(ident, given, [*there, *self._endpoints.of(ident)])
 
     def forget(self, ident: str) -> None:
@@ -173,7 +173,7 @@ class AccessRules:
         self.without_effect.pop(ident, None)
         self._set(ident, NOTHING, ())
 
-    def _set(self, ident: str, given: Given, endpoints: Iterable[Endpoint]) -> None:
+    def _set(self, ident: str, given: StoredPolicy, endpoints: Iterable[Endpoint]) -> None:
         before = self.stored.get(ident)
         self.stored.put(ident, given)
         for endpoint in endpoints:
@@ -232,8 +232,12 @@ class AccessRules:
         if given.command is None or not is_engine_id(ident):
             self.forget(ident)
             return
-        kept = [one for one, its in self.stored.all().items() if not its.in_docker and one not in running]
-        for oldest in kept[:-MOST_KEPT]:
+        kept = [
+            container_id
+            for container_id, its in self.stored.all().items()
+            if not its.in_docker and container_id not in running
+        ]
+        for oldest in kept[:-MAX_KEPT]:
             self.forget(oldest)
 
     def forget_ended(self, expected: Set[str]) -> None:
@@ -260,7 +264,7 @@ class AccessRules:
             else:
                 self.names_changed()
                 self._apply_at(port for port, due in self._again.items() if due <= time.monotonic())
-                self.senders.settle(path.rules)
+                self.senders.reconcile(path.rules)
         return CHECK if self._ruled else None
 
     # -- the kernel ------------------------------------------------------------------------------------------
@@ -323,7 +327,7 @@ class AccessRules:
             self._by_name[name].add(port)
 
     def _names_in(self, rules: Rules) -> set[str]:
-        return {self.senders.short(one.name) for one in rules if one.name}
+        return {self.senders.short(rule.name) for rule in rules if rule.name}
 
     def _enforce(self, path: KernelPath, endpoint: Endpoint, rules: Rules | None, only_add: bool) -> None:
         """``only_add``: a new daemon lets in who was let in, until it has heard the names of other hosts."""
@@ -335,7 +339,7 @@ class AccessRules:
         self.senders.follow(path.rules)
         wanted, left_out = permits(rules, endpoint, partial(self.senders.addresses, endpoint.network))
         if left_out:
-            too_many = f"more than {MOST_PERMITS} pairs of a sender and a port; name fewer ports, or none"
+            too_many = f"more than {MAX_PERMITS} pairs of a sender and a port; name fewer ports, or none"
             self.faults[endpoint.port] = f"lack {format_rules(left_out[:3])}, which would make {too_many}"
         elif self._runner.node.names is None and self._names_in(rules):
             self.faults[endpoint.port] = "have names, but this host runs with --no-dns; name addresses"

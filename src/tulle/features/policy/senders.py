@@ -4,7 +4,7 @@ import time
 from ipaddress import IPv4Address
 from itertools import islice
 
-from tulle.host.maps.policy import RuleMaps
+from tulle.host.maps.policy import PolicyMaps
 from tulle.mesh.peername import bridge_mac
 from tulle.names.hostname import is_hostname, wire_form
 from tulle.names.short_names import short_name
@@ -14,7 +14,7 @@ from tulle.networks.network import Network
 from tulle.networks.zones import zone_of
 from tulle.node.node import Node
 
-SETTLE = 1.0
+DEBOUNCE = 1.0
 """Seconds after the last new name of an address until all count as known: they arrive one by one."""
 _AT_ONCE = 5000
 """Addresses that are written to the kernel in one step."""
@@ -25,7 +25,7 @@ class Senders:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._unsettled: dict[int, float] = {}
+        self._unreconciled: dict[int, float] = {}
         """When the names of each address have changed, the latest last."""
 
     @property
@@ -44,7 +44,7 @@ class Senders:
             return set()
         zones = ("", f".{zone_of(network.name)}") if network.isolated else ("",)
         forms = [f"{ill}{short}{zone}.{names.domain}" for ill in ("", f"{UNHEALTHY}.") for zone in zones]
-        keys = [key for one in filter(is_hostname, forms) for key in names.directory.named(wire_form(one))]
+        keys = [key for form in filter(is_hostname, forms) for key in names.directory.named(wire_form(form))]
         if networks is None or not network.isolated:
             return {key.address for key in keys}
         strangers = networks.strangers(network)
@@ -55,44 +55,48 @@ class Senders:
         names = self._node.names
         keys = names.directory.at(int(address)) if names is not None else []
         found = {short_name(self.short(key.hostname), "", network.name) for key in keys}
-        right = (one for one in found if one[:1] != "_" and int(address) in self.addresses(network, one))
-        return min(right, key=lambda one: (len(one), one), default="")
+        right = (
+            dns_name
+            for dns_name in found
+            if dns_name[:1] != "_" and int(address) in self.addresses(network, dns_name)
+        )
+        return min(right, key=lambda dns_name: (len(dns_name), dns_name), default="")
 
-    def follow(self, maps: RuleMaps) -> None:
+    def follow(self, maps: PolicyMaps) -> None:
         """Notice changes of names from now on."""
         names = self._node.names
         if names is not None and names.directory.changes is None:
             names.directory.changes = set()
             there = [*maps.named, *names.directory.named_addresses()]
-            self._unsettled = dict.fromkeys(there, time.monotonic())
+            self._unreconciled = dict.fromkeys(there, time.monotonic())
 
-    def changed_names(self, maps: RuleMaps) -> set[str]:
+    def changed_names(self, maps: PolicyMaps) -> set[str]:
         """The names whose addresses may have changed since the last call, in all forms that rules have."""
         changes = self._node.names.directory.changes if self._node.names is not None else None
         found: set[str] = set()
         while changes:
             key = changes.pop()
-            self._unsettled.pop(key.address, None)
-            self._unsettled[key.address] = time.monotonic()
+            self._unreconciled.pop(key.address, None)
+            self._unreconciled[key.address] = time.monotonic()
             short = self.short(key.hostname)
             found.update((short, short.rpartition(".")[0]))
             maps.set_named(key.address, False)
         return found
 
-    def settle(self, maps: RuleMaps) -> None:
+    def reconcile(self, maps: PolicyMaps) -> None:
         """Tell the kernel which senders are known by now, and which are hosts. Raises OSError."""
         maps.set_hosts({mac_bytes(bridge_mac(peer)) for peer in self._node.mesh.peers()})
-        names, limit = self._node.names, time.monotonic() - SETTLE
-        for address, since in list(islice(self._unsettled.items(), _AT_ONCE)):
+        names, limit = self._node.names, time.monotonic() - DEBOUNCE
+        for address, since in list(islice(self._unreconciled.items(), _AT_ONCE)):
             if names is None or names.is_learning or since > limit:
                 return
-            del self._unsettled[address]
+            del self._unreconciled[address]
             maps.set_named(address, bool(names.directory.at(address)))
 
-    def stop(self, maps: RuleMaps) -> None:
+    def stop(self, maps: PolicyMaps) -> None:
         """No container here has rules any more."""
         if self._node.names is not None:
             self._node.names.directory.changes = None
-        self._unsettled.clear()
+        self._unreconciled.clear()
         for address in list(maps.named):
             maps.set_named(address, False)

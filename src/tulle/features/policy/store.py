@@ -13,7 +13,7 @@ log = logging.getLogger(__name__)
 _KIND = "rules"
 
 
-class Given(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class StoredPolicy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The rules of one container, as texts.
 
     ``label`` comes from its engine. ``command`` was set by a user afterwards, and replaces the label.
@@ -33,15 +33,15 @@ class Given(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.label if self.command is None else self.command
 
 
-NOTHING = Given()
+NOTHING = StoredPolicy()
 
 
-class StoredRules:
+class PolicyStore:
     """The rules by the id of their container. ``keep`` saves a record soon."""
 
     def __init__(self, records: Iterable[Record], keep: Callable[[Save], None]) -> None:
         self._keep = keep
-        self._known: dict[str, Given] = {}
+        self._known: dict[str, StoredPolicy] = {}
         self.owners: dict[str, str] = {}
         """The container at each of the ``Given.ports``."""
         self.in_docker: set[str] = set()
@@ -49,19 +49,19 @@ class StoredRules:
         for kind, key, value in records:
             if kind == _KIND:
                 try:
-                    self._remember(key, msgspec.json.decode(value, type=Given))
+                    self._remember(key, msgspec.json.decode(value, type=StoredPolicy))
                 except msgspec.MsgspecError as error:
                     log.warning("the stored rules of %s cannot be read: %s", key, error)
 
-    def get(self, ident: str) -> Given:
+    def get(self, ident: str) -> StoredPolicy:
         """The rules of a container; NOTHING if there are none."""
         return self._known.get(ident, NOTHING)
 
-    def all(self) -> dict[str, Given]:
+    def all(self) -> dict[str, StoredPolicy]:
         """All records, the latest last."""
         return dict(self._known)
 
-    def put(self, ident: str, given: Given) -> None:
+    def put(self, ident: str, given: StoredPolicy) -> None:
         """Replace the rules of a container."""
         if given.text is None and not given.of_image:
             given = NOTHING
@@ -69,7 +69,7 @@ class StoredRules:
             self._remember(ident, given)
             self._keep(Save(_KIND, ident, None if given == NOTHING else msgspec.json.encode(given)))
 
-    def _remember(self, ident: str, given: Given) -> None:
+    def _remember(self, ident: str, given: StoredPolicy) -> None:
         for port in self._known.pop(ident, NOTHING).ports:
             self.owners.pop(port, None)
         if given != NOTHING:

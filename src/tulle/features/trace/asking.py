@@ -2,7 +2,7 @@
 
 from typing import TypeVar
 
-from tulle.core.node.questions import Questions
+from tulle.core.node.rpc import Rpc
 from tulle.errors import UserError
 from tulle.mesh.peername import parse_name
 
@@ -15,12 +15,12 @@ SOON = 1.5
 class Asking:
     """Hosts are named by their peer names, as text."""
 
-    def __init__(self, questions: Questions) -> None:
-        self._questions = questions
+    def __init__(self, rpc: Rpc) -> None:
+        self._rpc = rpc
 
     async def ask(self, peer: str, subject: str, body: object, kind: type[T], seconds: float = SOON) -> T:
         """The answer of a host. Raises UserError if there is none, with the reason."""
-        return await self._questions.ask_for(parse_name(peer), f"trace-{subject}", body, kind, seconds)
+        return await self._rpc.call_for(parse_name(peer), f"trace-{subject}", body, kind, seconds)
 
     async def attempt(
         self, peer: str, subject: str, body: object, kind: type[T], seconds: float = SOON

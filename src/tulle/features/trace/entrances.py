@@ -10,9 +10,9 @@ from ipaddress import IPv4Address, IPv4Network
 import msgspec
 
 from tulle.core.kernel import Kernel
-from tulle.core.node.questions import Questions
+from tulle.core.node.rpc import Rpc
 from tulle.errors import UserError
-from tulle.features.ingress.controller import Publishing
+from tulle.features.ingress.controller import IngressController
 from tulle.features.trace.probes import Probe, Probes
 from tulle.host.containers.bridge import DEFAULT_RESOLVER, RESOLVER_6
 from tulle.host.maps.egress import Destination
@@ -34,17 +34,24 @@ class Entrances:
     """Implements the subjects ``trace-entrance``, ``trace-reach`` and ``trace-exit`` of questions."""
 
     def __init__(
-        self, questions: Questions, node: Node, kernel: Kernel, publishing: Publishing, probes: Probes
+        self, rpc: Rpc, node: Node, kernel: Kernel, publishing: IngressController, probes: Probes
     ) -> None:
         self._node, self._kernel, self._publishing, self._probes = node, kernel, publishing, probes
-        questions.answer("trace-entrance", self.entrance)
-        questions.answer("trace-reach", probes.limited(self.reach))
-        questions.answer("trace-exit", probes.limited(self.exit))
+        rpc.serve("trace-entrance", self.entrance)
+        rpc.serve("trace-reach", probes.limited(self.reach))
+        rpc.serve("trace-exit", probes.limited(self.exit))
 
     async def entrance(self, body: object) -> Entrance:
         """A published port here, for a client with this address."""
         client, protocol, number = msgspec.convert(body, tuple[str, str, int])
-        found = next((one for one in self._publishing.status if one.port == Port(protocol, number)), None)
+        found = next(
+            (
+                port_status
+                for port_status in self._publishing.status
+                if port_status.port == Port(protocol, number)
+            ),
+            None,
+        )
         if found is None or found.problem:
             return Entrance(problem=found.problem if found is not None else "this host does not know it")
         return Entrance(

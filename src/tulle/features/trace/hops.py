@@ -7,7 +7,7 @@ from itertools import takewhile
 
 import msgspec
 
-from tulle.core.node.questions import Questions
+from tulle.core.node.rpc import Rpc
 from tulle.errors import UserError
 from tulle.host.firewall.drops import find_drops
 from tulle.host.probes import packets
@@ -30,29 +30,33 @@ class Hops:
     """Answers the subjects ``trace-hop`` and ``trace-host``, whose body is the name of the other host, and
     ``trace-drops``."""
 
-    def __init__(self, questions: Questions, mesh: Mesh, report: Callable[[], Awaitable[Report]]) -> None:
+    def __init__(self, rpc: Rpc, mesh: Mesh, report: Callable[[], Awaitable[Report]]) -> None:
         self._mesh = mesh
         self._report = report
-        questions.answer("trace-hop", self.hop)
-        questions.answer("trace-host", self.host)
-        questions.answer("trace-drops", self.drops)
+        rpc.serve("trace-hop", self.hop)
+        rpc.serve("trace-host", self.host)
+        rpc.serve("trace-drops", self.drops)
 
     async def hop(self, body: object) -> Hop:
         """The next hop on the way to this host."""
         peer, report = _peer(body), await self._report()
         router, names = report.router, nicknames(report)
         here, there = router.nick_name, names.get(peer) or peer
-        links = {one.peer: one for one in router.connections if one.peer}
+        links = {connection.peer: connection for connection in router.connections if connection.peer}
         link = links.get(peer)
         if link is not None and link.state == "established":
             return _direct(here, there, link.attrs)
-        shortcut = next((one for one in router.shortcuts if one.peer == peer), None)
-        if shortcut is not None and shortcut.state == "direct":
-            return _direct(here, there, shortcut.attrs)
-        reason = shortcut.reason if shortcut is not None else ""
+        direct_path = next(
+            (direct_path for direct_path in router.direct_paths if direct_path.peer == peer), None
+        )
+        if direct_path is not None and direct_path.state == "direct":
+            return _direct(here, there, direct_path.attrs)
+        reason = direct_path.reason if direct_path is not None else ""
         if link is not None:
             reason = link.attrs.reason or link.reason or link.info or reason
-        via = next((one.via for one in router.unicast_routes if one.dest == peer), peer)
+        via = next(
+            (unicast_route.via for unicast_route in router.unicast_routes if unicast_route.dest == peer), peer
+        )
         advice = f"let UDP ports {router.port} and {router.port + 1} pass between {here} and {there}"
         advice += f": {reason}" if reason else ""
         if reason == NO_COMMON_FAMILY:
@@ -85,7 +89,7 @@ class Hops:
 
         ``reason``: what its connection says. ``rejected``: one of the two daemons does not accept the other.
         """
-        here, states = report.router.nick_name, {one.name: one.state for one in report.members}
+        here, states = report.router.nick_name, {member.name: member.state for member in report.members}
         address = self._mesh.address_of(parse_name(peer))
         out = next((name for name in (peer, report.router.name) if states.get(name) in LOCKED_OUT), None)
         if out is not None:
@@ -134,7 +138,8 @@ async def _knock(address: Address) -> tuple[bool, PortAnswer]:
 
 def _is_connected(report: Report, peer: str) -> bool:
     return any(
-        one.peer == peer and one.state in ("established", "pending") for one in report.router.connections
+        connection.peer == peer and connection.state in ("established", "pending")
+        for connection in report.router.connections
     )
 
 
@@ -147,7 +152,7 @@ def _peer(body: object) -> str:
 
 
 def _direct(here: str, there: str, attrs: ConnectionAttrs) -> Hop:
-    better = takewhile(lambda one: one.name != attrs.name, attrs.carriers)
-    is_slow = any(one.state in ("failed", "probing") for one in better)
+    better = takewhile(lambda transport_attempt: transport_attempt.name != attrs.name, attrs.transports)
+    is_slow = any(transport_attempt.state in ("failed", "probing") for transport_attempt in better)
     advice = f"for a faster carrier than {attrs.name}: {attrs.reason}" if is_slow else ""
-    return Hop(at=here, to=there, carrier=attrs.name, rtt=attrs.rtt, loss=attrs.loss, advice=advice)
+    return Hop(at=here, to=there, transport=attrs.name, rtt=attrs.rtt, loss=attrs.loss, advice=advice)

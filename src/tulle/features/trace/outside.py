@@ -18,7 +18,7 @@ from tulle.trace.entrances import through_port, unpublished
 from tulle.trace.facts import Answers, Entrance, Exit, Interface, Place, Trace
 from tulle.trace.way import End, Way
 
-MOST = 8
+MAX_QUERIED = 8
 """Hosts and containers that are asked about a published port."""
 SECONDS = 3.0
 """For an answer that needs packets."""
@@ -35,25 +35,35 @@ class Outside:
     ) -> Trace:
         """Through the published port with this number on the hosts, or else in the containers."""
         protocol = "udp" if udp else "tcp"
-        theirs = [one for one in self._published() if any(_leads_to(one, end) for end in ends)]
+        theirs = [
+            port_status
+            for port_status in self._published()
+            if any(_leads_to(port_status, end) for end in ends)
+        ]
         fitting = [
-            *(one for one in theirs if one.port == (protocol, number)),
-            *(one for one in theirs if one.port.protocol == protocol and number in _inner_ports(one)),
+            *(port_status for port_status in theirs if port_status.port == (protocol, number)),
+            *(
+                port_status
+                for port_status in theirs
+                if port_status.port.protocol == protocol and number in _inner_ports(port_status)
+            ),
         ]
         if not fitting:
             wanted = "" if number is None else str(Port(protocol, number))
-            return unpublished(ends[0], wanted, [str(one.port) for one in theirs])
-        port, targets = fitting[0].port, sorted(fitting[0].service.targets)[:MOST]
+            return unpublished(ends[0], wanted, [str(port_status.port) for port_status in theirs])
+        port, targets = fitting[0].port, sorted(fitting[0].service.targets)[:MAX_QUERIED]
         me, known = report.router.name, nicknames(report)
-        peers = sorted((one.name for one in report.router.peers), key=lambda one: (one != me, known[one]))
+        peers = sorted(
+            (peer.name for peer in report.router.peers), key=lambda peer: (peer != me, known[peer])
+        )
         said, served = await asyncio.gather(
-            asyncio.gather(*(self._entrance(peer, client, port) for peer in peers[:MOST])),
+            asyncio.gather(*(self._entrance(peer, client, port) for peer in peers[:MAX_QUERIED])),
             asyncio.gather(
-                *(self._served(Search(self._asking, report), client, one, udp) for one in targets)
+                *(self._served(Search(self._asking, report), client, target, udp) for target in targets)
             ),
         )
-        at = {known[peer] or peer: one for peer, one in zip(peers, said, strict=False)}
-        return through_port(client, str(port), at, [one for some in served for one in some])
+        at = {known[peer] or peer: entrance for peer, entrance in zip(peers, said, strict=False)}
+        return through_port(client, str(port), at, [backend for some in served for backend in some])
 
     async def _entrance(self, peer: str, client: str, port: Port) -> Entrance | str:
         found, error = await self._asking.attempt(peer, "entrance", [client, *port], Entrance, SECONDS)
@@ -61,7 +71,7 @@ class Outside:
 
     async def _served(self, search: Search, client: str, target: Target, udp: bool) -> list[tuple[End, int]]:
         places = (await search.find(str(target.address))).places
-        return [(await self.listening(one, client, target.port, udp), target.port) for one in places[:1]]
+        return [(await self.listening(place, client, target.port, udp), target.port) for place in places[:1]]
 
     async def listening(self, place: Place, client: str, port: int | None, udp: bool) -> End:
         other = (
@@ -89,9 +99,9 @@ class Outside:
 
 def _leads_to(status: PortStatus, end: Place) -> bool:
     """Also if the container is not healthy."""
-    is_target = any(str(one.address) == end.address for one in status.service.targets)
+    is_target = any(str(target.address) == end.address for target in status.service.targets)
     return is_target or begins_name(end.names, status.service.name)
 
 
 def _inner_ports(status: PortStatus) -> set[int]:
-    return {one.port for one in status.service.targets}
+    return {target.port for target in status.service.targets}

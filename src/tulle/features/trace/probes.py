@@ -13,10 +13,10 @@ from typing import Annotated, TypeVar
 import msgspec
 
 from tulle.core.kernel import Kernel
-from tulle.core.node.questions import Questions
+from tulle.core.node.rpc import Rpc
 from tulle.core.requests import DnsService
 from tulle.errors import UserError
-from tulle.features.policy.enforcer import AccessRules
+from tulle.features.policy.enforcer import PolicyEnforcer
 from tulle.host.containers import naming
 from tulle.host.dns import resolv_conf
 from tulle.host.dns.server import DnsServer
@@ -35,7 +35,7 @@ from tulle.trace.facts import Answers, Interface, Names, PortAnswer, Sightings
 
 T = TypeVar("T")
 
-MOST = 8
+MAX_CONCURRENT = 8
 """Answers to work on at the same time, as most need threads."""
 ENOUGH = 1.0
 """Seconds in which a ping is answered, if the other end answers TCP."""
@@ -65,26 +65,26 @@ class Probes:
 
     def __init__(
         self,
-        questions: Questions,
+        rpc: Rpc,
         node: Node,
         kernel: Kernel,
         dns: DnsService | None,
         dns_server: DnsServer | None,
-        rules: AccessRules,
+        rules: PolicyEnforcer,
     ) -> None:
         self._rules = rules
         self._node = node
         self._kernel = kernel
         self._dns = dns
         self._dns_server = dns_server
-        self._limit = asyncio.Semaphore(MOST)
+        self._limit = asyncio.Semaphore(MAX_CONCURRENT)
         for subject, work in (
             ("interface", self.interface),
             ("send", self.send),
             ("names", self.names),
             ("watch", self.watch),
         ):
-            questions.answer(f"trace-{subject}", self.limited(work))
+            rpc.serve(f"trace-{subject}", self.limited(work))
 
     def limited(self, work: Callable[[Probe], Awaitable[T]]) -> Callable[[object], Awaitable[T]]:
         """A handler of questions that checks them, and works on few at a time."""
@@ -92,7 +92,7 @@ class Probes:
         async def answer(body: object) -> T:
             probe = msgspec.convert(body, Probe)
             ends = map(parse_ip_address, filter(None, (probe.address, probe.other)))
-            if not all(isinstance(one, IPv4Address) for one in ends):
+            if not all(isinstance(address, IPv4Address) for address in ends):
                 raise UserError("this is no address of a container")
             async with self._limit:
                 return await work(probe)
@@ -103,7 +103,11 @@ class Probes:
         """The container with this address; None: it may be the host itself."""
         wanted = IPv4Address(address)
         return next(
-            (one for one in self._kernel.ports.endpoints if any(wanted == own.ip for own in one.addresses)),
+            (
+                endpoint
+                for endpoint in self._kernel.ports.endpoints
+                if any(wanted == own.ip for own in endpoint.addresses)
+            ),
             None,
         )
 
@@ -117,9 +121,9 @@ class Probes:
 
     async def _own(self, address: str) -> IPv4Interface:
         """This address of the host. Raises UserError if it has none such on the container network."""
-        for one in await self._kernel.exposure.exposed():
-            if one.address.ip == IPv4Address(address):
-                return one.address
+        for exposed in await self._kernel.exposure.exposed():
+            if exposed.address.ip == IPv4Address(address):
+                return exposed.address
         raise UserError(f"nothing here has the address {address} any more", 404)
 
     async def interface(self, probe: Probe) -> Interface:
@@ -165,7 +169,7 @@ class Probes:
     def _is_taken_over(self, address: str) -> bool:
         """Whether the address belongs to another host now, which may give it to another container."""
         conflicts = self._node.ipam.status().conflicts if self._node.ipam is not None else ()
-        return any(str(one.address) == address for one in conflicts)
+        return any(str(conflict.address) == address for conflict in conflicts)
 
     async def send(self, probe: Probe) -> Answers:
         """Send packets to another container. Raises UserError if it is none."""
@@ -205,10 +209,10 @@ class Probes:
         """Other hosts may not let containers send to whatever they like."""
         endpoint, target = self.at(probe.address), IPv4Address(probe.other)
         own = endpoint.addresses if endpoint is not None else [await self._own(probe.address)]
-        ranges = [one.network for one in own]
+        ranges = [address.network for address in own]
         if self._node.ipam is not None:
             ranges.append(self._node.ipam.config.allocation_range)
-        if not any(target in one for one in ranges):
+        if not any(target in subnet for subnet in ranges):
             raise UserError(f"{target} is not an address of a container")
         return target
 
@@ -232,11 +236,11 @@ class Probes:
 
     async def watch(self, probe: Probe) -> Sightings:
         """Watch for packets between the two addresses, in the container and on this host."""
-        one, other = IPv4Address(probe.address), IPv4Address(probe.other)
+        address, other = IPv4Address(probe.address), IPv4Address(probe.other)
         endpoint = self.at(probe.address)
 
         def watch() -> set[sightings.Sighting]:
-            return sightings.watch(one, other, probe.seconds)
+            return sightings.watch(address, other, probe.seconds)
 
         def drops() -> list[str]:
             return find_drops(probe.seconds)
@@ -255,7 +259,7 @@ class Probes:
             (seen.source, "container") for seen in inside if endpoint is not None or seen.interface in places
         }
         return Sightings(
-            sent=sorted(place for source, place in seen if source == one),
+            sent=sorted(place for source, place in seen if source == address),
             received=sorted(place for source, place in seen if source == other),
             rules=rules if endpoint is not None else [],
             host_rules=host_rules,
@@ -279,4 +283,4 @@ def _dns_server_of(endpoint: Endpoint | None) -> str:
         servers = resolv_conf.read(file, os.O_NOFOLLOW).servers if file.exists() else ()
     except OSError:
         return ""
-    return next((one for one in servers if ":" not in one), "")
+    return next((server for server in servers if ":" not in server), "")

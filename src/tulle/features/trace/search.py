@@ -21,7 +21,7 @@ from tulle.report.problems import others
 from tulle.report.schema import Report, nicknames
 from tulle.trace.facts import Found, Hop, Place
 
-_MOST_ABSENT = 5
+_MAX_ABSENT = 5
 """Hosts that cannot be reached of which the reason is found out, if no other has the container."""
 _PROBING = 2.0
 """Seconds for this."""
@@ -70,7 +70,7 @@ class Search:
             return found
         if (owner := _owner(report, text)) is not None and owner.peer not in denials:
             return Found(places=[owner])
-        all_are_full = everybody == denials.keys() and all(one.full for one in denials.values())
+        all_are_full = everybody == denials.keys() and all(found.full for found in denials.values())
         return msgspec.structs.replace(max(denials.values(), key=_tells_most), full=all_are_full)
 
     async def _first(self, peers: Collection[str], text: str, denials: dict[str, Found]) -> Found | None:
@@ -89,25 +89,25 @@ class Search:
                     denials[peer] = found
             return None
         finally:
-            for one in asked:
-                one.cancel()
+            for task in asked:
+                task.cancel()
 
     def similar(self, text: str) -> list[str]:
         """Names of containers and hosts that a user may have meant."""
         names, dns = {*nicknames(self._report).values()}, self._report.dns
         if dns is not None:
-            names |= {short_name(one.hostname, dns.domain) for one in dns.entries if not one.tombstone}
+            names |= {short_name(entry.hostname, dns.domain) for entry in dns.entries if not entry.tombstone}
         return get_close_matches(text.lower(), names)
 
     async def others(self) -> Sequence[Hop]:
         """Why other hosts cannot be reached, which may have the container."""
         report = self._report
-        owners = [one.peer for one in report.ipam.entries] if report.ipam is not None else []
-        known = {*owners, *(one.name for one in report.members)}
-        absent = sorted(known - {peer.name for peer in report.router.peers})[:_MOST_ABSENT]
+        owners = [entry.peer for entry in report.ipam.entries] if report.ipam is not None else []
+        known = {*owners, *(member.name for member in report.members)}
+        absent = sorted(known - {peer.name for peer in report.router.peers})[:_MAX_ABSENT]
         me = report.router.name
         asked = (self._asking.ask(me, "hop", peer, Hop, _PROBING) for peer in absent)
-        found = [*await asyncio.gather(*asked), *_refused(report)[:_MOST_ABSENT]]
+        found = [*await asyncio.gather(*asked), *_refused(report)[:_MAX_ABSENT]]
         return found if found or len(report.router.peers) > 1 else [_alone(report)]
 
 
@@ -123,23 +123,23 @@ def _from_names(report: Report, text: str) -> list[Place]:
         return []
     return [
         Place(
-            peer=one.origin,
-            host=known.get(one.origin) or one.origin,
-            name=short_name(one.hostname, dns.domain),
-            container=one.container_id,
-            address=one.address,
-            names=[one.hostname],
+            peer=entry.origin,
+            host=known.get(entry.origin) or entry.origin,
+            name=short_name(entry.hostname, dns.domain),
+            container=entry.container_id,
+            address=entry.address,
+            names=[entry.hostname],
         )
-        for one in dns.entries
-        if not one.tombstone
-        and one.container_id not in (EXPOSED_HOST, EXTERNAL)
-        and (one.address == text or has_name([one.hostname], text, dns.domain))
+        for entry in dns.entries
+        if not entry.tombstone
+        and entry.container_id not in (EXPOSED_HOST, EXTERNAL)
+        and (entry.address == text or has_name([entry.hostname], text, dns.domain))
     ]
 
 
 def _host(report: Report, text: str) -> Place | None:
     """The host with this nickname, name or address, also if it cannot be reached."""
-    known = nicknames(report) | {one.name: one.nick_name for one in report.members}
+    known = nicknames(report) | {member.name: member.nick_name for member in report.members}
     found = called(text, {peer: (peer, nickname) for peer, nickname in known.items()}) or _at(report, text)
     if not found:
         return None
@@ -159,10 +159,10 @@ def _owner(report: Report, text: str) -> Place | None:
     address = parse_ip_address(text)
     if report.ipam is None or not isinstance(address, IPv4Address):
         return None
-    for one in report.ipam.entries:
-        if 0 <= int(address) - int(IPv4Address(one.token)) < one.size:
-            name = one.nickname or one.peer
-            return Place(peer=one.peer, host=name, name=text, container=text, address=text)
+    for entry in report.ipam.entries:
+        if 0 <= int(address) - int(IPv4Address(entry.token)) < entry.size:
+            name = entry.nickname or entry.peer
+            return Place(peer=entry.peer, host=name, name=text, container=text, address=text)
     return None
 
 
@@ -178,11 +178,13 @@ def _refused(report: Report) -> list[Hop]:
     here = report.router.nick_name
     advice = f"see `tulle status connections` on {here}"
     found = [
-        Hop(at=here, to=one.address, problem=one.reason or one.info, advice=advice)
-        for one in others(report)
-        if not one.peer and one.state in ("failed", "retrying")
+        Hop(at=here, to=connection.address, problem=connection.reason or connection.info, advice=advice)
+        for connection in others(report)
+        if not connection.peer and connection.state in ("failed", "retrying")
     ]
-    connected = {split_port(one.address)[0] for one in report.router.connections if one.peer}
+    connected = {
+        split_port(connection.address)[0] for connection in report.router.connections if connection.peer
+    }
     incompatible = report.ipam.incompatible if report.ipam is not None else []
     for line in (*incompatible, *report.router.refused):
         who, _, reason = line.partition(": ")

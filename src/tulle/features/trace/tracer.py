@@ -12,7 +12,7 @@ from ipaddress import ip_network
 import msgspec
 
 from tulle.core.containers.lookup import begins_name
-from tulle.core.node.questions import Questions
+from tulle.core.node.rpc import Rpc
 from tulle.errors import UserError
 from tulle.features.gateways.vpn import ClientReport
 from tulle.features.ingress.controller import PortStatus
@@ -23,7 +23,7 @@ from tulle.features.trace.search import Search, parse_end
 from tulle.mesh.peer_addresses import parse_ip_address
 from tulle.names.hostname import is_under
 from tulle.networks.address_arguments import is_ip
-from tulle.node.question_channel import SILENT
+from tulle.node.rpc_channel import SILENT
 from tulle.report.schema import Report, nicknames
 from tulle.trace.diagnosis import diagnose
 from tulle.trace.entrances import from_host, from_laptop, isolated, through_gateway
@@ -35,8 +35,8 @@ SENDING, WATCHING = 1.8, 1.2
 """Seconds for an answer to packets, and for a second look if there was none."""
 MORE = 2.0
 """Seconds for further tests after the first answer, and for the way to the host that sends."""
-MOST_HOPS = 8
-MOST_NAMESAKES = 4
+MAX_HOPS = 8
+MAX_NAMESAKES = 4
 """Other containers with the name of the end that are tested, too."""
 
 
@@ -45,14 +45,14 @@ class Tracer:
 
     def __init__(
         self,
-        questions: Questions,
+        rpc: Rpc,
         report: Callable[[], Awaitable[Report]],
         published: Callable[[], Sequence[PortStatus]],
         clients: Callable[[], Sequence[ClientReport]],
     ) -> None:
         """``published``: see ``Outside``. ``clients`` returns the laptops and phones."""
         self._clients = clients
-        self._asking = Asking(questions)
+        self._asking = Asking(rpc)
         self._outside = Outside(self._asking, published)
         self._report = report
 
@@ -84,17 +84,17 @@ class Tracer:
                 return missing(
                     text, found, [] if found.problem else await search.others(), search.similar(text)
                 )
-        one, other = _on_one_network(starts.places, ends.places)
-        if (one.peer, one.address) == (other.peer, other.address):
+        place, other = _on_one_network(starts.places, ends.places)
+        if (place.peer, place.address) == (other.peer, other.address):
             raise UserError(f"{start} and {end} are the same; name two containers or hosts")
-        one, other = _as_written(one, start), _as_written(other, end)
-        way = Way(start=End(one), end=End(other), port=port, udp=udp, wanted_name=_dns_name(other, end))
+        place, other = _as_written(place, start), _as_written(other, end)
+        way = Way(start=End(place), end=End(other), port=port, udp=udp, wanted_name=_dns_name(other, end))
         me = report.router.name
         way, (hops, drops), join = await asyncio.gather(
-            self._test(me, way), self._between(me, one, other), self._join(way)
+            self._test(me, way), self._between(me, place, other), self._join(way)
         )
         way = replace(way, hops=hops, drops=drops, join=join)
-        if one.is_host and not (one.address or one.is_silent or other.is_host):
+        if place.is_host and not (place.address or place.is_silent or other.is_host):
             if other.network:
                 return isolated(way)
             if (tested := await self._outside.from_host(way)) is not None:
@@ -104,7 +104,7 @@ class Tracer:
     async def _from_laptop(
         self, report: Report, client: ClientReport, ends: Sequence[Place], port: int | None, udp: bool
     ) -> Trace:
-        end = min(ends, key=lambda one: one.network != client.network)
+        end = min(ends, key=lambda place: place.network != client.network)
         if end.is_host:
             raise UserError(f"{client.name} is a client, and reaches no hosts; name a container")
         peer = next((peer for peer, host in nicknames(report).items() if host == client.through), "")
@@ -236,8 +236,11 @@ class Tracer:
     async def _namesakes(self, way: Way, there: Probe) -> dict[str, Answers]:
         """The answers of other containers to which the name of the end leads."""
         found = way.names.addresses if way.names is not None and way.wanted_name else []
-        others = [one for one in found if one != there.other][:MOST_NAMESAKES]
-        probes = (msgspec.structs.replace(there, other=one, seconds=WATCHING, ipv6=False) for one in others)
+        others = [candidate for candidate in found if candidate != there.other][:MAX_NAMESAKES]
+        probes = (
+            msgspec.structs.replace(there, other=candidate, seconds=WATCHING, ipv6=False)
+            for candidate in others
+        )
         answers = await asyncio.gather(*(self._sent(way.start.place, probe) for probe in probes))
         return {other: answer for other, answer in zip(others, answers, strict=True) if answer is not None}
 
@@ -246,7 +249,7 @@ class Tracer:
         hops = await self._hops(me, start, end)
         if not any(hop.problem or hop.via for hop in hops):
             return hops, {}
-        peers = {one.host: one.peer for one in (start, end)}
+        peers = {place.host: place.peer for place in (start, end)}
         asked = (self._asking.attempt(peer, "drops", None, list[str], MORE) for peer in peers.values())
         found = [chains for chains, _ in await asyncio.gather(*asked)]
         return hops, {host: chains for host, chains in zip(peers, found, strict=True) if chains}
@@ -255,7 +258,7 @@ class Tracer:
         """The way from host to host, as far as they answer; if the first one does not, the way to it."""
         hops: list[Hop] = []
         at = start.peer if start.peer != end.peer else ""
-        while at and len(hops) < MOST_HOPS:
+        while at and len(hops) < MAX_HOPS:
             hop, _ = await self._asking.attempt(at, "hop", end.peer, Hop, MORE)
             if hop is None:
                 break
@@ -269,7 +272,7 @@ class Tracer:
 
 def _on_one_network(starts: Sequence[Place], ends: Sequence[Place]) -> tuple[Place, Place]:
     """The first addresses of both that are on the same network, or else the first ones."""
-    pairs = [(one, other) for one in starts for other in ends]
+    pairs = [(place, other) for place in starts for other in ends]
     return next((pair for pair in pairs if pair[0].network == pair[1].network), pairs[0])
 
 

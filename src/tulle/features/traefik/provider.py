@@ -6,7 +6,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
-from tulle.core.node.questions import Questions
+from tulle.core.node.rpc import Rpc
 from tulle.errors import UserError
 from tulle.mesh.peer_addresses import parse_ip_address
 from tulle.mesh.peername import PeerName
@@ -36,18 +36,18 @@ class Traefik:
     def __init__(
         self,
         node: Node,
-        questions: Questions,
+        rpc: Rpc,
         containers: Callable[[], Awaitable[Sequence[ContainerReport]]],
         docker: DockerClient | None,
     ) -> None:
-        self._node, self._questions, self._containers, self._docker = node, questions, containers, docker
+        self._node, self._rpc, self._containers, self._docker = node, rpc, containers, docker
         self._labels: dict[str, Labels] = {}
         """Of the containers here, by their id in the engine. They never change."""
         self._told: dict[PeerName, list[Labelled]] = {}
         """The last answer of each host. Its containers continue to serve while it has no daemon."""
         self._asking = asyncio.Lock()
         self._fresh_until = 0.0
-        questions.answer(SUBJECT, self._tell)
+        rpc.serve(SUBJECT, self._tell)
 
     async def configuration(self) -> Options:
         """The dynamic configuration. Raises UserError while it would be incomplete: Traefik keeps its last
@@ -64,23 +64,27 @@ class Traefik:
                 self._fresh_until = time.monotonic() + FRESH
         running = []
         for peer, told in self._told.items():
-            for one in told:
-                address = parse_ip_address(one.address)
+            for labelled in told:
+                address = parse_ip_address(labelled.address)
                 keys = names.directory.at(int(address)) if address is not None else ()
                 if known := [key.hostname for key in keys if key.origin == peer]:
-                    running.append((one, not any(name.startswith(f"{UNHEALTHY}.") for name in known)))
+                    running.append((labelled, not any(name.startswith(f"{UNHEALTHY}.") for name in known)))
         return configuration(running)
 
     async def _ask(self, peer: PeerName) -> None:
         try:
-            self._told[peer] = await self._questions.ask_for(peer, SUBJECT, None, list[Labelled], TIMEOUT)
+            self._told[peer] = await self._rpc.call_for(peer, SUBJECT, None, list[Labelled], TIMEOUT)
         except UserError as error:
             log.debug("no new labels for Traefik: %s", error)
 
     async def _tell(self, _: Any) -> list[Labelled]:
         """The containers here that have such labels, and that hosts reach. Raises UserError."""
-        shared = (one for one in await self._containers() if one.addresses and network_of(one.mac) == SHARED)
-        rows = {one.engine_id or one.container: one for one in shared}
+        shared = (
+            container
+            for container in await self._containers()
+            if container.addresses and network_of(container.mac) == SHARED
+        )
+        rows = {container.engine_id or container.container: container for container in shared}
         self._labels = {ident: labels for ident, labels in self._labels.items() if ident in rows}
         found = []
         for ident, row in rows.items():

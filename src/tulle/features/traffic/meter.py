@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import asdict
 
 from tulle.core.kernel import Kernel
-from tulle.core.node.questions import Questions
+from tulle.core.node.rpc import Rpc
 from tulle.core.node.runner import NodeRunner
 from tulle.datapath.tables import ShortId
 from tulle.errors import UserError
@@ -30,7 +30,7 @@ SHORTEST, LONGEST = 0.5, 5.0
 """Seconds between two requests: sooner, both get the same answer; later, the traffic is measured again."""
 FORGOTTEN = 60.0
 """Seconds after which nobody is expected to ask again."""
-MOST_PARTNERS = 1000
+MAX_PARTNERS = 1000
 """How many rows about partners an answer has. Sums include the others."""
 
 
@@ -41,14 +41,14 @@ class TrafficMeter:
         self,
         runner: NodeRunner,
         kernel: Kernel,
-        questions: Questions,
+        rpc: Rpc,
         containers: Callable[[], Awaitable[Sequence[ContainerReport]]],
         shared_network: str,
     ) -> None:
         """``shared_network`` is the name for it in answers."""
         self._runner = runner
         self._kernel = kernel
-        self._questions = questions
+        self._rpc = rpc
         self._container_rows = containers
         self.totals = TrafficTotals(runner.node, kernel.ports, shared_network, self.read)
         self._lock = asyncio.Lock()
@@ -60,7 +60,7 @@ class TrafficMeter:
         self._asking = asyncio.Lock()
         self._asked = -math.inf
         self._everywhere = TrafficReport(hosts=[])
-        questions.answer("traffic", self._answer)
+        rpc.serve("traffic", self._answer)
 
     async def measure(self, everywhere: bool) -> TrafficReport:
         """The present traffic of this host, or of all reachable ones."""
@@ -91,7 +91,7 @@ class TrafficMeter:
         """The traffic of another host, under the name that it has here."""
         name, nickname = format_name(peer), self._runner.node.mesh.nickname(peer)
         try:
-            answer = await self._questions.ask_for(peer, "traffic", None, HostTraffic)
+            answer = await self._rpc.call_for(peer, "traffic", None, HostTraffic)
         except UserError as error:
             return HostTraffic(name=name, nickname=nickname, problem=str(error))
         return msgspec.structs.replace(answer, name=name, nickname=nickname)
@@ -164,7 +164,7 @@ class TrafficMeter:
                 sums[pair.target].add_received(traffic)
             ends = (pair.source, traffic.source_address), (pair.target, traffic.target_address)
             addresses.update(end for end in ends if any(end[1]))
-        networks = {mac_bytes(one.mac): one.network for one in self._kernel.ports.endpoints}
+        networks = {mac_bytes(endpoint.mac): endpoint.network for endpoint in self._kernel.ports.endpoints}
         partners = Partners(self._runner.node, self._kernel.path, self._kernel.bridge.mac, here)
         found = {
             mac: ContainerTraffic(
@@ -176,12 +176,13 @@ class TrafficMeter:
             )
             for mac, volume in sums.items()
         }
-        for (mac, other), volume in nlargest(
-            MOST_PARTNERS, volumes.items(), key=lambda item: _bytes(item[1])
-        ):
+        for (mac, other), volume in nlargest(MAX_PARTNERS, volumes.items(), key=lambda item: _bytes(item[1])):
             partner = partners.describe(other, addresses.get(other, bytes(4)), networks.get(mac, SHARED))
             found[mac].partners.append(msgspec.structs.replace(partner, **_rates(volume, seconds)))
-        return sorted(found.values(), key=lambda one: (-one.total_bytes, one.name))
+        return sorted(
+            found.values(),
+            key=lambda container_traffic: (-container_traffic.total_bytes, container_traffic.name),
+        )
 
 
 def _bytes(volume: Volume) -> int:

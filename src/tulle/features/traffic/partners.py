@@ -70,7 +70,7 @@ class Partners:
             return "", ""
         inside = f"{zone_of(network.name)}.{names.domain}" if network.isolated else names.domain
         for key in sorted(
-            names.directory.at(int.from_bytes(address)), key=lambda one: own_first(one.hostname)
+            names.directory.at(int.from_bytes(address)), key=lambda key: own_first(key.hostname)
         ):
             if key.origin == peer and is_under(key.hostname, inside):
                 container = "" if key.container.startswith(HOLDER) else key.container

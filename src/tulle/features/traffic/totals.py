@@ -13,9 +13,9 @@ from tulle.host.maps.traffic import Pair, PairTraffic
 from tulle.networks.endpoints import Change, Endpoint
 from tulle.networks.network import Network
 from tulle.node.node import Node
-from tulle.report.schema import MOST_COUNTED, ContainerReport, ContainerTotals, NetworkTotals
+from tulle.report.schema import MAX_COUNTED, ContainerReport, ContainerTotals, NetworkTotals
 
-MOST_ENDED = 1000
+MAX_ENDED = 1000
 """How many ended endpoints are remembered until their last traffic is read."""
 
 
@@ -65,7 +65,7 @@ class TrafficTotals:
 
     def add(self, new: Mapping[Pair, PairTraffic]) -> None:
         """Count what the kernel has counted since the last call."""
-        here = self._ended | {one.mac: one for one in self._endpoints}
+        here = self._ended | {endpoint.mac: endpoint for endpoint in self._endpoints}
         self._ended = {}
         for pair, traffic in new.items():
             for mac, add in ((pair.source, Volume.add_sent), (pair.target, Volume.add_received)):
@@ -73,7 +73,7 @@ class TrafficTotals:
                 if endpoint is not None:
                     add(self._by_network[self.name_of(endpoint.network)], traffic)
                     add(self._by_port[endpoint.port], traffic)
-        for port in self._by_port.keys() - {one.port for one in self._endpoints}:
+        for port in self._by_port.keys() - {endpoint.port for endpoint in self._endpoints}:
             del self._by_port[port]
 
     def name_of(self, network: Network) -> str:
@@ -83,17 +83,20 @@ class TrafficTotals:
     def by_network(self) -> list[NetworkTotals]:
         """The totals of all networks that exist and have had containers here."""
         channel = self._node.networks
-        existing = {self._shared_network, *(one.name for one in (channel.live.values() if channel else ()))}
-        used = {self.name_of(one.network) for one in self._endpoints}
+        existing = {
+            self._shared_network,
+            *(network.name for network in (channel.live.values() if channel else ())),
+        }
+        used = {self.name_of(endpoint.network) for endpoint in self._endpoints}
         names = sorted((self._by_network.keys() | used) & existing)
         self._by_network = defaultdict(Volume, {name: self._by_network[name] for name in names})
         return [NetworkTotals(network=name, **asdict(self._by_network[name])) for name in names]
 
     def by_container(self, rows: Sequence[ContainerReport]) -> list[ContainerTotals]:
-        """The totals of the MOST_COUNTED oldest containers on networks. ``rows`` are all containers."""
+        """The totals of the MAX_COUNTED oldest containers on networks. ``rows`` are all containers."""
         known = {row.mac: row for row in rows}
         found = defaultdict[tuple[str, str, str], Volume](Volume)
-        for endpoint in islice(self._endpoints, MOST_COUNTED):
+        for endpoint in islice(self._endpoints, MAX_COUNTED):
             row = known.get(endpoint.mac)
             if row is not None:
                 name = name_of(row, self._node, endpoint.network)
@@ -107,5 +110,5 @@ class TrafficTotals:
     def _changed(self, change: Change) -> None:
         if change.after is None and change.before is not None:
             self._ended[change.before.mac] = change.before
-            if len(self._ended) > MOST_ENDED:
+            if len(self._ended) > MAX_ENDED:
                 self._read()

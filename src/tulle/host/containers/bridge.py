@@ -1,4 +1,4 @@
-"""Creates the host's bridge, which connects local containers and carriers.
+"""Creates the host's bridge, which connects local containers and transports.
 
 The bridge has the address of the DNS server and gateway for each IP version, which are the same on every
 host. The host may have no route to the subnets of containers, or another one. So replies from these addresses
@@ -44,7 +44,7 @@ OPEN_PORT = {
     "IFLA_BRPORT_LOCKED": 0,
 }
 """Of a port that forwards everything, as a new one does."""
-CARRIER_PORT = {"IFLA_BRPORT_MULTICAST_ROUTER": 2}
+TRANSPORT_PORT = {"IFLA_BRPORT_MULTICAST_ROUTER": 2}
 """Option of ports to other hosts: the bridge sends them all multicast, as to a multicast router."""
 _SECOND = 100
 """The timers of the bridge count hundredths of a second."""
@@ -86,13 +86,13 @@ async def mac_of_bridge(name: str) -> str | None:
     return await asyncio.to_thread(_mac_of, name)
 
 
-async def add_port(bridge: str, port: str, *, carrier: bool = False) -> None:
+async def add_port(bridge: str, port: str, *, transport: bool = False) -> None:
     """Make the link ``port`` a port of the bridge, and set it up. May be repeated.
 
-    ``carrier``: it leads to other hosts, and receives all multicast, as their group members are not known
+    ``transport``: it leads to other hosts, and receives all multicast, as their group members are not known
     here.
     """
-    await asyncio.to_thread(_add_port, bridge, port, carrier)
+    await asyncio.to_thread(_add_port, bridge, port, transport)
 
 
 async def restart_snooping(name: str) -> None:
@@ -129,7 +129,7 @@ def _ensure(config: BridgeConfig) -> Bridge:
                 link = rtnl.get(netlink.get_link(config.name))
             _check_kind(link, config.name)
             # Set the timers first: they apply when the querier is turned on.
-            rtnl.send([netlink.bridge_options(link["index"], one) for one in (_TIMERS, _SNOOPING)])
+            rtnl.send([netlink.bridge_options(link["index"], options) for options in (_TIMERS, _SNOOPING)])
             _remove_stale(rtnl, link["index"], config)
             restore(describe(config))
         except KernelRefused as error:
@@ -170,7 +170,7 @@ def describe(config: BridgeConfig, index: int = 0) -> list[KernelObject]:
     ``index`` identifies the bridge even if somebody renamed it.
     """
     link = Link(config.name, index, config.mtu, config.mac, options=_SEGMENT)
-    settings = (Sysctl(*one) for one in _settings(config.name).items())
+    settings = (Sysctl(*setting) for setting in _settings(config.name).items())
     description: list[KernelObject] = [link, OwnEntry(config.name, config.mac), *settings]
     if config.resolver is not None:
         for address in _both(config.resolver, has_ipv6(config.mtu)):
@@ -271,7 +271,7 @@ def _remove(name: str) -> None:
             rtnl.send([netlink.delete_link(link["index"])])
 
 
-def _add_port(bridge: str, port: str, carrier: bool) -> None:
+def _add_port(bridge: str, port: str, transport: bool) -> None:
     with Rtnl() as rtnl:
         master = bridge_index(bridge)
         link = rtnl.get(netlink.get_link(port))
@@ -280,5 +280,5 @@ def _add_port(bridge: str, port: str, carrier: bool) -> None:
         joining = [("IFLA_MASTER", master)] if link.get_attr("IFLA_MASTER") != master else []
         sysctl.write({f"ipv6/conf/{port}/disable_ipv6": "1"})
         rtnl.send([netlink.set_link(link["index"], joining, up=True)])
-        if carrier:
-            rtnl.send([netlink.port_options(link["index"], CARRIER_PORT)])
+        if transport:
+            rtnl.send([netlink.port_options(link["index"], TRANSPORT_PORT)])

@@ -82,16 +82,16 @@ async def remove_conflicting_routes(
     def work(rtnl: Rtnl) -> RemovedRoutes | None:
         name = re.compile(re.escape(prefix) + r"[0-9]+")
         links = [
-            one for one in rtnl.dump(netlink.list_links()) if name.fullmatch(one.get_attr("IFLA_IFNAME"))
+            link for link in rtnl.dump(netlink.list_links()) if name.fullmatch(link.get_attr("IFLA_IFNAME"))
         ]
-        attached = frozenset(one["index"] for one in links if one.get_attr("IFLA_ADDRESS") not in own)
+        attached = frozenset(link["index"] for link in links if link.get_attr("IFLA_ADDRESS") not in own)
         if not attached:
             return None
         routes = [
             route
             for route in _link_routes(rtnl)
             if route.get_attr("RTA_OIF") in attached
-            and any(_network(route).overlaps(one) for one in destinations)
+            and any(_network(route).overlaps(subnet) for subnet in destinations)
         ]
         sysctl.write(OWN_ADDRESSES)
         rtnl.send([netlink.delete_route(route) for route in routes])

@@ -75,10 +75,10 @@ def take_over(bridge: str, find_network: FindNetwork, repair: bool = True) -> Fo
         if repair:
             written = {link.name: link.alias for link in links}
             changes = [netlink.delete_link(index) for index in leftovers]
-            for one in (*connected, *unbridged):
-                if alias.is_former(written[one.port]):
-                    text = ("IFLA_IFALIAS", alias.write(one, bridge))
-                    changes.append(netlink.set_link(one.index, [text]))
+            for adopted in (*connected, *unbridged):
+                if alias.is_former(written[adopted.port]):
+                    text = ("IFLA_IFALIAS", alias.write(adopted, bridge))
+                    changes.append(netlink.set_link(adopted.index, [text]))
             rtnl.send(changes)
     return Found(tuple(connected), tuple(unbridged))
 

@@ -47,12 +47,12 @@ class Exposure:
         """The name of the bridge."""
         return self._bridge.name
 
-    async def start(self, carrier: str = "") -> list[Exposed]:
+    async def start(self, transport: str = "") -> list[Exposed]:
         """Take over the addresses that an earlier daemon exposed, and return them. The firewall must run.
 
-        ``carrier``: see ``Announcer``.
+        ``transport``: see ``Announcer``.
         """
-        self._announcer = Announcer(self._bridge.name, carrier)
+        self._announcer = Announcer(self._bridge.name, transport)
         self._known = await self.exposed()
         if self._known:
             await self._firewall.set_exposed(self._known)
@@ -70,10 +70,10 @@ class Exposure:
 
     def describe(self) -> list[KernelObject]:
         """The desired state: the exposed addresses."""
-        return [part for one in self._wanted() for part in _describe(self._bridge, one)]
+        return [part for exposed in self._wanted() for part in _describe(self._bridge, exposed)]
 
     def _wanted(self) -> list[Exposed]:
-        return [one for one in self._known if one.address not in self._added_by_others]
+        return [exposed for exposed in self._known if exposed.address not in self._added_by_others]
 
     async def exposed(self) -> list[Exposed]:
         """The exposed addresses, sorted. If the bridge was removed: those that will be restored."""
@@ -88,9 +88,9 @@ class Exposure:
         """Find addresses that others added to the bridge or removed from it."""
         async with self._lock:
             wanted = self._wanted()
-            addresses = {one.address for one in wanted}
-            others = [one for one in await self.exposed() if one.address not in addresses]
-            self._added_by_others = {one.address for one in others}
+            addresses = {exposed.address for exposed in wanted}
+            others = [exposed for exposed in await self.exposed() if exposed.address not in addresses]
+            self._added_by_others = {exposed.address for exposed in others}
             if sorted([*wanted, *others]) != sorted(self._known):
                 await self._serve([*wanted, *others])
 
@@ -113,17 +113,17 @@ class Exposure:
 
     def announcements(self) -> list[Announcement]:
         """All exposed addresses."""
-        return [Announcement(one.address.ip, self._bridge.mac, 0, math.inf) for one in self._known]
+        return [Announcement(exposed.address.ip, self._bridge.mac, 0, math.inf) for exposed in self._known]
 
     async def hide(self, address: IPv4Interface) -> bool:
         """Remove an address; returns False if it was not exposed. Raises UserError."""
         async with self._lock:
             there = {*self._known, *await self.exposed()}
-            if address not in {one.address for one in there}:
+            if address not in {exposed.address for exposed in there}:
                 return False
-            self._known = [one for one in self._known if one.address != address]
+            self._known = [known for known in self._known if known.address != address]
             await asyncio.to_thread(_remove, self._bridge, address)
-            await self._serve(one for one in there if one.address != address)
+            await self._serve(known for known in there if known.address != address)
         return True
 
     async def _serve(self, exposed: Iterable[Exposed]) -> None:

@@ -59,15 +59,15 @@ def added(
     Many servers listen on IPv4 only, and some clients try only the first address of a name: so that must
     remain the IPv4 address.
     """
-    there = [interface_with_prefix(one) for one in addresses]
-    requests = [request for one in there for request in netlink.add_second_choice(index, one)]
+    there = [interface_with_prefix(address) for address in addresses]
+    requests = [request for address in there for request in netlink.add_second_choice(index, address)]
     if gateway_mac is None:
         return requests
-    back = netlink.answer_through(index, RESOLVER_6, [one.ip for one in there]) if answers else []
+    back = netlink.answer_through(index, RESOLVER_6, [address.ip for address in there]) if answers else []
     return [*requests, *_gateway(index, gateway_mac), *back]
 
 
-def way_out(
+def default_gateway(
     index: int, network: Network, addresses: Sequence[IPv4Interface], gateway_mac: str | None
 ) -> list[Request]:
     """Add a default route through the host, whose bridge has this MAC address.
@@ -78,7 +78,7 @@ def way_out(
         return []
     return [
         *_gateway(index, gateway_mac),
-        netlink.way_out(index, RESOLVER_6, with_prefix(addresses[0].ip)),
+        netlink.default_gateway(index, RESOLVER_6, with_prefix(addresses[0].ip)),
     ]
 
 
@@ -101,7 +101,7 @@ def has_way_out() -> bool:
 
 def removed(index: int, addresses: Iterable[IPv4Interface]) -> list[Request]:
     """Remove the IPv6 addresses that belong to these from a link."""
-    return [netlink.delete_address(index, interface_with_prefix(one)) for one in addresses]
+    return [netlink.delete_address(index, interface_with_prefix(address)) for address in addresses]
 
 
 def current(endpoints: Sequence[Endpoint]) -> list[Endpoint]:
@@ -109,11 +109,13 @@ def current(endpoints: Sequence[Endpoint]) -> list[Endpoint]:
     with Rtnl() as rtnl:
         links = {link.name: link for link in list_links(rtnl)}
         found = []
-        for one in endpoints:
-            link = links.get(one.port) if one.container.reference else None
+        for endpoint in endpoints:
+            link = links.get(endpoint.port) if endpoint.container.reference else None
             there = set() if link is None else _inside(rtnl, link)
-            has_all = bool(there) and all(_PREFIX + address.ip.packed in there for address in one.addresses)
-            found.append(one if one.ipv6 == has_all else replace(one, ipv6=has_all))
+            has_all = bool(there) and all(
+                _PREFIX + address.ip.packed in there for address in endpoint.addresses
+            )
+            found.append(endpoint if endpoint.ipv6 == has_all else replace(endpoint, ipv6=has_all))
         return found
 
 

@@ -24,11 +24,13 @@ def change_mac(index: int, mac: str) -> None:
             return
         former = link_local_address(current)
         asked = Request(netlink.GETADDR, 0, {"family": socket.AF_INET6, "index": index}, ())
-        there = {IPv6Address(one.get_attr("IFA_ADDRESS")) for one in rtnl.dump(asked)}
-        neighbours = [netlink.same_neighbour(one) for one in rtnl.dump(netlink.list_neighbours(index))]
+        there = {IPv6Address(message.get_attr("IFA_ADDRESS")) for message in rtnl.dump(asked)}
+        neighbours = [
+            netlink.same_neighbour(neighbour) for neighbour in rtnl.dump(netlink.list_neighbours(index))
+        ]
         rtnl.send([netlink.set_link(index, [("IFLA_ADDRESS", mac)]), *filter(None, neighbours)])
         if former in there:
-            new, old = (_address(index, one) for one in (link_local_address(mac), former))
+            new, old = (_address(index, address) for address in (link_local_address(mac), former))
             exists = frozenset({errno.EEXIST})
             rtnl.send([Request(netlink.NEWADDR, netlink.CREATE | netlink.EXCL, *new, exists)])
             rtnl.send([Request(netlink.DELADDR, 0, *old, frozenset({errno.EADDRNOTAVAIL}))])

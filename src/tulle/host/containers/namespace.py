@@ -48,9 +48,9 @@ def identity_here() -> str:
     return f"{_boot()}-{int.from_bytes(cookie, 'little')}"
 
 
-def same_namespace(one: os.stat_result, other: os.stat_result) -> bool:
+def same_namespace(status: os.stat_result, other: os.stat_result) -> bool:
     """Whether two ``stat`` results are of the same namespace. Valid only while both exist."""
-    return (one.st_dev, one.st_ino) == (other.st_dev, other.st_ino)
+    return (status.st_dev, status.st_ino) == (other.st_dev, other.st_ino)
 
 
 @cache

@@ -43,8 +43,8 @@ log = logging.getLogger(__name__)
 class Ports:
     """All endpoints of one bridge."""
 
-    def __init__(self, config: VethConfig, carrier: str = "") -> None:
-        """``carrier``: see ``Announcer``."""
+    def __init__(self, config: VethConfig, transport: str = "") -> None:
+        """``transport``: see ``Announcer``."""
         self.endpoints = Endpoints()
         self.listeners: list[Callable[[Change], None]] = []
         """Called with each change of ``endpoints``. One whose interface disappears stays in the list, without
@@ -53,7 +53,7 @@ class Ports:
         """Whether all containers had the current settings at the start, so that nothing changes in them."""
         self._config = config
         self._applied = AppliedSettings()
-        self._carrier = carrier
+        self._transport = transport
         self._announcer: Announcer | None = None
         self.locks = KeyedLock()
         """The lock of each container, by ``Endpoint.lock``. Whoever changes its endpoints has it."""
@@ -121,7 +121,7 @@ class Ports:
         found = await asyncio.to_thread(take_over, self.bridge, find_network)
         for endpoint in await self._with_ipv6(found.connected):  # so that the listeners hear of each once
             self.put(endpoint)
-        self._announcer = Announcer(self.bridge, self._carrier)
+        self._announcer = Announcer(self.bridge, self._transport)
         for endpoint in found.unbridged:
             await self._connect_again(endpoint)
         for endpoint in self.endpoints:
@@ -248,7 +248,7 @@ class Ports:
             except (UserError, OSError) as error:
                 failed.append(error)
 
-        await self.each([one.port for one in self.endpoints], connect)
+        await self.each([endpoint.port for endpoint in self.endpoints], connect)
         if not failed:
             self._applied.put(INTERFACES, veth.fingerprint(self._config))
         return failed
@@ -263,9 +263,9 @@ class Ports:
     def announcements(self) -> list[Announcement]:
         """The addresses of all endpoints."""
         return [
-            Announcement(address, one.mac, one.index, self._since.get(one.port, 0.0))
-            for one in self.endpoints
-            for address in one.ips
+            Announcement(address, endpoint.mac, endpoint.index, self._since.get(endpoint.port, 0.0))
+            for endpoint in self.endpoints
+            for address in endpoint.ips
         ]
 
     def check(self) -> None:
@@ -322,7 +322,7 @@ class Ports:
         if after is not None and after.container.reference:
             same = before is not None and before.container.reference and before.mac == after.mac
             known = before.ips if before is not None and same else ()
-            if new := [one for one in after.ips if one not in known]:
+            if new := [ip for ip in after.ips if ip not in known]:
                 self._since[after.port] = time.monotonic()
                 if self._announcer is not None and after.index:
                     self._announcer.announce(new, after.mac, after.index)
@@ -335,7 +335,7 @@ class Ports:
 
         Others can turn IPv6 off.
         """
-        there = [one for one in self.endpoints if port in ("", one.port)]
+        there = [endpoint for endpoint in self.endpoints if port in ("", endpoint.port)]
         for before, now in zip(there, await self._with_ipv6(there), strict=True):
             if before is not now and self.endpoints.at(now.port) is before:
                 self.put(now)

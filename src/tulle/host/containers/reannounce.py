@@ -69,13 +69,13 @@ class Reannouncer:
 
     async def _announce(self) -> None:
         """Announce all addresses that may have been missed, the latest changes first."""
-        changed = [one for source in self.sources for one in source() if one.since >= self._since]
-        changed.sort(key=lambda one: -one.since)
+        changed = [recent for source in self.sources for recent in source() if recent.since >= self._since]
+        changed.sort(key=lambda recent: -recent.since)
         for start in range(0, len(changed), AT_ONCE):
             announcer = Announcer(self.device)
             try:
-                for one in changed[start : start + AT_ONCE]:
-                    announcer.announce_once(one.address, one.mac, one.port)
+                for announcement in changed[start : start + AT_ONCE]:
+                    announcer.announce_once(announcement.address, announcement.mac, announcement.port)
             finally:
                 await asyncio.to_thread(announcer.close)  # returns when all are sent
             await asyncio.sleep(PACE)

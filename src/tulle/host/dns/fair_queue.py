@@ -72,7 +72,9 @@ class FairQueue:
     def refusals(self) -> dict[str, Refusals]:
         """The clients that recently had too many queries."""
         since = time.monotonic() - REMEMBERED_FOR
-        self._refusals = {client: one for client, one in self._refusals.items() if one.last > since}
+        self._refusals = {
+            client: refusal for client, refusal in self._refusals.items() if refusal.last > since
+        }
         return self._refusals
 
     async def stop(self, grace_period: float = 0) -> None:
@@ -88,7 +90,7 @@ class FairQueue:
         own = len(self._pending.get(client, ()))
         if own * len(self._pending) >= self._count:  # at least an equal share
             return False
-        busiest = max(self._pending, key=lambda one: len(self._pending[one]))
+        busiest = max(self._pending, key=lambda waiting_client: len(self._pending[waiting_client]))
         query = next(iter(self._pending[busiest]))
         if query.task is not None:
             query.task.cancel()

@@ -30,7 +30,7 @@ _TIMEOUT = 5.0
 _MAX_THREADS = 4
 """Containers that are entered at the same time."""
 
-_MOST_SPARE = 32
+_MAX_SPARE = 32
 """Sockets that are opened at once for a busy container."""
 
 _KEPT_FOR = 0.5
@@ -69,8 +69,8 @@ class _Inside:
 
     def close(self) -> None:
         self.kernel.close()
-        for one in self.spare:
-            one.close()
+        for sock in self.spare:
+            sock.close()
 
 
 _Key = tuple[Container, socket.SocketKind]
@@ -179,7 +179,7 @@ class OriginalServers:
                 opened = await naming.run_inside(container, work)
         finally:
             del self._opening[key]
-        opened.next_batch = min(2 * opened.next_batch, _MOST_SPARE)
+        opened.next_batch = min(2 * opened.next_batch, _MAX_SPARE)
         if inside is None:
             self._inside[key] = opened
             asyncio.get_running_loop().call_later(_KEPT_FOR, self._close_unused, key)
@@ -200,8 +200,8 @@ class OriginalServers:
 def _is_only_here(locate: Locate) -> bool:
     """Whether all IPv4 addresses in the calling thread's namespace are on networks of tulle."""
     with Rtnl() as rtnl:
-        addresses = [netlink.address_of(one).ip for one in rtnl.dump(netlink.list_addresses(0))]
-    return all(one.is_loopback or locate(one) for one in addresses)
+        addresses = [netlink.address_of(message).ip for message in rtnl.dump(netlink.list_addresses(0))]
+    return all(address.is_loopback or locate(address) for address in addresses)
 
 
 def _socket(version: int, kind: socket.SocketKind) -> socket.socket:

@@ -106,7 +106,7 @@ def remove() -> None:
     else:
         sysctl.assign(_ROUTE_LOCALNET, "0")
     nft.send(_REMOVE)
-    rules = [one for family in _EVERYTHING for one in _rules(netlink.DELRULE, family)]
+    rules = [request for family in _EVERYTHING for request in _rules(netlink.DELRULE, family)]
     with Rtnl() as rtnl:
         rtnl.send([*rules, _loopback_route(netlink.DELROUTE)])
 

@@ -87,10 +87,10 @@ class Redirects:
         renewal = Check("the redirection of DNS in containers", partial(self._renew, lease), RENEWAL_INTERVAL)
         self._tasks.spawn(renewal.run(at_once=False))
         # Listed now: the rules must go also if the container is detached before they were looked at.
-        found = [one for one in await list_endpoints(self._bridge) if one.container.reference]
+        found = [endpoint for endpoint in await list_endpoints(self._bridge) if endpoint.container.reference]
         for endpoint in found:
             self._put(endpoint)
-        self._ready = {one.port: one.container.reference for one in found}
+        self._ready = {endpoint.port: endpoint.container.reference for endpoint in found}
         if self._applied.get(DNS) != self._fingerprint:
             self._tasks.spawn(self._install_all())
 
@@ -105,7 +105,7 @@ class Redirects:
         if lease is not None:
             lease.end()
             lease.close()
-        await _each({one.container for one in self._members.values()}, redirect_setup.remove)
+        await _each({endpoint.container for endpoint in self._members.values()}, redirect_setup.remove)
 
     async def _install_all(self) -> None:
         """One container at a time: more threads are hardly faster, and hold up the event loop."""
@@ -124,7 +124,7 @@ class Redirects:
 
     def containers(self) -> list[Container]:
         """All containers on the bridge."""
-        return [one.container for one in self._members.values()]
+        return [endpoint.container for endpoint in self._members.values()]
 
     def prepare(self, endpoint: Endpoint, wanted: bool = True) -> None:
         """Install the rules in the calling thread's container, which is being attached.
@@ -242,13 +242,13 @@ class Redirects:
 
 async def remove_all(bridge: str) -> None:
     """Remove the redirection from all containers, where no daemon runs."""
-    there = {one.container for one in await list_endpoints(bridge) if one.container.reference}
+    there = {endpoint.container for endpoint in await list_endpoints(bridge) if endpoint.container.reference}
     await _each(there, redirect_setup.remove)
 
 
 def _sources(endpoint: Endpoint) -> tuple[IPv4Address | IPv6Address, ...]:
     """All addresses from which the queries of a container can come."""
-    return *(one.ip for one in endpoint.addresses), link_local_address(endpoint.mac)
+    return *(address.ip for address in endpoint.addresses), link_local_address(endpoint.mac)
 
 
 def _remove_former(bridge: str) -> None:

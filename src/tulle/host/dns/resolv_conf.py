@@ -26,8 +26,8 @@ _MARK = "# Written by tulle, and removed by it when this namespace is detached.\
 THIS_MACHINE = "127.0.0.1"
 LARGEST = 1 << 16
 """Bytes that are read of a file."""
-_MOST_SERVERS = 3
-_LONGEST_TIMEOUT, _MOST_ATTEMPTS, _MOST_DOTS = 30, 5, 15
+_MAX_SERVERS = 3
+_LONGEST_TIMEOUT, _MAX_ATTEMPTS, _MAX_DOTS = 30, 5, 15
 
 
 class ResolvConf(msgspec.Struct, frozen=True):
@@ -48,14 +48,14 @@ class ResolvConf(msgspec.Struct, frozen=True):
         timeout, attempts = self._number("timeout"), self._number("attempts")
         if timeout is None and attempts is None:
             return 0
-        return min(timeout or 5, _LONGEST_TIMEOUT) * min(attempts or 2, _MOST_ATTEMPTS)
+        return min(timeout or 5, _LONGEST_TIMEOUT) * min(attempts or 2, _MAX_ATTEMPTS)
 
     @property
     def ndots(self) -> int:
         """Names with fewer dots are completed with the search domains before they are looked up as they
         are."""
         found = self._number("ndots")
-        return 1 if found is None else min(found, _MOST_DOTS)
+        return 1 if found is None else min(found, _MAX_DOTS)
 
     def _number(self, option: str) -> int | None:
         """The last value of an option, if it is a number."""
@@ -84,7 +84,7 @@ def parse(text: str) -> ResolvConf:
                 search = (domain,)
             case ["options", *some]:
                 options += some
-    few = tuple(dict.fromkeys(servers[:_MOST_SERVERS]))
+    few = tuple(dict.fromkeys(servers[:_MAX_SERVERS]))
     return ResolvConf(few or (THIS_MACHINE,), search, tuple(options))
 
 

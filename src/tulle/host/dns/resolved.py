@@ -23,7 +23,7 @@ def is_running() -> bool:
     """Whether systemd-resolved answers the programs in this network namespace. Blocking. Raises OSError."""
     if not _STATE.is_dir() or shutil.which("resolvectl") is None:
         return False
-    return any(one.address == _STUB for one in find_listeners(53, udp=False))
+    return any(listener.address == _STUB for listener in find_listeners(53, udp=False))
 
 
 class Resolved:

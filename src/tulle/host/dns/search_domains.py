@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 
 _KEPT_FOR = 10.0
 """Seconds for which the search domains of a container are remembered. Engines can change its files."""
-_MOST_KEPT = 1024
+_MAX_KEPT = 1024
 
 Domains = dict[bytes, int]
 """The search domains in wire form. Names with fewer dots than the number are completed with them first."""
@@ -49,13 +49,15 @@ class SearchDomains:
         except OSError as error:  # this host has no free thread
             log.debug("the search domains of %s are not known: %s", member.container.shown, error)
             return None
-        return next((one.reply for one in found if one.dots < domains.get(one.domain, 0)), None)
+        return next(
+            (searched.reply for searched in found if searched.dots < domains.get(searched.domain, 0)), None
+        )
 
     async def _domains_of(self, container: Container) -> Domains:
         now = time.monotonic()
         read_at, reading = self._known.get(container, (0.0, None))
         if reading is None or now - read_at >= _KEPT_FOR:
-            if len(self._known) >= _MOST_KEPT:
+            if len(self._known) >= _MAX_KEPT:
                 self._known.clear()
             reading = run_in_new_thread(lambda: _read(container))
             self._known[container] = now, reading

@@ -32,7 +32,9 @@ def with_replicas(query: bytes, replicas: bytes) -> bytes | None:
     """The answer to ``query`` with the addresses in ``replicas``; None if that has none."""
     try:
         asked, found = dns.message.from_wire(query), dns.message.from_wire(replicas)
-        addresses = [str(one) for records in found.answer for one in records if one.rdtype == dns.rdatatype.A]
+        addresses = [
+            str(record) for records in found.answer for record in records if record.rdtype == dns.rdatatype.A
+        ]
         if not addresses:
             return None
         answer = dns.message.make_response(asked, recursion_available=True)

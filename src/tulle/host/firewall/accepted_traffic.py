@@ -25,7 +25,7 @@ class AcceptedTraffic:
     @classmethod
     def of(cls, config: FirewallConfig, wanted: Wanted) -> "AcceptedTraffic":
         """The traffic that tulle's own table accepts."""
-        networks = {one.address.network for one in wanted.exposed}
+        networks = {exposed.address.network for exposed in wanted.exposed}
         forwards = bool(wanted.routed.networks) or wanted.publishes or wanted.has_clients
         routed = config.gateway is not None and forwards
         return cls(config.bridge, tuple(sorted(networks)), routed)

@@ -43,7 +43,7 @@ def rules(
     if gateway is None or not (routed.networks or publishes):
         return []
     arriving = match(meta("iifname"), gateway.bridge)
-    begun, reply = (match(connection("direction"), one) for one in ("original", "reply"))
+    begun, reply = (match(connection("direction"), direction) for direction in ("original", "reply"))
     away, forwarded = marks.give(marks.PACKET, marks.ROUTED), marks.give(marks.PACKET, marks.PUBLISHED)
     published = marks.has(marks.CONNECTION, marks.PUBLISHED)
     found: list[Rule] = [
@@ -55,10 +55,10 @@ def rules(
         *(
             (
                 "hidden",
-                f"other clients of {one}",
-                [match(meta("oifname"), gateway.bridge), *_into(one), RETURN],
+                f"other clients of {subnet}",
+                [match(meta("oifname"), gateway.bridge), *_into(subnet), RETURN],
             )
-            for one in exposed
+            for subnet in exposed
         ),
     ]
     for protocol, networks, without, loopback, address in (
@@ -82,8 +82,8 @@ def rules(
             ),
             ("translated", "networks without a way out", [*to_container, match(source, f"@{without}"), DROP]),
             *(
-                ("hidden", "containers and this host", [*to_bridge, match(source, one), {"snat": own}])
-                for one in (inside, loopback)
+                ("hidden", "containers and this host", [*to_bridge, match(source, subnet), {"snat": own}])
+                for subnet in (inside, loopback)
             ),
             ("hidden", "clients of UDP ports of others", [*to_bridge, *unknown, {"snat": own}]),
         ]

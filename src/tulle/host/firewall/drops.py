@@ -39,29 +39,31 @@ def find_drops(seconds: float) -> list[str]:
     """
     before = dict(_drops())
     time.sleep(seconds)
-    return sorted({one.chain for one, packets in _drops() if packets < 0 or packets > before.get(one, 0)})
+    return sorted(
+        {dropping.chain for dropping, packets in _drops() if packets < 0 or packets > before.get(dropping, 0)}
+    )
 
 
 def _drops() -> Iterator[tuple[_Dropping, int]]:
     """All that drops packets, with how many it has dropped; -1: it does not count them."""
     with NftSocket() as kernel:
         chains, rules = kernel.dump(GETCHAIN), kernel.dump(GETRULE)
-    for one, found in _of_others(chains):
+    for message, found in _of_others(chains):
         if number_of(found.get(CHAIN_POLICY, b"")) == DROP:
-            chain = chain_name(one.family, text_of(found[TABLE]), text_of(found[CHAIN_NAME]))
+            chain = chain_name(message.family, text_of(found[TABLE]), text_of(found[CHAIN_NAME]))
             yield _Dropping(chain, b""), _packets(found.get(CHAIN_COUNTERS, b""))
-    for one, found in _of_others(rules):
+    for message, found in _of_others(rules):
         rule = parse_rule(found)
         if rule.drops:
-            chain = chain_name(one.family, text_of(found[TABLE]), text_of(found[RULE_CHAIN]))
+            chain = chain_name(message.family, text_of(found[TABLE]), text_of(found[RULE_CHAIN]))
             yield _Dropping(chain, rule.handle), _packets(dict(rule.expressions).get("counter", b""))
 
 
 def _of_others(messages: list[Message]) -> Iterator[tuple[Message, dict[int, bytes]]]:
-    for one in messages:
-        found = dict(attributes(one.body))
-        if one.family in FAMILIES.values() and not text_of(found[TABLE]).startswith(OWN_TABLES):
-            yield one, found
+    for message in messages:
+        found = dict(attributes(message.body))
+        if message.family in FAMILIES.values() and not text_of(found[TABLE]).startswith(OWN_TABLES):
+            yield message, found
 
 
 def _packets(counter: bytes) -> int:

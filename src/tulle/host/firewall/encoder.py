@@ -142,8 +142,8 @@ NewSet = Callable[[Members], bytes]
 def encode_rule(family: str, expressions: Sequence[Expression], new_set: NewSet) -> bytes:
     """The content of a rule's attribute for expressions."""
     rule = _Rule(family, new_set)
-    for one in expressions:
-        ((kind, content),) = one.items()
+    for expression in expressions:
+        ((kind, content),) = expression.items()
         rule.add(kind, content)
     return b"".join(rule.encoded)
 
@@ -194,12 +194,12 @@ class _Rule:
             self._look_up(text(1, right[1:]), negated)
         elif isinstance(right, dict) and "range" in right:
             first, last = (
-                nested(at, attribute(1, kind.encode(one, kind.length)))
-                for at, one in enumerate(right["range"], 3)
+                nested(at, attribute(1, kind.encode(bound, kind.length)))
+                for at, bound in enumerate(right["range"], 3)
             )
             self._append("range", number(1, _REGISTER) + number(2, negated) + first + last)
         elif isinstance(right, dict):
-            members = [kind.encode(one, kind.length) for one in right["set"]]
+            members = [kind.encode(member, kind.length) for member in right["set"]]
             self._look_up(self._new_set(Members(kind, members)), negated)
         else:
             self._compare(kind.encode(right, kind.length), negated)
@@ -327,7 +327,7 @@ class _Rule:
         """Load the value that a map has for a key. Without one, the rule does not match."""
         kind, pairs = self._load(content["key"]), content["data"]["set"]
         keys = [kind.encode(key, kind.length) for key, _ in pairs]
-        encoded = {one: to.encode(one, to.length) for one in {value for _, value in pairs}}
+        encoded = {target: to.encode(target, to.length) for target in {value for _, value in pairs}}
         the_map = self._new_set(Members(kind, keys, to, [encoded[value] for _, value in pairs]))
         self._append("lookup", the_map + number(2, _REGISTER) + number(3, _REGISTER))
 

@@ -96,7 +96,9 @@ class Rule:
         """
         code, chain = self._verdict()
         conditions = [
-            one for one in self.expressions if one[0] not in _UNCONDITIONAL and not _xt_comment(*one)
+            expression
+            for expression in self.expressions
+            if expression[0] not in _UNCONDITIONAL and not _xt_comment(*expression)
         ]
         if bridged is not None and code in _VERDICTS:
             matches = _matches(conditions, bridged)
@@ -162,7 +164,10 @@ class Chain:
         flags = CREATE | (APPEND if start else 0)
         return [
             *(self._message(NEWRULE, behind + rule, flags) for rule in reversed(wanted.values())),
-            *(self._message(DELRULE, attribute(RULE_HANDLE, self.rules[one].handle), 0) for one in ours),
+            *(
+                self._message(DELRULE, attribute(RULE_HANDLE, self.rules[position].handle), 0)
+                for position in ours
+            ),
         ]
 
     def _message(self, kind: int, body: bytes, flags: int) -> Message:
@@ -186,7 +191,12 @@ def _foreign_chains(bridged: Bridged | None = None) -> list[Chain]:
     """The chains of other programs that the kernel calls for packets."""
     with NftSocket() as kernel:
         listed = kernel.dump(GETCHAIN)
-        return [chain for one in listed if one.family in _FAMILIES for chain in _chain(kernel, one, bridged)]
+        return [
+            chain
+            for message in listed
+            if message.family in _FAMILIES
+            for chain in _chain(kernel, message, bridged)
+        ]
 
 
 def drops_output() -> bool:
@@ -252,30 +262,30 @@ def _forward(accepted: AcceptedTraffic) -> dict[str, list[nft.Command]]:
     return accepts
 
 
-def _chain(kernel: NftSocket, one: Message, bridged: Bridged | None) -> Iterator[Chain]:
+def _chain(kernel: NftSocket, message: Message, bridged: Bridged | None) -> Iterator[Chain]:
     """The chain in this message, if it is one of the ``_foreign_chains``."""
-    found = dict(attributes(one.body))
+    found = dict(attributes(message.body))
     hook = _HOOKS.get(number_of(dict(attributes(found.get(CHAIN_HOOK, b""))).get(_HOOK_NUMBER, b"")))
     if hook is None or TABLE not in found or CHAIN_NAME not in found:
         return
     table, name = text_of(found[TABLE]), text_of(found[CHAIN_NAME])
-    if table == OWN_TABLE or (_FAMILIES[one.family], hook) == ("bridge", "prerouting"):
+    if table == OWN_TABLE or (_FAMILIES[message.family], hook) == ("bridge", "prerouting"):
         return
 
     def read(chain: str) -> Iterator[Step]:
-        return steps(_rules(kernel, one.family, table, chain))
+        return steps(_rules(kernel, message.family, table, chain))
 
     def steps(rules: Sequence[Rule]) -> Iterator[Step]:
         return (step for rule in rules if (step := rule.step(hook, bridged)) is not None)
 
-    rules = _rules(kernel, one.family, table, name)
+    rules = _rules(kernel, message.family, table, name)
     drops = (
         number_of(found.get(CHAIN_POLICY, b"")) == DROP
         or drops_the_rest(steps(rules), read)
         or (hook == "prerouting" and any(rule.drops for rule in rules))
     )
     first = rules[: _start(rules)] if bridged is not None and hook == "forward" else ()
-    yield Chain(one.family, table, name, hook, drops, rules, drops_the_rest(steps(first), read))
+    yield Chain(message.family, table, name, hook, drops, rules, drops_the_rest(steps(first), read))
 
 
 def _rules(kernel: NftSocket, family: int, table: str, chain: str) -> tuple[Rule, ...]:
@@ -290,7 +300,7 @@ def parse_rule(body: dict[int, bytes]) -> Rule:
     for _, expression in attributes(body.get(RULE_EXPRESSIONS, b"")):
         parts = dict(attributes(expression))
         expressions.append((text_of(parts.get(_NAME, b"")), parts.get(_DATA, b"")))
-    comment = comment_of(body) or "".join(_xt_comment(*one) for one in expressions)
+    comment = comment_of(body) or "".join(_xt_comment(*expression) for expression in expressions)
     return Rule(body.get(RULE_HANDLE, b""), comment, tuple(expressions))
 
 

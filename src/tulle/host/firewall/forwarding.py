@@ -46,18 +46,18 @@ class Forwarding:
     def difference(self, rtnl: Rtnl) -> str:
         """See KernelObject."""
         settings = [*map(_forwards, self._needed(rtnl)), ipv6_forwarding.SETTING]
-        off = [one for one in settings if sysctl.read(one) == "0"]
+        off = [setting for setting in settings if sysctl.read(setting) == "0"]
         return f"was turned off (net/{off[0]})" if off else ""
 
     def restore(self, rtnl: Rtnl) -> None:
         """See KernelObject."""
         links, lacks_ipv6 = self._needed(rtnl), sysctl.read(ipv6_forwarding.SETTING) == "0"
         if not _is_router():  # nobody else has decided about each link
-            links = [one for one in os.listdir("/proc/sys/net/ipv4/conf") if one != "all"]
+            links = [link for link in os.listdir("/proc/sys/net/ipv4/conf") if link != "all"]
             others = list(filter(self._is_of_others, links))
-            _keep_apart("ip", [one for one in others if sysctl.read(_forwards(one)) == "0"])
+            _keep_apart("ip", [link for link in others if sysctl.read(_forwards(link)) == "0"])
             _keep_apart("ip6", others if lacks_ipv6 else ())
-        sysctl.write({one: "1" for one in map(_forwards, links) if sysctl.read(one) == "0"})
+        sysctl.write({setting: "1" for setting in map(_forwards, links) if sysctl.read(setting) == "0"})
         if lacks_ipv6:
             ipv6_forwarding.turn_on()
 
@@ -118,7 +118,7 @@ def _forwards(link: str) -> str:
 
 
 def _kept_apart(family: str) -> set[str]:
-    return {text_of(key_of(one)) for one in OwnedTable(TABLE, family).members(_LINKS)}
+    return {text_of(key_of(member)) for member in OwnedTable(TABLE, family).members(_LINKS)}
 
 
 def _keep_apart(family: str, more: Iterable[str], table: OwnedTable | None = None) -> None:

@@ -59,7 +59,7 @@ class HostAccess:
     async def start(self) -> None:
         """Load the table, with the addresses that an earlier daemon left. Raises OSError."""
         members = await asyncio.to_thread(self._table.members, _SETS[4])
-        self.addresses = {int.from_bytes(key_of(one), "big") for one in members}
+        self.addresses = {int.from_bytes(key_of(member), "big") for member in members}
         await self._load()
 
     async def change(self, reached: Set[int], gone: Set[int]) -> None:
@@ -81,7 +81,11 @@ class HostAccess:
     def _replace(self) -> None:
         addresses = _both(self.addresses)
         sets = [
-            nft.Set(name, f"ipv{version}_addr", [str(one) for one in addresses if one.version == version])
+            nft.Set(
+                name,
+                f"ipv{version}_addr",
+                [str(address) for address in addresses if address.version == version],
+            )
             for version, name in _SETS.items()
         ]
         self._table.write(nft.whole_table(TABLE, _CHAINS, _rules(self._gateway, self._port), sets))
@@ -104,7 +108,7 @@ def remove() -> None:
 
 
 def _both(addresses: Iterable[int]) -> list[IPv4Address | IPv6Address]:
-    return [one for ipv4 in map(IPv4Address, addresses) for one in (ipv4, with_prefix(ipv4))]
+    return [address for ipv4 in map(IPv4Address, addresses) for address in (ipv4, with_prefix(ipv4))]
 
 
 def _rules(gateway: Gateway, port: int) -> Iterator[nft.Rule]:

@@ -81,16 +81,17 @@ def shares(targets: frozenset[Target]) -> Mapping[Target, Sequence[int]]:
     if len(chosen) == 1:  # as for thousands of ports of one container
         return {chosen[0]: list(range(SHARES))}
     weights = {
-        one: hashlib.shake_128(f"{one.address}:{one.port}".encode()).digest(4 * SHARES) for one in chosen
+        target: hashlib.shake_128(f"{target.address}:{target.port}".encode()).digest(4 * SHARES)
+        for target in chosen
     }
-    found: dict[Target, list[int]] = {one: [] for one in chosen}
+    found: dict[Target, list[int]] = {target: [] for target in chosen}
     for number in range(SHARES if chosen else 0):
         place = slice(4 * number, 4 * number + 4)
-        found[max(chosen, key=lambda one: (weights[one][place], one))].append(number)
-    return {one: numbers for one, numbers in found.items() if numbers}
+        found[max(chosen, key=lambda target: (weights[target][place], target))].append(number)
+    return {target: numbers for target, numbers in found.items() if numbers}
 
 
-class PublishedPorts:
+class IngressTable:
     """The table with these ports. It works while no daemon runs, and the next one leaves it as it is until it
     knows the containers of all hosts. A ``reconciler.Part``."""
 
@@ -128,7 +129,7 @@ class PublishedPorts:
         async with self._lock:
             before, adopted = self.ports, self.adopted
             await self._publish(ports, neighbours)
-            await move_udp_clients({one: ports.get(one, ()) for one in _changed(before, ports)}, adopted)
+            await move_udp_clients({port: ports.get(port, ()) for port in _changed(before, ports)}, adopted)
 
     async def _restore(self) -> None:
         async with self._lock:  # others may have been published since the comparison
@@ -152,7 +153,7 @@ class PublishedPorts:
     def _load(self, ports: Behind) -> None:
         """Replace only the rules of changed ports if possible: a thousand ports take seconds."""
         changed = _changed(self.ports, ports)
-        rules = (rule for one in _forwards(ports, changed & ports.keys()) for rule in _rules(one))
+        rules = (rule for forward in _forwards(ports, changed & ports.keys()) for rule in _rules(forward))
         if ports and self._table.change_rules(set(map(_comment, changed)), rules):
             return
         forwards = _forwards(ports, ports)
@@ -169,7 +170,7 @@ class PublishedPorts:
 
 
 def _changed(before: Behind, after: Behind) -> set[Port]:
-    return {one for one in {*before, *after} if before.get(one) != after.get(one)}
+    return {port for port in {*before, *after} if before.get(port) != after.get(port)}
 
 
 def _comment(port: Port) -> str:
@@ -188,7 +189,9 @@ async def move_udp_clients(ports: Mapping[Port, Iterable[Target]], also_others: 
     """
     right = {
         port.number: {
-            (address, one.port) for one in targets for address in (one.address, with_prefix(one.address))
+            (address, target.port)
+            for target in targets
+            for address in (target.address, with_prefix(target.address))
         }
         for port, targets in ports.items()
         if port.protocol == "udp"
@@ -197,10 +200,12 @@ async def move_udp_clients(ports: Mapping[Port, Iterable[Target]], also_others: 
     def work() -> None:
         own = all_addresses()
 
-        def is_wrong(one: Connection) -> bool:
-            if one.asked.port in right and (one.asked.address in own or one.asked.address.is_loopback):
-                return one.answering not in right[one.asked.port]
-            return also_others and one.mark & marks.MASK == marks.PUBLISHED
+        def is_wrong(connection: Connection) -> bool:
+            if connection.asked.port in right and (
+                connection.asked.address in own or connection.asked.address.is_loopback
+            ):
+                return connection.answering not in right[connection.asked.port]
+            return also_others and connection.mark & marks.MASK == marks.PUBLISHED
 
         forget_udp(is_wrong)
 
@@ -230,14 +235,14 @@ def _has_ipv6(bridge: str) -> bool:
 def _know(
     bridge: str, index: int, neighbours: Mapping[IPv4Address, str], former: Iterable[IPv4Address]
 ) -> None:
-    def addresses(one: IPv4Address) -> Iterable[IPv4Address | IPv6Address]:
-        return (one, with_prefix(one)) if _has_ipv6(bridge) else (one,)
+    def addresses(address: IPv4Address) -> Iterable[IPv4Address | IPv6Address]:
+        return (address, with_prefix(address)) if _has_ipv6(bridge) else (address,)
 
     with Rtnl() as rtnl:
         for address, mac in neighbours.items():
-            rtnl.send([netlink.permanent_neighbour(index, one, mac) for one in addresses(address)])
+            rtnl.send([netlink.permanent_neighbour(index, ip, mac) for ip in addresses(address)])
         for address in former:
-            rtnl.send([netlink.forget_neighbour(index, one) for one in addresses(address)])
+            rtnl.send([netlink.forget_neighbour(index, ip) for ip in addresses(address)])
 
 
 async def remove() -> None:
@@ -257,8 +262,8 @@ def table(
     spared = [[match(field("ip", "daddr"), prefix(_LOOPBACK))]] if family != "ip6" else []
     spared += [[IS_LOCAL, HAS_SOCKET]] if spares_programs else []
     local = [IS_LOCAL, {"jump": {"target": _PORTS}}]
-    rules = [rule for one in forwards for rule in _rules(one, family == "inet")]
-    rules += [("prerouting", "", [*one, RETURN]) for one in spared]
+    rules = [rule for forward in forwards for rule in _rules(forward, family == "inet")]
+    rules += [("prerouting", "", [*matches, RETURN]) for matches in spared]
     rules += [(hook, "", local) for hook in _HOOKS]
     chains = [nft.Chain(_PORTS), *(nft.Chain(hook, hook, "nat", priority) for hook in _HOOKS)]
     return nft.whole_table(name, chains, rules, family=family)
@@ -274,7 +279,7 @@ def _rules(forward: Forward, is_inet: bool = True) -> Iterable[nft.Rule]:
     if not forward.at.is_unspecified:
         arriving.append(match(field(family, "daddr"), str(forward.at)))
     elif forward.at.version == 6:
-        arriving += [match(field(family, "daddr"), prefix(one), "!=") for one in _UNREACHABLE]
+        arriving += [match(field(family, "daddr"), prefix(subnet), "!=") for subnet in _UNREACHABLE]
     client = hashed([field(family, "saddr"), field(protocol, "sport")], SHARES)
     by_port: dict[int, dict[int, str]] = {}
     for target, numbers in shares(forward.targets).items():

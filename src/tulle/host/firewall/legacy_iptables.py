@@ -276,7 +276,9 @@ def _needed(accepted: AcceptedTraffic | None, timeout: int) -> list[Rule]:
             if _in_use(program, table):
                 listed = _run(program, "-t", table, "-S", timeout=timeout)
                 for chain in chains:
-                    found += [(program, "-t", table, *one) for one in changes(listed, accepts[chain], chain)]
+                    found += [
+                        (program, "-t", table, *change) for change in changes(listed, accepts[chain], chain)
+                    ]
     return found
 
 

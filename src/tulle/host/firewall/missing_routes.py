@@ -59,7 +59,7 @@ def forget() -> None:
 def commands(bridge: str) -> list[nft.Command]:
     """The commands that replace the table."""
     chain = nft.Chain("answers", "ingress", device=bridge)
-    return nft.whole_table(_TABLE, [chain], [(chain.name, "", one) for one in _rules()], family=_FAMILY)
+    return nft.whole_table(_TABLE, [chain], [(chain.name, "", rule) for rule in _rules()], family=_FAMILY)
 
 
 def _rules() -> list[list[Expression]]:

@@ -84,7 +84,9 @@ class NftSocket(NetlinkSocket):
 
     def generation(self) -> bytes:
         """A number that changes with every change of any table."""
-        return b"".join(dict(attributes(one.body)).get(1, b"") for one in self._get(_GETGEN, ACK, 0, b""))
+        return b"".join(
+            dict(attributes(message.body)).get(1, b"") for message in self._get(_GETGEN, ACK, 0, b"")
+        )
 
     def change(self, messages: Sequence[Message]) -> None:
         """Execute all requests or none. Raises OSError with the first error."""
@@ -93,10 +95,10 @@ class NftSocket(NetlinkSocket):
         begin = self._sequence + 1
         batch = _GENERIC.pack(0, 0, _SUBSYSTEM)
         requests = [encode(_BEGIN, 0, begin, batch)]
-        for number, one in enumerate(messages, begin + 1):
-            flags = one.flags | (ACK if number == begin + len(messages) else 0)
-            body = _GENERIC.pack(one.family, 0, 0) + one.body
-            requests.append(encode(one.kind | _SUBSYSTEM << 8, flags, number, body))
+        for number, message in enumerate(messages, begin + 1):
+            flags = message.flags | (ACK if number == begin + len(messages) else 0)
+            body = _GENERIC.pack(message.family, 0, 0) + message.body
+            requests.append(encode(message.kind | _SUBSYSTEM << 8, flags, number, body))
         last = begin + len(messages)
         requests.append(encode(_END, 0, last + 1, batch))
         self._sequence = last + 1
@@ -117,7 +119,7 @@ class NftSocket(NetlinkSocket):
     def rules(self, family: int, table: str) -> list[dict[int, bytes]]:
         """The attributes of each rule of a table."""
         found = self.dump(GETRULE, family, attribute(TABLE, name_bytes(table)))
-        return [dict(attributes(one.body)) for one in found]
+        return [dict(attributes(message.body)) for message in found]
 
     def shape(self, family: int, name: str) -> Shape:
         """What defines a table, its rules and their chains; empty if it does not exist.
@@ -126,23 +128,23 @@ class NftSocket(NetlinkSocket):
         """
         table, rules = attribute(TABLE, name_bytes(name)), self.rules(family, name)
         others = self._get(GETTABLE, ACK, family, table)
-        for chain in sorted({one[RULE_CHAIN] for one in rules}):
+        for chain in sorted({rule[RULE_CHAIN] for rule in rules}):
             others += self._get(GETCHAIN, ACK, family, table + attribute(CHAIN_NAME, chain))
         found = [
-            *((one.kind, dict(attributes(one.body))) for one in others),
-            *((NEWRULE, one) for one in rules),
+            *((message.kind, dict(attributes(message.body))) for message in others),
+            *((NEWRULE, rule) for rule in rules),
         ]
-        return [(kind, [one.get(key) for key in _DEFINING[kind]]) for kind, one in found]
+        return [(kind, [content.get(key) for key in _DEFINING[kind]]) for kind, content in found]
 
     def members(self, family: int, table: str, name: str) -> list[bytes]:
         """The members of a set, each as the kernel describes it."""
         found = self.dump(GETSETELEM, family, named_set(table, name))
-        return [member for one in found for member in members_in(one)]
+        return [member for message in found for member in members_in(message)]
 
 
 def members_in(message: Message) -> list[bytes]:
     """The members of a set that a message lists."""
-    return [one for _, one in attributes(dict(attributes(message.body)).get(ELEMENTS, b""))]
+    return [raw_element for _, raw_element in attributes(dict(attributes(message.body)).get(ELEMENTS, b""))]
 
 
 def change_elements(kind: int, family: int, the_set: bytes, members: Iterable[bytes]) -> Iterator[Message]:
@@ -154,7 +156,7 @@ def change_elements(kind: int, family: int, the_set: bytes, members: Iterable[by
     ordered = list(members)
     for start in range(0, len(ordered), _ELEMENTS_AT_ONCE):
         some = ordered[start : start + _ELEMENTS_AT_ONCE]
-        listed = b"".join(attribute(1 | NESTED, one) for one in some)
+        listed = b"".join(attribute(1 | NESTED, raw_element) for raw_element in some)
         yield Message(kind, family, the_set + attribute(ELEMENTS | NESTED, listed))
 
 

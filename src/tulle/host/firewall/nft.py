@@ -126,7 +126,7 @@ def table_names(family: str = "") -> list[str]:
     """The names of all tables, or those of one family. Blocking."""
     with NftSocket() as kernel:
         found = kernel.dump(GETTABLE, FAMILIES[family] if family else 0)
-    return [text_of(dict(attributes(one.body))[TABLE]) for one in found]
+    return [text_of(dict(attributes(message.body))[TABLE]) for message in found]
 
 
 def encode(commands: Iterable[Command]) -> list[Message]:
@@ -168,9 +168,9 @@ def contents(
     rules = list(rules)
     used = {chain for chain, _, _ in rules}
     added: list[tuple[str, Command]] = []
-    for one in sets:
-        added.append(("set", {"name": one.name, "type": one.kind, **one.options}))
-        added += [("element", {"name": one.name, "elem": one.elements})] if one.elements else []
+    for nft_set in sets:
+        added.append(("set", {"name": nft_set.name, "type": nft_set.kind, **nft_set.options}))
+        added += [("element", {"name": nft_set.name, "elem": nft_set.elements})] if nft_set.elements else []
     for chain, hook, kind, priority, device in chains:
         base = {"hook": hook, "type": kind, "prio": priority} | ({"dev": device} if device else {})
         if chain in used or not hook:
@@ -232,12 +232,12 @@ class _Encoder:
     def _members(self, content: Command) -> list[bytes]:
         of = self._sets[content["name"]]
         if "interval" in of.get("flags", ()):
-            return _intervals(_network(one) for one in content["elem"])
+            return _intervals(_network(member) for member in content["elem"])
         if "timeout" in of:
             timeout = attribute(_TIMEOUT, (of["timeout"] * 1000).to_bytes(8, "big"))
-            return [element(ETHER_TYPE.encode(one, 2)) + timeout for one in content["elem"]]
+            return [element(ETHER_TYPE.encode(member, 2)) + timeout for member in content["elem"]]
         kind = _TYPES[of["type"]]
-        return [element(kind.encode(one, kind.length)) for one in content["elem"]]
+        return [element(kind.encode(member, kind.length)) for member in content["elem"]]
 
     def _rule(self, family: int, place: bytes, content: Command) -> bytes:
         def new_set(members: Members) -> bytes:
@@ -287,7 +287,7 @@ def _intervals(networks: Iterable[IPv4Network | IPv6Network]) -> list[bytes]:
     """Networks that do not overlap, as elements for the beginnings and ends of intervals. If one ends at the
     value at which the next begins, the kernel expects the end first."""
     members, first = [], True
-    for network in sorted(networks, key=lambda one: int(one.network_address)):
+    for network in sorted(networks, key=lambda subnet: int(subnet.network_address)):
         start, end = int(network.network_address), int(network.broadcast_address) + 1
         size = network.max_prefixlen // 8
         if first and start:

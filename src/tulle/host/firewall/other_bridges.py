@@ -23,38 +23,42 @@ def route_to_other_bridges(own: str) -> tuple[str, ...]:
     with Rtnl() as rtnl:
         bridges = {link.index: link.name for link in list_links(rtnl, "bridge")}
         routes = _routes(rtnl)
-        uplinks = {one.get_attr("RTA_OIF") for one in routes if one.get_attr("RTA_GATEWAY") is not None}
+        uplinks = {
+            candidate.get_attr("RTA_OIF")
+            for candidate in routes
+            if candidate.get_attr("RTA_GATEWAY") is not None
+        }
         wanted: dict[IPv4Network | IPv6Network, int] = {}
-        for one in routes:
-            link = one.get_attr("RTA_OIF")
-            if one.get_attr("RTA_TABLE") == netlink.MAIN_TABLE and link in bridges.keys() - uplinks:
-                wanted.setdefault(_network(one), link)
+        for route in routes:
+            link = route.get_attr("RTA_OIF")
+            if route.get_attr("RTA_TABLE") == netlink.MAIN_TABLE and link in bridges.keys() - uplinks:
+                wanted.setdefault(_network(route), link)
         wanted = {
             network: link
             for network, link in wanted.items()
             if bridges[link] != own and not (network.version == 6 and network.is_link_local)
         }
-        copies = [one for one in routes if one.get_attr("RTA_TABLE") == OTHER_BRIDGES]
-        there = {_network(one): one.get_attr("RTA_OIF") for one in copies}
+        copies = [candidate for candidate in routes if candidate.get_attr("RTA_TABLE") == OTHER_BRIDGES]
+        there = {_network(copy): copy.get_attr("RTA_OIF") for copy in copies}
         new = [
             netlink.on_link_route(link, network, table=OTHER_BRIDGES)
             for network, link in wanted.items()
             if there.get(network) != link
         ]
-        rtnl.send([*new, *(netlink.delete_route(one) for one in copies if _network(one) not in wanted)])
+        rtnl.send([*new, *(netlink.delete_route(copy) for copy in copies if _network(copy) not in wanted)])
     return tuple(sorted(name for index, name in bridges.items() if index in uplinks))
 
 
 def forget_other_bridges() -> None:
     """Remove the copied routes. Blocking. Raises OSError."""
     with Rtnl() as rtnl:
-        rtnl.send([netlink.delete_route(one) for one in _routes(rtnl, OTHER_BRIDGES)])
+        rtnl.send([netlink.delete_route(route) for route in _routes(rtnl, OTHER_BRIDGES)])
 
 
 def _routes(rtnl: Rtnl, table: int | None = None) -> list[Any]:
     """The routes of both IP versions."""
     families = [netlink.FAMILY[version] for version in ((4, 6) if has_ipv6() else (4,))]
-    return [one for family in families for one in rtnl.dump(netlink.list_routes(table, family=family))]
+    return [route for family in families for route in rtnl.dump(netlink.list_routes(table, family=family))]
 
 
 def _network(route: Any) -> IPv4Network | IPv6Network:

@@ -75,7 +75,9 @@ class OwnedTable:
         messages: list[Message] = []
         for verb, addresses in ((DELSETELEM, removed), (NEWSETELEM, added)):
             for version, name in sets.items():
-                some = (nfnetlink.element(one.packed) for one in addresses if one.version == version)
+                some = (
+                    nfnetlink.element(address.packed) for address in addresses if address.version == version
+                )
                 the_set = nfnetlink.named_set(self._name, name)
                 messages += nfnetlink.change_elements(verb, self._number, the_set, some)
         with self._lock, NftSocket() as kernel:
@@ -94,9 +96,9 @@ class OwnedTable:
             if not self._rules or self._compare(kernel):
                 return False
             old = [
-                Message(DELRULE, self._number, b"".join(attribute(key, one[key]) for key in _RULE_PLACE), 0)
-                for one in kernel.rules(self._number, self._name)
-                if nfnetlink.comment_of(one) in comments
+                Message(DELRULE, self._number, b"".join(attribute(key, rule[key]) for key in _RULE_PLACE), 0)
+                for rule in kernel.rules(self._number, self._name)
+                if nfnetlink.comment_of(rule) in comments
             ]
             new = nft.contents(self._name, (), rules, family=self._family)
             kernel.change([*old, *nft.encode(new)])
@@ -114,17 +116,19 @@ class OwnedTable:
         return [Difference("firewall", str(self), wrong, restore)] if wrong else []
 
     def _expect(self, messages: Sequence[Message]) -> None:
-        self._rules, self._shape, self._members = sum(one.kind == NEWRULE for one in messages), (), {}
+        self._rules, self._shape, self._members = sum(message.kind == NEWRULE for message in messages), (), {}
         self._expect_members(messages)
 
     def _expect_members(self, messages: Iterable[Message]) -> None:
         self._compared = b""
-        for one in (one for one in messages if one.kind in (NEWSET, NEWSETELEM, DELSETELEM)):
-            name = nfnetlink.text_of(dict(attributes(one.body))[nfnetlink.SET_NAME])
+        for message in (
+            candidate for candidate in messages if candidate.kind in (NEWSET, NEWSETELEM, DELSETELEM)
+        ):
+            name = nfnetlink.text_of(dict(attributes(message.body))[nfnetlink.SET_NAME])
             if name != nft.NO_NAME:  # nobody can change those
                 members = self._members.setdefault(name, set())
-                change = members.difference_update if one.kind == DELSETELEM else members.update
-                change(map(nft.limit_of, nfnetlink.members_in(one) if one.kind != NEWSET else ()))
+                change = members.difference_update if message.kind == DELSETELEM else members.update
+                change(map(nft.limit_of, nfnetlink.members_in(message) if message.kind != NEWSET else ()))
 
     def _compare(self, kernel: NftSocket) -> str:
         generation = kernel.generation()

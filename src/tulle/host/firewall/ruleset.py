@@ -97,7 +97,7 @@ class Wanted:
 def whole_table(config: FirewallConfig, peers: Collection[str], wanted: Wanted) -> list[Command]:
     """The commands that create the table, or replace an existing one."""
     sets = [
-        nft.Set(name, f"ipv{version}_addr", sorted(one for one in peers if _version(one) == version))
+        nft.Set(name, f"ipv{version}_addr", sorted(peer for peer in peers if _version(peer) == version))
         for version, name in PEERS.items()
     ]
     for name, networks in wanted.routed.sets().items():
@@ -298,14 +298,14 @@ def _forwarded(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
 
 
 def _networks_of(exposed: Sequence[Exposed]) -> list[IPv4Network]:
-    return sorted({one.address.network for one in exposed})
+    return sorted({exposure.address.network for exposure in exposed})
 
 
 def _masquerade(config: FirewallConfig, exposed: Sequence[Exposed]) -> list[Rule]:
     """Replace source addresses: of containers for packets to others, and of others for packets to
     containers."""
     rules = []
-    for network in _networks_of([one for one in exposed if one.masquerade]):
+    for network in _networks_of([exposure for exposure in exposed if exposure.masquerade]):
         inside, multicast = prefix(network), prefix(_ALL_MULTICAST)
         leaving = [
             match(meta("oifname"), config.bridge, "!="),

@@ -93,7 +93,8 @@ class Firewall:
             if wanted == self._peers:
                 return
             added, removed = (
-                list(map(ip_address, one)) for one in (wanted - self._peers, self._peers - wanted)
+                list(map(ip_address, difference))
+                for difference in (wanted - self._peers, self._peers - wanted)
             )
             self._peers = wanted
             try:
@@ -121,7 +122,7 @@ class Firewall:
 
     def _has_same_rules(self, before: Wanted) -> bool:
         """Whether the change needs no other rules, for example for another address of the same subnet."""
-        old_rules, new_rules = (rules.all_rules(self.config, one) for one in (before, self._wanted))
+        old_rules, new_rules = (rules.all_rules(self.config, state) for state in (before, self._wanted))
         return old_rules == new_rules and AcceptedTraffic.of(self.config, before) == self._accepted()
 
     async def set_routed(self, routed: Routed) -> None:
@@ -155,7 +156,7 @@ class Firewall:
         """The chains that drop packets between containers before tulle's rule accepts them."""
         setting = "bridge/bridge-nf-call-ip{}tables"
         chains: list[str] = []
-        if self.forwards or "1" in (sysctl.read(setting.format(one)) for one in ("", "6")):
+        if self.forwards or "1" in (sysctl.read(setting.format(family)) for family in ("", "6")):
             chains += self._blocking
             if legacy_iptables.in_use():
                 with _explained():
@@ -204,7 +205,9 @@ class Firewall:
     def _read_sets(self) -> tuple[frozenset[str], Routed]:
         """The peers and networks in the kernel."""
         members = self._table.members
-        peers = frozenset(str(ip_address(key_of(one))) for name in PEERS.values() for one in members(name))
+        peers = frozenset(
+            str(ip_address(key_of(member))) for name in PEERS.values() for member in members(name)
+        )
         return peers, Routed(parse_networks(members(ROUTED)), parse_networks(members(UNROUTED)))
 
     def _accepted(self) -> AcceptedTraffic:

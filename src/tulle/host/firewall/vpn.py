@@ -36,7 +36,9 @@ def table(
     clients: Mapping[Segment, Collection[IPv4Address]], device: str, bridge: str, dns: tuple[str, int] | None
 ) -> list[nft.Command]:
     """The commands that replace the table; without clients, there is none. ``dns``: the DNS server."""
-    rules = [rule for one in sorted(clients) for rule in _rules(one, clients[one], device, bridge, dns)]
+    rules = [
+        rule for segment in sorted(clients) for rule in _rules(segment, clients[segment], device, bridge, dns)
+    ]
     return nft.whole_table(TABLE, _CHAINS, rules) if rules else []
 
 
@@ -54,7 +56,8 @@ def _rules(
     to_clients = [match(meta("iifname"), bridge), match(destination, clients)]
     passing: list[Expression] = [marks.give(marks.PACKET, marks.PUBLISHED), {"notrack": None}]
     rules = [
-        ("passing", "", [*from_clients, match(destination, prefix(one)), RETURN]) for one in segment.others
+        ("passing", "", [*from_clients, match(destination, prefix(subnet)), RETURN])
+        for subnet in segment.others
     ]
     rules += [
         (
@@ -76,5 +79,5 @@ def _rules(
 def _sent_on(network: int) -> Expression:
     """Match frames of this network. Containers of others can forge its addresses, but not its number."""
     start = PREFIX + network.to_bytes(2, "big") if network else PREFIX
-    mask, value = (one.ljust(6, b"\0").hex(":") for one in (b"\xff" * len(start), start))
+    mask, value = (prefix.ljust(6, b"\0").hex(":") for prefix in (b"\xff" * len(start), start))
     return match({"&": [field("ether", "saddr"), mask]}, value, "==" if network else "!=")

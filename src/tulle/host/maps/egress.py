@@ -60,10 +60,14 @@ class ClientAddress(NamedTuple):
 _DESTINATION = Codec(24, _pack, _unpack)
 _CLIENT = Codec(
     8,
-    lambda one: one.network.to_bytes(2, "big") + bytes(2) + one.address.packed,
+    lambda client_address: (
+        client_address.network.to_bytes(2, "big") + bytes(2) + client_address.address.packed
+    ),
     lambda raw: ClientAddress(int.from_bytes(raw[:2], "big"), IPv4Address(raw[4:])),
 )
-_NETWORK = Codec(4, lambda one: one.to_bytes(2, "big") + bytes(2), lambda raw: int.from_bytes(raw[:2], "big"))
+_NETWORK = Codec(
+    4, lambda number: number.to_bytes(2, "big") + bytes(2), lambda raw: int.from_bytes(raw[:2], "big")
+)
 GATEWAYS = Layout("gateways", _DESTINATION, number("I", ShortId))
 CLIENTS = Layout("clients", _CLIENT, number("I", ShortId))
 SERVED = Layout("served", _DESTINATION, _NETWORK)
@@ -94,7 +98,7 @@ class Entries(Generic[K, V]):
             del self.written[key]
 
 
-class WayMaps:
+class EgressMaps:
     """All three, opened with a function that closes them at the end."""
 
     def __init__(self, open_map: Callable[[Layout[Any, Any]], Map[Any, Any]]) -> None:

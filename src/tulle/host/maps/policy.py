@@ -37,9 +37,11 @@ class _Count(NamedTuple):
 
 
 def _pack_permit(key: tuple[int, Permit]) -> bytes:
-    index, one = key
-    length = _BEFORE_ADDRESS + one.prefixlen
-    return _PERMIT.pack(length, index, one.outside, one.protocol, one.port.to_bytes(2), one.first.to_bytes(4))
+    index, permit = key
+    length = _BEFORE_ADDRESS + permit.prefixlen
+    return _PERMIT.pack(
+        length, index, permit.outside, permit.protocol, permit.port.to_bytes(2), permit.first.to_bytes(4)
+    )
 
 
 def _unpack_permit(raw: bytes) -> tuple[int, Permit]:
@@ -56,7 +58,7 @@ def _unpack_attempt(raw: bytes) -> Attempt:
 
 _PRESENT = number("B", int)
 _ADDRESS = Codec[int](
-    8, lambda one: struct.pack("=I", 32) + one.to_bytes(4), lambda raw: int.from_bytes(raw[4:])
+    8, lambda number: struct.pack("=I", 32) + number.to_bytes(4), lambda raw: int.from_bytes(raw[4:])
 )
 ALLOWED = Layout("allowed", Codec(_PERMIT.size, _pack_permit, _unpack_permit), _PRESENT)
 NAMED = Layout("named", _ADDRESS, _PRESENT)
@@ -66,7 +68,7 @@ REFUSED = Layout("refused", number("I", int), number("Q", int))
 RULE_MAPS = (ALLOWED.name, NAMED.name, HOST_MACS.name, REFUSALS.name, REFUSED.name, "exchanges")
 
 
-class RuleMaps:
+class PolicyMaps:
     """The open maps. At first they have the content of an earlier daemon. Changes raise OSError."""
 
     def __init__(self, open_map: Callable[[Layout[Any, Any]], Map[Any, Any]]) -> None:
@@ -76,7 +78,9 @@ class RuleMaps:
         self._host_macs: Map[bytes, int] = open_map(HOST_MACS)
         self._refusals: Map[bytes, _Count] = open_map(REFUSALS)
         self._refused: Map[int, int] = open_map(REFUSED)
-        self._permits = defaultdict[int, set[Permit]](set, {one: set() for one, _ in self._refused.items()})
+        self._permits = defaultdict[int, set[Permit]](
+            set, {ifindex: set() for ifindex, _ in self._refused.items()}
+        )
         for index, permit in self._allowed.keys():  # noqa: SIM118
             self._permits[index].add(permit)
         self.named = set(self._named.keys())

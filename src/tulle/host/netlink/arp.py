@@ -49,10 +49,10 @@ class Announcer:
     thread sends the frames.
     """
 
-    def __init__(self, bridge: str, carrier: str = "") -> None:
-        """``carrier``: the port of the bridge that leads to the other hosts."""
+    def __init__(self, bridge: str, transport: str = "") -> None:
+        """``transport``: the port of the bridge that leads to the other hosts."""
         self._bridge = bridge
-        self._carrier = carrier
+        self._transport = transport
         self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_CLOEXEC, 0)
         self._socket.setblocking(False)
         self._lock = threading.Lock()
@@ -71,7 +71,7 @@ class Announcer:
         frames = [announcement(address, mac) for address in addresses]
         update = [partial(self._update_host, addresses, mac)] if port else []
         self._run(*update, partial(self._send, self._bridge, frames, port))
-        if self._carrier:
+        if self._transport:
             self._repeated |= dict.fromkeys(addresses, mac)
             asyncio.get_running_loop().call_later(_REPEAT_AFTER, self._repeat, addresses, mac, port)
 
@@ -82,10 +82,10 @@ class Announcer:
                 del self._repeated[address]
 
     def _repeat(self, addresses: Iterable[Address], mac: str, port: int) -> None:
-        frames = [announcement(one, mac) for one in addresses if self._repeated.get(one) == mac]
+        frames = [announcement(address, mac) for address in addresses if self._repeated.get(address) == mac]
         self.forget(addresses, mac)
         if frames and self._socket.fileno() >= 0:  # not closed meanwhile
-            self._run(partial(self._send, self._carrier, frames, port))
+            self._run(partial(self._send, self._transport, frames, port))
 
     def announce_once(self, address: Address, mac: str, port: int = 0) -> None:
         """Announce an address without a repetition, and not to the host itself."""

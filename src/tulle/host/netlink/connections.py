@@ -43,7 +43,7 @@ def forget_connections(to: Collection[IPv4Address | IPv6Address], mark: int, mas
     The next packet of a client then goes to another container. Blocking. Raises OSError.
     """
     marked = attribute(_MARK, struct.pack("!I", mark)) + attribute(_MASK, struct.pack("!I", mask))
-    _forget(marked, lambda one: one.answering.address in to)
+    _forget(marked, lambda connection: connection.answering.address in to)
 
 
 def forget_udp(is_wrong: Callable[[Connection], bool]) -> None:

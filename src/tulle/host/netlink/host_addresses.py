@@ -16,7 +16,7 @@ from tulle.host.netlink.requests import Request, Rtnl
 from tulle.host.wireguard.device import device_name
 from tulle.node.reach import Interface, Reach
 
-SETTLE = 0.1
+DEBOUNCE = 0.1
 """Seconds to wait for further changes after the first one; addresses often change together."""
 
 _INTERNET = ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1"))
@@ -39,7 +39,7 @@ class OwnAddresses:
 
     async def run(self) -> None:
         """Report every change, until this is cancelled."""
-        check = Check("the list of this host's addresses", self._update, settle=SETTLE)
+        check = Check("the list of this host's addresses", self._update, debounce=DEBOUNCE)
         with closing(Notifications(ROUTING, (ADDRESSES, IPV6_ADDRESSES), check.request, check.request)):
             check.request()  # they may have changed since ``read``
             await check.run(at_once=False)
@@ -76,14 +76,18 @@ def own_addresses(without: str) -> list[Interface]:
 
 def all_addresses() -> set[IPv4Address | IPv6Address]:
     """The addresses of all interfaces, except the link-local ones of IPv6. Blocking."""
-    return {one.ip for one in _read_addresses().addresses}
+    return {address.ip for address in _read_addresses().addresses}
 
 
 def _read_addresses() -> _Found:
     with Rtnl() as rtnl:
         answers = rtnl.dump(Request(netlink.GETADDR, 0, {"family": socket.AF_UNSPEC, "index": 0}, ()))
     found = {_address_of(answer): answer["index"] for answer in answers}
-    usable = {one: index for one, index in found.items() if one.version == 4 or not one.ip.is_link_local}
+    usable = {
+        address: index
+        for address, index in found.items()
+        if address.version == 4 or not address.ip.is_link_local
+    }
     return _Found(usable, [_source_address(family, there) for family, there in _INTERNET])
 
 
@@ -93,11 +97,12 @@ def _in_order(found: _Found, without: str) -> Mapping[Interface, Reach]:
         links = {link.index: link for link in list_links(rtnl)}
     own = [link.index for link in links.values() if link.name in (without, device_name(without))]
     reach = reach_of_links(links, own)
-    behind = {one: reach[at] for one, at in found.addresses.items() if at in links and at not in own}
+    behind = {address: reach[at] for address, at in found.addresses.items() if at in links and at not in own}
     in_order = sorted(
-        behind, key=lambda one: (one.version, str(one.ip) not in found.sources, behind[one], one)
+        behind,
+        key=lambda address: (address.version, str(address.ip) not in found.sources, behind[address], address),
     )
-    return {one: behind[one] for one in in_order}
+    return {address: behind[address] for address in in_order}
 
 
 def _source_address(family: socket.AddressFamily, there: str) -> str:

@@ -17,7 +17,7 @@ _ACCEPT, _ALWAYS_ACCEPT = "1", "2"
 
 def turn_on() -> None:
     """Forward packets. Raises UserError if a setting cannot be changed."""
-    names = [one.name for one in _INTERFACES.iterdir() if one.name != "all"]
+    names = [path.name for path in _INTERFACES.iterdir() if path.name != "all"]
     hosts = [name for name in names if sysctl.read(f"ipv6/conf/{name}/forwarding") == "0"]
     accepting = [
         setting for name in hosts if sysctl.read(setting := f"ipv6/conf/{name}/accept_ra") == _ACCEPT

@@ -39,7 +39,7 @@ def _reach(link: Link, links: Mapping[int, Link], known: dict[int, Reach]) -> Re
     if link.kind in _STACKED and link.peer_namespace is None:
         return _find(link.peer, links, known)
     if link.kind in _OF_PORTS:
-        return _reach_of_ports([one for one in links.values() if one.master == link.index], links, known)
+        return _reach_of_ports([port for port in links.values() if port.master == link.index], links, known)
     return Reach.INSIDE if link.kind in _INSIDE or link.name == _LOOPBACK else Reach.NETWORK
 
 

@@ -24,7 +24,7 @@ class Link(msgspec.Struct, frozen=True):
 
 def list_links(rtnl: Rtnl, kind: str = "") -> list[Link]:
     """All links of the namespace, or those of a kind."""
-    return [one for one in map(_link, rtnl.dump(netlink.list_links(kind))) if kind in ("", one.kind)]
+    return [link for link in map(_link, rtnl.dump(netlink.list_links(kind))) if kind in ("", link.kind)]
 
 
 def find_link(rtnl: Rtnl, name: str) -> Link | None:

@@ -28,11 +28,12 @@ def markers(taken: Iterable[IPv4Network], own: Iterable[IPv4Network]) -> set[IPv
 
     Docker does not use subnets that overlap a route of this host (``own``), so these need none.
     """
-    subnets, here = [one for one in taken if one.prefixlen], list(own)
+    subnets, here = [subnet for subnet in taken if subnet.prefixlen], list(own)
     return {
-        one.broadcast_address
-        for one in DOCKER
-        if any(one.overlaps(subnet) for subnet in subnets) and not any(one.overlaps(route) for route in here)
+        prefix.broadcast_address
+        for prefix in DOCKER
+        if any(prefix.overlaps(subnet) for subnet in subnets)
+        and not any(prefix.overlaps(route) for route in here)
     }
 
 

@@ -20,27 +20,27 @@ def describe(index: int, mac: str, other: IPv4Address, port: int | None, udp: bo
         link = rtnl.get(netlink.get_link_by_index(index))
         if link is None:
             return Interface()
-        addresses = [netlink.address_of(one) for one in rtnl.dump(netlink.list_addresses(index))]
+        addresses = [netlink.address_of(message) for message in rtnl.dump(netlink.list_addresses(index))]
         route = rtnl.get(netlink.find_route(other))
         neighbours = {
-            one.get_attr("NDA_DST"): one.get_attr("NDA_LLADDR")
-            for one in rtnl.dump(netlink.list_neighbours(index))
+            neighbour.get_attr("NDA_DST"): neighbour.get_attr("NDA_LLADDR")
+            for neighbour in rtnl.dump(netlink.list_neighbours(index))
         }
-    own = [one.ip for one in addresses]
+    own = [address.ip for address in addresses]
     listeners = None if port is None else _listeners(port, udp)
     return Interface(
         name=link.get_attr("IFLA_IFNAME"),
         up=netlink.is_up(link),
         mtu=link.get_attr("IFLA_MTU"),
-        addresses=[str(one) for one in own],
+        addresses=[str(address) for address in own],
         mac=link.get_attr("IFLA_ADDRESS"),
         mac_changed=link.get_attr("IFLA_ADDRESS") != mac,
-        is_near=any(other in one.network for one in addresses),
+        is_near=any(other in address.network for address in addresses),
         route="" if route is None else socket.if_indextoname(route.get_attr("RTA_OIF")),
         gateway="" if route is None else route.get_attr("RTA_GATEWAY") or "",
         neighbour=neighbours.get(str(other)) or "",
         port="" if listeners is None else _use(listeners, own),
-        listens_on=sorted({str(one.address) for one in listeners or ()}),
+        listens_on=sorted({str(listener.address) for listener in listeners or ()}),
         paused=is_paused(),
     )
 
@@ -58,7 +58,7 @@ def _listeners(port: int, udp: bool) -> list[Listener] | None:
 def _use(listeners: list[Listener], own: list[IPv4Address]) -> PortUse:
     if not listeners:
         return "closed"
-    reachable = [one for one in listeners if one.address in (IPv4Address(0), *own)]
+    reachable = [listener for listener in listeners if listener.address in (IPv4Address(0), *own)]
     if not reachable:
         return "elsewhere"
-    return "full" if all(one.is_full for one in reachable) else "open"
+    return "full" if all(listener.is_full for listener in reachable) else "open"

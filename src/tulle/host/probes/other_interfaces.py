@@ -21,8 +21,8 @@ def other_interfaces(ours: Mapping[Container, Set[IPv4Address]]) -> dict[Contain
     for container, addresses in ours.items():
         with suppress(UserError, OSError), naming.inside(container), Rtnl() as inside:  # it may have ended
             there = [
-                (one["index"], netlink.address_of(one).ip)
-                for one in inside.dump(netlink.list_addresses(_ALL))
+                (message["index"], netlink.address_of(message).ip)
+                for message in inside.dump(netlink.list_addresses(_ALL))
             ]
             known = {_LOOPBACK, *(index for index, address in there if address in addresses)}
             found[container] = sorted(map(socket.if_indextoname, {index for index, _ in there} - known))

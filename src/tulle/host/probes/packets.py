@@ -178,7 +178,7 @@ def connect(target: IPv4Address | IPv6Address, port: int, udp: bool, seconds: fl
                 return _port_answer(result)
             waiting = (clients, []) if udp else ([], clients)
             answered = [
-                one for ready in select.select(*waiting, [], min(REPEAT, until - now)) for one in ready
+                sock for ready in select.select(*waiting, [], min(REPEAT, until - now)) for sock in ready
             ]
             if answered:
                 return _port_answer(answered[0].getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
@@ -210,4 +210,4 @@ def look_up(server: str, name: str, seconds: float) -> list[str] | None:
         reply, _ = udp_with_fallback(query, server, seconds, ignore_unexpected=True, ignore_errors=True)
     except (OSError, dns.exception.DNSException):
         return None
-    return [str(one) for found in reply.answer if found.rdtype == dns.rdatatype.A for one in found]
+    return [str(rdata) for found in reply.answer if found.rdtype == dns.rdatatype.A for rdata in found]

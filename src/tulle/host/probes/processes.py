@@ -10,7 +10,7 @@ PROCESSES = Path("/proc")
 
 def processes_in(namespace: os.stat_result) -> Iterator[Path]:
     """The directories of all processes in this network namespace."""
-    return (one for one in PROCESSES.iterdir() if one.name.isdecimal() and _is_in(one, namespace))
+    return (path for path in PROCESSES.iterdir() if path.name.isdecimal() and _is_in(path, namespace))
 
 
 def _is_in(process: Path, namespace: os.stat_result) -> bool:

@@ -26,12 +26,12 @@ class Sighting(NamedTuple):
     source: IPv4Address
 
 
-def watch(one: IPv4Address, other: IPv4Address, seconds: float) -> set[Sighting]:
+def watch(address: IPv4Address, other: IPv4Address, seconds: float) -> set[Sighting]:
     """What is seen of packets between these addresses during this time. Raises OSError."""
     found: set[Sighting] = set()
     kind = socket.SOCK_DGRAM | socket.SOCK_CLOEXEC
     with socket.socket(socket.AF_PACKET, kind, socket.htons(_ALL)) as wire:
-        attach(wire, _filter(one, other))
+        attach(wire, _filter(address, other))
         until = time.monotonic() + seconds
         for _ in range(_ENOUGH):
             ready, _, _ = select.select([wire], [], [], max(0.0, until - time.monotonic()))
@@ -41,12 +41,12 @@ def watch(one: IPv4Address, other: IPv4Address, seconds: float) -> set[Sighting]
             if protocol not in _ADDRESSES or len(data) < 28:
                 continue  # it arrived before the filter
             source, target = (IPv4Address(data[at : at + 4]) for at in _ADDRESSES[protocol])
-            if {source, target} == {one, other}:
+            if {source, target} == {address, other}:
                 found.add(Sighting(interface, direction == socket.PACKET_OUTGOING, source))
     return found
 
 
-def _filter(one: IPv4Address, other: IPv4Address) -> list[Instruction]:
+def _filter(address: IPv4Address, other: IPv4Address) -> list[Instruction]:
     """A program for the classic packet filter: IPv4 and ARP packets whose addresses are both among these."""
     code: list[Instruction] = []
     for protocol, (source, destination) in _ADDRESSES.items():
@@ -54,10 +54,10 @@ def _filter(one: IPv4Address, other: IPv4Address) -> list[Instruction]:
             (_LOAD_HALF, 0, 0, _PROTOCOL),
             (_EQUAL, 0, 7, protocol),
             (_LOAD_WORD, 0, 0, source),
-            (_EQUAL, 1, 0, int(one)),
+            (_EQUAL, 1, 0, int(address)),
             (_EQUAL, 0, 4, int(other)),
             (_LOAD_WORD, 0, 0, destination),
-            (_EQUAL, 1, 0, int(one)),
+            (_EQUAL, 1, 0, int(address)),
             (_EQUAL, 0, 1, int(other)),
             (_RETURN, 0, 0, 64),
         ]

@@ -32,9 +32,9 @@ def attached_subnets() -> dict[Subnet, int]:
     with Rtnl() as rtnl:
         found = rtnl.dump(Request(netlink.GETADDR, 0, {"family": socket.AF_UNSPEC}, ()))
     return {
-        ip_network((address, one["prefixlen"]), strict=False): one["index"]
-        for one in found
-        if one["prefixlen"] and (address := one.get_attr("IFA_ADDRESS"))
+        ip_network((address, message["prefixlen"]), strict=False): message["index"]
+        for message in found
+        if message["prefixlen"] and (address := message.get_attr("IFA_ADDRESS"))
     }
 
 
@@ -85,11 +85,11 @@ class NextHops:
     def _silence(self, rtnl: Rtnl, route: Any) -> str:
         index, router = route.get_attr("RTA_OIF"), route.get_attr("RTA_GATEWAY")
         listed = rtnl.dump(netlink.list_neighbours(index))
-        states = {one.get_attr("NDA_DST"): one["state"] for one in listed}
+        states = {neighbour.get_attr("NDA_DST"): neighbour["state"] for neighbour in listed}
         self._witnesses = [router] if router else self._met(states)
-        asked = [one for one in self._witnesses if not states.get(one, 0) & _FIXED]
-        rtnl.send([_use(index, one) for one in asked])
-        if asked and all(states.get(one, 0) & _SILENT for one in self._witnesses):
+        asked = [witness for witness in self._witnesses if not states.get(witness, 0) & _FIXED]
+        rtnl.send([_use(index, next_hop) for next_hop in asked])
+        if asked and all(states.get(witness, 0) & _SILENT for witness in self._witnesses):
             return f"{', '.join(asked)} {'does' if len(asked) == 1 else 'do'} not answer"
         return ""
 
@@ -97,12 +97,12 @@ class NextHops:
         """Machines in the subnet that have answered. Silent ones stay until another one does."""
         if self._subnet == INTERNET:
             return []
-        met = [one for one, state in states.items() if state and not state & (_SILENT | _FIXED)]
-        answering = [one for one in met if states[one] & _REACHABLE]
+        met = [neighbour for neighbour, state in states.items() if state and not state & (_SILENT | _FIXED)]
+        answering = [neighbour for neighbour in met if states[neighbour] & _REACHABLE]
         found = dict.fromkeys(
-            [*(one for one in self._witnesses if one in met), *answering, *self._witnesses, *met]
+            [*(witness for witness in self._witnesses if witness in met), *answering, *self._witnesses, *met]
         )
-        return [one for one in found if ip_address(one) in self._subnet][:_WITNESSES]
+        return [neighbour for neighbour in found if ip_address(neighbour) in self._subnet][:_WITNESSES]
 
 
 def _use(index: int, address: str) -> Request:

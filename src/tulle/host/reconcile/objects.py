@@ -37,15 +37,17 @@ class KernelObject(Protocol):
 
 def differences(description: Iterable[KernelObject], rtnl: Rtnl) -> list[tuple[KernelObject, str]]:
     """The objects that differ from the kernel, with the difference. Raises OSError."""
-    return [(one, wrong) for one in description if (wrong := one.difference(rtnl))]
+    return [
+        (kernel_object, wrong) for kernel_object in description if (wrong := kernel_object.difference(rtnl))
+    ]
 
 
 def restore(description: Iterable[KernelObject]) -> None:
     """Restore all objects that differ. Blocking. Raises OSError or UserError."""
     with Rtnl() as rtnl:
-        for one in description:
-            if one.difference(rtnl):
-                one.restore(rtnl)
+        for kernel_object in description:
+            if kernel_object.difference(rtnl):
+                kernel_object.restore(rtnl)
 
 
 class Link(msgspec.Struct, frozen=True):
@@ -164,10 +166,10 @@ class Address(msgspec.Struct, frozen=True):
             return ""
         if isinstance(self.address, IPv6Interface):
             found = rtnl.dump(netlink.list_ipv6_addresses(index))
-            is_there = str(self.address.ip) in [one.get_attr("IFA_ADDRESS") for one in found]
+            is_there = str(self.address.ip) in [message.get_attr("IFA_ADDRESS") for message in found]
         else:
             found = rtnl.dump(netlink.list_addresses(index))
-            is_there = self.address in [netlink.address_of(one) for one in found]
+            is_there = self.address in [netlink.address_of(message) for message in found]
         return "" if is_there else "was removed"
 
     def restore(self, rtnl: Rtnl) -> None:

@@ -49,7 +49,7 @@ UNANNOUNCED = frozenset({"route", "sysctl"})
 """Kinds of objects whose changes cause no notification."""
 COMPLETE_INTERVAL = 10
 """Without a notification, everything is compared only every tenth time, because notifications can be lost."""
-SETTLE = 0.2
+DEBOUNCE = 0.2
 """Seconds to wait after a notification, because several changes often follow each other."""
 PACE = 1.0
 """Minimum seconds between two comparisons, because every container that starts or ends causes
@@ -106,18 +106,25 @@ class KernelObjects:
 
     async def differences(self, complete: bool) -> Sequence[Difference]:
         """See Part."""
-        description = [one for one in self._describe() if complete or one.kind in UNANNOUNCED]
+        description = [
+            kernel_object
+            for kernel_object in self._describe()
+            if complete or kernel_object.kind in UNANNOUNCED
+        ]
         found = await asyncio.to_thread(_compare, description) if description else []
-        return [Difference(one.kind, str(one), wrong, partial(self._restore, one)) for one, wrong in found]
+        return [
+            Difference(kernel_object.kind, str(kernel_object), wrong, partial(self._restore, kernel_object))
+            for kernel_object, wrong in found
+        ]
 
-    async def _restore(self, one: KernelObject) -> None:
+    async def _restore(self, kernel_object: KernelObject) -> None:
         """Restore an object, unless it was released since the comparison.
 
         This does not wait for a thread, in which time it could be released: nobody else would remove it.
         """
-        if one in self._describe():
+        if kernel_object in self._describe():
             with Rtnl() as rtnl:
-                one.restore(rtnl)
+                kernel_object.restore(rtnl)
 
 
 class Reconciler:
@@ -135,7 +142,7 @@ class Reconciler:
         """The process that changed objects of a kind since the last comparison."""
         self._last_changed_by: dict[str, str] = {}
         """The process that last changed a certain object."""
-        self._check = Check("the state of this machine", self._look, INTERVAL, settle=SETTLE, pace=PACE)
+        self._check = Check("the state of this machine", self._look, INTERVAL, debounce=DEBOUNCE, pace=PACE)
         self._looks = itertools.count()
         self._lock = asyncio.Lock()
         self._notifications: list[Notifications] = []
@@ -161,8 +168,8 @@ class Reconciler:
 
     async def stop(self) -> None:
         """Stop, and leave everything as it is. May be called twice."""
-        for one in self._notifications:
-            one.close()
+        for notifications in self._notifications:
+            notifications.close()
         await self._tasks.stop()
 
     def problems(self) -> list[str]:
@@ -242,9 +249,13 @@ class Reconciler:
         self._problems[what] = text
 
     def _log_repairs(self, restored: Sequence[Difference]) -> None:
-        processes = {self._changed_by[one.kind] for one in restored if one.kind in self._changed_by}
+        processes = {
+            self._changed_by[difference.kind]
+            for difference in restored
+            if difference.kind in self._changed_by
+        }
         who = " and ".join(sorted(processes)) or "another program"
-        what = ", ".join(f"{one.what} ({one.wrong})" for one in restored)
+        what = ", ".join(f"{difference.what} ({difference.wrong})" for difference in restored)
         log.warning("restored what %s had changed: %s", who, what)
 
     async def _look(self) -> None:

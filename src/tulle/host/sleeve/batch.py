@@ -16,7 +16,7 @@ _LAYOUTS = 8
 _LEAST_STRIDE = 256
 """Smallest size of datagrams for which such buffers are prepared; superframes come in larger ones."""
 
-_MOST = _BUFFER // (_LEAST_STRIDE - HEADER.size) + 1
+_MAX_DATAGRAMS = _BUFFER // (_LEAST_STRIDE - HEADER.size) + 1
 
 NO_INDEX = -1
 
@@ -76,7 +76,7 @@ class Batch:
     def __init__(self) -> None:
         self.count = 0
         self.buffer = room(_BUFFER)
-        self._places = memoryview(bytearray(HEADER.size * _MOST)), self.buffer
+        self._places = memoryview(bytearray(HEADER.size * _MAX_DATAGRAMS)), self.buffer
         self._one = self.room = Vectors([self.buffer])
         self._rooms: dict[int, Vectors] = {}
         self._expected = 0

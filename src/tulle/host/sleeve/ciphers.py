@@ -155,12 +155,12 @@ class ReceivingKeys:
             return
         self._derive(epoch)
         previous, self._newest, self._newest_since = self._newest, epoch, now
-        self._keep(lambda one: one >= epoch or one == previous)
+        self._keep(lambda key_epoch: key_epoch >= epoch or key_epoch == previous)
 
     def expire(self, now: float) -> None:
         """Forget the previous key if it is not valid any more."""
         if now > self._newest_since + GRACE and min(self._secrets) < self._newest:
-            self._keep(lambda one: one >= self._newest)
+            self._keep(lambda key_epoch: key_epoch >= self._newest)
 
     def _keep(self, is_needed: Callable[[int], bool]) -> None:
         self._secrets = {epoch: secret for epoch, secret in self._secrets.items() if is_needed(epoch)}

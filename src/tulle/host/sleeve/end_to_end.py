@@ -117,18 +117,18 @@ class EndToEndEncryption:
             self._batch = Batch()
             self._place = memoryview(bytearray(MAX_FRAME))
         self._settings, self.active = order, True
-        for peer in [one for one in self._common if before.get(one) != order.keys.get(one)]:
+        for peer in [peer for peer in self._common if before.get(peer) != order.keys.get(peer)]:
             del self._common[peer]
             if peer in self._senders:
                 _remember(self._ended_senders, peer, self._senders.pop(peer))
             self._waiting.discard(peer)
-            for session in [number for number, one in self._receivers.items() if one.peer == peer]:
+            for session in [number for number, receiver in self._receivers.items() if receiver.peer == peer]:
                 self._end(session)
 
     @property
     def dropped(self) -> int:
         """Datagrams that were forged, repeated, damaged or too late."""
-        return self._dropped + sum(one.inward.dropped for one in self._receivers.values())
+        return self._dropped + sum(receiver.inward.dropped for receiver in self._receivers.values())
 
     # Out
 
@@ -227,7 +227,7 @@ class EndToEndEncryption:
     def _end_old_sessions(self, peer: PeerName) -> None:
         """End a peer's sessions in which nothing was decrypted, and the oldest ones if there are too many."""
         proven = []
-        for session in [number for number, one in self._receivers.items() if one.peer == peer]:
+        for session in [number for number, receiver in self._receivers.items() if receiver.peer == peer]:
             if self._receivers[session].proven:
                 proven.append(session)
             else:

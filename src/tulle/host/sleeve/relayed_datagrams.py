@@ -12,7 +12,7 @@ from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.datapath.tap_frame import DATA
 from tulle.host.sleeve import vnet_header
 from tulle.host.sleeve.msghdr import Vectors
-from tulle.host.sleeve.udp import MOST_BYTES, MOST_SEGMENTS, Buffer
+from tulle.host.sleeve.udp import MAX_BYTES, MAX_SEGMENTS, Buffer
 from tulle.host.sleeve.vnet_header import ETHERNET, PREFIX, VNET, TapHeader, Vnet
 
 MAC = b"\x02tulle"
@@ -30,7 +30,7 @@ _PAYLOAD = PREFIX + ETHERNET + HEADERS
 _LEAST_STRIDE = 48
 
 
-MAX_FRAME = _PAYLOAD + MOST_BYTES
+MAX_FRAME = _PAYLOAD + MAX_BYTES
 """Maximum size of a frame."""
 
 
@@ -50,14 +50,14 @@ class RelayedDatagrams:
         self._header = header
 
     def send(self, pieces: Sequence[Buffer], endpoint: UdpAddress, df: bool = True) -> int:
-        self._send(b"".join(pieces), MOST_BYTES)
+        self._send(b"".join(pieces), MAX_BYTES)
         return 0
 
     def send_many(
         self, pieces: Vectors, count: int, length: int, together: int, endpoint: UdpAddress
     ) -> None:
         """Send datagrams of this length, ``together`` of which are one unit, in as few frames as possible."""
-        most = min(MOST_SEGMENTS, (MOST_BYTES - HEADERS) // length)
+        most = min(MAX_SEGMENTS, (MAX_BYTES - HEADERS) // length)
         most = most // together * together or most
         for start in range(0, count, most):
             self._send(pieces.join(2 * start, 2 * min(most, count - start)), length)

@@ -100,7 +100,7 @@ class PathSender:
             self._send_one(Kind.FRAME, waiting[0], self._endpoint)
         else:
             pack = LENGTH.pack
-            together = b"".join([part for one in waiting for part in (pack(len(one)), one)])
+            together = b"".join([part for frame in waiting for part in (pack(len(frame)), frame)])
             self._send_one(Kind.FRAMES, together, self._endpoint)
         self.small += HEADER.size + self._piece - self._room <= SAFE
         self._waiting = []

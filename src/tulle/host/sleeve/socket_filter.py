@@ -66,7 +66,9 @@ def accept_only(udp: socket.socket, beginnings: Collection[bytes]) -> bool:
 
 def attach(udp: socket.socket, code: Sequence[Instruction]) -> bool:
     """Let a socket receive only what a program for the classic packet filter accepts; False if refused."""
-    instructions = ctypes.create_string_buffer(b"".join(_INSTRUCTION.pack(*one) for one in code))
+    instructions = ctypes.create_string_buffer(
+        b"".join(_INSTRUCTION.pack(*instruction) for instruction in code)
+    )
     try:
         udp.setsockopt(socket.SOL_SOCKET, _ATTACH, _PROGRAM.pack(len(code), ctypes.addressof(instructions)))
     except OSError:  # usually ENOMEM; without a filter the daemon only has more work

@@ -37,8 +37,8 @@ SEND_TIMEOUT = 0.005
 """Seconds for which sending, and so the daemon, waits for a slow interface; frames wait in the TAP device
 meanwhile. After that, datagrams are dropped without waiting until one can be sent again."""
 
-MOST_SEGMENTS = 64
-MOST_BYTES = 65507
+MAX_SEGMENTS = 64
+MAX_BYTES = 65507
 """The kernel's limits for one call."""
 
 Buffer = bytes | bytearray | memoryview
@@ -151,10 +151,10 @@ class UdpSocket:
         ``together`` of them are one unit, and are sent in one call if possible, so that they are also
         received in one. Datagrams that the kernel refuses are lost.
         """
-        if count <= MOST_SEGMENTS and count * length <= MOST_BYTES:
+        if count <= MAX_SEGMENTS and count * length <= MAX_BYTES:
             self._sending.post(QueuedData(endpoint, pieces, 0, 2 * count, length if count > 1 else 0))
             return
-        most = min(MOST_SEGMENTS, MOST_BYTES // length)
+        most = min(MAX_SEGMENTS, MAX_BYTES // length)
         most = most // together * together or most
         for start in range(0, count, most):
             some = min(most, count - start)
@@ -164,7 +164,7 @@ class UdpSocket:
         """Send datagrams of ``length`` bytes that are stored one after the other; the last may be shorter."""
         whole = memoryview(bytearray(data))
         pieces = Vectors([whole[at : at + length] for at in range(0, len(whole), length)])
-        most = min(MOST_SEGMENTS, MOST_BYTES // length)
+        most = min(MAX_SEGMENTS, MAX_BYTES // length)
         for start in range(0, len(pieces.pieces), most):
             some = min(most, len(pieces.pieces) - start)
             self._sending.post(QueuedData(endpoint, pieces, start, some, length if some > 1 else 0))

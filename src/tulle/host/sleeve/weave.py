@@ -44,10 +44,10 @@ _IP_MTU = 14
 _NO_ADDRESSES = bytes(ETHERNET_HEADER)
 """The Ethernet header of messages."""
 
-_MOST_MESSAGES = 4
+_MAX_MESSAGES = 4
 """Limit for messages in one datagram, because each costs the daemon much time. Weave Net sends only one."""
 
-_MOST_WAITING = 64
+_MAX_WAITING = 64
 """Limit for waiting frames; then they are sent."""
 
 
@@ -170,7 +170,7 @@ class WeaveTraffic:
         for frame in frames:
             if frame.data[:ETHERNET_HEADER] == _NO_ADDRESSES:
                 messages += 1
-                if (frame.src, frame.dst) == (self._peer, self._me) and messages <= _MOST_MESSAGES:
+                if (frame.src, frame.dst) == (self._peer, self._me) and messages <= _MAX_MESSAGES:
                     self._outlets.report(ReceivedMessage(self._path, frame.data, source, len(datagram)))
             elif not trusted or len(frame.data) < ETHERNET_HEADER or frame.src == self._me:
                 self._dropped += 1
@@ -187,7 +187,7 @@ class WeaveTraffic:
             return False
         waiting = self._waiting[fitted.df]
         waiting += [encode_frame(WeaveFrame(src, dst, piece)) for piece in fitted.frames]
-        if len(waiting) >= _MOST_WAITING:
+        if len(waiting) >= _MAX_WAITING:
             self.flush()
         return True
 

@@ -11,7 +11,7 @@ from ipaddress import IPv4Address
 from tulle.datapath.multicast.pruning import GroupTables
 from tulle.datapath.tables import Change, ShortId, Tables, diff
 from tulle.host.bpf.layout import Counter, Traffic
-from tulle.host.containers.bridge import CARRIER_PORT, OPEN_PORT, add_port
+from tulle.host.containers.bridge import OPEN_PORT, TRANSPORT_PORT, add_port
 from tulle.host.maps.traffic import Pair, PairTraffic
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink import requests as netlink
@@ -57,7 +57,7 @@ class UserSpacePath:
         switch = Switch()
         tap = await asyncio.to_thread(_open_tap, names.tap, mtu, switch)
         try:
-            await add_port(bridge, names.tap, carrier=True)
+            await add_port(bridge, names.tap, transport=True)
         except BaseException:
             tap.close()
             raise
@@ -121,7 +121,7 @@ class UserSpacePath:
     def describe(self) -> list[KernelObject]:
         """The desired state of the TAP device."""
         return [
-            Link(self.names.tap, self.tap.ifindex, master=self.names.bridge, port=OPEN_PORT | CARRIER_PORT)
+            Link(self.names.tap, self.tap.ifindex, master=self.names.bridge, port=OPEN_PORT | TRANSPORT_PORT)
         ]
 
     def missing(self) -> list[str]:

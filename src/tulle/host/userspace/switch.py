@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from tulle.datapath.tables import CarrierKind, Hop, ShortId, Tables
+from tulle.datapath.tables import Hop, ShortId, Tables, TransportKind
 from tulle.datapath.tap_frame import DATA
 from tulle.host.bpf.layout import Counter, Traffic
 from tulle.host.maps.traffic import Pair, PairTraffic
@@ -256,7 +256,7 @@ def _is_isolated(mac: bytes) -> bool:
 
 
 def _by_sleeve(hop: Hop) -> bool:
-    return hop.carrier is CarrierKind.SLEEVE and hop.peer is not None
+    return hop.transport is TransportKind.SLEEVE and hop.peer is not None
 
 
 def _routing_message(kind: bytes, body: memoryview | bytes) -> bool:

@@ -33,7 +33,7 @@ from tulle.host.netlink.notifications import (
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.reconcile.objects import KernelObject, Link, TcProgram
 
-SETTLE = 1.0
+DEBOUNCE = 1.0
 """Seconds from a new port to the installation of its programs, so that it does not delay the start of
 containers."""
 
@@ -66,7 +66,7 @@ class Bypass:
         self._not_forwarding: dict[int, Link] = {}
         """Ports to which the bridge does not forward all frames."""
         self._without_program: set[int] = set()
-        self._check = Check("the isolation of new containers", self._install_due, settle=SETTLE)
+        self._check = Check("the isolation of new containers", self._install_due, debounce=DEBOUNCE)
         self._notifications_lost = False
         self._notifications: Notifications | None = None
         self._task: asyncio.Task[None] | None = None

@@ -55,7 +55,7 @@ class Ipv6Neighbours:
             peer: Ipv6Addresses(_packed(hop.remote_ip), _packed(hop.local_ip))
             for peer, hop in _over_ipv6(tables).items()
         }
-        senders = {one.remote: stand_in(peer) for peer, one in addresses.items()}
+        senders = {pair.remote: stand_in(peer) for peer, pair in addresses.items()}
         return [(self._addresses, addresses), (self._stand_ins, senders)]
 
 
@@ -68,7 +68,7 @@ def _over_ipv6(tables: Tables) -> dict[ShortId, Hop]:
 
 
 def _hop(addresses: Ipv6Addresses) -> Hop:
-    remote, local = (socket.inet_ntop(socket.AF_INET6, one) for one in addresses)
+    remote, local = (socket.inet_ntop(socket.AF_INET6, address) for address in addresses)
     return Hop(remote, local if addresses.local != _ANY else BY_ROUTE)
 
 

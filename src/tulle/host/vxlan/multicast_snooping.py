@@ -27,7 +27,7 @@ from tulle.host.netlink.requests import Rtnl
 
 _log = logging.getLogger(__name__)
 
-SETTLE = 0.02
+DEBOUNCE = 0.02
 """Seconds to wait after a notification, because several changes often follow each other."""
 
 PACE = 0.1
@@ -64,15 +64,17 @@ class Joined(msgspec.Struct, frozen=True):
 class GroupWatch:
     """Calls ``on_change`` with the groups at the start and after each change.
 
-    ``carrier`` is the port of the bridge that leads to the other hosts.
+    ``transport`` is the port of the bridge that leads to the other hosts.
     """
 
-    def __init__(self, bridge: str, carrier: str, on_change: Callable[[Joined], None]) -> None:
+    def __init__(self, bridge: str, transport: str, on_change: Callable[[Joined], None]) -> None:
         self._bridge = bridge
-        self._carrier = carrier
+        self._transport = transport
         self._on_change = on_change
         self._known: Joined | None = None
-        self._check = Check("the list of multicast groups", self._update, INTERVAL, settle=SETTLE, pace=PACE)
+        self._check = Check(
+            "the list of multicast groups", self._update, INTERVAL, debounce=DEBOUNCE, pace=PACE
+        )
 
     async def run(self) -> None:
         """Watch until this is cancelled."""
@@ -85,7 +87,7 @@ class GroupWatch:
 
     async def _update(self) -> None:
         try:
-            joined = await asyncio.to_thread(read_groups, self._bridge, self._carrier)
+            joined = await asyncio.to_thread(read_groups, self._bridge, self._transport)
         except OSError as error:
             joined = Joined(everything=f"the group members cannot be read ({error.strerror})")
         if joined is not None and joined != self._known:
@@ -108,7 +110,7 @@ class GroupWatch:
         self._check.request()
 
 
-def read_groups(bridge: str, carrier: str) -> Joined | None:
+def read_groups(bridge: str, transport: str) -> Joined | None:
     """The current groups of the bridge; None if it does not exist. Blocking. Raises OSError."""
     with Rtnl() as rtnl:
         link = rtnl.get(netlink.get_link(bridge))
@@ -117,19 +119,19 @@ def read_groups(bridge: str, carrier: str) -> Joined | None:
     reason = _why_unknown(bridge, link)
     if reason:
         return Joined(everything=reason)
-    return parse_groups(_dump(), link["index"], interfaces.index_of(carrier) or 0)
+    return parse_groups(_dump(), link["index"], interfaces.index_of(transport) or 0)
 
 
-def parse_groups(answers: Iterator[bytes], bridge: int, carrier: int) -> Joined:
-    """The groups of a bridge in the kernel's messages, without those of its port ``carrier``."""
+def parse_groups(answers: Iterator[bytes], bridge: int, transport: int) -> Joined:
+    """The groups of a bridge in the kernel's messages, without those of its port ``transport``."""
     groups: set[Group] = set()
     routers: set[int] = set()
     for kind, content in _attributes_of(bridge, answers):
         if kind == _MDB:
-            groups |= prunable_groups(group for port, group in _entries(content) if port != carrier)
+            groups |= prunable_groups(group for port, group in _entries(content) if port != transport)
         elif kind == _ROUTERS:
             routers |= set(_router_ports(content))
-    if routers - {carrier}:
+    if routers - {transport}:
         return Joined(everything="one of its containers acts as a multicast router")
     return Joined(frozenset(groups))
 

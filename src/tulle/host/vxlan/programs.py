@@ -130,8 +130,8 @@ def maps_of_programs(programs: Iterable[int]) -> Iterator[dict[str, FoundMap]]:
             _find_maps(program, found)
         yield found
     finally:
-        for one in found.values():
-            os.close(one.fd)
+        for found_map in found.values():
+            os.close(found_map.fd)
 
 
 def _find_maps(program: int, found: dict[str, FoundMap]) -> None:

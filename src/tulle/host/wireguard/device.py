@@ -84,8 +84,8 @@ class Wireguard:
 
     def use(self, peers: Collection[WireguardPeer]) -> None:
         """Exchange packets with exactly these hosts. After an OSError, ``describe`` still includes them."""
-        wanted = {one.key: Peer(one.key, one.address, one.endpoint) for one in peers}
-        attempts = {one.key: one.attempt for one in peers}
+        wanted = {peer.key: Peer(peer.key, peer.address, peer.endpoint) for peer in peers}
+        attempts = {peer.key: peer.attempt for peer in peers}
         again = {key for key, attempt in attempts.items() if self._attempts.get(key, attempt) != attempt}
         changed = [peer for key, peer in wanted.items() if peer != self._peers.get(key) or key in again]
         self._attempts = attempts
@@ -190,9 +190,9 @@ class UnreachableInside(msgspec.Struct, frozen=True):
         fields = {"family": socket.AF_INET, "type": _UNREACHABLE}
         found = rtnl.dump(Request(netlink.GETROUTE, 0, fields, (), frozenset({errno.ENOENT})))
         there = any(
-            (one["type"], one["dst_len"], one.get_attr("RTA_DST"), one.get_attr("RTA_TABLE"))
+            (route["type"], route["dst_len"], route.get_attr("RTA_DST"), route.get_attr("RTA_TABLE"))
             == (_UNREACHABLE, INSIDE.prefixlen, str(INSIDE.network_address), TABLE)
-            for one in found
+            for route in found
         )
         return "" if there else "was removed"
 

@@ -141,16 +141,16 @@ KEEP_ALIVE = 25
 
 
 def _parse_peer(found: dict[int, bytes]) -> Peer:
-    lists = [dict(attributes(one)) for _, one in attributes(found.get(_PEER_ALLOWED, b""))]
+    lists = [dict(attributes(entry)) for _, entry in attributes(found.get(_PEER_ALLOWED, b""))]
     addresses = [
-        socket.inet_ntoa(one[_ALLOWED_ADDRESS])
-        for one in lists
-        if one.get(_ALLOWED_LENGTH) == bytes([32]) and len(one[_ALLOWED_ADDRESS]) == 4
+        socket.inet_ntoa(allowed[_ALLOWED_ADDRESS])
+        for allowed in lists
+        if allowed.get(_ALLOWED_LENGTH) == bytes([32]) and len(allowed[_ALLOWED_ADDRESS]) == 4
     ]
     address = addresses[0] if len(lists) == len(addresses) == 1 else ""
     where = found.get(_PEER_ENDPOINT)
     endpoint = unpack(where) if where else None
     handshake, received = (
-        int.from_bytes(found.get(one, b""), "little") for one in (_PEER_HANDSHAKE, _PEER_RECEIVED)
+        int.from_bytes(found.get(counter, b""), "little") for counter in (_PEER_HANDSHAKE, _PEER_RECEIVED)
     )
     return Peer(found[_PEER_KEY], address, endpoint, handshake, received)

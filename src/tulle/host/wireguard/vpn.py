@@ -77,8 +77,8 @@ class ClientTunnels:
 
     async def _apply(self, tunnels: Sequence[Tunnel]) -> None:
         clients: dict[Segment, list[IPv4Address]] = {}
-        for one in tunnels:
-            clients.setdefault(one.segment, []).append(one.address)
+        for tunnel in tunnels:
+            clients.setdefault(tunnel.segment, []).append(tunnel.address)
         await asyncio.to_thread(self._table.write, rules.table(clients, self._device, self._bridge, self.dns))
         await self._firewall.set_has_clients(bool(tunnels))
         await asyncio.to_thread(restore, self._describe(tunnels))
@@ -87,9 +87,9 @@ class ClientTunnels:
         """Marked packets and DNS answers use one routing table, checks of addresses the other."""
         if interfaces.index_of(self._device) is None:
             return []
-        addresses = frozenset(one.address for one in tunnels)
+        addresses = frozenset(tunnel.address for tunnel in tunnels)
         return [
-            _Peers(self._device, {one.key: str(one.address) for one in tunnels}),
+            _Peers(self._device, {tunnel.key: str(tunnel.address) for tunnel in tunnels}),
             *(_Routes(self._device, addresses, table) for table in (RESOLVER_TABLE, MAIN_TABLE)),
             *([Forwarding(self._bridge), Forwarding(self._bridge, self._device)] if tunnels else []),
         ]
@@ -136,13 +136,13 @@ class _Routes:
 
     def restore(self, rtnl: Rtnl) -> None:
         there = self._there(rtnl)
-        rtnl.send([netlink.delete_route(there[one]) for one in there.keys() - self.addresses])
-        rtnl.send([self._addition(one) for one in self.addresses - there.keys()])
+        rtnl.send([netlink.delete_route(there[address]) for address in there.keys() - self.addresses])
+        rtnl.send([self._addition(address) for address in self.addresses - there.keys()])
 
     def _there(self, rtnl: Rtnl) -> dict[IPv4Address, Any]:
         found = rtnl.dump(netlink.list_routes(self.table, interfaces.index_of(self.device) or 0))
-        ours = [one for one in found if one.get_attr("RTA_PRIORITY") == METRIC]
-        return {IPv4Address(one.get_attr("RTA_DST")): one for one in ours}
+        ours = [route for route in found if route.get_attr("RTA_PRIORITY") == METRIC]
+        return {IPv4Address(route.get_attr("RTA_DST")): route for route in ours}
 
     def _addition(self, address: IPv4Address) -> Request:
         index = interfaces.index_of(self.device) or 0

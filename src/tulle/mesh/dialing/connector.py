@@ -131,13 +131,17 @@ class Connector:
         targets = [parse_target(text) for text in texts]
         if replace:
             self._configured.clear()
-        named = (one.preference for one in self._configured.values())
+        named = (configured_target.preference for configured_target in self._configured.values())
         best = max([_PRIVATE, *named, *(link.preference for link in self._links.up.values())])
         added = {
             target.text: _ConfiguredTarget(target, now.mono, best + len(targets) - number)
             for number, target in enumerate(targets)
         }
-        self._configured = added | {text: one for text, one in self._configured.items() if text not in added}
+        self._configured = added | {
+            text: configured_target
+            for text, configured_target in self._configured.items()
+            if text not in added
+        }
         for target in added.values():
             for address in self._addresses_of(target):
                 self._retry_now(address, now)
@@ -152,9 +156,9 @@ class Connector:
                 continue
             host_and_port = self._host_and_port(removed)
             self._configured = {
-                name: one
-                for name, one in self._configured.items()
-                if self._host_and_port(one) != host_and_port
+                name: configured_target
+                for name, configured_target in self._configured.items()
+                if self._host_and_port(configured_target) != host_and_port
             }
             self._known_peers.forget(self._addresses_of(removed), ())
         self._refresh(now)
@@ -178,8 +182,8 @@ class Connector:
         did not fail.
         """
         if any(
-            one.address[0] == ip and (one.handshake_error or one.gave_up)
-            for one in self._dial_targets.values()
+            dial_target.address[0] == ip and (dial_target.handshake_error or dial_target.gave_up)
+            for dial_target in self._dial_targets.values()
         ):
             return False
         known = self._known_peers.addresses
@@ -313,7 +317,11 @@ class Connector:
     def _same_host(self, address: Address) -> list[Address]:
         """The addresses of the other family at which the same host is dialled."""
         peer = self.expected_peer(address)
-        found = [at for at, one in self._dial_targets.items() if peer is not None and one.peer == peer]
+        found = [
+            at
+            for at, dial_target in self._dial_targets.items()
+            if peer is not None and dial_target.peer == peer
+        ]
         for configured in self._configured.values():
             if configured.hosts == 1 and address in (named := self._addresses_of(configured)):
                 found += [at for at in named if at in self._dial_targets]
@@ -321,7 +329,11 @@ class Connector:
 
     def preference(self, address: Address) -> int:
         """How much this address is preferred to others of the same host."""
-        named = [one.preference for one in self._configured.values() if address in self._addresses_of(one)]
+        named = [
+            configured_target.preference
+            for configured_target in self._configured.values()
+            if address in self._addresses_of(configured_target)
+        ]
         return max(named, default=_PRIVATE if ip_address(without_zone(address[0])).is_private else _PUBLIC)
 
     def _is_better(self, address: Address, peer: PeerName | None) -> bool:
@@ -344,7 +356,10 @@ class Connector:
     def answers(self, peer: PeerName) -> bool:
         """Whether a peer without a link has answered the last attempt, so that its host runs."""
         alive = (DialFailure.CLOSED, DialFailure.REJECTED)
-        return any(one.peer == peer and one.failure in alive for one in self._dial_targets.values())
+        return any(
+            dial_target.peer == peer and dial_target.failure in alive
+            for dial_target in self._dial_targets.values()
+        )
 
     def dial_failed(self, address: Address, reason: str, now: Instant, failure: DialFailure) -> None:
         """Process a failed dial."""
@@ -519,7 +534,11 @@ class Connector:
         return is_ipv6(address[0]) not in self._own_families and bool(self._links.not_stale)
 
     def _configured_addresses(self) -> list[Address]:
-        return [address for one in self._configured.values() for address in self._addresses_of(one)]
+        return [
+            address
+            for configured_target in self._configured.values()
+            for address in self._addresses_of(configured_target)
+        ]
 
     def _addresses_of(self, configured: _ConfiguredTarget) -> list[Address]:
         usable = [ip for ip in configured.ips if is_ipv6(ip) in self._own_families] or configured.ips

@@ -33,7 +33,9 @@ class Coalescing:
 
     def tick(self, now: Instant) -> None:
         """Forward what is due."""
-        for channel in [one for one in self._waiting if now.mono >= self._next_at[one]]:
+        for channel in [
+            waiting_channel for waiting_channel in self._waiting if now.mono >= self._next_at[waiting_channel]
+        ]:
             self._forward_now(channel, *self._waiting.pop(channel), now)
 
     def next_deadline(self) -> float:

@@ -31,7 +31,9 @@ class DuplicateFilter:
         """Whether to forward a copy from ``sender``; ``neighbours`` are the current ones."""
         accepted = self._accepted.get(source)
         if accepted is None or accepted.until <= now or accepted.neighbour not in neighbours:
-            self._accepted = {other: one for other, one in self._accepted.items() if one.until > now}
+            self._accepted = {
+                other: accepted for other, accepted in self._accepted.items() if accepted.until > now
+            }
             accepted = self._accepted[source] = _Accepted(sender, now)
         if accepted.neighbour != sender:
             return False

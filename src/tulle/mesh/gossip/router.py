@@ -321,4 +321,4 @@ def _encode_some(channel: Channel, dialect: str, keys: Keys, now: Instant) -> li
     if len(keys) < 2 or all(len(payload) <= MAX_PAYLOAD for payload in payloads):
         return payloads
     some = frozenset(islice(keys, len(keys) // 2))
-    return [one for part in (some, keys - some) for one in _encode_some(channel, dialect, part, now)]
+    return [payload for part in (some, keys - some) for payload in _encode_some(channel, dialect, part, now)]

@@ -5,7 +5,7 @@
         +-----------------------+----------+--------> closed <--------------+
 
 - HANDSHAKE: for ten seconds at most.
-- PENDING: this connection is the link to its peer. Gossip flows, and the carriers test their paths.
+- PENDING: this connection is the link to its peer. Gossip flows, and the transports test their paths.
 - ESTABLISHED: container frames flow too.
 - DUPLICATE: the handshake succeeded, but there is already a link to the same peer, and it is preferred. The
   end that dialled closes the duplicate. The other end waits a moment: if only it still believes in the
@@ -74,7 +74,7 @@ class Link:
         self.queue = SendQueue()
         self.hello: PeerHello | None = None
         self.conn_uid = 0
-        self.carriers: tuple[str, ...] = ()
+        self.transports: tuple[str, ...] = ()
         self.both_trusted = False
         self.opened = now.mono
         self.up_since = math.inf
@@ -207,7 +207,7 @@ class Link:
             peer=hello.name if hello else None,
             nickname=hello.nickname if hello else "",
             conn_uid=self.conn_uid,
-            carriers=self.carriers,
+            transports=self.transports,
             encrypted=self.session.session_key is not None,
             both_trusted=self.both_trusted,
             opened=self.opened,

@@ -60,7 +60,7 @@ class PeerHello(msgspec.Struct, frozen=True):
     conn_id: int
     short_id: int | None
     trusted: bool
-    carriers: tuple[str, ...]
+    transports: tuple[str, ...]
     forwards_topology: bool
     records: bool = False
     seeks: PeerName | None = None
@@ -95,7 +95,7 @@ def features(config: MeshConfig, short_id: int | None, conn_id: int, remote_ip: 
         "UID": str(config.uid),
         "ConnID": str(conn_id),
         "Trusted": "true" if config.trusts(remote_ip) else "false",
-        "Overlays": " ".join(config.carriers),
+        "Overlays": " ".join(config.transports),
         _FORWARDS_TOPOLOGY: "true",
         _RECORDS: "1",
         _PORT: str(config.port),
@@ -125,7 +125,7 @@ def read_features(values: Mapping[str, str]) -> PeerHello:
         conn_id=_number(_required(values, "ConnID"), "ConnID"),
         short_id=_short_id(values.get("ShortID")),
         trusted=_boolean(values.get("Trusted", "false")),
-        carriers=tuple(values.get("Overlays", "sleeve").split()),
+        transports=tuple(values.get("Overlays", "sleeve").split()),
         forwards_topology=values.get(_FORWARDS_TOPOLOGY) == "true",
         records=_FORWARDS_TOPOLOGY in values and values.get(_RECORDS) == "1",
         seeks=_name(values[SEEKS]) if SEEKS in values else None,
@@ -158,13 +158,13 @@ def check_family(theirs: PeerHello, remote_ip: str) -> None:
         raise Unacceptable(f"peer {shown(theirs.nickname)} runs a version that needs IPv4")
 
 
-def common_carriers(config: MeshConfig, theirs: PeerHello) -> tuple[str, ...]:
-    """The carriers of both ends, in the order of this host. Raises Unacceptable if there are none."""
-    common = tuple(carrier for carrier in config.carriers if carrier in theirs.carriers)
+def common_transports(config: MeshConfig, theirs: PeerHello) -> tuple[str, ...]:
+    """The transports of both ends, in the order of this host. Raises Unacceptable if there are none."""
+    common = tuple(transport for transport in config.transports if transport in theirs.transports)
     if not common:
         raise Unacceptable(
-            f"no carriers in common (ours: {' '.join(config.carriers)}; "
-            f"theirs: {shown(' '.join(theirs.carriers)) or 'none'})"
+            f"no carriers in common (ours: {' '.join(config.transports)}; "
+            f"theirs: {shown(' '.join(theirs.transports)) or 'none'})"
         )
     return common
 

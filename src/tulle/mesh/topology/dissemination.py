@@ -289,8 +289,8 @@ class TopologyGossip:
                 self._receipts.remove(sender.peer, theirs.name)
 
 
-def _is_same_version(one: PeerSummary, other: PeerSummary) -> bool:
-    return one is other or (one.version, one.uid) == (other.version, other.uid)
+def _is_same_version(peer_summary: PeerSummary, other: PeerSummary) -> bool:
+    return peer_summary is other or (peer_summary.version, peer_summary.uid) == (other.version, other.uid)
 
 
 def _split(peers: list[PeerSummary]) -> list[list[PeerSummary]]:

@@ -105,11 +105,11 @@ class Graph:
             reached |= frontier
         return frozenset(self.names[bit] for bit in bits(reached))
 
-    def has_other_path(self, one: PeerName, other: PeerName) -> bool:
+    def has_other_path(self, peer: PeerName, other: PeerName) -> bool:
         """Whether two peers can reach each other without their direct connection, over connections that both
         ends list.
         """
-        start, goal = self._bit.get(one), self._bit.get(other)
+        start, goal = self._bit.get(peer), self._bit.get(other)
         if start is None or goal is None:
             return False
         reached = 1 << start

@@ -17,10 +17,10 @@ class Heartbeat(msgspec.Struct, frozen=True):
 
 
 class Control(msgspec.Struct, frozen=True):
-    """A message between the carriers of both ends. ``carrier`` is an index in the common list of the
+    """A message between the transports of both ends. ``transport`` is an index in the common list of the
     handshake."""
 
-    carrier: int
+    transport: int
     tag: int
     payload: bytes
 
@@ -79,10 +79,10 @@ class Session(Protocol):
 
     @property
     def session_key(self) -> bytes | None:
-        """The secret from which carriers derive theirs, after the handshake; None without a password."""
+        """The secret from which transports derive theirs, after the handshake; None without a password."""
 
     def forget_session_key(self) -> None:
-        """The carriers have derived their secrets: keep only what this connection needs.
+        """The transports have derived their secrets: keep only what this connection needs.
 
         ``session_key`` is empty then, except in Weave Net's protocol, where datagrams have the same key.
         """

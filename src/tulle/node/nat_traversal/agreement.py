@@ -1,4 +1,4 @@
-"""Derives the keys of a shortcut from a key exchange (X25519).
+"""Derives the keys of a direct path from a key exchange (X25519).
 
 Each end makes a key pair (X25519) and sends the public key over the mesh. The keys are derived (HKDF with
 SHA-256, RFC 5869) from the shared secret, both public keys, both names, and an authentication secret: one
@@ -18,7 +18,7 @@ from tulle.datapath.sleeve.key_derivation import native_path
 from tulle.errors import BadMessage
 from tulle.mesh.peername import PeerName, name_bytes
 
-_SHORTCUT = b"tulle shortcut 1"
+_DIRECT_PATH = b"tulle shortcut 1"
 
 
 class End(msgspec.Struct, frozen=True):
@@ -49,6 +49,6 @@ def common_secret(private: bytes, me: End, other: End, proof: bytes | None, purp
 
 
 def agree(private: bytes, me: End, other: End, proof: bytes | None) -> NativePath:
-    """The path format of our end of the shortcut. Raises BadMessage for an invalid key."""
-    secret = common_secret(private, me, other, proof, _SHORTCUT)
+    """The path format of our end of the direct path. Raises BadMessage for an invalid key."""
+    secret = common_secret(private, me, other, proof, _DIRECT_PATH)
     return native_path(other.name, secret, leads=me.name < other.name, encrypted=proof is not None)

@@ -40,8 +40,8 @@ class LocalAddresses:
         changed.
         """
         before = self.candidates()
-        self._tunnels = tuple(one for one, reach in interfaces.items() if reach is Reach.TUNNEL)
-        self._local = tuple(one for one in interfaces if self._is_usable(one.ip))
+        self._tunnels = tuple(address for address, reach in interfaces.items() if reach is Reach.TUNNEL)
+        self._local = tuple(interface for interface in interfaces if self._is_usable(interface.ip))
         return self.candidates() != before
 
     def set_seen(self, endpoints: Iterable[UdpAddress]) -> bool:
@@ -55,9 +55,9 @@ class LocalAddresses:
 
     def candidates(self) -> tuple[Candidate, ...]:
         """The addresses to announce."""
-        local = _some([UdpAddress(str(one.ip), self._port) for one in self._local], MAX_LOCAL)
-        outside = [one for one in self._seen if self._is_usable(ip_address(one.ip))]
-        seen = _some([one for one in outside if one not in local], MAX_SEEN)
+        local = _some([UdpAddress(str(address.ip), self._port) for address in self._local], MAX_LOCAL)
+        outside = [udp_address for udp_address in self._seen if self._is_usable(ip_address(udp_address.ip))]
+        seen = _some([udp_address for udp_address in outside if udp_address not in local], MAX_SEEN)
         return (
             *(Candidate(Origin.LOCAL, endpoint) for endpoint in local),
             *(Candidate(Origin.SEEN, endpoint) for endpoint in seen),
@@ -65,12 +65,14 @@ class LocalAddresses:
 
     def valid_candidates(self, announced: Sequence[Candidate]) -> tuple[Candidate, ...]:
         """The addresses that a peer has announced, without invalid ones."""
-        return tuple(dict.fromkeys(one for one in announced if self._may_try(one.endpoint)))
+        return tuple(dict.fromkeys(candidate for candidate in announced if self._may_try(candidate.endpoint)))
 
     def _may_try(self, endpoint: UdpAddress) -> bool:
         ip = ip_address(endpoint.ip)
-        ours = any(ip in (one.ip, one.network.broadcast_address) for one in self._local)
-        reachable = any(is_ipv6(one.endpoint.ip) == (ip.version == 6) for one in self.candidates())
+        ours = any(ip in (address.ip, address.network.broadcast_address) for address in self._local)
+        reachable = any(
+            is_ipv6(candidate.endpoint.ip) == (ip.version == 6) for candidate in self.candidates()
+        )
         return endpoint.port != 0 and reachable and self._is_usable(ip) and not ours
 
     def _is_usable(self, ip: IPv4Address | IPv6Address) -> bool:
@@ -81,11 +83,14 @@ class LocalAddresses:
         nowhere = ip.is_multicast or ip.is_loopback or ip.is_link_local or ip == _EVERYBODY
         in_this_network = int(ip) < 1 << 24  # 0.0.0.0/8
         of_container = ip in PREFIX or (self._overlay is not None and ip in self._overlay)
-        in_tunnel = any(ip in one.network for one in self._tunnels)
+        in_tunnel = any(ip in address.network for address in self._tunnels)
         return not (nowhere or in_this_network or of_container or in_tunnel)
 
 
 def _some(endpoints: Sequence[UdpAddress], most: int) -> list[UdpAddress]:
     """The first endpoints of each family."""
-    families = ([one for one in endpoints if is_ipv6(one.ip) == which][:most] for which in (False, True))
-    return [one for family in families for one in family]
+    families = (
+        [udp_address for udp_address in endpoints if is_ipv6(udp_address.ip) == which][:most]
+        for which in (False, True)
+    )
+    return [udp_address for family in families for udp_address in family]

@@ -64,7 +64,7 @@ class Encounter:
     message without an event. ``until``: when to stop waiting for a message of the peer. ``try_until``: when
     an attempt has failed, or a lost path to an unreachable peer is closed. ``local``: the peer's addresses in
     its own network. ``reachable``: over the mesh. ``pending``: there was a link on which no frames passed at
-    the last check. ``waits_for_room``: the maximum number of shortcuts was reached when its turn came.
+    the last check. ``waits_for_room``: the maximum number of direct paths was reached when its turn came.
     ``last_frame_at``: when frames were last sent to the peer.
     """
 

@@ -105,7 +105,11 @@ def decode(data: bytes) -> Message | None:
 
 def _encode_candidates(candidates: tuple[Candidate, ...], version: int) -> bytes:
     layout, most = _CANDIDATES[version]
-    usable = [one for one in candidates if version == BOTH_FAMILIES or not is_ipv6(one.endpoint.ip)]
+    usable = [
+        candidate
+        for candidate in candidates
+        if version == BOTH_FAMILIES or not is_ipv6(candidate.endpoint.ip)
+    ]
     return b"".join(
         layout.pack(origin, ip_address(_mapped(ip) if version == BOTH_FAMILIES else ip).packed, port)
         for origin, (ip, port) in usable[:most]

@@ -7,8 +7,8 @@ send to all addresses of the other (the sleeve does this for ``OpenDirectPath``)
 again with increasing pauses, but soon if the addresses of either end change or a path that worked is lost.
 
 Messages may come from any peer of the mesh, and may be false. So the work for an offer is limited, there is a
-minimum pause between attempts with one peer, and a maximum number of shortcuts. If more are needed, peers to
-which frames are sent replace idle ones.
+minimum pause between attempts with one peer, and a maximum number of direct paths. If more are needed, peers
+to which frames are sent replace idle ones.
 """
 
 import math
@@ -50,9 +50,9 @@ from tulle.node.nat_traversal.path_offers import (
 )
 
 CHANNEL = "tulle-rendezvous"
-MAX_SHORTCUTS = 128
+MAX_DIRECT_PATHS = 128
 
-NO_ROOM = f"there are {MAX_SHORTCUTS} shortcuts already"
+NO_ROOM = f"there are {MAX_DIRECT_PATHS} shortcuts already"
 
 NO_COMMON_FAMILY = "the two hosts have no addresses of the same IP version"
 
@@ -144,8 +144,8 @@ class Rendezvous(OnlyUnicasts):
     ) -> None:
         """Set the peers that are reachable over the mesh, and those with a link that works.
 
-        ``pending`` have a link that does not work, or not yet. A shortcut is kept if the mesh loses its peer,
-        as the only relay between both may just be restarting.
+        ``pending`` have a link that does not work, or not yet. A direct path is kept if the mesh loses its
+        peer, as the only relay between both may just be restarting.
         """
         self._deadline = None
         wanted = reachable - linked
@@ -207,7 +207,7 @@ class Rendezvous(OnlyUnicasts):
             encounter.due = mono + encounter.backoff.wait(self._rng, fast=True)
 
     def frames_sent(self, relayed: Set[PeerName], direct: Mapping[PeerName, float], now: Instant) -> None:
-        """Frames go to ``relayed`` peers over relays now, and last went over shortcuts at these times."""
+        """Frames go to ``relayed`` peers over relays now, and last went over direct paths at these times."""
         for peer, at in {**direct, **dict.fromkeys(relayed, now.mono)}.items():
             encounter = self._encounters.get(peer)
             if encounter is None:
@@ -237,7 +237,9 @@ class Rendezvous(OnlyUnicasts):
     def next_deadline(self) -> float:
         """When ``tick`` has something to do."""
         if self._deadline is None:
-            self._deadline = min((one.deadline for one in self._encounters.values()), default=math.inf)
+            self._deadline = min(
+                (encounter.deadline for encounter in self._encounters.values()), default=math.inf
+            )
         return self._deadline
 
     def tick(self, now: Instant) -> bool:
@@ -285,7 +287,7 @@ class Rendezvous(OnlyUnicasts):
             encounter.tries += 1
             own = self._local_addresses.candidates()
             # The peer takes the first offer that it understands, and ignores one that follows at once.
-            has_ipv6 = any(is_ipv6(one.endpoint.ip) for one in own)
+            has_ipv6 = any(is_ipv6(candidate.endpoint.ip) for candidate in own)
             for version in (BOTH_FAMILIES, IPV4_ONLY) if has_ipv6 else (IPV4_ONLY,):
                 offer = Offer(encounter.attempt, public_key(encounter.private), own, version)
                 self._send(encounter, offer, mono)
@@ -320,8 +322,10 @@ class Rendezvous(OnlyUnicasts):
         me = End(self._me, public_key(encounter.private))
         path = agree(encounter.private, me, End(encounter.peer, theirs.key), self._proof(encounter.peer))
         told = self._local_addresses.valid_candidates(theirs.candidates)
-        encounter.local = frozenset(one.endpoint for one in told if one.origin is Origin.LOCAL)
-        encounter.agreed = Agreed(path, tuple(dict.fromkeys(one.endpoint for one in told)))
+        encounter.local = frozenset(
+            candidate.endpoint for candidate in told if candidate.origin is Origin.LOCAL
+        )
+        encounter.agreed = Agreed(path, tuple(dict.fromkeys(candidate.endpoint for candidate in told)))
 
     def _proof(self, peer: PeerName) -> bytes | None:
         """The secret shared with this peer. With older versions and Weave Net it is the password."""
@@ -366,9 +370,9 @@ class Rendezvous(OnlyUnicasts):
             self._events.append(CloseDirectPath(encounter.peer))
 
     def _has_room(self, encounter: Encounter, mono: float) -> bool:
-        """Whether another shortcut is allowed. An idle one is closed if frames are sent to this peer."""
+        """Whether another direct path is allowed. An idle one is closed if frames are sent to this peer."""
         others = [other for other in self._encounters.values() if other is not encounter]
-        if sum(other.is_under_way for other in others) < MAX_SHORTCUTS:
+        if sum(other.is_under_way for other in others) < MAX_DIRECT_PATHS:
             return True
         idle = [other for other in others if other.is_idle(mono)]
         if not idle or mono - encounter.last_frame_at > IDLE_SECONDS:
@@ -377,7 +381,7 @@ class Rendezvous(OnlyUnicasts):
         return True
 
     def _close_idle(self, encounter: Encounter, mono: float) -> None:
-        """Close an idle shortcut for the benefit of another peer."""
+        """Close an idle direct path for the benefit of another peer."""
         encounter.end_exchange()
         encounter.path, encounter.met_at, encounter.waits_for_room = Path.NONE, math.inf, True
         self._events.append(CloseDirectPath(encounter.peer))

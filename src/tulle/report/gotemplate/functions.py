@@ -79,15 +79,15 @@ def _println(*values: Any) -> str:
     return " ".join(show(value, "<nil>") for value in values) + "\n"
 
 
-def _comparable(one: Any, other: Any) -> None:
+def _comparable(left: Any, other: Any) -> None:
     groups = [
         "number" if isinstance(value, (int, float)) and not isinstance(value, bool) else kind(value)
-        for value in (one, other)
+        for value in (left, other)
     ]
     if any(group in ("list", "map", "struct") for group in groups):
-        raise TemplateError(f"{kind(one)} and {kind(other)} cannot be compared")
+        raise TemplateError(f"{kind(left)} and {kind(other)} cannot be compared")
     if groups[0] != groups[1] and "nil" not in groups:
-        raise TemplateError(f"{kind(one)} and {kind(other)} cannot be compared: their types differ")
+        raise TemplateError(f"{kind(left)} and {kind(other)} cannot be compared: their types differ")
 
 
 def _eq(first: Any, *others: Any) -> bool:
@@ -98,16 +98,16 @@ def _eq(first: Any, *others: Any) -> bool:
     return first in others
 
 
-def _ne(one: Any, other: Any) -> bool:
-    return not _eq(one, other)
+def _ne(left: Any, other: Any) -> bool:
+    return not _eq(left, other)
 
 
 def _ordered(compare: Callable[[Any, Any], bool]) -> Callable[[Any, Any], bool]:
-    def ordered(one: Any, other: Any) -> bool:
-        _comparable(one, other)
-        if one is None or other is None or isinstance(one, bool):
-            raise TemplateError(f"{kind(one)} and {kind(other)} have no order")
-        return compare(one, other)
+    def ordered(left: Any, other: Any) -> bool:
+        _comparable(left, other)
+        if left is None or other is None or isinstance(left, bool):
+            raise TemplateError(f"{kind(left)} and {kind(other)} have no order")
+        return compare(left, other)
 
     return ordered
 
@@ -125,8 +125,8 @@ FUNCTIONS: Mapping[str, Callable[..., Any]] = {
     "printf": printf,
     "eq": _eq,
     "ne": _ne,
-    "lt": _ordered(lambda one, other: bool(one < other)),
-    "le": _ordered(lambda one, other: bool(one <= other)),
-    "gt": _ordered(lambda one, other: bool(one > other)),
-    "ge": _ordered(lambda one, other: bool(one >= other)),
+    "lt": _ordered(lambda left, other: bool(left < other)),
+    "le": _ordered(lambda left, other: bool(left <= other)),
+    "gt": _ordered(lambda left, other: bool(left > other)),
+    "ge": _ordered(lambda left, other: bool(left >= other)),
 }

@@ -62,16 +62,16 @@ class CniFiles:
         there = {
             name
             for name in (*_ENGINES, "dockerd")
-            for one in _BINARIES
-            if self._files.exists(f"{one}/{name}")
+            for binary in _BINARIES
+            if self._files.exists(f"{binary}/{name}")
         }
         return self.is_used or bool(there - ({"containerd", "dockerd"} if "dockerd" in there else set()))
 
     @property
     def lacking(self) -> list[str]:
         """The directories where a service could not install the plugin, because they are new."""
-        there = [one for one in self._files.directories(PROGRAMS) if not (one / "tulle").exists()]
-        return [str(one) for one in there if self.has_networks]
+        there = [path for path in self._files.directories(PROGRAMS) if not (path / "tulle").exists()]
+        return [str(path) for path in there if self.has_networks]
 
     @property
     def has_networks(self) -> bool:
@@ -87,20 +87,20 @@ class CniFiles:
         """Install the plugin wherever engines look."""
         if not (self.is_used or self.is_wanted):
             return
-        first, *others = (self._files.root / one for one in PROGRAMS)
-        there = [one for one in others if one.is_dir()]
+        first, *others = (self._files.root / program for program in PROGRAMS)
+        there = [path for path in others if path.is_dir()]
         for directory in (first, *there):
             self._files.change(directory / "tulle", program, 0o755)
         links = {path.name for path in self._links()}
         if {path.name for path in first.glob("*")} <= {"tulle", *links}:
             # nerdctl uses only the first directory that exists, and this one exists because of tulle.
-            elsewhere = {path.name: path for one in reversed(there) for path in one.glob("[!.]*")}
+            elsewhere = {path.name: path for file in reversed(there) for path in file.glob("[!.]*")}
             for name in (links | elsewhere.keys()) - {"tulle"}:
                 self._files.change(first / name, elsewhere.get(name))
 
     def _links(self) -> list[Path]:
         """The links to plugins in other directories."""
-        first, *others = (self._files.root / one for one in PROGRAMS)
+        first, *others = (self._files.root / program for program in PROGRAMS)
         return [path for path in first.glob("*") if path.is_symlink() and path.readlink().parent in others]
 
     def remove(self, is_packaged: bool) -> None:
@@ -122,18 +122,26 @@ class CniFiles:
 
     def _describe(self, networks: Iterable[Network] | None) -> None:
         directories = set(self._files.directories(NETWORKS))
-        there = {path: one for place in directories for path, one in descriptions(place, "conflist", "conf")}
-        ours = {path: one["name"] for path, one in there.items() if self._is_ours(path, one)}
+        there = {
+            path: description
+            for place in directories
+            for path, description in descriptions(place, "conflist", "conf")
+        }
+        ours = {
+            path: description["name"]
+            for path, description in there.items()
+            if self._is_ours(path, description)
+        }
         wanted = {}
         if networks is not None:
-            maps_ports = any(self._files.exists(f"{one}/portmap") for one in PROGRAMS)
+            maps_ports = any(self._files.exists(f"{program}/portmap") for program in PROGRAMS)
             wanted[_SHARED] = conflist(self._shared, "", maps_ports)
-            others = {one["name"] for path, one in there.items() if path not in ours}
+            others = {description["name"] for path, description in there.items() if path not in ours}
             names = names_here(networks, self._shared, others, ours.values())
-            self.renamed = {one.name: name for name, one in names.items() if name != one.name}
-            for name, one in names.items():
-                described = conflist(name, one.name, maps_ports and not one.internal)
-                wanted[_ISOLATED.format(one.name)] = described
+            self.renamed = {named.name: name for name, named in names.items() if name != named.name}
+            for name, network in names.items():
+                described = conflist(name, network.name, maps_ports and not network.internal)
+                wanted[_ISOLATED.format(network.name)] = described
             directories.add(self._files.root / NETWORKS[0])
         for path in ours:
             if path.name not in wanted:

@@ -108,7 +108,7 @@ class Cni:
             case "GC":
                 if asked.valid is not None:
                     copy = self._copy(asked)
-                    valid = {(f"{one.container}{copy}", one.interface) for one in asked.valid}
+                    valid = {(f"{record.container}{copy}", record.interface) for record in asked.valid}
                     await self._connecting.disconnect_if(
                         CNI, asked.network, lambda place: place not in valid and _copy_of(place[0]) == copy
                     )
@@ -134,21 +134,23 @@ class Cni:
             inside = await self._connecting.addresses_inside(endpoint)
         except OSError as error:
             raise CniError(MISSING, f"the interface {interface} is gone: {error.strerror}") from None
-        if missing := [one for one in endpoint.addresses if one not in inside]:
+        if missing := [address for address in endpoint.addresses if address not in inside]:
             raise CniError(MISSING, f"the container lacks its address {missing[0]}")
-        previous = {str(one.get("address")) for one in (asked.previous or {}).get("ips", [])}
+        previous = {str(entry.get("address")) for entry in (asked.previous or {}).get("ips", [])}
         if previous and not previous & set(map(str, endpoint.addresses)):
             raise CniError(MISSING, f"the container has {endpoint.addresses[0]}, not {min(previous)}")
 
 
 def connect_request(environment: Mapping[str, str], asked: Configuration) -> ConnectRequest:
     """The container that ADD describes."""
-    pairs = [one.partition("=") for one in environment.get("CNI_ARGS", "").split(";")]
+    pairs = [argument.partition("=") for argument in environment.get("CNI_ARGS", "").split(";")]
     given = {key: value for key, _, value in pairs if value}
     ident = environment.get("CNI_CONTAINERID", "")
     name = given.get("K8S_POD_NAME") or given.get("NOMAD_GROUP_NAME") or ident
     aliases = [alias for names in asked.runtime.aliases.values() for alias in names]
-    names = [one for one in (name, *aliases) if not (_NAMELESS.match(one) and one in ident)]
+    names = [
+        candidate for candidate in (name, *aliases) if not (_NAMELESS.match(candidate) and candidate in ident)
+    ]
     return ConnectRequest(
         container=parse_container(environment["CNI_NETNS"]),
         engine=CNI,
@@ -171,13 +173,16 @@ def result(
     there = before.get("interfaces", [])
     made = [{"name": endpoint.interface, "mac": endpoint.mac, "sandbox": namespace}, {"name": endpoint.port}]
     ips, routes = [], {}
-    for one in (*endpoint.addresses, *endpoint.ipv6_addresses):
-        ip = {"address": str(one), "interface": len(there)}
+    for base_address in (*endpoint.addresses, *endpoint.ipv6_addresses):
+        ip = {"address": str(base_address), "interface": len(there)}
         if asked.version.startswith("0."):
-            ip["version"] = str(one.version)
-        if one.version in gateways and not endpoint.network.internal:
-            ip["gateway"] = gateways[one.version]
-            routes[one.version] = {"dst": _EVERYTHING[one.version], "gw": gateways[one.version]}
+            ip["version"] = str(base_address.version)
+        if base_address.version in gateways and not endpoint.network.internal:
+            ip["gateway"] = gateways[base_address.version]
+            routes[base_address.version] = {
+                "dst": _EVERYTHING[base_address.version],
+                "gw": gateways[base_address.version],
+            }
         ips.append(ip)
     return {
         **before,
@@ -211,8 +216,8 @@ def parse(text: bytes) -> Configuration:
 def _without_null(value: Any) -> Any:
     """The value without empty fields: runtimes in Go write null for an empty list."""
     if isinstance(value, dict):
-        return {key: _without_null(one) for key, one in value.items() if one is not None}
-    return [_without_null(one) for one in value] if isinstance(value, list) else value
+        return {key: _without_null(inner) for key, inner in value.items() if inner is not None}
+    return [_without_null(inner) for inner in value] if isinstance(value, list) else value
 
 
 def _error(version: str, code: int, text: str) -> bytes:

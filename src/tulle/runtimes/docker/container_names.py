@@ -26,5 +26,5 @@ class ContainerNames:
 
     def on_resync(self, containers: Sequence[Summary]) -> None:
         """The complete list."""
-        self.by_id = {one.id: one.names[0].lstrip("/") for one in containers if one.names}
-        self.images = {one.id: one.image for one in containers}
+        self.by_id = {summary.id: summary.names[0].lstrip("/") for summary in containers if summary.names}
+        self.images = {summary.id: summary.image for summary in containers}

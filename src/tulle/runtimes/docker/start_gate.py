@@ -204,9 +204,9 @@ class StartGate:
 
     def _report(self, container_id: str, outcome: Outcome) -> bool:
         """Report the result of a start; False if nobody waits for it."""
-        waiting = [one for one in self._expected.get(container_id, ()) if not one.done()]
-        for one in waiting:
-            one.set_result(outcome)
+        waiting = [waiter for waiter in self._expected.get(container_id, ()) if not waiter.done()]
+        for future in waiting:
+            future.set_result(outcome)
         return bool(waiting)
 
 

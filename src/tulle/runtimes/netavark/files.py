@@ -63,7 +63,7 @@ class PodmanFiles:
     def uses_cni(self) -> bool:
         """Whether Podman uses CNI. Without netavark, it has no choice."""
         texts = (self._files.root / place for place in _BACKEND if self._files.exists(place))
-        chosen = any(_IS_CNI.search(one.read_text(errors="replace")) for one in texts)
+        chosen = any(_IS_CNI.search(path.read_text(errors="replace")) for path in texts)
         return chosen or not any(map(self._files.exists, _NETAVARK))
 
     @property
@@ -79,7 +79,7 @@ class PodmanFiles:
     @property
     def renamed(self) -> dict[str, str]:
         """The names here of networks that have another one on all hosts, by that."""
-        return {one.name: name for name, one in self._there.items() if name != one.name}
+        return {network.name: name for name, network in self._there.items() if name != network.name}
 
     def install(self, program: bytes) -> None:
         """Install the plugin, unless the package has done so."""
@@ -89,8 +89,8 @@ class PodmanFiles:
     def remove(self) -> None:
         """Remove everything, but not what belongs to the package."""
         self._files.change(self._files.root / PLUGINS[1] / "tulle", None)
-        for path, one in descriptions(self._files.root / NETWORKS, "json"):
-            if one.get("driver") == "tulle":
+        for path, description in descriptions(self._files.root / NETWORKS, "json"):
+            if description.get("driver") == "tulle":
                 self._files.change(path, None)
 
     def removed_by_user(self) -> list[Network]:
@@ -105,7 +105,10 @@ class PodmanFiles:
         if not self.calls_plugins:
             return
         directory = self._files.root / NETWORKS
-        there = {path.stem: one.get("driver") == "tulle" for path, one in descriptions(directory, "json")}
+        there = {
+            path.stem: description.get("driver") == "tulle"
+            for path, description in descriptions(directory, "json")
+        }
         others = {"podman", *(name for name, is_ours in there.items() if not is_ours)}
         ours = there.keys() - others
         wanted = names_here(networks, self._shared, others, ours)
@@ -114,7 +117,9 @@ class PodmanFiles:
         for name, network in {self._shared: SHARED, **wanted}.items():
             if name not in there:  # otherwise Podman has created it
                 self._files.change(directory / f"{name}.json", podman_network(name, network))
-        self._there = {name: one for name, one in wanted.items() if (directory / f"{name}.json").exists()}
+        self._there = {
+            name: network for name, network in wanted.items() if (directory / f"{name}.json").exists()
+        }
 
 
 def _version(netavark: Path) -> tuple[int, ...]:

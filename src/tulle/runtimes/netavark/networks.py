@@ -75,9 +75,9 @@ def is_same(wanted: NetworkRequest, there: Network) -> bool:
 def _without_effect(asked: CreatedNetwork) -> Iterator[tuple[str, str]]:
     """The options that tulle does not have, and what to do instead."""
     subnets = asked.subnets or []
-    if any(":" in one.subnet for one in subnets):
+    if any(":" in subnet.subnet for subnet in subnets):
         yield "--subnet with IPv6", "every container has an IPv6 address that follows from its IPv4 address"
-    if any(one.lease_range for one in subnets):
+    if any(subnet.lease_range for subnet in subnets):
         yield "--ip-range", "tulle chooses addresses that are free on all hosts; `podman run --ip` sets one"
     if (asked.ipam_options or {}).get("driver", "host-local") != "host-local":
         yield "--ipam-driver", "tulle chooses addresses that are free on all hosts"

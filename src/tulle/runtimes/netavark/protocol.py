@@ -124,7 +124,7 @@ def connect_request(namespace: str, call: Call, network: str | None) -> ConnectR
         interface=options.interface_name,
         network=network,
         attachment=call.container_id,
-        names=tuple(dict.fromkeys(one for one in names if one != call.container_id[:12])),
+        names=tuple(dict.fromkeys(name for name in names if name != call.container_id[:12])),
         addresses=tuple(options.static_ips or ()),
         mac=options.static_mac or "",
         published=tuple(call.port_mappings or ()),
@@ -134,8 +134,8 @@ def connect_request(namespace: str, call: Call, network: str | None) -> ConnectR
 def result(endpoint: Endpoint, gateways: Mapping[int, str]) -> dict[str, Any]:
     """The answer to ``setup``. ``gateways``, by IP version: Podman shows them, and "<nil>" without one."""
     subnets = [
-        {"ipnet": str(one), "gateway": gateways.get(one.version)}
-        for one in (*endpoint.addresses, *endpoint.ipv6_addresses)
+        {"ipnet": str(base_address), "gateway": gateways.get(base_address.version)}
+        for base_address in (*endpoint.addresses, *endpoint.ipv6_addresses)
     ]
     return {"interfaces": {endpoint.interface: {"mac_address": endpoint.mac, "subnets": subnets}}}
 

@@ -37,8 +37,10 @@ class AllowLabel:
             every = (await asyncio.to_thread(read_labels, ident, _NO_PREFIX)).every
         except UserError as error:
             log.warning("the container %s gets no rules: %s", ident[:12], error)
-            running = {one.engine_id for one in self._endpoints}
-            self._unread = {one: why for one, why in self._unread.items() if one in running}
+            running = {endpoint.engine_id for endpoint in self._endpoints}
+            self._unread = {
+                container_id: why for container_id, why in self._unread.items() if container_id in running
+            }
             self._unread[ident] = str(error)
             return None
         if LABEL not in every:
@@ -50,9 +52,13 @@ class AllowLabel:
 
     def problems(self) -> list[str]:
         """A line if running containers may lack their rules."""
-        found = [one for one in self._endpoints if one.engine_id in self._unread] if self._unread else []
+        found = (
+            [endpoint for endpoint in self._endpoints if endpoint.engine_id in self._unread]
+            if self._unread
+            else []
+        )
         return [
-            f"{one.container.shown} has no rules even if it has the label {LABEL}, because"
-            f" {self._unread[one.engine_id]}; restart it, or set rules with `tulle allow`"
-            for one in found[:1]
+            f"{endpoint.container.shown} has no rules even if it has the label {LABEL}, because"
+            f" {self._unread[endpoint.engine_id]}; restart it, or set rules with `tulle allow`"
+            for endpoint in found[:1]
         ]

@@ -35,8 +35,8 @@ class KilledContainers:
         self.check = Check("the list of killed containers", self._look, INTERVAL)
 
     async def _look(self) -> None:
-        ours = (one.container for one in self._containers.endpoints if one.engine == PODMAN)
-        there, before = {one.id: one.reference for one in ours}, self._empty
+        ours = (endpoint.container for endpoint in self._containers.endpoints if endpoint.engine == PODMAN)
+        there, before = {container.id: container.reference for container in ours}, self._empty
         self._empty = await asyncio.to_thread(_without_processes, there) if there else set()
         for ident in filterfalse(self._containers.ports.locks.taken, there):
             for record in self._containers.attachments.of(ident):
@@ -46,8 +46,8 @@ class KilledContainers:
                     self._take_names(record)
 
     def _take_names(self, record: Attachment) -> None:
-        ident, ips = record.container.id, [one.ip for one in record.addresses]
-        if names := [one for one in self._names.records_of(ident) if one[1] in ips]:
+        ident, ips = record.container.id, [address.ip for address in record.addresses]
+        if names := [record for record in self._names.records_of(ident) if record[1] in ips]:
             aliases = tuple(dict.fromkeys([*record.aliases, *names]))
             self._containers.attachments.put(structs.replace(record, aliases=aliases))
             for address in ips:
@@ -61,8 +61,12 @@ class KilledContainers:
 
 def _without_processes(references: dict[str, str]) -> set[str]:
     """Those of these containers whose namespace has no process. One that is gone is noticed elsewhere."""
-    used = {0, *(_inode(one / "ns/net") for one in Path("/proc").iterdir() if one.name.isdecimal())}
-    return {ident for ident, one in references.items() if _inode(naming.parse_reference(one)) not in used}
+    used = {0, *(_inode(path / "ns/net") for path in Path("/proc").iterdir() if path.name.isdecimal())}
+    return {
+        ident
+        for ident, reference in references.items()
+        if _inode(naming.parse_reference(reference)) not in used
+    }
 
 
 def _inode(namespace: Path) -> int:

@@ -46,12 +46,14 @@ class PodmanNames:
             there = {path: path.stat().st_mtime_ns for path in files}
             if there != self._changed:
                 stored = [
-                    one
+                    stored
                     for path in there
-                    for one in msgspec.json.decode(path.read_bytes(), type=list[_Stored])
+                    for stored in msgspec.json.decode(path.read_bytes(), type=list[_Stored])
                 ]
                 self._renamed = {
-                    one.id: one.names[0] for one in stored if one.names and self._is_renamed(one)
+                    container.id: container.names[0]
+                    for container in stored
+                    if container.names and self._is_renamed(container)
                 }
                 self._changed = there
         return self._renamed

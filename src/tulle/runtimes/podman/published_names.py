@@ -41,10 +41,12 @@ class PublishLabel:
     def _set(self, ident: str, published: Sequence[str]) -> None:
         """One way into a container is enough: its first network in the alphabet, as on all other hosts."""
         names, networks = self._containers.names, self._containers.networks
-        ways = [one for one in self._containers.endpoints.of(ident) if not one.network.internal]
+        ways = [
+            endpoint for endpoint in self._containers.endpoints.of(ident) if not endpoint.network.internal
+        ]
         if not ways:
             names.publish(ident, (), ())
             return
-        way = min(ways, key=lambda one: one.network.name)
+        way = min(ways, key=lambda endpoint: endpoint.network.name)
         zone = (networks.zone(way.network) or f".{names.domain}").rstrip(".")
-        names.publish(ident, [f"{one}{zone}." for one in published], [way.addresses[0].ip])
+        names.publish(ident, [f"{dns_name}{zone}." for dns_name in published], [way.addresses[0].ip])

@@ -40,7 +40,7 @@ QUALITIES = (
 
 
 def _other(plan: Plan, host: int) -> int:
-    return plan.rng.choice([one for one in plan.hosts if one != host])
+    return plan.rng.choice([candidate for candidate in plan.hosts if candidate != host])
 
 
 NETWORK: tuple[Chance, ...] = (

@@ -129,10 +129,10 @@ def partly_connected(plan: Plan) -> None:
     order = list(plan.hosts)
     plan.rng.shuffle(order)
     kept = {frozenset(pair) for pair in pairwise(order)}
-    for one in plan.hosts:
+    for first in plan.hosts:
         for other in plan.hosts:
-            if one < other and frozenset((one, other)) not in kept and plan.rng.random() < 0.7:
-                plan.do(Block(one, other), Block(other, one))
+            if first < other and frozenset((first, other)) not in kept and plan.rng.random() < 0.7:
+                plan.do(Block(first, other), Block(other, first))
     for host in plan.hosts:
         plan.launch(host, "everywhere")
     plan.do(Settle(120), Resolves("everywhere", size))

@@ -83,8 +83,8 @@ def _cluster_without_one(plan: Plan) -> tuple[int, tuple[int, ...]]:
 def rmpeer_by_two(plan: Plan) -> None:
     """Two hosts remove the same dead peer at the same time: its addresses have one owner afterwards."""
     victim, others = _cluster_without_one(plan)
-    one, two = plan.rng.sample(others, 2)
-    plan.do(Rmpeer(one, victim, force=True))
+    first, two = plan.rng.sample(others, 2)
+    plan.do(Rmpeer(first, victim, force=True))
     plan.wait(plan.rng.choice((0.0, 0.001, 0.01, 1.0)))
     plan.do(Rmpeer(two, victim, force=True))
     _launches(plan, others, 20)

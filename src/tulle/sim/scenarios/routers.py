@@ -27,8 +27,8 @@ def who_meet(settings: Settings) -> Pairs:
     """The pairs of hosts whose routers allow datagrams between them."""
     home = {host: site for site in settings.sites for host in site.hosts}
 
-    def may(one: int, other: int) -> bool:
-        here, there = home.get(one), home.get(other)
+    def may(first: int, other: int) -> bool:
+        here, there = home.get(first), home.get(other)
         return here is None or there is None or here is there or can_meet(here.kind, there.kind)
 
     return tuple(pair for pair in combinations(range(1, settings.hosts + 1), 2) if may(*pair))
@@ -87,8 +87,8 @@ def tunnels_blocked(plan: Plan) -> None:
     plan.do(*(Filter(*pair) for pair in barred))
     plan.wait(4)
     plan.do(FramesPass(), Meet(tuple(pairs), 0))
-    one, other = plan.rng.choice(barred)
-    plan.do(Filter(one, other, datagrams=True))
+    first, other = plan.rng.choice(barred)
+    plan.do(Filter(first, other, datagrams=True))
     plan.wait(4)
     plan.do(FramesPass(), Settle(90), Heal())
     plan.wait(4)

@@ -12,7 +12,7 @@ from tulle.core.dns.names import Names
 from tulle.core.ipam.addresses import Addresses, if_alive, while_alive
 from tulle.core.kernel import Kernel
 from tulle.core.node import runner as module
-from tulle.core.node.questions import Questions
+from tulle.core.node.rpc import Rpc
 from tulle.core.node.runner import NodeRunner, now
 from tulle.core.requests import NameRequest
 from tulle.datapath.multicast.pruning import GroupTables
@@ -103,13 +103,13 @@ async def test_questions_are_answered_by_their_subject(rig: Rig) -> None:
     async def add(body: list[int]) -> int:
         return sum(body)
 
-    questions = Questions(rig.runner)
-    questions.answer("sum", add)
-    assert await questions.ask(PeerName(1), "sum", [1, 2]) == 3
+    rpc = Rpc(rig.runner)
+    rpc.serve("sum", add)
+    assert await rpc.call(PeerName(1), "sum", [1, 2]) == 3
     with pytest.raises(UserError, match="knows nothing about 'product'"):
-        await questions.ask(PeerName(1), "product", [1, 2])
+        await rpc.call(PeerName(1), "product", [1, 2])
     with pytest.raises(UserError, match="cannot be reached"):
-        await questions.ask(PeerName(2), "sum", [1, 2])
+        await rpc.call(PeerName(2), "sum", [1, 2])
 
 
 async def test_an_address_is_allocated_looked_up_and_released(rig: Rig) -> None:
@@ -218,7 +218,7 @@ async def test_who_comes_late_hears_what_waits_before_it_judges(
     rig.runner.pump()
     async with asyncio.timeout(20):
         await turned.wait()
-    assert rig.member.carrier.frames == ([b"frame"] if late else [])
+    assert rig.member.transport.frames == ([b"frame"] if late else [])
 
 
 async def test_what_comes_in_swarms_is_pumped_once(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from tulle.datapath.carrier import Neighbour
 from tulle.datapath.sleeve.key_derivation import link_path
+from tulle.datapath.transport import Neighbour
 from tulle.mesh.mesh_events import LinkId
 from tulle.mesh.peername import PeerName
 

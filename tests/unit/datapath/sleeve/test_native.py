@@ -5,11 +5,11 @@ from itertools import pairwise
 import pytest
 
 from datapath.sleeve.wire import LINK, PORT, Datagram, Wire
-from tulle.datapath.carrier import CarrierState, Established, Lost
 from tulle.datapath.sleeve import native
 from tulle.datapath.sleeve.commands import ReceivedMessage, UdpAddress
 from tulle.datapath.sleeve.probe_messages import Answer, Ask
 from tulle.datapath.tables import ShortId
+from tulle.datapath.transport import Established, Lost, TransportState
 
 ELSEWHERE = UdpAddress("203.0.113.9", 41000)
 
@@ -24,7 +24,7 @@ def linked(**options: bytes) -> Wire:
 def stand_by(wire: Wire) -> None:
     """Both ends send frames by another way, or mean to."""
     for end in wire.ends:
-        end.carrier.stand_by(LINK, True, wire.now)
+        end.transport.stand_by(LINK, True, wire.now)
 
 
 def spared() -> Wire:
@@ -59,7 +59,7 @@ def test_both_ends_find_each_other_though_only_one_knows_where() -> None:
         assert end.news == [Established(LINK, 1376)]
         assert end.target is not None
         assert (end.target.short_id, end.target.endpoint) == (ShortId(12 - side), wire.ends[1 - side].at)
-        assert end.carrier.status(LINK).rtt == pytest.approx(0.02, abs=0.001)
+        assert end.transport.status(LINK).rtt == pytest.approx(0.02, abs=0.001)
 
 
 def test_a_dialler_that_is_too_early_asks_again_at_once() -> None:
@@ -91,8 +91,8 @@ def test_a_path_is_not_asked_at_first_while_another_way_is_tried_or_works() -> N
     wire.run(0.4)
     assert wire.datagrams == 0
     for end in wire.ends:
-        end.carrier.stand_by(LINK, True, wire.now)
-        assert "not tested" in end.carrier.status(LINK).reason
+        end.transport.stand_by(LINK, True, wire.now)
+        assert "not tested" in end.transport.status(LINK).reason
     wire.run(20)
     assert 0 < wire.datagrams < 10
     assert targets_of(wire)[1] is None
@@ -103,7 +103,7 @@ def test_a_path_is_not_asked_at_first_while_another_way_is_tried_or_works() -> N
 def test_the_end_that_does_not_know_where_to_ask_is_told_though_the_other_has_a_better_way() -> None:
     wire = spared()
     wire.run(2)
-    wire.ends[1].carrier.stand_by(LINK, False, wire.now)
+    wire.ends[1].transport.stand_by(LINK, False, wire.now)
     until(wire, lambda: targets_of(wire)[1] is not None, 0.1)
 
 
@@ -113,9 +113,9 @@ def test_a_path_that_was_never_asked_works_at_once_when_it_is_needed_or_may_be(d
     wire.run(5)
     for end in wire.ends:
         if doubted:
-            end.carrier.check_now(LINK, wire.now)
+            end.transport.check_now(LINK, wire.now)
         else:
-            end.carrier.stand_by(LINK, False, wire.now)
+            end.transport.stand_by(LINK, False, wire.now)
     until(wire, lambda: None not in targets_of(wire), 0.1)
 
 
@@ -125,7 +125,7 @@ def test_a_path_that_is_cut_is_lost_soon_and_found_again() -> None:
     wire.blocked = {0, 1}
     until(wire, lambda: targets_of(wire) == [None, None], 2.1)
     assert all(isinstance(end.news[-1], Lost) for end in wire.ends)
-    assert "a firewall between may block it" in wire.ends[0].carrier.status(LINK).reason
+    assert "a firewall between may block it" in wire.ends[0].transport.status(LINK).reason
     wire.blocked.clear()
     until(wire, lambda: None not in targets_of(wire), 1.5)
 
@@ -169,7 +169,7 @@ def test_a_path_that_stands_by_is_asked_at_once_when_the_other_way_falls_silent(
     wire.run(30)
     wire.blocked = {0, 1}
     for end in wire.ends:
-        end.carrier.check_now(LINK, wire.now)
+        end.transport.check_now(LINK, wire.now)
     until(wire, lambda: targets_of(wire) == [None, None], 1.2, flow=0)
 
 
@@ -178,13 +178,13 @@ def test_a_way_that_works_in_one_direction_only_is_no_way() -> None:
     wire.blocked = {0}
     until(wire, lambda: targets_of(wire) == [None, None], 3)
     wire.run(1)
-    statuses = [end.carrier.status(LINK) for end in wire.ends]
-    assert [status.state for status in statuses] == [CarrierState.LOST] * 2
+    statuses = [end.transport.status(LINK) for end in wire.ends]
+    assert [status.state for status in statuses] == [TransportState.LOST] * 2
     assert "are lost" in statuses[0].reason
     assert "no answer" in statuses[1].reason
     wire.blocked = {0, 1}
     wire.run(30)
-    assert "no answer" in wire.ends[0].carrier.status(LINK).reason, "it was heard, but is no longer"
+    assert "no answer" in wire.ends[0].transport.status(LINK).reason, "it was heard, but is no longer"
 
 
 def test_the_size_that_passes_is_found_for_each_direction_by_itself() -> None:
@@ -192,7 +192,7 @@ def test_the_size_that_passes_is_found_for_each_direction_by_itself() -> None:
     wire.most = {0: 1007, 1: 672}
     wire.run(8, flow=5)
     assert [end.target.size for end in wire.ends if end.target is not None] == [1007, 672]
-    assert [end.carrier.status(LINK).path_mtu for end in wire.ends] == [1035, 700]
+    assert [end.transport.status(LINK).path_mtu for end in wire.ends] == [1035, 700]
 
 
 def test_a_path_that_shrinks_and_grows_under_way() -> None:
@@ -210,7 +210,7 @@ def test_loss_makes_groups_small_and_its_end_makes_them_large() -> None:
     wire.loss = 0.01
     wire.run(10, flow=300)
     assert [end.target.group for end in wire.ends if end.target is not None] == [8, 8]
-    assert wire.ends[0].carrier.status(LINK).loss == pytest.approx(0.01, abs=0.006)
+    assert wire.ends[0].transport.status(LINK).loss == pytest.approx(0.01, abs=0.006)
     wire.loss = 0.0
     wire.run(10, flow=300)
     assert [end.target.group for end in wire.ends if end.target is not None] == [0, 0]
@@ -229,7 +229,7 @@ def test_a_nat_that_chooses_another_mapping_is_followed_at_once() -> None:
     until(wire, lambda: targets_of(wire)[1] == ELSEWHERE, 1.2)
     wire.run(1)
     assert wire.ends[0].news == wire.ends[1].news == [Established(LINK, 1376)]
-    assert wire.ends[0].carrier.sightings() == {2: ELSEWHERE}
+    assert wire.ends[0].transport.sightings() == {2: ELSEWHERE}
 
 
 def test_the_end_that_leads_follows_one_that_moves() -> None:
@@ -258,10 +258,10 @@ def test_garbage_and_answers_to_nothing_are_ignored() -> None:
     (path,) = end.open
     told = Answer(7_000_000, ELSEWHERE, 1, 2).encode()
     for message in (b"", b"\x01", b"\x02" * 39, bytes(500), b"\xff" * 60, told):
-        end.carrier.arrived(ReceivedMessage(path, message, ELSEWHERE, 100), wire.now)
+        end.transport.arrived(ReceivedMessage(path, message, ELSEWHERE, 100), wire.now)
     wire.run(1)
     assert targets_of(wire)[0] == wire.ends[1].at
-    assert end.carrier.sightings() == {2: UdpAddress("10.0.0.1", PORT)}
+    assert end.transport.sightings() == {2: UdpAddress("10.0.0.1", PORT)}
 
 
 def test_a_flood_of_questions_gets_a_bounded_number_of_answers() -> None:
@@ -271,7 +271,7 @@ def test_a_flood_of_questions_gets_a_bounded_number_of_answers() -> None:
     before = wire.datagrams
     for number in range(2000):
         source = UdpAddress("198.51.100.1", number)
-        end.carrier.arrived(ReceivedMessage(path, Ask(number, True).encode(), source, 100), wire.now)
+        end.transport.arrived(ReceivedMessage(path, Ask(number, True).encode(), source, 100), wire.now)
     wire.settle()
     assert wire.datagrams - before <= 220
     wire.run(2)
@@ -281,11 +281,11 @@ def test_a_flood_of_questions_gets_a_bounded_number_of_answers() -> None:
 def test_a_peer_without_a_short_id_cannot_be_sent_frames_until_it_has_one() -> None:
     wire = linked()
     end = wire.ends[0]
-    end.carrier.short_id_changed(LINK, None, wire.now)
+    end.transport.short_id_changed(LINK, None, wire.now)
     wire.settle()
     assert targets_of(wire)[0] is None
-    assert end.carrier.status(LINK).state is CarrierState.UNUSABLE
-    end.carrier.short_id_changed(LINK, ShortId(99), wire.now)
+    assert end.transport.status(LINK).state is TransportState.UNUSABLE
+    end.transport.short_id_changed(LINK, ShortId(99), wire.now)
     wire.settle()
     assert end.target is not None
     assert end.target.short_id == 99

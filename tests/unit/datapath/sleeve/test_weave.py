@@ -4,7 +4,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tulle.datapath.carrier import CarrierState
 from tulle.datapath.sleeve.commands import (
     PathCounters,
     PathId,
@@ -25,6 +24,7 @@ from tulle.datapath.sleeve.weave import (
 )
 from tulle.datapath.sleeve.weave_packet import datagram_size
 from tulle.datapath.tables import ShortId
+from tulle.datapath.transport import TransportState
 from tulle.instant import Instant
 
 UID = 0x0123456789ABCDEF
@@ -100,7 +100,7 @@ def test_both_ends_come_to_work(encrypted: bool, mtu: int) -> None:
     wire = Wire(encrypted)
     wire.run(3)
     for name, end in wire.ends.items():
-        assert end.status().state == CarrierState.ESTABLISHED
+        assert end.status().state == TransportState.ESTABLISHED
         assert end.status().mtu == mtu
         assert end.status().encrypted is encrypted
         assert [type(item) for item in wire.heard[name] if isinstance(item, PathUp | PathDown)] == [PathUp]
@@ -157,12 +157,12 @@ def test_silence_is_noticed_and_its_end_too() -> None:
     wire.run(5)
     wire.deaf = {THERE}
     wire.run(61)
-    assert wire.dialler.status().state == CarrierState.LOST
+    assert wire.dialler.status().state == TransportState.LOST
     assert "60 seconds" in wire.dialler.status().reason
     assert wire.last_target(HERE).short_id is None
     wire.deaf = set()
     wire.run(11)
-    assert wire.dialler.status().state == CarrierState.ESTABLISHED
+    assert wire.dialler.status().state == TransportState.ESTABLISHED
     assert wire.last_target(HERE).short_id == 9
 
 
@@ -188,12 +188,12 @@ def test_a_path_that_passes_heartbeats_one_way_only() -> None:
     wire.run(10)
     wire.deaf = {HERE}
     wire.run(7.5)
-    assert wire.dialler.status().state == CarrierState.LOST
+    assert wire.dialler.status().state == TransportState.LOST
     assert "acknowledge" in wire.dialler.status().reason
     assert wire.last_target(HERE).short_id is None
     wire.deaf = set()
     wire.run(5)
-    assert wire.dialler.status().state == CarrierState.ESTABLISHED
+    assert wire.dialler.status().state == TransportState.ESTABLISHED
     wire.run(5)
     assert wire.dialler.status().mtu == 1438
 
@@ -205,7 +205,7 @@ def test_a_doubt_finds_out_sooner() -> None:
     wire.dialler.check_now(wire.now)
     wire.settle()
     wire.run(5.2)
-    assert wire.dialler.status().state == CarrierState.LOST
+    assert wire.dialler.status().state == TransportState.LOST
 
 
 def test_a_path_that_grows() -> None:
@@ -277,7 +277,7 @@ def test_another_short_id_aims_anew() -> None:
     wire.dialler.short_id_changed(None, wire.now)
     wire.settle()
     assert wire.last_target(HERE).short_id is None
-    assert wire.dialler.status().state == CarrierState.LOST
+    assert wire.dialler.status().state == TransportState.LOST
     assert "short id" in wire.dialler.status().reason
 
 
@@ -300,7 +300,7 @@ def test_why_it_does_not_work() -> None:
     assert "ours do not" in end.status().reason
     end.counted(PathCounters(3, 0, 0, 5), ZERO)
     assert "none that belongs" in end.status().reason
-    assert end.status().state == CarrierState.TRYING
+    assert end.status().state == TransportState.TRYING
 
 
 @given(

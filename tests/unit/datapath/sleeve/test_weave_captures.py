@@ -6,12 +6,12 @@ from dataclasses import dataclass, field
 import pytest
 
 from recordings import RUNS, Recording, datagrams, recordings
-from tulle.datapath.carrier import CarrierState
 from tulle.datapath.sleeve.commands import PathId, ReceivedMessage, SendMessage, UdpAddress
 from tulle.datapath.sleeve.path_monitor import SendControlMessage, Setup
 from tulle.datapath.sleeve.weave import FRAGMENTATION_TEST, HEARTBEAT_SIZE, PMTU_VERIFIED, WeavePathMonitor
 from tulle.datapath.sleeve.weave_packet import FRAME_OVERHEAD, PacketReader, decode_frames, overhead
 from tulle.datapath.tables import ShortId
+from tulle.datapath.transport import TransportState
 from tulle.instant import Instant
 from tulle.mesh.wire_protocol import Control
 from tulle.mesh.wire_protocol.weave.control_messages import decode_features, decode_message
@@ -60,7 +60,7 @@ def spoken(run: str, recording: Recording, by_client: bool) -> Spoken:
     for time, body in list(timed_bodies(recording, by_client))[1:]:
         message = decode_message(body)
         if isinstance(message, Control):
-            assert message.carrier == 0
+            assert message.transport == 0
             said.control.append((time, SendControlMessage(message.tag, message.payload)))
     return said
 
@@ -161,5 +161,5 @@ def test_we_say_what_the_original_said(run: str, recording: Recording, leads: bo
         item.message for _, item in original.datagrams
     )
     status = replay.conversation.status()
-    assert status.state == CarrierState.ESTABLISHED
+    assert status.state == TransportState.ESTABLISHED
     assert status.mtu == (1414 if replay.encrypted else 1438)

@@ -3,11 +3,11 @@
 import pytest
 from mesh.stage import Stage
 
-from tulle.datapath.carrier import Neighbour, SendControl
-from tulle.datapath.sleeve.carrier import SleeveCarrier
 from tulle.datapath.sleeve.commands import ClosePath, OpenPath, PathId, ReceivedMessage, UdpAddress
+from tulle.datapath.sleeve.transport import SleeveTransport
 from tulle.datapath.sleeve.weave import CONNECTION_ESTABLISHED, heartbeat
 from tulle.datapath.tables import ShortId
+from tulle.datapath.transport import Neighbour, SendControl
 from tulle.mesh.mesh_events import LinkDown, LinkId, LinkUp, MeshEvent
 from tulle.mesh.peername import PeerName
 
@@ -20,10 +20,10 @@ class Ours:
     """Our end: a mesh, and the sleeve that is told of its links."""
 
     def __init__(self) -> None:
-        self.stage = Stage(carriers=("sleeve",))
+        self.stage = Stage(transports=("sleeve",))
         self.stage.mesh.connect(["10.0.0.2"], False, self.stage.now)
         self.stage.pass_time(0)
-        self.sleeve = SleeveCarrier(PeerName(1), 1376, 6783)
+        self.sleeve = SleeveTransport(PeerName(1), 1376, 6783)
         self.open: set[PathId] = set()
         self.said: list[SendControl] = []
         self.links: dict[int, LinkId] = {}
@@ -32,7 +32,7 @@ class Ours:
         """The other end introduces itself on this connection, which gets that number."""
         self.links[conn_uid] = link
         self.stage.receive_hello(
-            link, 2, self.stage.our_conn_id(link) ^ conn_uid, False, carriers=("sleeve",)
+            link, 2, self.stage.our_conn_id(link) ^ conn_uid, False, transports=("sleeve",)
         )
         self.tell(self.stage.mesh.collect())
 

@@ -5,8 +5,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
 
-from tulle.datapath.carrier import CarrierEvent, Neighbour
-from tulle.datapath.sleeve.carrier import SleeveCarrier
 from tulle.datapath.sleeve.commands import (
     ClosePath,
     NativePath,
@@ -18,7 +16,9 @@ from tulle.datapath.sleeve.commands import (
     UdpAddress,
     UsePath,
 )
+from tulle.datapath.sleeve.transport import SleeveTransport
 from tulle.datapath.tables import ShortId
+from tulle.datapath.transport import Neighbour, TransportEvent
 from tulle.instant import Instant
 from tulle.mesh.mesh_events import LinkId
 from tulle.mesh.peername import PeerName
@@ -29,13 +29,13 @@ PORT = 6783
 
 @dataclass
 class End:
-    """One host: its carrier, its address, and what the sockets' side would know."""
+    """One host: its transport, its address, and what the sockets' side would know."""
 
-    carrier: SleeveCarrier
+    transport: SleeveTransport
     at: UdpAddress
     open: dict[PathId, NativePath] = field(default_factory=dict)
     target: UsePath | None = None
-    news: list[CarrierEvent] = field(default_factory=list)
+    news: list[TransportEvent] = field(default_factory=list)
     sent: Counter[PathId] = field(default_factory=Counter)
     received: Counter[PathId] = field(default_factory=Counter)
 
@@ -73,7 +73,7 @@ class Wire:
         self.frames_are_small, self.small = False, [0, 0]
         self.mapping: UdpAddress | None = None
         self.ends = [
-            End(SleeveCarrier(PeerName(name), 1376, PORT), UdpAddress(f"10.0.0.{name}", PORT))
+            End(SleeveTransport(PeerName(name), 1376, PORT), UdpAddress(f"10.0.0.{name}", PORT))
             for name in (1, 2)
         ]
         self.datagrams = 0
@@ -98,14 +98,14 @@ class Wire:
                 outbound=side == 0,
                 remote_port=PORT,
             )
-            end.carrier.link_up(near, self.now)
+            end.transport.link_up(near, self.now)
         self.settle()
 
     def run(self, seconds: float, flow: int = 0) -> None:
         """Let time pass; ``flow`` datagrams of frames go each way every 100 ms."""
         until = self.now.mono + seconds
         while True:
-            due = min([end.carrier.next_deadline() for end in self.ends])
+            due = min([end.transport.next_deadline() for end in self.ends])
             flight = min((datagram.arrives for datagram in self._flight), default=until)
             step = min(max(due, self.now.mono + 0.0005), flight, self._beat, until)
             self._pass_to(step)
@@ -114,20 +114,20 @@ class Wire:
                 self._flow(flow)
             self._deliver()
             for end in self.ends:
-                end.carrier.tick(self.now)
+                end.transport.tick(self.now)
             self.settle()
             if step >= until:
                 return
 
     def settle(self) -> None:
         for side, end in enumerate(self.ends):
-            for event in end.carrier.collect():
+            for event in end.transport.collect():
                 self._do(side, end, event)
 
     def _pass_to(self, mono: float) -> None:
         self.now = self.now.later(max(0.0, mono - self.now.mono))
 
-    def _do(self, side: int, end: End, event: CarrierEvent) -> None:
+    def _do(self, side: int, end: End, event: TransportEvent) -> None:
         match event:
             case OpenPath(path, NativePath() as native):
                 end.open[path] = native
@@ -168,7 +168,7 @@ class Wire:
         if datagram.target == where and path is not None:
             far.received[path] += 1
             message = datagram.message.ljust(datagram.size - 16, b"\0")
-            far.carrier.arrived(ReceivedMessage(path, message, datagram.source, datagram.size), self.now)
+            far.transport.arrived(ReceivedMessage(path, message, datagram.source, datagram.size), self.now)
 
     def _flow(self, datagrams: int) -> None:
         """PathCounters frames as the sockets' side would; those larger than passes are lost."""
@@ -189,4 +189,4 @@ class Wire:
                 path: PathCounters(end.sent[path], end.received[path], far.sent[theirs], 0, self.small[side])
                 for path, theirs in zip(end.open, far.open, strict=True)
             }
-            end.carrier.counted(counts, self.now)
+            end.transport.counted(counts, self.now)

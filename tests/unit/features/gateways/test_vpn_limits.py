@@ -6,8 +6,8 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from tulle.errors import UserError
-from tulle.features.gateways.vpn import Clients
-from tulle.features.gateways.vpn_servers import ClientGateways
+from tulle.features.gateways.vpn import VpnClients
+from tulle.features.gateways.vpn_servers import VpnServers
 from tulle.host_keys.host_key import HostKey
 from tulle.mesh.peername import PeerName
 from tulle.networks.network import Network
@@ -21,7 +21,7 @@ async def test_a_gateway_cannot_write_lines_into_the_configuration() -> None:
     node, members = Mock(), Mock(**{"published.return_value": bytes(32)})
     node.mesh.routes.unicast_all, node.mesh.address_of.return_value = {}, None
     ask = AsyncMock(return_value="192.0.2.1:6783")
-    gateways = ClientGateways(node, Mock(), Mock(me=PeerName(1)), ask, 6783)
+    gateways = VpnServers(node, Mock(), Mock(me=PeerName(1)), ask, 6783)
     assert [one.endpoint for one in (await gateways.choose(members, ["h2"])).values()] == ["192.0.2.1:6783"]
     ask.return_value = "[fe80::1%x\nPostUp = true\n#]:6783"
     with pytest.raises(UserError, match="cannot be a gateway for clients"):
@@ -45,4 +45,6 @@ def test_a_client_has_an_address_of_its_network(address: str, network: str, coun
     node.members = Mock(own=OWNER, view=Mock(present={OWNER.public}, keys={}))
     node.networks.live = {SHOP.id: SHOP}
     node.ipam.config.allocation_range = IPv4Network("10.32.0.0/12")
-    assert Clients(Mock(node=node), Mock(), Mock(), Mock(), Mock(), Mock(), 1376).all() == [client] * counts
+    assert (
+        VpnClients(Mock(node=node), Mock(), Mock(), Mock(), Mock(), Mock(), 1376).all() == [client] * counts
+    )

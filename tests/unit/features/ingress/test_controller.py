@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tulle.features.ingress import controller as publishing
-from tulle.features.ingress.controller import MOST_PORTS, OpenPorts, Publishing
+from tulle.features.ingress.controller import MAX_PORTS, IngressController, OpenPorts
 from tulle.host.netlink.netlink_socket import KernelRefused
 from tulle.mesh.peername import PeerName
 from tulle.names.directory import Directory
@@ -42,7 +42,7 @@ class Host:
         self.neighbours: Mapping[IPv4Address, str] = {}
         self.adopted, self.prepared, self.address = False, 0, "first"
         me: Any = self
-        self.publishing = Publishing(me, me, OpenPorts([range(2000, 9000)], ()), me, me, lambda: True)
+        self.publishing = IngressController(me, me, OpenPorts([range(2000, 9000)], ()), me, me, lambda: True)
 
     def has_adopted(self, port: Port) -> bool:
         return port.number == 8080
@@ -72,9 +72,9 @@ async def test_a_server_of_udp_is_prepared_once_although_its_port_is_closed_here
 
 
 async def test_ports_that_are_closed_here_displace_no_others() -> None:
-    host = Host(*(f"_{port}-80._tcp.web" for port in range(1, 2001 + MOST_PORTS)))
+    host = Host(*(f"_{port}-80._tcp.web" for port in range(1, 2001 + MAX_PORTS)))
     await host.publishing.update()
-    assert [one.number for one in host.ports] == list(range(2000, 2000 + MOST_PORTS))
+    assert [one.number for one in host.ports] == list(range(2000, 2000 + MAX_PORTS))
     assert "only the first" in host.publishing.status[-1].problem
 
 

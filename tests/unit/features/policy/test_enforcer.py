@@ -11,8 +11,8 @@ import pytest
 from core.containers import test_containers
 from core.fakes import FakePorts
 
-from tulle.features.policy.enforcer import AccessRules
-from tulle.features.policy.store import StoredRules
+from tulle.features.policy.enforcer import PolicyEnforcer
+from tulle.features.policy.store import PolicyStore
 from tulle.host.containers import naming
 from tulle.host.containers.veth import Wiring
 from tulle.networks.address_arguments import AutoAddress
@@ -57,7 +57,7 @@ class Rig(test_containers.Rig):
         self.ports = Ports()
         self.alive.add(FORMER)
         self.start_daemon()
-        self.rules = AccessRules(Mock(), self.ports.endpoints, Mock, StoredRules((), lambda record: None))
+        self.rules = PolicyEnforcer(Mock(), self.ports.endpoints, Mock, PolicyStore((), lambda record: None))
         self.rules.senders = Mock(short=str)
         self.ports.listeners.append(self.rules.changed)
         self.containers.with_rules = self.rules.requested

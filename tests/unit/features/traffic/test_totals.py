@@ -3,11 +3,11 @@
 from types import SimpleNamespace
 from typing import Any, cast
 
-from tulle.features.traffic.totals import MOST_ENDED, TrafficTotals
+from tulle.features.traffic.totals import MAX_ENDED, TrafficTotals
 from tulle.host.maps.traffic import Pair, PairTraffic
 from tulle.networks.endpoints import Container, Endpoint, Endpoints
 from tulle.networks.network import SHARED, Network
-from tulle.report.schema import MOST_COUNTED, ContainerReport
+from tulle.report.schema import MAX_COUNTED, ContainerReport
 
 SHOP = Network(name="shop", subnet="10.1.0.0/24")
 
@@ -66,11 +66,11 @@ def test_networks_keep_what_ended_containers_have_sent() -> None:
 
 def test_containers_are_a_bounded_number_and_each_is_there_once() -> None:
     host = Host()
-    rows = [host.attach(number) for number in range(MOST_COUNTED + 20)]
+    rows = [host.attach(number) for number in range(MAX_COUNTED + 20)]
     host.send(0, 5, 10)
     host.read()
     found = host.totals.by_container(rows)
-    assert [one.container for one in found] == [f"netns:{number}" for number in range(MOST_COUNTED)]
+    assert [one.container for one in found] == [f"netns:{number}" for number in range(MAX_COUNTED)]
     assert (found[0].sent_bytes, found[5].received_bytes, found[6].sent_bytes) == (10, 10, 0)
 
     twice = Host()
@@ -84,8 +84,8 @@ def test_containers_are_a_bounded_number_and_each_is_there_once() -> None:
 
 def test_the_traffic_of_many_ended_containers_is_read_before_they_are_forgotten() -> None:
     host = Host()
-    for number in range(MOST_ENDED + 10):
+    for number in range(MAX_ENDED + 10):
         host.attach(number)
         host.send(number, 60_000, 1)
         host.end(number)
-    assert host.networks() == {"tulle": (MOST_ENDED + 10, 0)}
+    assert host.networks() == {"tulle": (MAX_ENDED + 10, 0)}

@@ -11,12 +11,12 @@ from tulle.errors import BadMessage
 from tulle.mesh.links.handshake import (
     Unacceptable,
     check_identity,
-    common_carriers,
+    common_transports,
     features,
     read_features,
 )
 
-GOOD = features(config(2, carriers=("fastdp", "sleeve")), 77, 123, "10.0.0.1")
+GOOD = features(config(2, transports=("fastdp", "sleeve")), 77, 123, "10.0.0.1")
 
 
 def test_what_we_tell_is_what_the_protocol_knows() -> None:
@@ -48,7 +48,7 @@ def test_trust_goes_by_the_others_address() -> None:
 def test_reading_back() -> None:
     greeting = read_features(GOOD)
     assert (greeting.name, greeting.nickname, greeting.uid, greeting.conn_id) == (2, "h2", 1002, 123)
-    assert (greeting.short_id, greeting.trusted, greeting.carriers) == (77, False, ("fastdp", "sleeve"))
+    assert (greeting.short_id, greeting.trusted, greeting.transports) == (77, False, ("fastdp", "sleeve"))
     assert greeting.forwards_topology
     assert greeting.port == 6783
 
@@ -56,7 +56,7 @@ def test_reading_back() -> None:
 def test_what_may_be_missing() -> None:
     few = {key: GOOD[key] for key in ("PeerNameFlavour", "Name", "NickName", "UID", "ConnID")}
     greeting = read_features(few)
-    assert (greeting.short_id, greeting.trusted, greeting.carriers) == (None, False, ("sleeve",))
+    assert (greeting.short_id, greeting.trusted, greeting.transports) == (None, False, ("sleeve",))
     assert not greeting.forwards_topology
     assert greeting.port is None
 
@@ -111,11 +111,11 @@ def test_our_own_address_and_a_stranger_with_our_name() -> None:
     check_identity(config(3), theirs)
 
 
-def test_common_carriers_are_in_our_order() -> None:
+def test_common_transports_are_in_our_order() -> None:
     theirs = read_features({**GOOD, "Overlays": "b a c"})
-    assert common_carriers(config(1, carriers=("a", "b", "z")), theirs) == ("a", "b")
+    assert common_transports(config(1, transports=("a", "b", "z")), theirs) == ("a", "b")
     with pytest.raises(Unacceptable, match="no carriers in common") as caught:
-        common_carriers(config(1, carriers=("z",)), theirs)
+        common_transports(config(1, transports=("z",)), theirs)
     assert not caught.value.for_ever
 
 

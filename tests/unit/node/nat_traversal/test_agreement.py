@@ -1,4 +1,4 @@
-"""The secrets of a shortcut: alike at both ends, and at no others."""
+"""The secrets of a direct path: alike at both ends, and at no others."""
 
 import hmac
 from hashlib import sha256

@@ -30,7 +30,7 @@ from tulle.node.nat_traversal.path_offers import (
 )
 from tulle.node.nat_traversal.rendezvous import (
     KEEP_LOST_SECONDS,
-    MAX_SHORTCUTS,
+    MAX_DIRECT_PATHS,
     NO_COMMON_FAMILY,
     STABLE_SECONDS,
     TRY_TIMEOUT,
@@ -219,7 +219,7 @@ def test_a_peer_that_gets_a_link_gets_no_offer(world: World, low: Side, high: Si
     assert not world.said
 
 
-def test_a_shortcut_ends_when_there_is_a_link(world: World, low: Side) -> None:
+def test_a_direct_path_ends_when_there_is_a_link(world: World, low: Side) -> None:
     meet(world)
     low.rendezvous.set_peers({HIGH}, {HIGH}, set(), world.now)
     world.run(1)
@@ -227,7 +227,7 @@ def test_a_shortcut_ends_when_there_is_a_link(world: World, low: Side) -> None:
     assert low.rendezvous.views() == []
 
 
-def test_a_working_shortcut_is_kept_if_the_mesh_loses_the_peer(world: World, low: Side) -> None:
+def test_a_working_direct_path_is_kept_if_the_mesh_loses_the_peer(world: World, low: Side) -> None:
     meet(world)
     low.rendezvous.set_peers(set(), set(), set(), world.now)
     world.run(60)
@@ -238,7 +238,7 @@ def test_a_working_shortcut_is_kept_if_the_mesh_loses_the_peer(world: World, low
 
 
 @pytest.mark.parametrize("lost_first", [False, True])
-def test_a_lost_shortcut_to_an_unreachable_peer_is_closed_after_a_while(
+def test_a_lost_direct_path_to_an_unreachable_peer_is_closed_after_a_while(
     world: World, low: Side, lost_first: bool
 ) -> None:
     meet(world)
@@ -254,7 +254,7 @@ def test_a_lost_shortcut_to_an_unreachable_peer_is_closed_after_a_while(
     assert low.rendezvous.views() == []
 
 
-def test_a_lost_shortcut_is_arranged_again_when_the_mesh_reaches_the_peer(world: World, low: Side) -> None:
+def test_a_lost_direct_path_is_arranged_again_when_the_mesh_reaches_the_peer(world: World, low: Side) -> None:
     meet(world)
     low.rendezvous.set_peers(set(), set(), set(), world.now)
     low.rendezvous.path_lost(HIGH, "no answer", world.now)
@@ -486,11 +486,11 @@ def test_a_forged_offer_does_not_end_a_path_that_works(world: World, high: Side)
 
 
 class Crowd(World):
-    """A hub, and more peers than it can have shortcuts to; every attempt succeeds."""
+    """A hub, and more peers than it can have direct paths to; every attempt succeeds."""
 
     def __init__(self, hub: int = 1) -> None:
         self.hub = Side(PeerName(hub))
-        others = [Side(PeerName(n)) for n in range(2, MAX_SHORTCUTS + 32)]
+        others = [Side(PeerName(n)) for n in range(2, MAX_DIRECT_PATHS + 32)]
         super().__init__(self.hub, *others)
         self.hub.rendezvous.set_peers({side.name for side in others}, set(), set(), self.now)
         for side in others:
@@ -514,14 +514,14 @@ class Crowd(World):
         return [view for view in self.hub.rendezvous.views() if view.path is not Path.MET]
 
 
-def test_there_are_only_so_many_shortcuts() -> None:
+def test_there_are_only_so_many_direct_paths() -> None:
     crowd = Crowd()
-    assert len(crowd.met) == MAX_SHORTCUTS
-    assert all(str(MAX_SHORTCUTS) in view.reason for view in crowd.rest)
+    assert len(crowd.met) == MAX_DIRECT_PATHS
+    assert all(str(MAX_DIRECT_PATHS) in view.reason for view in crowd.rest)
 
 
 @pytest.mark.parametrize("hub", [1, 1000], ids=["leads", "follows"])
-def test_a_peer_with_traffic_replaces_the_longest_idle_shortcut(hub: int) -> None:
+def test_a_peer_with_traffic_replaces_the_longest_idle_direct_path(hub: int) -> None:
     crowd = Crowd(hub)
     before, wanted = crowd.met, crowd.rest[0].peer
     crowd.pass_by(40)
@@ -547,7 +547,7 @@ def test_a_path_that_is_new_or_was_used_just_now_keeps_its_place() -> None:
     assert crowd.met == before
 
 
-def test_a_peer_without_traffic_replaces_no_shortcut() -> None:
+def test_a_peer_without_traffic_replaces_no_direct_path() -> None:
     crowd = Crowd()
     before = crowd.met
     crowd.pass_by(600)

@@ -19,7 +19,7 @@ from tulle.mesh.wire_protocol.weave import gob
 
 HEARTBEAT, GOSSIP, UNICAST, BROADCAST, CONTROL = 0, 4, 5, 6, 7
 BARE_CONTROL = (1, 2, 3)
-"""Tags of control messages of old peers, which have only one carrier, and do not send its index."""
+"""Tags of control messages of old peers, which have only one transport, and do not send its index."""
 
 ENQUIRY, CLOSE_REASON = 0x65, 0x66
 """Tags of tulle. Weave Net ignores unknown tags."""
@@ -54,8 +54,8 @@ def encode_message(message: Message) -> bytes:
             return bytes((ENQUIRY,))
         case CloseReason(reason):
             return bytes((CLOSE_REASON,)) + reason.encode()[:MAX_REASON]
-        case Control(carrier, tag, payload):
-            return bytes((CONTROL, carrier, tag)) + payload
+        case Control(transport, tag, payload):
+            return bytes((CONTROL, transport, tag)) + payload
         case GossipMessage(channel, src, payload):
             return bytes((GOSSIP,)) + _encode(_ROUTED, channel, src, payload)
         case BroadcastMessage(channel, src, payload):

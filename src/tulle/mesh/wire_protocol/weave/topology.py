@@ -58,10 +58,13 @@ def encode_topology(peers: Iterable[PeerSummary]) -> bytes:
 
 def without_dials_over_ipv6(peer: PeerSummary) -> PeerSummary:
     """The same peer for Weave Net, which would try the address of each outbound connection for ever."""
-    if not any(one.outbound and is_encoded_ipv6(one.address) for one in peer.connections):
+    if not any(
+        connection.outbound and is_encoded_ipv6(connection.address) for connection in peer.connections
+    ):
         return peer
     connections = [
-        replace(one, outbound=one.outbound and not is_encoded_ipv6(one.address)) for one in peer.connections
+        replace(connection, outbound=connection.outbound and not is_encoded_ipv6(connection.address))
+        for connection in peer.connections
     ]
     return replace(peer, connections=tuple(connections))
 

@@ -52,7 +52,7 @@ class ContainerRepair:
             rf"|{re.escape(driver)}\.sock\b|network [0-9a-f]{{64}} not found"
         )
 
-    async def settle(self, networks: Mapping[str, str]) -> bool:
+    async def reconcile(self, networks: Mapping[str, str]) -> bool:
         """Give each container its connections, and start those that failed without tulle.
 
         ``networks`` are the ids of our networks by name. Returns whether to repeat this soon: a container may
@@ -60,22 +60,26 @@ class ContainerRepair:
         attempt. Raises EngineUnreachable.
         """
         containers, ours, now = await self._engine.containers(), set(networks.values()), time.monotonic()
-        removed = [one.port for one in self._endpoints if one.engine.moves_interface and not one.index]
+        removed = [
+            endpoint.port
+            for endpoint in self._endpoints
+            if endpoint.engine.moves_interface and not endpoint.index
+        ]
         self._removed = {port: self._removed.get(port, now) for port in removed}
         remains, stopped = bool(removed), {}
-        for one in containers:
-            for name, place in one.networks.items():
+        for summary in containers:
+            for name, place in summary.networks.items():
                 is_replaced = name in networks and place.network_id not in ("", networks[name])
-                if one.state in ("created", "exited") and (name in networks or place.network_id in ours):
-                    stopped[one.id] = one
+                if summary.state in ("created", "exited") and (name in networks or place.network_id in ours):
+                    stopped[summary.id] = summary
                     if is_replaced and await inspect_network(self._engine, place.network_id) is None:
-                        await self._connect_again(one, name)
-                elif one.alive and place.network_id in ours and self._is_lost(place.endpoint):
-                    await self._connect_again(one, name, leave=True)
-                remains |= is_replaced and one.state == "restarting"
+                        await self._connect_again(summary, name)
+                elif summary.alive and place.network_id in ours and self._is_lost(place.endpoint):
+                    await self._connect_again(summary, name, leave=True)
+                remains |= is_replaced and summary.state == "restarting"
         self._is_first = False
         limit = asyncio.Semaphore(PARALLEL)
-        await asyncio.gather(*(self._start(one, limit) for one in stopped.values()))
+        await asyncio.gather(*(self._start(container, limit) for container in stopped.values()))
         return remains
 
     def _is_lost(self, endpoint_id: str) -> bool:
@@ -92,14 +96,14 @@ class ContainerRepair:
 
         An address that a user chose is given up. Raises UserError.
         """
-        for one in await self._engine.containers():
-            for name, place in one.networks.items():
-                if one.alive and place.endpoint and port_of(place.endpoint) == port:
-                    await self._connect_again(one, name, leave=True, same_address=False)
-                    found = (await self._engine.inspect(one.id)).network_settings.networks or {}
+        for summary in await self._engine.containers():
+            for name, place in summary.networks.items():
+                if summary.alive and place.endpoint and port_of(place.endpoint) == port:
+                    await self._connect_again(summary, name, leave=True, same_address=False)
+                    found = (await self._engine.inspect(summary.id)).network_settings.networks or {}
                     if name in found and found[name].address:
                         return found[name].address
-                    raise UserError(f"run `docker network connect {name} {one.name}`")
+                    raise UserError(f"run `docker network connect {name} {summary.name}`")
         raise UserError("Docker does not know the container")
 
     async def _connect_again(

@@ -74,7 +74,7 @@ class EndpointNames:
 
     def on_resync(self, containers: Sequence[Summary]) -> None:
         """All containers may have changed."""
-        self._update(one.id for one in containers if one.alive)
+        self._update(summary.id for summary in containers if summary.alive)
 
     async def repair(self, used: Iterable[IPv4Address]) -> None:
         """Register the names of containers that use these addresses and have none, after a missed event.
@@ -90,7 +90,9 @@ class EndpointNames:
         for ident in named - held:
             if ident.startswith(HOLDER):
                 await self._names.remove(NameRequest(ident, None))
-        self.containers = {ident: one for ident, one in self.containers.items() if ident in held}
+        self.containers = {
+            ident: endpoint_id for ident, endpoint_id in self.containers.items() if ident in held
+        }
         known = nameless & self.containers.keys()
         self._update(self.containers[ident] for ident in known)
         if known != nameless:

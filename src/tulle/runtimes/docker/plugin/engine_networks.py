@@ -45,12 +45,12 @@ class ListedNetwork(msgspec.Struct, frozen=True, rename="pascal"):
     def ip_ranges(self) -> Sequence[IPv4Network]:
         """The parts of its subnets from which Docker chooses addresses, if a user has limited them."""
         given = (config.ip_range for config in self._subnets())
-        return [IPv4Network(one, strict=False) for one in given if one]
+        return [IPv4Network(text, strict=False) for text in given if text]
 
     def overlaps(self, other: "ListedNetwork") -> bool:
         """Whether they have addresses in common."""
-        mine, theirs = ([IPv4Network(one.subnet) for one in each._subnets()] for each in (self, other))
-        return any(one.overlaps(another) for one in mine for another in theirs)
+        mine, theirs = ([IPv4Network(config.subnet) for config in each._subnets()] for each in (self, other))
+        return any(subnet.overlaps(another) for subnet in mine for another in theirs)
 
     def as_network(self, driver: str, largest_mtu: int, multicast: bool) -> NetworkRecord:
         """The same record as if the engine had just created the network. Raises UserError."""
@@ -59,7 +59,10 @@ class ListedNetwork(msgspec.Struct, frozen=True, rename="pascal"):
                 SPACE if self.ipam.driver == driver else "",
                 config.subnet,
                 _with_length(config.gateway, config.subnet),
-                {name: _with_length(one, config.subnet) for name, one in (config.auxiliary or {}).items()},
+                {
+                    name: _with_length(address, config.subnet)
+                    for name, address in (config.auxiliary or {}).items()
+                },
             )
             for config in self._subnets()
         ]

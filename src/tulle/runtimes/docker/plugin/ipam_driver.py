@@ -142,7 +142,11 @@ class Ipam:
         except UserError as error:
             if error.status != 409 or error.kind is Kind.OUT_OF_REACH:
                 raise
-            here = any(address == one.ip for held in self._networks.addresses.held().values() for one in held)
+            here = any(
+                address == interface.ip
+                for held in self._networks.addresses.held().values()
+                for interface in held
+            )
             holder = self._names.last_holder(address, zone)
             if holder is None and not here:
                 raise UserError(f"{error}; if that is stopped, `docker rm` frees the address", 409) from None
@@ -171,7 +175,7 @@ class Ipam:
         releases the gateway of a network that is refused or removed, although a container may have it.
         """
         self.ipv6.has_started(address)
-        ports = {one.port for one in self._ports.endpoints.with_address(address)}
+        ports = {endpoint.port for endpoint in self._ports.endpoints.with_address(address)}
         if ports and not ports.isdisjoint(await self._ports.in_containers()):
             return
         ident = self.holder(address)
@@ -196,7 +200,9 @@ class Ipam:
         Their containers ended while no daemon was running.
         """
         held = self.held()
-        self.idle = {one for one, ident in held.items() if ident.startswith(CHOSEN) and one not in used}
+        self.idle = {
+            address for address, ident in held.items() if ident.startswith(CHOSEN) and address not in used
+        }
         for address in self.idle:
             await self._remove_names(held[address])
 
@@ -210,7 +216,7 @@ class Ipam:
     async def release_if_unused(self, holder: str, interface: IPv4Interface) -> None:
         """Free an idle address because a container on this host asks for it."""
         if holder.startswith(CHOSEN):
-            self.free_idle(one for one, ident in self.held().items() if ident == holder)
+            self.free_idle(address for address, ident in self.held().items() if ident == holder)
 
     async def remove_names(self, address: IPv4Address) -> None:
         """Remove the DNS names of an address of Docker's."""
@@ -238,7 +244,9 @@ class Ipam:
     def _seen_by_docker(self, held: Sequence[IPv4Interface]) -> IPv4Address:
         """The address that Docker knows. On an isolated network, the ident has a second one in the range of
         the cluster."""
-        outside = (one.ip for one in held if self._whole is not None and one.ip not in self._whole)
+        outside = (
+            address.ip for address in held if self._whole is not None and address.ip not in self._whole
+        )
         return next(outside, held[0].ip)
 
     async def _gateway(self, wanted: IPv4Address | None, pool: Pool) -> IPv4Address:

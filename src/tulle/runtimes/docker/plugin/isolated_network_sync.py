@@ -112,8 +112,12 @@ class IsolatedNetworkSync:
         """The same for an existing network of the engine, after our state was lost."""
         own, live = self.networks.own_name, self.networks.channel.live.values()
         name = listed.name.removesuffix(self._suffix)
-        alike = (one for one in live if one.name in (name, listed.name) and one.range == record.subnet)
-        ident = next((one.id for one in alike if record.own_ipam or one.engine == own), None)
+        alike = (
+            network
+            for network in live
+            if network.name in (name, listed.name) and network.range == record.subnet
+        )
+        ident = next((network.id for network in alike if record.own_ipam or network.engine == own), None)
         return msgspec.structs.replace(record, isolated=ident)
 
     def name_here(self, network: Network) -> str:
@@ -122,12 +126,16 @@ class IsolatedNetworkSync:
 
     def renamed(self) -> dict[str, str]:
         """The names here of networks that have another one on all hosts, by that."""
-        names = {one.name: self.name_here(one) for one in self.networks.all() if one.engine != SWARM_ENGINE}
+        names = {
+            network.name: self.name_here(network)
+            for network in self.networks.all()
+            if network.engine != SWARM_ENGINE
+        }
         return {name: here for name, here in names.items() if here != name}
 
     def problems(self) -> list[str]:
         """Which networks of all hosts containers here cannot join, or not by their name."""
-        there = self._taken.union(one.name for one in self.networks.all())
+        there = self._taken.union(network.name for network in self.networks.all())
         renamed = [
             f"Docker here has a network {name} of its own, so the {name} of all hosts is called {here}. To"
             f" join that, run {self._leave_first(name, here)}`docker network connect {here} CONTAINER`"
@@ -142,7 +150,7 @@ class IsolatedNetworkSync:
 
     def _leave_first(self, name: str, here: str) -> str:
         """What a container on the engine's own network of this name has to do first."""
-        named = {one.name: one for one in self._listed.values()}
+        named = {listed_network.name: listed_network for listed_network in self._listed.values()}
         if here not in named or not named[name].overlaps(named[here]):
             return ""
         return (
@@ -224,17 +232,21 @@ class IsolatedNetworkSync:
 
     async def restore_needed(self) -> None:
         """Restore networks that have stopped containers here, but were pruned on any host."""
-        pruned = [self._listed[one] for one in self._pruned & self._listed.keys()]
+        pruned = [self._listed[network_id] for network_id in self._pruned & self._listed.keys()]
         needed = await self._needed() if pruned else set()
         for network in pruned:
             if network.id in needed and network.name != self._driver:
                 await self._request(network.name, msgspec.to_builtins(network) | {"CheckDuplicate": True})
         self._pruned.clear()
         live = self.networks.channel.live
-        removed = [one for one in self._known.all() if one.isolated and one.isolated not in live]
+        removed = [
+            network_record
+            for network_record in self._known.all()
+            if network_record.isolated and network_record.isolated not in live
+        ]
         containers = await self._engine.containers() if removed else []
-        stopped = [one for one in containers if one.state in ("created", "exited", "restarting")]
-        needed = {place.network_id for one in stopped for place in one.networks.values()}
+        stopped = [summary for summary in containers if summary.state in ("created", "exited", "restarting")]
+        needed = {place.network_id for summary in stopped for place in summary.networks.values()}
         for record in removed:
             if record.isolated and record.ident in needed:
                 self.networks.restore(record.isolated)
@@ -245,24 +257,37 @@ class IsolatedNetworkSync:
         Returns whether to call it again soon: a network that was removed on another host stays until then,
         because somebody may be replacing it.
         """
-        self._listed = there = {one.id: one for one in await list_networks(self._engine)}
+        self._listed = there = {network.id: network for network in await list_networks(self._engine)}
         await self._link(there)
-        linked = {one.ident: one for one in self._known.all() if one.isolated and one.ident in there}
-        self._taken = {one.name for one in there.values() if one.id not in linked}
+        linked = {
+            network_record.ident: network_record
+            for network_record in self._known.all()
+            if network_record.isolated and network_record.ident in there
+        }
+        self._taken = {
+            listed_network.name for listed_network in there.values() if listed_network.id not in linked
+        }
         live = self.networks.channel.live
         for ident in self._known.removed_here.difference(live):
             self._known.set_removed_here(ident, removed=False)
-        gone = {ident for ident, one in linked.items() if one.isolated not in live}
-        leaving = {one for one in gone - self._gone if self.networks.channel.find(there[one].name) is None}
+        gone = {ident for ident, network_record in linked.items() if network_record.isolated not in live}
+        leaving = {
+            network_id
+            for network_id in gone - self._gone
+            if self.networks.channel.find(there[network_id].name) is None
+        }
         self._gone, remain = gone, bool(leaving)
         current = {
-            ident: live[one.isolated]
-            for ident, one in linked.items()
-            if one.isolated and not self._is_outdated(one.isolated, one, there[ident].ip_ranges())
+            ident: live[network_record.isolated]
+            for ident, network_record in linked.items()
+            if network_record.isolated
+            and not self._is_outdated(network_record.isolated, network_record, there[ident].ip_ranges())
         }
         staying = await self._staying(current, there)
         complete = self._known.removed_here.union(
-            current[one].id for one in staying if there[one].name == self.name_here(current[one])
+            current[network_id].id
+            for network_id in staying
+            if there[network_id].name == self.name_here(current[network_id])
         )
         for ident in linked:
             if ident not in staying and ident not in leaving:
@@ -279,18 +304,24 @@ class IsolatedNetworkSync:
 
         The engine has more if a user creates one at the same time, or if the name here has to change.
         """
-        named = [one for one, network in current.items() if there[one].name == self.name_here(network)]
-        chosen = {current[one].id: one for one in named}
+        named = [
+            docker_id
+            for docker_id, network in current.items()
+            if there[docker_id].name == self.name_here(network)
+        ]
+        chosen = {current[docker_id].id: docker_id for docker_id in named}
         if len(chosen) == len(current):
             return set(chosen.values())
         needed = current.keys() & await self._needed()
-        chosen |= {current[one].id: one for one in named if one in needed}
+        chosen |= {current[docker_id].id: docker_id for docker_id in named if docker_id in needed}
         return needed.union(chosen.values())
 
     async def _needed(self) -> set[str]:
         """The ids of the engine's networks that have containers, running or not."""
         return {
-            place.network_id for one in await self._engine.containers() for place in one.networks.values()
+            place.network_id
+            for summary in await self._engine.containers()
+            for place in summary.networks.values()
         }
 
     async def _link(self, there: Mapping[str, ListedNetwork]) -> None:
@@ -344,7 +375,9 @@ class IsolatedNetworkSync:
         if network.engine != self.networks.own_name:  # the engine of another host chooses from the same range
             return True
         lower, lowest = next(network.range.subnets()), next(network.range.subnets(2))
-        if not all(one.subnet_of(lower) for one in ip_ranges) and self.networks.channel.hosts.users(network):
+        if not all(subnet.subnet_of(lower) for subnet in ip_ranges) and self.networks.channel.hosts.users(
+            network
+        ):
             return True
         return any(address in lowest for address in self.networks.channel.hosts.held_elsewhere(network))
 
@@ -412,4 +445,4 @@ class IsolatedNetworkSync:
 
 def _is_first(address: IPv4Address, ranges: Sequence[IPv4Network]) -> bool:
     """Whether this is the first address of a range; some versions of Docker leave out the network address."""
-    return any(address in (one.network_address, one.network_address + 1) for one in ranges)
+    return any(address in (subnet.network_address, subnet.network_address + 1) for subnet in ranges)

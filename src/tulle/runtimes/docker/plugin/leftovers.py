@@ -27,7 +27,7 @@ class Leftovers:
     async def take_over(self) -> None:
         """Find out what has happened without a daemon. Call this before Docker can ask for addresses."""
         running, held = await self._driver.running(), self._ipam.held()
-        self._unclaimed = {one.port for one in running if one.addresses[0].ip not in held}
+        self._unclaimed = {endpoint.port for endpoint in running if endpoint.addresses[0].ip not in held}
         self._claim(running)
         await self._ipam.set_idle(self._needed(running))
 
@@ -35,10 +35,10 @@ class Leftovers:
         """Look once. Returns the seconds until the next look. Raises OSError and UserError."""
         running = await self._driver.running()
         self._claim(running)
-        ports, needed = {one.port for one in running}, self._needed(running) | self._ipam.idle
-        endpoints = [one for one in self._driver.endpoints() if one.port not in ports]
-        addresses = {ident: one for one, ident in self._ipam.held().items() if one not in needed}
-        before, self._unused = self._unused, {*(one.port for one in endpoints), *addresses}
+        ports, needed = {endpoint.port for endpoint in running}, self._needed(running) | self._ipam.idle
+        endpoints = [endpoint for endpoint in self._driver.endpoints() if endpoint.port not in ports]
+        addresses = {ident: address for address, ident in self._ipam.held().items() if address not in needed}
+        before, self._unused = self._unused, {*(endpoint.port for endpoint in endpoints), *addresses}
         for endpoint in endpoints:
             if endpoint.port in (before or ()):
                 await self._driver.containers.disconnect(endpoint)
@@ -52,11 +52,11 @@ class Leftovers:
         return SECOND_LOOK if before is None else INTERVAL
 
     def _needed(self, endpoints: list[Endpoint]) -> set[IPv4Address]:
-        return {one.addresses[0].ip for one in endpoints} | self._driver.networks.reserved()
+        return {endpoint.addresses[0].ip for endpoint in endpoints} | self._driver.networks.reserved()
 
     def _claim(self, running: list[Endpoint]) -> None:
         """Allocate the addresses of these containers again, as soon as their networks are known."""
-        for one in running:
-            if one.port in self._unclaimed and not one.lacks_network:
-                self._unclaimed.remove(one.port)
-                self._ipam.adopt(one)
+        for endpoint in running:
+            if endpoint.port in self._unclaimed and not endpoint.lacks_network:
+                self._unclaimed.remove(endpoint.port)
+                self._ipam.adopt(endpoint)

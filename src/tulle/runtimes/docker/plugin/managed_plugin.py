@@ -87,9 +87,9 @@ class ManagedPlugin:
         await self._driver.start()
         if self._wire.resolver is not None and not self._ports.up_to_date:  # earlier versions had no route
             resolver = IPv4Network(self._wire.resolver)
-            for one in self._driver.endpoints():
+            for endpoint in self._driver.endpoints():
                 await self._ports.send_inside(
-                    one, lambda index: on_link_route(index, resolver, yielding=True)
+                    endpoint, lambda index: on_link_route(index, resolver, yielding=True)
                 )
         if os.environ.get(managed_entry.HANDED_OVER) != "1":
             raise UserError("--plugin-v2 is for plugins that Docker starts: see `make plugin`")
@@ -118,9 +118,9 @@ class ManagedPlugin:
         ids: dict[str, str] = {}
         with suppress(UserError):
             containers = await self._engine.containers(LIST_TIMEOUT)
-            places = ((one.id, place) for one in containers for place in one.networks.values())
+            places = ((summary.id, place) for summary in containers for place in summary.networks.values())
             ids = {port_of(place.endpoint): ident for ident, place in places if place.endpoint}
-        return {one.port: ids.get(one.port, one.port) for one in self._driver.endpoints()}
+        return {endpoint.port: ids.get(endpoint.port, endpoint.port) for endpoint in self._driver.endpoints()}
 
     async def _find_peers(self) -> float:
         peers = (await self._engine.get("/info", Info)).swarm.peers()

@@ -142,12 +142,12 @@ class Driver:
 
     def endpoints(self) -> list[Endpoint]:
         """The endpoints of Docker's networks."""
-        return [one for one in self.containers.endpoints if one.engine == DOCKER_NETWORK]
+        return [endpoint for endpoint in self.containers.endpoints if endpoint.engine == DOCKER_NETWORK]
 
     async def running(self) -> list[Endpoint]:
         """Those whose interface is in a container, according to the kernel."""
         taken = await self.containers.ports.in_containers() if self.endpoints() else ()
-        return [one for one in self.endpoints() if one.port in taken]
+        return [endpoint for endpoint in self.endpoints() if endpoint.port in taken]
 
     async def capabilities(self) -> Answer:
         """The scope of networks: this host, or a swarm."""
@@ -205,7 +205,9 @@ class Driver:
         if given.ipv6 and record.own_ipam:
             ipv6_addresses.check(address, given.ipv6)
         network = await self.isolated.of(record) if self.isolated is not None else SHARED
-        repeated = any(given.mac_address == one.mac for one in self.endpoints())  # of one that still runs
+        repeated = any(
+            given.mac_address == endpoint.mac for endpoint in self.endpoints()
+        )  # of one that still runs
         wiring = Wiring(
             network,
             mac=None if repeated else given.mac_address or None,
@@ -247,8 +249,12 @@ class Driver:
         file = (request.sandbox_key or "").replace(" ", "")
         sandbox = await docker_routes.look(file)
         container = Container("", sandbox.namespace, file)
-        there = [one for one in self.containers.endpoints.beside(container) if one.port != endpoint.port]
-        others = [one for one in there if one.engine == DOCKER_NETWORK]
+        there = [
+            sibling
+            for sibling in self.containers.endpoints.beside(container)
+            if sibling.port != endpoint.port
+        ]
+        others = [endpoint for endpoint in there if endpoint.engine == DOCKER_NETWORK]
         _check_apart(endpoint, others)
         if self._routing is not None:
             await asyncio.shield(self._routing)
@@ -259,7 +265,10 @@ class Driver:
         if len(others) < len(there):  # `tulle attach` has connected it, too
             subnet = endpoint.addresses[0].network
             removed = await docker_routes.remove_conflicting_routes(
-                file, prefix, {one.mac for one in others}, [subnet, subnet_with_prefix(subnet), *routes]
+                file,
+                prefix,
+                {endpoint.mac for endpoint in others},
+                [subnet, subnet_with_prefix(subnet), *routes],
             )
             if removed is not None:
                 self._background.spawn(removed.restore())
@@ -267,7 +276,7 @@ class Driver:
         return {
             "InterfaceName": {"SrcName": waiting_name(endpoint.port), "DstPrefix": prefix},
             "Gateway": record.gateway or self._gateway(record, sandbox, others, request),
-            "StaticRoutes": [_route(str(one)) for one in routes],
+            "StaticRoutes": [_route(str(subnet)) for subnet in routes],
         }
 
     def _gateway(

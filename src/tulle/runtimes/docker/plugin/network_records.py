@@ -176,7 +176,8 @@ def make_network(request: NetworkCreation, largest_mtu: int, multicast: bool = T
         mtu=network_options.mtu(given, largest_mtu),
         own_ipam=own_ipam,
         reserved=tuple(
-            str(plugin_messages.interface(str(one)).ip) for one in (data.aux_addresses or {}).values()
+            str(plugin_messages.interface(str(aux_address)).ip)
+            for aux_address in (data.aux_addresses or {}).values()
         ),
         isolated=isolated,
         swarm=given.get(SWARM, ""),

@@ -3,7 +3,7 @@
 Docker's requests make most changes (``network_driver``). Three checks correct what they miss; events only say
 which one is due:
 
-- ``_settle``: the engine has the networks of all hosts, and its containers have their connections.
+- ``_reconcile``: the engine has the networks of all hosts, and its containers have their connections.
 - ``_free_idle``: a chosen address stays allocated only for a container that exists.
 - ``_remove_leftovers``: each endpoint and address belongs to a container. This works without the engine.
 """
@@ -113,11 +113,11 @@ class Plugin:
         await self._leftovers.take_over()
         engine_runs = await asyncio.to_thread(os.path.exists, self._engine.socket)
         if self._networks.all() or engine_runs:
-            with suppress(UserError):  # ``_settle`` tries again, and logs it
+            with suppress(UserError):  # ``_reconcile`` tries again, and logs it
                 await self._listen()
         self._containers.ports.listeners.append(self._endpoint_changed)
         if engine_runs or self.problem:
-            self._rechecks.request(self._settle)
+            self._rechecks.request(self._reconcile)
         if engine_runs and not self.problem:
             with suppress(TimeoutError):
                 async with asyncio.timeout(NETWORK_TIMEOUT):
@@ -140,7 +140,7 @@ class Plugin:
         """See Listener. Our default network is created again if it was deleted."""
         self._names.on_event(event)
         if event.kind == "network" and event.action in ("create", "destroy"):
-            self._rechecks.request(self._settle)
+            self._rechecks.request(self._reconcile)
         elif event.action == "destroy":
             self._rechecks.request(self._free_idle)
 
@@ -148,16 +148,16 @@ class Plugin:
         """See Listener. Docker does not report networks that were deleted in a gap."""
         self._former = self._known()
         self._names.on_resync(containers)
-        self._rechecks.request(self._settle)
+        self._rechecks.request(self._reconcile)
 
     async def container_ids(self) -> Mapping[str, str]:
         """The ids of Docker's containers on our networks, by port; those of their addresses if unknown."""
         holders = self._ipam.held()
         there = await self._containers.ports.in_containers()
         found = {
-            one.port: holders.get(one.addresses[0].ip, one.port)
-            for one in self._driver.endpoints()
-            if one.port in there or not one.container.reference
+            endpoint.port: holders.get(endpoint.addresses[0].ip, endpoint.port)
+            for endpoint in self._driver.endpoints()
+            if endpoint.port in there or not endpoint.container.reference
         }
         return {port: self._names.containers.get(ident, ident) for port, ident in found.items()}
 
@@ -182,13 +182,13 @@ class Plugin:
         log.warning("%s was removed, and is restored", self.path)
         lease.give_back(end=False)
         self._lease = None
-        self._rechecks.request(self._settle)
+        self._rechecks.request(self._reconcile)
         return None
 
     def _networks_changed(self) -> None:
         """The isolated networks of all hosts have changed."""
         if self._lease is not None:
-            self._rechecks.request(self._settle)
+            self._rechecks.request(self._reconcile)
 
     def _zone_of(self, engine_network: str) -> str:
         """The subdomain for names on one of the engine's networks; empty for the shared network."""
@@ -198,26 +198,28 @@ class Plugin:
         network = self._isolated.networks.channel.live.get(record.isolated)
         return zone_of(network.name) if network is not None else ""
 
-    async def _settle(self) -> float | None:
+    async def _reconcile(self) -> float | None:
         """Compare the engine's networks and containers with what they should be. See ``Rechecks.request``."""
         await self._listen()
-        remains = await self._settle_networks()
+        remains = await self._reconcile_networks()
         await self._driver.route()  # slow, and users may wait for a network
         self._has_networks.set()
-        remains |= await self._repair.settle({one.name: one.id for one in await self._list()})
+        remains |= await self._repair.reconcile(
+            {listed_network.name: listed_network.id for listed_network in await self._list()}
+        )
         await self._free_idle()
         return SOON if remains else None
 
-    async def _settle_networks(self) -> bool:
+    async def _reconcile_networks(self) -> bool:
         """Let our records follow the engine, and the engine all hosts. Returns whether something remains."""
         listed = await self._list()
-        for ident in self._former - {one.id for one in listed}:
+        for ident in self._former - {docker_network.id for docker_network in listed}:
             self._networks.remove(ident)
         self._former.clear()
-        for one in listed:
-            self._adopt(one)
+        for listed_network in listed:
+            self._adopt(listed_network)
         subnet = self._containers.addresses.default_subnet
-        ours = [one for one in listed if one.name == self._options.name]
+        ours = [docker_network for docker_network in listed if docker_network.name == self._options.name]
         if not ours and subnet is not None:
             await self._create_network(subnet)
         while len(ours) > 1:  # Docker accepts two of one name that are created at the same time
@@ -230,20 +232,22 @@ class Plugin:
     async def _free_idle(self) -> None:
         """Free chosen addresses of containers that no longer exist."""
         if idle := set(self._ipam.idle):  # the list says nothing of those that are released while it is made
-            places = [place for one in await self._engine.containers() for place in one.networks.values()]
+            places = [
+                place for summary in await self._engine.containers() for place in summary.networks.values()
+            ]
             kept = {IPv4Address(place.fixed_address) for place in places if place.fixed_address}
             self._ipam.free_idle(idle - kept)
 
     async def _remove_leftovers(self) -> float:
         """A container that starts meanwhile may lose its names, and gets them again."""
         pause = await self._leftovers.remove()
-        await self._names.repair([one.addresses[0].ip for one in await self._driver.running()])
+        await self._names.repair([endpoint.addresses[0].ip for endpoint in await self._driver.running()])
         return pause
 
     def _endpoint_changed(self, change: Change) -> None:
         """Docker does not notice that an interface was removed."""
         if change.after is not None and change.after.engine == DOCKER_NETWORK and not change.after.index:
-            self._rechecks.request(self._settle)
+            self._rechecks.request(self._reconcile)
 
     def problems(self) -> list[str]:
         """What keeps containers of Docker from joining networks."""
@@ -256,7 +260,7 @@ class Plugin:
         """
         renamed = self._isolated.renamed() if self._isolated is not None else {}
         wanted = renamed.get(network, network) or self._options.name
-        networks = {one.name: one for one in await list_networks(self._engine)}
+        networks = {network.name: network for network in await list_networks(self._engine)}
         joined = (await self._engine.inspect(container)).network_settings.networks or {}
         for name in joined.keys() & networks.keys() - {wanted}:
             if wanted in networks and networks[name].overlaps(networks[wanted]):
@@ -268,7 +272,9 @@ class Plugin:
         return await self._repair.readdress(endpoint.port)
 
     async def _list(self) -> list[ListedNetwork]:
-        return [one for one in await list_networks(self._engine) if one.driver == self._options.name]
+        return [
+            network for network in await list_networks(self._engine) if network.driver == self._options.name
+        ]
 
     def _known(self) -> set[str]:
         return {network.ident for network in self._networks.all()}
@@ -307,10 +313,10 @@ class Plugin:
                 for container in await self._engine.containers()
                 for place in container.networks.values()
             }
-            for one in await self._list():
-                unused = one.name == self._options.name and one.id not in used
+            for listed_network in await self._list():
+                unused = listed_network.name == self._options.name and listed_network.id not in used
                 if unused or self._is_leaving():
-                    await self._remove_network(one)
+                    await self._remove_network(listed_network)
             return bool(await self._list())
         except UserError as error:
             log.info("Docker did not list its networks: %s", error)

@@ -268,9 +268,9 @@ def _from_systemd() -> dict[str, socket.socket]:
         return {}
     count = int(os.environ.get("LISTEN_FDS", "0"))
     sockets = [socket.socket(fileno=number) for number in range(_FIRST_FILE, _FIRST_FILE + count)]
-    for one in sockets:
-        one.setblocking(False)
-    return {str(one.getsockname()): one for one in sockets}
+    for sock in sockets:
+        sock.setblocking(False)
+    return {str(socket.getsockname()): socket for socket in sockets}
 
 
 def main() -> None:

@@ -15,7 +15,14 @@ def rewritten_inspection(body: bytes, containers: list[ContainerReport]) -> byte
         container_id = inspected["Id"]
     except (ValueError, RecursionError, KeyError, TypeError):
         return body
-    attached = next((one for one in containers if one.container == container_id and one.addresses), None)
+    attached = next(
+        (
+            container
+            for container in containers
+            if container.container == container_id and container.addresses
+        ),
+        None,
+    )
     if attached is None or not isinstance(settings, dict):
         return body
     address = IPv4Interface(attached.addresses[0])

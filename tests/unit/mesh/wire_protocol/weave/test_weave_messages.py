@@ -102,7 +102,7 @@ def test_what_says_nothing_to_us_is_ignored(body: bytes) -> None:
 
 
 @pytest.mark.parametrize("body", [b"\x01", b"\x02", b"\x03\x05\x9e"])
-def test_control_messages_of_peers_with_one_carrier(body: bytes) -> None:
+def test_control_messages_of_peers_with_one_transport(body: bytes) -> None:
     message = decode_message(body)
     assert message == Control(0, body[0], body[1:])
     assert encode_bare_control(message) == body

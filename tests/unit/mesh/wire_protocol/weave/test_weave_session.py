@@ -174,7 +174,7 @@ def test_blank_and_unknown_messages_are_ignored() -> None:
 
 
 @PASSWORDS
-def test_peers_that_do_not_name_carriers_have_one(password: bytes | None) -> None:
+def test_peers_that_do_not_name_transports_have_one(password: bytes | None) -> None:
     dialler, acceptor = joined(password, Name="old")
     told = Control(0, 3, b"\x05\x9e")
     frame = dialler.encode(told)

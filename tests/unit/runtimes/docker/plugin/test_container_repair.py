@@ -44,7 +44,7 @@ async def test_a_container_that_restarts_is_repaired_after_the_attempt() -> None
 
     async def remains(state: str, network: str) -> bool:
         engine.state, engine.place = state, EndpointSettings(network_id=network)
-        return await repair.settle({"shop": NEW})
+        return await repair.reconcile({"shop": NEW})
 
     assert not await remains("restarting", NEW)
     assert await remains("restarting", OLD)
@@ -66,7 +66,7 @@ async def test_a_container_that_restarts_is_repaired_after_the_attempt() -> None
 async def test_only_containers_that_failed_without_tulle_are_started(error: str, started: bool) -> None:
     engine = FakeEngine()
     engine.error = error
-    await ContainerRepair(engine, "tulle", Endpoints()).settle({"shop": NEW})
+    await ContainerRepair(engine, "tulle", Endpoints()).reconcile({"shop": NEW})
     assert ("POST /containers/web/start" in engine.requests) is started
 
 
@@ -83,13 +83,13 @@ async def test_a_container_without_its_interface_is_connected_again_unless_it_is
     ports = FakePorts()
     endpoint = ports.add("", "10.32.0.1/12", port=port_of(ENDPOINT), wiring=Wiring(engine=DOCKER_NETWORK))
     repair = ContainerRepair(running, "tulle", ports.endpoints)
-    assert not await repair.settle({"shop": NEW})
+    assert not await repair.reconcile({"shop": NEW})
     ports.lose_interface(endpoint)
     monkeypatch.setattr(container_repair, "ENDING", 3600)
-    assert await repair.settle({"shop": NEW})
+    assert await repair.reconcile({"shop": NEW})
     assert running.requests == []
     monkeypatch.setattr(container_repair, "ENDING", 0)
-    await repair.settle({"shop": NEW})
+    await repair.reconcile({"shop": NEW})
     assert running.requests[-2:] == ["POST /networks/shop/disconnect", "POST /networks/shop/connect"]
 
 
@@ -97,5 +97,5 @@ async def test_a_missing_endpoint_is_replaced_only_after_a_start_of_the_daemon(r
     """Later, a user is disconnecting the container."""
     repair = ContainerRepair(running, "tulle", Endpoints())
     for _ in range(2):
-        await repair.settle({"shop": NEW})
+        await repair.reconcile({"shop": NEW})
     assert running.requests.count("POST /networks/shop/connect") == 1

@@ -121,7 +121,7 @@ def look_at(watched: EndpointNames, *containers: str) -> None:
     watched.on_resync([Summary(id=one, state="running") for one in containers])
 
 
-async def settled(watched: EndpointNames) -> None:
+async def reconciled(watched: EndpointNames) -> None:
     await until(lambda: not watched._rechecks._tasks)
 
 
@@ -139,7 +139,7 @@ async def test_no_answer_in_time_is_asked_for_again(
 ) -> None:
     engine.errors = [EngineUnreachable("/docker.sock", "busy"), EngineUnreachable("/docker.sock", "busy")]
     look_at(watched, "first")
-    await settled(watched)
+    await reconciled(watched)
     assert engine.asked == ["first"] * 3
     assert daemon.known == {"first": {"web", "alias"}}
 
@@ -149,7 +149,7 @@ async def test_what_is_not_there_is_not_asked_for_again(
 ) -> None:
     engine.errors = [EngineRefused("no such container", 404)]
     look_at(watched, "first")
-    await settled(watched)
+    await reconciled(watched)
     assert (engine.asked, daemon.known) == (["first"], {})
 
 
@@ -161,7 +161,7 @@ async def test_one_that_is_being_started_holds_up_no_other(
     await until(lambda: "second" in daemon.known)
     assert "first" not in daemon.known
     engine.gates["first"].set()
-    await settled(watched)
+    await reconciled(watched)
     assert daemon.known == {"first": {"web", "alias"}, "second": {"db", "alias"}}
 
 
@@ -177,7 +177,7 @@ async def test_a_container_is_looked_at_again_only_when_the_first_look_is_over(
         await asyncio.sleep(0)
     assert engine.asked == ["first"]
     gate.set()
-    await settled(watched)
+    await reconciled(watched)
     assert engine.asked == ["first"] * 2
     assert daemon.known == {"first": {"renamed", "alias"}}
 
@@ -187,17 +187,17 @@ async def test_stopping_does_not_wait_for_the_engine(watched: EndpointNames, eng
     look_at(watched, "first")
     await until(lambda: engine.asked)
     await watched.stop()
-    await settled(watched)
+    await reconciled(watched)
 
 
 async def test_a_name_that_was_lost_comes_again(
     watched: EndpointNames, engine: FakeEngine, daemon: FakeNames
 ) -> None:
     look_at(watched, "first", "second")
-    await settled(watched)
+    await reconciled(watched)
     del daemon.known["first"]
     await watched.repair([IPv4Address(address) for address in ADDRESSES.values()])
-    await settled(watched)
+    await reconciled(watched)
     assert (sorted(engine.asked), engine.lists) == (["first", "first", "second"], 0)
     assert daemon.known == {"first": {"web", "alias"}, "second": {"db", "alias"}}
 
@@ -206,7 +206,7 @@ async def test_a_container_that_was_never_heard_of_gets_its_name(
     watched: EndpointNames, engine: FakeEngine, daemon: FakeNames
 ) -> None:
     await watched.repair([IPv4Address(ADDRESSES["first"])])
-    await settled(watched)
+    await reconciled(watched)
     assert engine.lists == 1
     assert daemon.known["first"] == {"web", "alias"}
 
@@ -221,9 +221,9 @@ async def test_nothing_is_asked_where_all_have_names(
     watched: EndpointNames, engine: FakeEngine, daemon: FakeNames
 ) -> None:
     look_at(watched, "first")
-    await settled(watched)
+    await reconciled(watched)
     await watched.repair([IPv4Address(ADDRESSES["first"]), IPv4Address("10.32.9.9")])
-    await settled(watched)
+    await reconciled(watched)
     assert (engine.asked, engine.lists) == (["first"], 0)
 
 
@@ -249,7 +249,7 @@ async def test_who_is_unhealthy_is_called_otherwise(
     ):
         engine.health = health
         watched.on_event(Event("container", f"health_status: {health}", Actor("first")))
-        await settled(watched)
+        await reconciled(watched)
         assert daemon.known == {"first": known}
 
 
@@ -263,7 +263,7 @@ async def test_who_is_unhealthy_is_called_otherwise(
 )
 async def test_each_event_alone_is_enough(watched: EndpointNames, daemon: FakeNames, event: Event) -> None:
     watched.on_event(event)
-    await settled(watched)
+    await reconciled(watched)
     assert daemon.known == {"first": {"web", "alias"}}
 
 
@@ -277,7 +277,7 @@ async def test_names_on_an_isolated_network_are_under_its_label(engine: Any, dae
     containers: Any = SimpleNamespace(names=daemon, ports=AsyncMock())
     watched = EndpointNames(engine, containers, daemon, lambda network: "shop")
     look_at(watched, "first")
-    await settled(watched)
+    await reconciled(watched)
     assert daemon.known == {"first": {"web.shop.tulle.internal.", "alias.shop.tulle.internal."}}
 
 
@@ -286,5 +286,5 @@ async def test_a_container_that_ends_meanwhile_gets_no_more_names(
 ) -> None:
     daemon.ends_after = "web"
     look_at(watched, "first")
-    await settled(watched)
+    await reconciled(watched)
     assert "alias" not in daemon.known["first"]

@@ -18,7 +18,7 @@ from tulle.runtimes.docker.plugin.responder import ACCEPTED, answer
 from tulle.runtimes.docker.plugin.socket_lease import Lease, borrow
 
 
-class Places:
+class ContainerLookup:
     """Where the two sockets are."""
 
     def __init__(self, directory: Path) -> None:
@@ -43,14 +43,14 @@ class Places:
 
 
 @pytest.fixture
-async def places(tmp_path: Path) -> AsyncGenerator[Places]:
-    made = Places(tmp_path)
+async def places(tmp_path: Path) -> AsyncGenerator[ContainerLookup]:
+    made = ContainerLookup(tmp_path)
     yield made
     if made.lease.exists():
         (await made.borrow()).give_back(end=True)
 
 
-async def test_the_responder_answers_when_the_daemon_has_gone(places: Places) -> None:
+async def test_the_responder_answers_when_the_daemon_has_gone(places: ContainerLookup) -> None:
     lease = await places.borrow()
     assert lease.listener.getsockname() == str(places.plugin)
     assert places.plugin.stat().st_mode & 0o077 == 0
@@ -62,7 +62,7 @@ async def test_the_responder_answers_when_the_daemon_has_gone(places: Places) ->
     assert "start it with `tulle launch`" in str(said["Err"])
 
 
-async def test_new_requests_wait_for_a_daemon_that_restarts(places: Places) -> None:
+async def test_new_requests_wait_for_a_daemon_that_restarts(places: ContainerLookup) -> None:
     (await places.borrow()).give_back(end=False)
     asking = asyncio.create_task(asyncio.to_thread(places.post, "IpamDriver.RequestAddress"))
     lease = await places.borrow()
@@ -82,7 +82,7 @@ async def test_new_requests_wait_for_a_daemon_that_restarts(places: Places) -> N
 
 def test_systemd_may_hold_the_sockets(tmp_path: Path) -> None:
     """They are there before Docker starts, and stay when the responder ends."""
-    places = Places(tmp_path)
+    places = ContainerLookup(tmp_path)
     places.plugin.parent.mkdir()
     with socket.socket(socket.AF_UNIX) as plugin, socket.socket(socket.AF_UNIX) as lease:
         for one, path in ((plugin, places.plugin), (lease, places.lease)):
@@ -113,7 +113,7 @@ os.execv(sys.executable, [sys.executable, {responder.__file__!r}, *places])
 """
 
 
-async def test_the_next_daemon_gets_the_same_socket_and_its_callers(places: Places) -> None:
+async def test_the_next_daemon_gets_the_same_socket_and_its_callers(places: ContainerLookup) -> None:
     (await places.borrow()).give_back(end=False)
     inode = places.plugin.stat().st_ino
     lease = await places.borrow()
@@ -126,13 +126,13 @@ async def test_the_next_daemon_gets_the_same_socket_and_its_callers(places: Plac
     lease.give_back(end=False)
 
 
-async def test_daemons_that_follow_each_other_at_once(places: Places) -> None:
+async def test_daemons_that_follow_each_other_at_once(places: ContainerLookup) -> None:
     for _ in range(50):
         (await places.borrow()).give_back(end=False)
     assert places.post("NetworkDriver.Leave") == (200, {})
 
 
-async def test_a_socket_that_somebody_removed_is_made_again(places: Places) -> None:
+async def test_a_socket_that_somebody_removed_is_made_again(places: ContainerLookup) -> None:
     (await places.borrow()).give_back(end=False)
     places.plugin.unlink()
     lease = await places.borrow()
@@ -141,7 +141,7 @@ async def test_a_socket_that_somebody_removed_is_made_again(places: Places) -> N
     assert places.post("NetworkDriver.Leave") == (200, {})
 
 
-async def test_a_daemon_is_told_why_there_is_no_socket_and_may_try_again(places: Places) -> None:
+async def test_a_daemon_is_told_why_there_is_no_socket_and_may_try_again(places: ContainerLookup) -> None:
     (await places.borrow()).give_back(end=False)
     places.plugin.unlink()
     places.plugin.parent.rmdir()
@@ -153,7 +153,7 @@ async def test_a_daemon_is_told_why_there_is_no_socket_and_may_try_again(places:
     assert places.post("NetworkDriver.Leave") == (200, {})
 
 
-async def test_removed_sockets_are_made_again_while_no_daemon_runs(places: Places) -> None:
+async def test_removed_sockets_are_made_again_while_no_daemon_runs(places: ContainerLookup) -> None:
     (await places.borrow()).give_back(end=False)
     for path in (places.plugin, places.lease):
         path.unlink()
@@ -163,7 +163,7 @@ async def test_removed_sockets_are_made_again_while_no_daemon_runs(places: Place
     assert places.post("NetworkDriver.Leave") == (200, {})
 
 
-async def test_what_a_dead_process_left_is_replaced(places: Places) -> None:
+async def test_what_a_dead_process_left_is_replaced(places: ContainerLookup) -> None:
     places.plugin.parent.mkdir()
     for path in (places.plugin, places.lease):
         with socket.socket(socket.AF_UNIX) as dead:
@@ -172,14 +172,14 @@ async def test_what_a_dead_process_left_is_replaced(places: Places) -> None:
     assert places.post("NetworkDriver.Leave") == (200, {})
 
 
-async def test_two_daemons_do_not_share_a_socket(places: Places) -> None:
+async def test_two_daemons_do_not_share_a_socket(places: ContainerLookup) -> None:
     lease = await places.borrow()
     with pytest.raises(UserError, match="another daemon serves"):
         await places.borrow()
     lease.give_back(end=False)
 
 
-async def test_nothing_is_left_when_nothing_is_left_to_answer_for(places: Places) -> None:
+async def test_nothing_is_left_when_nothing_is_left_to_answer_for(places: ContainerLookup) -> None:
     (await places.borrow()).give_back(end=True)
     async with asyncio.timeout(90):
         while places.lease.exists():  # noqa: ASYNC110 - the responder is another process

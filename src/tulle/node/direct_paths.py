@@ -1,7 +1,7 @@
 """Direct paths to peers without a link to us (UDP hole punching).
 
 ``Rendezvous`` arranges them with the peer, and the sleeve opens and tests them. This module connects the two
-with the mesh. Frames to a peer use its shortcut while it works, and relays otherwise.
+with the mesh. Frames to a peer use its direct path while it works, and relays otherwise.
 """
 
 from collections.abc import Mapping, Set
@@ -10,11 +10,11 @@ from random import Random
 
 import msgspec
 
-from tulle.datapath.carrier import CarrierStatus, ShortcutDown, ShortcutUp
-from tulle.datapath.sleeve.carrier import SleeveCarrier
 from tulle.datapath.sleeve.commands import PathId, UdpAddress, UsePath
+from tulle.datapath.sleeve.transport import SleeveTransport
 from tulle.datapath.tables import Hop, ShortId, Tables, sleeve_hop
-from tulle.datapath.wireguard import WireguardCarrier, is_inside
+from tulle.datapath.transport import DirectPathDown, DirectPathUp, TransportStatus
+from tulle.datapath.wireguard import WireguardTransport, is_inside
 from tulle.host_keys.channel import MembersChannel
 from tulle.instant import Instant
 from tulle.mesh.mesh import Mesh
@@ -23,10 +23,10 @@ from tulle.node.nat_traversal.candidates import LocalAddresses
 from tulle.node.nat_traversal.encounter import EncounterView
 from tulle.node.nat_traversal.rendezvous import OpenDirectPath, Rendezvous
 from tulle.node.reach import Interface, Reach
-from tulle.node.wireguard_shortcuts import WireguardShortcuts
+from tulle.node.wireguard_direct_paths import WireguardDirectPaths
 
 
-class _Shortcut(msgspec.Struct):
+class _DirectPath(msgspec.Struct):
     """A path in the sleeve. ``endpoint`` is the peer's; None until the path has worked.
 
     ``short_id`` is the last one of the peer that the mesh knew.
@@ -38,29 +38,29 @@ class _Shortcut(msgspec.Struct):
     endpoint: UdpAddress | None = None
 
 
-class ShortcutView(msgspec.Struct, frozen=True):
-    """The status of a peer without a link. ``endpoint`` and the rest are set if there is a shortcut."""
+class DirectPathView(msgspec.Struct, frozen=True):
+    """The status of a peer without a link. ``endpoint`` and the rest are set if there is a direct path."""
 
     encounter: EncounterView
     endpoint: UdpAddress | None
-    status: CarrierStatus | None
-    carrier: str = ""
+    status: TransportStatus | None
+    transport: str = ""
 
 
-class Shortcuts:
+class DirectPaths:
     """See the module docstring. ``overlay`` is the containers' network, where no peer can be.
 
-    ``encrypted`` are shortcuts in the kernel; None if it does not support them.
+    ``encrypted`` are direct paths in the kernel; None if it does not support them.
     """
 
     def __init__(
         self,
         mesh: Mesh,
-        sleeve: SleeveCarrier,
+        sleeve: SleeveTransport,
         overlay: IPv4Network | None,
         rng: Random,
         members: MembersChannel | None = None,
-        encrypted: WireguardShortcuts | None = None,
+        encrypted: WireguardDirectPaths | None = None,
         is_on: bool = True,
     ) -> None:
         self._mesh = mesh
@@ -68,7 +68,7 @@ class Shortcuts:
         self._local_addresses = LocalAddresses(mesh.config.port, overlay)
         password = mesh.config.password
         self._rendezvous = Rendezvous(mesh.self_name, password, self._local_addresses, rng, members)
-        self._paths: dict[PeerName, _Shortcut] = {}
+        self._paths: dict[PeerName, _DirectPath] = {}
         self._encrypted = encrypted
         self._linked: Set[PeerName] = frozenset()
         self._former_members: frozenset[PeerName] = frozenset()
@@ -77,8 +77,8 @@ class Shortcuts:
             mesh.add_channel(self._rendezvous)
 
     @classmethod
-    def turned_off(cls, mesh: Mesh, sleeve: SleeveCarrier) -> "Shortcuts":
-        """Shortcuts that hear of no peer, and so do nothing."""
+    def turned_off(cls, mesh: Mesh, sleeve: SleeveTransport) -> "DirectPaths":
+        """Direct paths that hear of no peer, and so do nothing."""
         return cls(mesh, sleeve, None, Random(0), is_on=False)
 
     def adopt(self, tables: Tables) -> None:
@@ -109,12 +109,12 @@ class Shortcuts:
                 self._encrypted.end(peer, now)
             self.keys_changed(short_ids, now)
         given_away = set(short_ids.values())
-        for peer, shortcut in self._paths.items():
-            kept = shortcut.short_id if shortcut.short_id not in given_away else None
+        for peer, direct_path in self._paths.items():
+            kept = direct_path.short_id if direct_path.short_id not in given_away else None
             short_id = short_ids.get(peer, kept)
-            if shortcut.short_id != short_id:
-                shortcut.short_id = short_id
-                self._sleeve.rename(shortcut.path, short_id, now)
+            if direct_path.short_id != short_id:
+                direct_path.short_id = short_id
+                self._sleeve.rename(direct_path.path, short_id, now)
             self._update_kernel_path(peer, now)
 
     def keys_changed(self, short_ids: Mapping[PeerName, ShortId], now: Instant) -> None:
@@ -134,32 +134,34 @@ class Shortcuts:
 
     def endpoint_found(self, order: UsePath, now: Instant) -> None:
         """The sleeve has found the endpoint of a peer."""
-        for peer, shortcut in self._paths.items():
-            if shortcut.path == order.path and shortcut.endpoint != order.endpoint:
-                shortcut.endpoint = order.endpoint
-                self._update_discovered_address(peer, shortcut, now)
+        for peer, direct_path in self._paths.items():
+            if direct_path.path == order.path and direct_path.endpoint != order.endpoint:
+                direct_path.endpoint = order.endpoint
+                self._update_discovered_address(peer, direct_path, now)
                 self._update_kernel_path(peer, now)
 
     def rejoin(self, peer: PeerName, short_id: ShortId, endpoint: UdpAddress, now: Instant) -> Hop | None:
-        """See ``WireguardShortcuts``. None: there is no such path."""
+        """See ``WireguardDirectPaths``. None: there is no such path."""
         return None if self._encrypted is None else self._encrypted.rejoin(peer, short_id, endpoint, now)
 
     def relayed(self, peers: Set[PeerName], now: Instant) -> None:
-        """We send frames to these peers over relays, so they are preferred if shortcuts are scarce."""
-        direct = {peer: self._sleeve.busy_until(shortcut.path) for peer, shortcut in self._paths.items()}
+        """We send frames to these peers over relays, so they are preferred if direct paths are scarce."""
+        direct = {
+            peer: self._sleeve.busy_until(direct_path.path) for peer, direct_path in self._paths.items()
+        }
         self._rendezvous.frames_sent(peers, direct, now)
 
-    def path_changed(self, event: ShortcutUp | ShortcutDown, now: Instant) -> str | None:
-        """A path works now, or is lost. Returns a log line if it is a shortcut."""
-        shortcut = self._paths.get(event.peer)
-        if shortcut is None or shortcut.path != event.path:
+    def path_changed(self, event: DirectPathUp | DirectPathDown, now: Instant) -> str | None:
+        """A path works now, or is lost. Returns a log line if it is a direct path."""
+        direct_path = self._paths.get(event.peer)
+        if direct_path is None or direct_path.path != event.path:
             return None
-        shortcut.works = isinstance(event, ShortcutUp)
-        self._update_discovered_address(event.peer, shortcut, now)
+        direct_path.works = isinstance(event, DirectPathUp)
+        self._update_discovered_address(event.peer, direct_path, now)
         self._update_directly_reachable(now)
         self._update_kernel_path(event.peer, now)
         who = self._mesh.label(event.peer)
-        if isinstance(event, ShortcutUp):
+        if isinstance(event, DirectPathUp):
             self._rendezvous.path_works(event.peer, now)
             return f"frames to {who} take a direct path now, no longer a relay"
         self._rendezvous.path_lost(event.peer, event.reason, now)
@@ -173,7 +175,7 @@ class Shortcuts:
             if isinstance(event, OpenDirectPath):
                 short_id = short_ids.get(event.peer)
                 path = self._sleeve.introduce(event.peer, short_id, event.path, event.endpoints, now)
-                self._paths[event.peer] = _Shortcut(path, short_id)
+                self._paths[event.peer] = _DirectPath(path, short_id)
         return bool(events)
 
     # -- time ----------------------------------------------------------------------------------------------
@@ -201,66 +203,66 @@ class Shortcuts:
             self._encrypted.keep(peers, now)
 
     def hops(self) -> dict[PeerName, Hop]:
-        """The hops of all shortcuts that work."""
+        """The hops of all direct paths that work."""
         by_kernel = self._encrypted.hops() if self._encrypted is not None else {}
         return {peer: sleeve_hop(short_id) for short_id, peer in self.working().items()} | by_kernel
 
     def direct(self) -> dict[PeerName, Hop]:
-        """The hops of all WireGuard shortcuts, which the kernel needs for testing them."""
+        """The hops of all WireGuard direct paths, which the kernel needs for testing them."""
         return self._encrypted.direct() if self._encrypted is not None else {}
 
     def names(self) -> dict[ShortId, PeerName]:
-        """The short ids of peers with shortcuts, which the mesh may have forgotten."""
+        """The short ids of peers with direct paths, which the mesh may have forgotten."""
         return self.working() | (self._encrypted.names() if self._encrypted is not None else {})
 
     def working(self) -> dict[ShortId, PeerName]:
         """Peers with a working path in the sleeve, by short id."""
         return {
-            shortcut.short_id: peer
-            for peer, shortcut in self._paths.items()
-            if shortcut.works and shortcut.short_id is not None
+            direct_path.short_id: peer
+            for peer, direct_path in self._paths.items()
+            if direct_path.works and direct_path.short_id is not None
         }
 
-    def views(self) -> list[ShortcutView]:
+    def views(self) -> list[DirectPathView]:
         """The status of every peer without a link."""
         return [self._view(encounter) for encounter in self._rendezvous.views()]
 
     # -- inside --------------------------------------------------------------------------------------------
 
-    def _view(self, encounter: EncounterView) -> ShortcutView:
-        shortcut = self._paths.get(encounter.peer)
-        if shortcut is None or not shortcut.works:
-            return ShortcutView(encounter, None, None)
+    def _view(self, encounter: EncounterView) -> DirectPathView:
+        direct_path = self._paths.get(encounter.peer)
+        if direct_path is None or not direct_path.works:
+            return DirectPathView(encounter, None, None)
         if self._encrypted is not None and self._encrypted.works(encounter.peer):
             status = self._encrypted.status(encounter.peer)
-            return ShortcutView(encounter, shortcut.endpoint, status, WireguardCarrier.name)
-        status = self._sleeve.path_status(shortcut.path)
-        return ShortcutView(encounter, shortcut.endpoint, status, self._sleeve.name)
+            return DirectPathView(encounter, direct_path.endpoint, status, WireguardTransport.name)
+        status = self._sleeve.path_status(direct_path.path)
+        return DirectPathView(encounter, direct_path.endpoint, status, self._sleeve.name)
 
     def _close(self, peer: PeerName, now: Instant) -> None:
-        shortcut = self._paths.pop(peer, None)
-        if shortcut is not None:
-            self._sleeve.part(shortcut.path)
+        direct_path = self._paths.pop(peer, None)
+        if direct_path is not None:
+            self._sleeve.part(direct_path.path)
             self._mesh.set_discovered_address(peer, None, now)
             self._update_directly_reachable(now)
             self._update_kernel_path(peer, now)
 
     def _update_directly_reachable(self, now: Instant) -> None:
         self._mesh.set_directly_reachable(
-            {peer for peer, shortcut in self._paths.items() if shortcut.works}, now
+            {peer for peer, direct_path in self._paths.items() if direct_path.works}, now
         )
 
     def _update_kernel_path(self, peer: PeerName, now: Instant) -> None:
         """Open or update the WireGuard path to a peer that the sleeve reaches."""
-        shortcut = self._paths.get(peer)
+        direct_path = self._paths.get(peer)
         if self._encrypted is None or peer in self._linked:
             return
-        if shortcut is None or not shortcut.works:
+        if direct_path is None or not direct_path.works:
             self._encrypted.lost(peer, now)
-        elif shortcut.short_id is not None and shortcut.endpoint is not None:
-            self._encrypted.found(peer, shortcut.short_id, shortcut.endpoint, now)
+        elif direct_path.short_id is not None and direct_path.endpoint is not None:
+            self._encrypted.found(peer, direct_path.short_id, direct_path.endpoint, now)
 
-    def _update_discovered_address(self, peer: PeerName, shortcut: _Shortcut, now: Instant) -> None:
+    def _update_discovered_address(self, peer: PeerName, direct_path: _DirectPath, now: Instant) -> None:
         """If a peer is reached at a local address of its own, let the mesh connect to it there."""
-        near = shortcut.works and shortcut.endpoint in self._rendezvous.local_endpoints(peer)
-        self._mesh.set_discovered_address(peer, shortcut.endpoint if near else None, now)
+        near = direct_path.works and direct_path.endpoint in self._rendezvous.local_endpoints(peer)
+        self._mesh.set_discovered_address(peer, direct_path.endpoint if near else None, now)

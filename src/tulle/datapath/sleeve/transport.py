@@ -1,4 +1,4 @@
-"""The user-space carrier: one path for each link or shortcut.
+"""The user-space transport: one path for each link or direct path.
 
 It keeps the paths. What happens on each path is decided by its monitor, see ``path_monitor``.
 """
@@ -7,17 +7,6 @@ from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
-from tulle.datapath.carrier import (
-    TIMER_SLACK,
-    CarrierEvent,
-    CarrierStatus,
-    Established,
-    Lost,
-    Neighbour,
-    SendControl,
-    ShortcutDown,
-    ShortcutUp,
-)
 from tulle.datapath.due_times import DueTimes
 from tulle.datapath.sleeve.commands import (
     ClosePath,
@@ -41,7 +30,18 @@ from tulle.datapath.sleeve.path_monitor import (
     Setup,
 )
 from tulle.datapath.sleeve.weave import WeavePathMonitor
-from tulle.datapath.tables import CarrierKind, ShortId
+from tulle.datapath.tables import ShortId, TransportKind
+from tulle.datapath.transport import (
+    TIMER_SLACK,
+    DirectPathDown,
+    DirectPathUp,
+    Established,
+    Lost,
+    Neighbour,
+    SendControl,
+    TransportEvent,
+    TransportStatus,
+)
 from tulle.instant import Instant
 from tulle.mesh.mesh_events import LinkId
 from tulle.mesh.peername import PeerName
@@ -54,11 +54,11 @@ class _Path(msgspec.Struct):
     monitor: PathMonitor
 
 
-class SleeveCarrier:
-    """See ``carrier.Carrier``. ``mtu`` is the overlay's; ``port`` is our UDP port, for messages."""
+class SleeveTransport:
+    """See ``transport.Transport``. ``mtu`` is the overlay's; ``port`` is our UDP port, for messages."""
 
     name = "sleeve"
-    kind = CarrierKind.SLEEVE
+    kind = TransportKind.SLEEVE
 
     def __init__(self, me: PeerName, mtu: int, port: int) -> None:
         self._me = me
@@ -68,7 +68,7 @@ class SleeveCarrier:
         self._by_link: dict[LinkId, _Path] = {}
         self._due_times = DueTimes[PathId]()
         self._opened = 0
-        self._events: list[CarrierEvent] = []
+        self._events: list[TransportEvent] = []
 
     # Links
 
@@ -120,7 +120,7 @@ class SleeveCarrier:
             self._update(path)
 
     def needed_path_mtu(self, link: LinkId) -> int | None:
-        """None: this carrier works with any MTU."""
+        """None: this transport works with any MTU."""
         return None
 
     def check_now(self, link: LinkId, now: Instant) -> None:
@@ -130,7 +130,7 @@ class SleeveCarrier:
             self._update(path)
 
     def stand_by(self, link: LinkId, standing_by: bool, now: Instant) -> None:
-        """Set whether another carrier transports the frames of this link."""
+        """Set whether another transport transports the frames of this link."""
         path = self._by_link.get(link)
         if path is not None:
             path.monitor.stand_by(standing_by, now)
@@ -139,7 +139,7 @@ class SleeveCarrier:
     def frame(self, data: bytes, now: Instant) -> None:
         """Ignored: no control frame from the TAP device is for the sleeve."""
 
-    def status(self, link: LinkId) -> CarrierStatus:
+    def status(self, link: LinkId) -> TransportStatus:
         return self._by_link[link].monitor.status()
 
     # Peers without a link
@@ -152,7 +152,7 @@ class SleeveCarrier:
         candidates: Sequence[UdpAddress],
         now: Instant,
     ) -> PathId:
-        """Open a path to a peer without a link, which must do the same. ``ShortcutUp`` reports success.
+        """Open a path to a peer without a link, which must do the same. ``DirectPathUp`` reports success.
 
         Both ends have the same indexes and keys. The one with the lower name is the initiator.
         """
@@ -182,7 +182,7 @@ class SleeveCarrier:
         if known is not None and known.link is None:
             self._close(known)
 
-    def path_status(self, path: PathId) -> CarrierStatus:
+    def path_status(self, path: PathId) -> TransportStatus:
         """The status of any path."""
         return self._paths[path].monitor.status()
 
@@ -242,8 +242,8 @@ class SleeveCarrier:
         """When ``tick`` has something to do."""
         return self._due_times.first()
 
-    def collect(self) -> list[CarrierEvent]:
-        """See ``Carrier.collect``; commands for the sockets are among the events."""
+    def collect(self) -> list[TransportEvent]:
+        """See ``Transport.collect``; commands for the sockets are among the events."""
         events, self._events = self._events, []
         return events
 
@@ -280,13 +280,13 @@ class SleeveCarrier:
         self._due_times.plan(path.id, path.monitor.next_deadline())
         self._events += [self._translate(path, event) for event in path.monitor.collect()]
 
-    def _translate(self, path: _Path, event: PathEvent) -> CarrierEvent:
+    def _translate(self, path: _Path, event: PathEvent) -> TransportEvent:
         match event:
             case PathUp(mtu):
-                return ShortcutUp(path.id, path.peer) if path.link is None else Established(path.link, mtu)
+                return DirectPathUp(path.id, path.peer) if path.link is None else Established(path.link, mtu)
             case PathDown(reason):
                 if path.link is None:
-                    return ShortcutDown(path.id, path.peer, reason)
+                    return DirectPathDown(path.id, path.peer, reason)
                 return Lost(path.link, reason)
             case SendControlMessage(tag, payload):
                 assert path.link is not None, "only links have control messages"

@@ -1,4 +1,4 @@
-"""Shortcuts in the kernel: WireGuard paths to peers without a link.
+"""Direct paths in the kernel: WireGuard paths to peers without a link.
 
 The sleeve finds the endpoint of such a peer. WireGuard uses the same UDP port, so NATs also pass its packets.
 The kernel at the other end works without its daemon. So a WireGuard path that works is used until it fails or
@@ -10,10 +10,10 @@ from random import Random
 
 import msgspec
 
-from tulle.datapath.carrier import CarrierState, CarrierStatus, Neighbour
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.datapath.tables import Hop, ShortId
-from tulle.datapath.wireguard import WireguardCarrier
+from tulle.datapath.transport import Neighbour, TransportState, TransportStatus
+from tulle.datapath.wireguard import WireguardTransport
 from tulle.instant import Instant
 from tulle.mesh.mesh_events import LinkId
 from tulle.mesh.peername import PeerName
@@ -30,11 +30,11 @@ class _Path(msgspec.Struct):
     kept_until: float = 0.0
 
 
-class WireguardShortcuts:
-    """WireGuard paths to peers without a link. For the carrier, each is a link with a negative id."""
+class WireguardDirectPaths:
+    """WireGuard paths to peers without a link. For the transport, each is a link with a negative id."""
 
-    def __init__(self, carrier: WireguardCarrier, rng: Random) -> None:
-        self._carrier = carrier
+    def __init__(self, transport: WireguardTransport, rng: Random) -> None:
+        self._transport = transport
         self._rng = rng
         self._paths: dict[PeerName, _Path] = {}
         self._inherited: set[str] = set()
@@ -49,8 +49,8 @@ class WireguardShortcuts:
         path.found = True
         if path.short_id != short_id:
             path.short_id = short_id
-            self._carrier.short_id_changed(link, short_id, now)
-        self._carrier.found_at(link, endpoint)
+            self._transport.short_id_changed(link, short_id, now)
+        self._transport.found_at(link, endpoint)
 
     def lost(self, peer: PeerName, now: Instant) -> None:
         """The sleeve does not reach this peer any more."""
@@ -66,7 +66,7 @@ class WireguardShortcuts:
 
     def take_over(self, peer: PeerName, short_id: ShortId, now: Instant) -> None:
         """Keep the path of an earlier daemon to this peer, if any. The peer is reachable over relays."""
-        address = self._carrier.address_of(peer) if self._inherited and peer not in self._paths else ""
+        address = self._transport.address_of(peer) if self._inherited and peer not in self._paths else ""
         if address in self._inherited:
             self._inherited.discard(address)
             self._begin(peer, _Path(short_id, False, now.mono + INHERITED_LIFETIME), None, now)
@@ -86,7 +86,7 @@ class WireguardShortcuts:
     def end(self, peer: PeerName, now: Instant) -> None:
         """Close the path, because there is a link or the peer was removed."""
         if self._paths.pop(peer, None) is not None:
-            self._carrier.link_down(_link(peer), now)
+            self._transport.link_down(_link(peer), now)
 
     def _begin(self, peer: PeerName, path: _Path, endpoint: UdpAddress | None, now: Instant) -> None:
         ip, port = endpoint or ("", 0)
@@ -94,18 +94,18 @@ class WireguardShortcuts:
         neighbour = Neighbour(_link(peer), peer, path.short_id, ip, "", uid, native=True, secret=True,
                               outbound=endpoint is not None, remote_port=port, translated=True)  # fmt: skip
         self._paths[peer] = path
-        self._carrier.link_up(neighbour, now)
+        self._transport.link_up(neighbour, now)
 
     def _is_useful(self, peer: PeerName, now: Instant) -> bool:
         return now.mono < self._paths[peer].kept_until or self.works(peer)
 
     def works(self, peer: PeerName) -> bool:
         """Whether the path to this peer works."""
-        return peer in self._paths and self.status(peer).state is CarrierState.ESTABLISHED
+        return peer in self._paths and self.status(peer).state is TransportState.ESTABLISHED
 
-    def status(self, peer: PeerName) -> CarrierStatus:
+    def status(self, peer: PeerName) -> TransportStatus:
         """The status for users. Raises KeyError if there is no path to this peer."""
-        return self._carrier.status(_link(peer))
+        return self._transport.status(_link(peer))
 
     def hops(self) -> dict[PeerName, Hop]:
         """The hops of all paths that work."""
@@ -113,7 +113,7 @@ class WireguardShortcuts:
 
     def direct(self) -> dict[PeerName, Hop]:
         """The hops of all paths, which the kernel needs for testing them."""
-        hops = {peer: self._carrier.hop(_link(peer)) for peer in self._paths}
+        hops = {peer: self._transport.hop(_link(peer)) for peer in self._paths}
         return {peer: hop for peer, hop in hops.items() if hop is not None}
 
     def names(self) -> dict[ShortId, PeerName]:
@@ -121,8 +121,8 @@ class WireguardShortcuts:
         return {path.short_id: peer for peer, path in self._paths.items() if self.works(peer)}
 
 
-def is_shortcut(link: LinkId) -> bool:
-    """Whether this is the link id of a shortcut."""
+def is_direct_path(link: LinkId) -> bool:
+    """Whether this is the link id of a direct path."""
     return link < 0
 
 

@@ -1,6 +1,7 @@
-"""Asks other daemons, and answers their questions.
+"""Remote procedure calls between daemons, over any number of hops of the mesh.
 
-A question only reads: a handler changes nothing but what it knows of the asker. It may take ``MAX_SECONDS``.
+A request only reads: its handler changes nothing but what the host knows about the caller. So a request can
+be lost or repeated without harm. A handler may take ``MAX_SECONDS``.
 """
 
 import asyncio
@@ -13,64 +14,64 @@ from tulle.core.node.runner import NodeRunner, now
 from tulle.errors import UserError
 from tulle.host.tasks import log_error
 from tulle.mesh.peername import PeerName
-from tulle.node.question_channel import Question
+from tulle.node.rpc_channel import RpcRequest
 
 T = TypeVar("T")
 Handler = Callable[[Any], Awaitable[Any]]
-"""Takes the body of a question and returns that of the answer, both made of JSON values.
+"""Takes the request body and returns the response body, both made of JSON values.
 
 Bodies come from other hosts: check them with ``msgspec.convert``. Its errors and UserError become the
-answer.
+response.
 """
 
 TIMEOUT = 3.0
 MAX_SECONDS = 10.0
 
 
-class Questions:
-    """See the module."""
+class Rpc:
+    """Calls other hosts, and serves their calls."""
 
     def __init__(self, runner: NodeRunner) -> None:
         self._runner = runner
         self._handlers: dict[str, Handler] = {}
-        runner.on_question = lambda question: runner.spawn(self._answer(question))
+        runner.on_rpc_request = lambda request: runner.spawn(self._respond(request))
 
-    def answer(self, subject: str, handler: Handler) -> None:
-        """Answer questions about this subject, those of this host, too."""
+    def serve(self, subject: str, handler: Handler) -> None:
+        """Handle requests with this subject, including this host's own."""
         self._handlers[subject] = handler
 
-    async def ask(self, peer: PeerName, subject: str, body: object, timeout: float = TIMEOUT) -> Any:
-        """The answer of this host. Raises UserError if there is none, with the reason."""
+    async def call(self, peer: PeerName, subject: str, body: object, timeout: float = TIMEOUT) -> Any:
+        """The peer's response. Raises UserError if there is none, with the reason."""
         node = self._runner.node
         if peer == node.mesh.self_name:
             return await self._handle(subject, body)
 
         return await self._runner.tickets.ask(
-            lambda ticket: node.questions.ask(ticket, peer, subject, body, timeout, now())
+            lambda ticket: node.rpc.call(ticket, peer, subject, body, timeout, now())
         )
 
-    async def ask_for(
+    async def call_for(
         self, peer: PeerName, subject: str, body: object, kind: type[T], timeout: float = TIMEOUT
     ) -> T:
-        """The answer as a value of this type. Raises UserError, also if it is something else."""
-        answer = await self.ask(peer, subject, body, timeout)
+        """The response as a value of this type. Raises UserError if it is missing or has another type."""
+        response = await self.call(peer, subject, body, timeout)
         try:
-            return msgspec.convert(answer, kind)
+            return msgspec.convert(response, kind)
         except msgspec.ValidationError as error:
             raise UserError(f"the answer of another host cannot be read: {error}", 503) from None
 
-    async def _answer(self, question: Question) -> None:
-        channel = self._runner.node.questions
+    async def _respond(self, request: RpcRequest) -> None:
+        channel = self._runner.node.rpc
         try:
             async with asyncio.timeout(MAX_SECONDS):
-                channel.answer(question, await self._handle(question.subject, question.body))
+                channel.respond(request, await self._handle(request.subject, request.body))
         except UserError as error:
-            channel.refuse(question, str(error))
+            channel.refuse(request, str(error))
         except TimeoutError:
-            channel.refuse(question, f"it took longer than {MAX_SECONDS:.0f} s")
+            channel.refuse(request, f"it took longer than {MAX_SECONDS:.0f} s")
         except Exception as error:
-            log_error(f"a question about {question.subject!r} was not answered", error)
-            channel.refuse(question, "an error in tulle, which its log describes")
+            log_error(f"a question about {request.subject!r} was not answered", error)
+            channel.refuse(request, "an error in tulle, which its log describes")
         finally:
             self._runner.pump()
 

@@ -47,8 +47,8 @@ class _Message(msgspec.Struct, frozen=True, array_like=True):
     body: Any
 
 
-class Question(msgspec.Struct, frozen=True):
-    """A host asks this. Call ``QuestionChannel.answer`` or ``refuse`` with it."""
+class RpcRequest(msgspec.Struct, frozen=True):
+    """A host asks this. Call ``RpcChannel.answer`` or ``refuse`` with it."""
 
     peer: PeerName
     number: int
@@ -63,7 +63,7 @@ class _Request(msgspec.Struct, frozen=True):
     timeout: float
 
 
-class QuestionChannel(OnlyUnicasts):
+class RpcChannel(OnlyUnicasts):
     """The channel "tulle-questions"."""
 
     name = "tulle-questions"
@@ -76,9 +76,9 @@ class QuestionChannel(OnlyUnicasts):
         """Added to tickets, so that answers to an earlier run of this daemon are ignored."""
         self._requests: dict[int, _Request] = {}
         self._rates = TokenBuckets(BURST, PER_SECOND)
-        self._events: list[Question | Done | Failed] = []
+        self._events: list[RpcRequest | Done | Failed] = []
 
-    def ask(
+    def call(
         self, ticket: int, peer: PeerName, subject: str, body: object, timeout: float, now: Instant
     ) -> None:
         """Ask a host. Returns Done or Failed with this ticket later. Raises UserError if it cannot answer."""
@@ -96,7 +96,7 @@ class QuestionChannel(OnlyUnicasts):
         """Nobody waits for this answer any more."""
         self._requests.pop(ticket, None)
 
-    def answer(self, question: Question, body: object) -> None:
+    def respond(self, question: RpcRequest, body: object) -> None:
         """Answer a question of another host."""
         message = pack(_FORMAT, _Message(_ANSWER, question.number, "", body))
         if len(message) > MAX_BYTES:
@@ -104,7 +104,7 @@ class QuestionChannel(OnlyUnicasts):
         else:
             self.outbox.append(Unicast(question.peer, message))
 
-    def refuse(self, question: Question, error: str) -> None:
+    def refuse(self, question: RpcRequest, error: str) -> None:
         """Answer that there is no answer, and why."""
         message = _Message(_REFUSAL, question.number, error[:_MAX_TEXT], None)
         self.outbox.append(Unicast(question.peer, pack(_FORMAT, message)))
@@ -115,7 +115,7 @@ class QuestionChannel(OnlyUnicasts):
         if message is None:
             return
         if message.kind == _QUESTION:
-            question = Question(src, message.number, message.text, message.body)
+            question = RpcRequest(src, message.number, message.text, message.body)
             if self._rates.of(src).take(now.mono):
                 self._events.append(question)
             else:
@@ -143,7 +143,7 @@ class QuestionChannel(OnlyUnicasts):
         """When to call ``tick`` next, on the monotonic clock."""
         return min((request.due for request in self._requests.values()), default=float("inf"))
 
-    def collect(self) -> list[Question | Done | Failed]:
+    def collect(self) -> list[RpcRequest | Done | Failed]:
         """Questions of other hosts, and the results of our own, since the last call."""
         events, self._events = self._events, []
         return events

@@ -1,12 +1,12 @@
 """Makes each container have what its records say.
 
 Why is a container not connected? If it has no record, nobody asked for it, or it has ended (``end_if_gone``).
-If its record has no ``reference``, its engine has not started it again. Otherwise ``settle`` has failed, and
-the container is in ``unsettled`` until that succeeds. It is the same function at the first attempt, after an
-error and after a restart.
+If its record has no ``reference``, its engine has not started it again. Otherwise ``reconcile`` has failed,
+and the container is in ``unreconciled`` until that succeeds. It is the same function at the first attempt,
+after an error and after a restart.
 
-Whoever wants a change takes the lock of the container, looks, changes the records, settles, and waits for the
-disk. What was read before does not count. An address is released when no interface has it any more.
+Whoever wants a change takes the lock of the container, looks, changes the records, reconciles, and waits for
+the disk. What was read before does not count. An address is released when no interface has it any more.
 """
 
 import logging
@@ -19,7 +19,7 @@ from msgspec import structs
 
 from tulle.core.containers.attachments import Attachment, Attachments, network_key
 from tulle.core.containers.files import ContainerFiles
-from tulle.core.containers.port_mappings import PublishedPorts
+from tulle.core.containers.port_mappings import PortMappings
 from tulle.core.dns.names import Names
 from tulle.core.ipam.addresses import Addresses
 from tulle.core.networks.isolated import IsolatedNetworks
@@ -42,7 +42,7 @@ async def _stay_inside(endpoint: Endpoint) -> None:
     """This host is no gateway."""
 
 
-class Settler:
+class AttachmentReconciler:
     """The records of containers, and all that follows them. Whoever changes a container has its lock."""
 
     def __init__(
@@ -53,11 +53,11 @@ class Settler:
         ports: Ports,
         networks: IsolatedNetworks,
         attachments: Attachments | None = None,
-        published: PublishedPorts | None = None,
-        lead_out: Callable[[Endpoint], Awaitable[None]] = _stay_inside,
+        published: PortMappings | None = None,
+        add_default_route: Callable[[Endpoint], Awaitable[None]] = _stay_inside,
     ) -> None:
-        """``lead_out``: see ``WayOut.present``."""
-        self._lead_out = lead_out
+        """``add_default_route``: see ``DefaultGateway.present``."""
+        self._add_default_route = add_default_route
         self.networks = networks
         self.endpoints = ports.endpoints
         self.addresses = addresses
@@ -65,15 +65,15 @@ class Settler:
         self.files = files
         self.ports = ports
         self.attachments = attachments or Attachments()
-        self.published = published or PublishedPorts(ports)
-        self.unsettled: set[str] = set()
-        """Containers that could not be settled yet."""
+        self.published = published or PortMappings(ports)
+        self.unreconciled: set[str] = set()
+        """Containers that could not be reconciled yet."""
         self._looks = Tasks()
         self.on_engine_container_ended: Callable[[str], None] = lambda container_id: None
         """Called for each container of an engine that seems to have ended."""
         ports.listeners.append(self._endpoint_changed)
 
-    async def settle(
+    async def reconcile(
         self, container_id: str, records: Iterable[Attachment], repaired: str | None = None
     ) -> None:
         """Make a container have what these records say, and nothing else. The caller has its lock.
@@ -81,13 +81,15 @@ class Settler:
         Without a difference, this does nothing. ``repaired``: also correct the settings of its interface on
         this network. Raises UserError and OSError.
         """
-        wanted = {one.network: one for one in records if one.addresses and one.container.reference}
-        there = {
-            network_key(one.network): one
-            for one in self.endpoints.of(container_id)
-            if not one.lacks_interface
+        wanted = {
+            record.network: record for record in records if record.addresses and record.container.reference
         }
-        is_unclear = any(one.lacks_network for one in self.endpoints.of(container_id))
+        there = {
+            network_key(endpoint.network): endpoint
+            for endpoint in self.endpoints.of(container_id)
+            if not endpoint.lacks_interface
+        }
+        is_unclear = any(endpoint.lacks_network for endpoint in self.endpoints.of(container_id))
         for key, record in wanted.items():
             endpoint = there.get(key)
             if key and endpoint is None and is_unclear:
@@ -97,7 +99,7 @@ class Settler:
             await self.published.present(endpoint, record.published)
         for endpoint in self.endpoints.of(container_id):
             kept = wanted[key].addresses if (key := network_key(endpoint.network)) in wanted else ()
-            surplus = [one for one in endpoint.addresses if one not in kept]
+            surplus = [address for address in endpoint.addresses if address not in kept]
             if endpoint.lacks_network:
                 continue
             if not kept:
@@ -109,7 +111,7 @@ class Settler:
                 await self.ports.remove(endpoint)
             elif surplus:
                 await self.ports.remove_addresses(endpoint, surplus)
-        self.unsettled.discard(container_id)
+        self.unreconciled.discard(container_id)
 
     async def _connect(self, record: Attachment, known: Endpoint | None) -> Endpoint:
         network = known.network if known is not None else self.networks.with_id(record.network)
@@ -117,19 +119,23 @@ class Settler:
         wiring = record.wiring(network, mac)
         made = await self.ports.connect(record.container, record.addresses, wiring, known)
         self.attachments.put(structs.replace(record, container=made.container))
-        await self._lead_out(made)
+        await self._add_default_route(made)
         return made
 
     def find(self, container_id: str, network: Network = SHARED) -> Endpoint | None:
         """The endpoint of a container on a network; None if it has no interface there."""
         there = self.endpoints.of(container_id, network) if container_id else ()
-        return next((one for one in there if not one.lacks_interface), None)
+        return next((endpoint for endpoint in there if not endpoint.lacks_interface), None)
 
     def register_names(
         self, record: Attachment, network: Network, hostname: str | None, addresses: Iterable[IPv4Interface]
     ) -> None:
         """Register the chosen name, or default names at addresses without one. Raises UserError."""
-        ident, zone, ips = record.container.id, self.networks.zone(network), [one.ip for one in addresses]
+        ident, zone, ips = (
+            record.container.id,
+            self.networks.zone(network),
+            [address.ip for address in addresses],
+        )
         if record.without_dns:
             return
         if hostname is not None:
@@ -137,17 +143,17 @@ class Settler:
             return
         named = {address for _, address in self.names.records_of(ident)}
         for name in record.names:
-            self.names.add_derived(ident, name + zone, [one for one in ips if one not in named])
+            self.names.add_derived(ident, name + zone, [ip for ip in ips if ip not in named])
 
     def register_aliases(self, record: Attachment) -> None:
         """Give a container that runs again the names from before, at the addresses that it still has."""
         for name, address in record.aliases:
-            if address in (one.ip for one in record.addresses):
+            if address in (address.ip for address in record.addresses):
                 self.names.add_derived(record.container.id, name, [address])
 
     @asynccontextmanager
     async def or_as_before(self, container_id: str) -> AsyncIterator[None]:
-        """After an error, the records of a container are those from before, and it is settled again.
+        """After an error, the records of a container are those from before, and it is reconciled again.
 
         What it gets is saved first, and then in the kernel: before, the disk may still name another owner.
         """
@@ -156,10 +162,10 @@ class Settler:
 
         async def restore() -> None:
             try:
-                await self.settle(container_id, records)
+                await self.reconcile(container_id, records)
             except (UserError, OSError) as error:
                 log.warning("%s is not as before, and this is tried again: %s", container_id, error)
-                self.unsettled.add(container_id)
+                self.unreconciled.add(container_id)
             self.attachments.restore(container_id, records)
             self.names.keep_only(container_id, names)
             if not records:
@@ -177,9 +183,9 @@ class Settler:
         records = self.attachments.of(container_id)
         for number, record in enumerate(records):
             if record.network == network_key(network):
-                kept = tuple(one for one in record.addresses if one not in leaving)
+                kept = tuple(address for address in record.addresses if address not in leaving)
                 records[number] = structs.replace(record, addresses=kept)
-        await self.settle(container_id, records)
+        await self.reconcile(container_id, records)
         self.attachments.restore(container_id, records)
         if network.isolated and self.attachments.get(container_id, network) is None:
             held = self.addresses.held_by(container_id)  # also one that stands for its address
@@ -202,25 +208,27 @@ class Settler:
             if not self.lacks_interface(container_id):
                 return
             if not await self.end_if_gone(container_id):
-                self.unsettled.add(container_id)
+                self.unreconciled.add(container_id)
             elif is_engine_id(container_id):
                 self.on_engine_container_ended(container_id)
 
     def lacks_interface(self, container_id: str) -> bool:
         """Whether a container should have another interface, as far as the networks of all are known."""
         there = self.endpoints.of(container_id)
-        connected = {network_key(one.network) for one in there if not one.lacks_interface}
-        wanted = {one.network for one in self.attachments.of(container_id) if one.container.reference}
-        return bool(wanted - connected) and not any(one.lacks_network for one in there)
+        connected = {network_key(endpoint.network) for endpoint in there if not endpoint.lacks_interface}
+        wanted = {
+            record.network for record in self.attachments.of(container_id) if record.container.reference
+        }
+        return bool(wanted - connected) and not any(endpoint.lacks_network for endpoint in there)
 
     async def end_if_gone(self, container_id: str) -> bool:
         """If a container no longer runs, remove all but what its engine needs to start it again. Returns
         whether it was gone."""
         records = self.attachments.of(container_id)
-        known = next((one.container for one in records if one.container.namespace), None)
+        known = next((record.container for record in records if record.container.namespace), None)
         if known is not None and await naming.exists(known):
             return False
-        if any(one.kind.keeps_addresses for one in records):
+        if any(record.kind.keeps_addresses for record in records):
             await self.pause(container_id)
         else:
             await self.end(container_id)
@@ -228,49 +236,57 @@ class Settler:
 
     async def end(self, container_id: str) -> None:
         """A container has ended, and nothing of it is kept. The caller has its lock."""
-        await self.settle(container_id, ())
+        await self.reconcile(container_id, ())
         self.attachments.restore(container_id, ())
         self.release_all(container_id)
 
     async def pause(self, container_id: str) -> None:
         """A container has ended. Its record stays, with all its names, and for now it holds its addresses."""
         records, names = self.attachments.of(container_id), self.names.records_of(container_id)
-        await self.settle(container_id, ())
+        await self.reconcile(container_id, ())
         for record in records:
-            aliases = tuple(one for one in names if one[0] not in record.names) if names else record.aliases
+            aliases = (
+                tuple(name for name in names if name[0] not in record.names) if names else record.aliases
+            )
             ended = Container(container_id, "", "")
             self.attachments.put(structs.replace(record, container=ended, aliases=aliases))
         self._forget(container_id)
 
     async def differences(self, _complete: bool) -> list[Difference]:
-        """See ``reconciler.Part``: running containers that lack an interface, or are not settled."""
+        """See ``reconciler.Part``: running containers that lack an interface, or are not reconciled."""
         await self._looks.finish(LOOK)
         found = []
-        for container_id in self.unsettled:
-            removed = [one for one in self.endpoints.of(container_id) if one.lacks_interface]
-            what = [f"the interface {one.interface} of {one.container.shown}" for one in removed]
+        for container_id in self.unreconciled:
+            removed = [endpoint for endpoint in self.endpoints.of(container_id) if endpoint.lacks_interface]
+            what = [
+                f"the interface {endpoint.interface} of {endpoint.container.shown}" for endpoint in removed
+            ]
             words = (" and ".join(what), "was removed") if what else (f"{container_id}", "was not connected")
             if not self.ports.locks.taken(container_id):
                 found.append(Difference("link", *words, partial(self._restore, container_id)))
         return found
 
     async def _restore(self, container_id: str) -> None:
-        """Settle a container again. Raises UserError and OSError."""
+        """Reconcile a container again. Raises UserError and OSError."""
         async with self.ports.locks.of(container_id):
             records = self.attachments.of(container_id)
-            there = {address for one in self.endpoints.of(container_id) for address in one.addresses}
+            there = {
+                address for endpoint in self.endpoints.of(container_id) for address in endpoint.addresses
+            }
             try:
-                await self.settle(container_id, records)
+                await self.reconcile(container_id, records)
             except UserError:
                 if not await self.end_if_gone(container_id):
                     raise
-            self.release_addresses(container_id, there.difference(*(one.addresses for one in records)))
+            self.release_addresses(container_id, there.difference(*(record.addresses for record in records)))
 
     # -- addresses and names that nobody has any more --------------------------------------------------------
 
     def release_addresses(self, container_id: str, interfaces: Iterable[IPv4Interface]) -> None:
         """Release addresses, except those that could not be removed from the container."""
-        there = {one for each in self.endpoints.of(container_id) if each.index for one in each.addresses}
+        there = {
+            address for each in self.endpoints.of(container_id) if each.index for address in each.addresses
+        }
         for interface in interfaces:
             if interface not in there:
                 self.names.address_gone(container_id, interface.ip)
@@ -279,7 +295,7 @@ class Settler:
     def release_except(self, container_id: str, held: Sequence[IPv4Interface]) -> None:
         """Release what a container holds besides these addresses."""
         self.release_addresses(
-            container_id, [one for one in self.addresses.held_by(container_id) if one not in held]
+            container_id, [address for address in self.addresses.held_by(container_id) if address not in held]
         )
 
     def release_all(self, container_id: str) -> None:

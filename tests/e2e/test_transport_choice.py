@@ -1,4 +1,4 @@
-"""The better carrier is used while it works, and the other when it does not; no connection breaks."""
+"""The better transport is used while it works, and the other when it does not; no connection breaks."""
 
 import json
 import socket
@@ -58,8 +58,8 @@ class Transfer:
         return self.received, self.wrong
 
 
-def carrier(host: Host) -> str:
-    """The state and the carrier of its connections; there is no carrier yet while one is being made."""
+def transport(host: Host) -> str:
+    """The state and the transport of its connections; there is no transport yet while one is being made."""
     links = host.report()["Router"]["Connections"]
     return ", ".join(f"{link['State']} {link['Attrs'].get('name')}" for link in links)
 
@@ -70,9 +70,9 @@ def superframe(container: Container) -> int:
     return int(found["gso_max_size"])
 
 
-def changes(host: Host, carrier: str) -> int:
-    """How often frames went over to this carrier, as the metrics say."""
-    sample = f'tulle_carrier_changes_total{{carrier="{carrier}"}} '
+def changes(host: Host, transport: str) -> int:
+    """How often frames went over to this transport, as the metrics say."""
+    sample = f'tulle_carrier_changes_total{{carrier="{transport}"}} '
     (line,) = [line for line in host.http("GET", "/metrics")[1].splitlines() if line.startswith(sample)]
     return int(float(line.removeprefix(sample)))
 
@@ -85,14 +85,14 @@ def test_a_blocked_port_moves_traffic_to_the_sleeve_and_back(lab: Lab) -> None:
     one.attach(here)
     theirs = two.attach(there).ip
     for host in (one, two):
-        wait_until(lambda host=host: carrier(host) == "established fastdp", what="the kernel carries")
+        wait_until(lambda host=host: transport(host) == "established fastdp", what="the kernel carries")
     transfer = Transfer(here, there, theirs)
     assert transfer.goes_on()
     before = changes(one, "sleeve")
     for host in (one, two):
         host.nft(BLOCK)
     for host in (one, two):
-        wait_until(lambda host=host: carrier(host) == "established sleeve", what="the sleeve carries")
+        wait_until(lambda host=host: transport(host) == "established sleeve", what="the sleeve carries")
     wait_until(lambda: "fastdp: no answer from the peer on UDP port 6784" in one.view("connections"))
     wait_until(lambda: "path-mtu=1500" in one.view("connections"), what="the path's MTU")
     wait_until(lambda: "does not use the fastest carrier" in one.view("status"))
@@ -104,7 +104,7 @@ def test_a_blocked_port_moves_traffic_to_the_sleeve_and_back(lab: Lab) -> None:
     for host in (one, two):
         host.nft("delete table inet block")
     for host in (one, two):
-        wait_until(lambda host=host: carrier(host) == "established fastdp", 60, "the kernel carries again")
+        wait_until(lambda host=host: transport(host) == "established fastdp", 60, "the kernel carries again")
     assert transfer.goes_on()
     wait_until(lambda: superframe(here) == 65_536, what="packets of the kernel's own size")
     wait_until(lambda: changes(one, "fastdp") > back, what="the change is counted")
@@ -121,15 +121,15 @@ def test_a_peer_with_another_port_gets_the_sleeve_and_both_ends_say_why(lab: Lab
     one.launch("--port", "7000")
     two.launch(f"{one.address}:7000")
     for host, ports in ((one, "--port 6783 and we 7000"), (two, "--port 7000 and we 6783")):
-        wait_until(lambda host=host: carrier(host) == "established sleeve", what="the sleeve carries")
+        wait_until(lambda host=host: transport(host) == "established sleeve", what="the sleeve carries")
         wait_until(lambda: f"fastdp: the peer uses {ports}" in host.view("connections"))  # noqa: B023
 
 
 @pytest.mark.slow
-def test_a_carrier_that_one_end_has_turned_off_is_named_at_both(lab: Lab) -> None:
+def test_a_transport_that_one_end_has_turned_off_is_named_at_both(lab: Lab) -> None:
     one, two = lab.make_hosts(2)
     one.launch("--no-fastdp")
     two.launch(one)
     for host, reason in ((one, "turned off here"), (two, "the peer does not offer it")):
-        wait_until(lambda host=host: carrier(host) == "established sleeve", what="the sleeve carries")
+        wait_until(lambda host=host: transport(host) == "established sleeve", what="the sleeve carries")
         wait_until(lambda: f"fastdp: {reason}" in host.view("connections"))  # noqa: B023

@@ -1,18 +1,18 @@
-"""Clusters with both carriers, of which either may be blocked between any two hosts at any time."""
+"""Clusters with both transports, of which either may be blocked between any two hosts at any time."""
 
 import pytest
-from carrier_cluster import PORT, VXLAN_PORT, Cluster
+from transport_cluster import PORT, VXLAN_PORT, Cluster
 
 MOVES_WITHIN = 3.0
 RETURNS_WITHIN = 10.0
 
 
 def grown(hosts: int, password: bytes | None = None, seed: int = 1) -> Cluster:
-    """All have met, and use the best carrier there is."""
+    """All have met, and use the best transport there is."""
     cluster = Cluster(hosts, password, seed)
     cluster.connect_all()
     best = "fastdp" if password is None else "sleeve"
-    cluster.run_until(lambda: all(host.carriers() == {best} for host in cluster.all), 5)
+    cluster.run_until(lambda: all(host.transports() == {best} for host in cluster.all), 5)
     cluster.run(5)
     assert cluster.all_talk()
     return cluster
@@ -24,7 +24,7 @@ def test_simultaneous_connections_all_use_the_sleeve() -> None:
     cluster.connect_all()
     cluster.run_until(
         lambda: all(
-            host.carriers() == {"sleeve"} and len(host.node.mesh.links()) == 9 for host in cluster.all
+            host.transports() == {"sleeve"} and len(host.node.mesh.links()) == 9 for host in cluster.all
         ),
         3,
     )
@@ -38,9 +38,9 @@ def test_a_port_blocked_everywhere_and_opened_again() -> None:
     before = [host.version for host in cluster.all]
     cluster.block(cluster.pairs(), VXLAN_PORT)
     cluster.run_until(cluster.all_talk, MOVES_WITHIN)
-    assert all(host.carriers() == {"sleeve"} for host in cluster.all)
+    assert all(host.transports() == {"sleeve"} for host in cluster.all)
     cluster.blocked.clear()
-    cluster.run_until(lambda: all(host.carriers() == {"fastdp"} for host in cluster.all), RETURNS_WITHIN)
+    cluster.run_until(lambda: all(host.transports() == {"fastdp"} for host in cluster.all), RETURNS_WITHIN)
     assert [host.version for host in cluster.all] == before
 
 
@@ -61,7 +61,7 @@ def test_any_combination_of_blocked_ports(seed: int) -> None:
         cluster.run(3)
         assert cluster.all_talk()
     cluster.blocked.clear()
-    cluster.run_until(lambda: all(host.carriers() == {"fastdp"} for host in cluster.all), 70)
+    cluster.run_until(lambda: all(host.transports() == {"fastdp"} for host in cluster.all), 70)
     cluster.run(5)
     assert cluster.all_talk()
 
@@ -73,7 +73,7 @@ def test_one_direction_blocked_counts_as_blocked() -> None:
     cluster.run_until(cluster.all_talk, MOVES_WITHIN)
     cluster.blocked.add((two.number, one.number, PORT))
     cluster.run_until(cluster.all_talk, MOVES_WITHIN + 1)
-    assert "fastdp" in one.carriers()
+    assert "fastdp" in one.transports()
 
 
 def test_a_port_that_is_blocked_repeatedly_is_not_used() -> None:
@@ -84,5 +84,5 @@ def test_a_port_that_is_blocked_repeatedly_is_not_used() -> None:
         cluster.run(3)
         cluster.blocked.clear()
         cluster.run(6)
-    assert one.node.carrier_changes["fastdp"] <= 5
+    assert one.node.transport_changes["fastdp"] <= 5
     assert cluster.all_talk()

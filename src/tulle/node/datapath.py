@@ -1,17 +1,8 @@
-"""How frames reach other hosts: connects the carriers and the shortcuts with the mesh and the tables."""
+"""How frames reach other hosts: connects the transports and the direct paths with the mesh and the tables."""
 
 from collections import Counter
 from collections.abc import Mapping, Set
 
-from tulle.datapath.carrier import (
-    Answered,
-    Established,
-    Lost,
-    SendControl,
-    SendFrame,
-    ShortcutDown,
-    ShortcutUp,
-)
 from tulle.datapath.forwarding import Forwarding
 from tulle.datapath.sleeve.commands import (
     SendMessage,
@@ -19,8 +10,17 @@ from tulle.datapath.sleeve.commands import (
     UdpAddress,
     UsePath,
 )
-from tulle.datapath.tables import CarrierKind, ShortId, Tables
-from tulle.datapath.wireguard import WireguardCarrier, is_inside
+from tulle.datapath.tables import ShortId, Tables, TransportKind
+from tulle.datapath.transport import (
+    Answered,
+    DirectPathDown,
+    DirectPathUp,
+    Established,
+    Lost,
+    SendControl,
+    SendFrame,
+)
+from tulle.datapath.wireguard import WireguardTransport, is_inside
 from tulle.events import Log
 from tulle.instant import Instant
 from tulle.mesh.mesh_events import (
@@ -30,7 +30,7 @@ from tulle.mesh.mesh_events import (
 )
 from tulle.mesh.peername import PeerName
 from tulle.names.nameserver import Nameserver
-from tulle.node.carriers import CarrierChanged, Carriers, NoCarrierYet, PathMtuIncreased
+from tulle.node.direct_paths import DirectPaths
 from tulle.node.mesh_view import hop_of
 from tulle.node.missed_time import MissedTime
 from tulle.node.node_events import (
@@ -44,10 +44,10 @@ from tulle.node.node_events import (
 from tulle.node.parts import Parts
 from tulle.node.reach import Interface, Reach
 from tulle.node.routing import Routing
-from tulle.node.shortcuts import Shortcuts
+from tulle.node.transports import NoTransportYet, PathMtuIncreased, TransportChanged, Transports
 
 
-class Transport:
+class NodeDatapath:
     """Appends its ``events`` to those of the node. See ``Node`` for ``adopted`` and ``keep_open``."""
 
     def __init__(
@@ -61,19 +61,25 @@ class Transport:
     ) -> None:
         self._mesh = mesh = parts.mesh
         self._vxlan, self._sleeve, self._addresses = parts.vxlan, parts.sleeve, parts.addresses
-        self._wireguard = parts.wireguard or WireguardCarrier(b"", 0, 0, 0, lambda _: "there is no password")
-        """Without a password, it is not among the ``carriers``, and so has no links."""
+        self._wireguard = parts.wireguard or WireguardTransport(
+            b"", 0, 0, 0, lambda _: "there is no password"
+        )
+        """Without a password, it is not among the ``transports``, and so has no links."""
         self._wireguard_keys = parts.wireguard_keys
         self._wireguard_members: frozenset[str] = frozenset()
-        self.shortcuts = parts.shortcuts or Shortcuts.turned_off(mesh, parts.sleeve)
+        self.direct_paths = parts.direct_paths or DirectPaths.turned_off(mesh, parts.sleeve)
         encrypted = () if parts.wireguard is None else (parts.wireguard,)
-        carriers = (parts.vxlan, *encrypted, parts.sleeve)
-        why = {WireguardCarrier.name: parts.no_wireguard or parts.no_tunnels}
-        turned_off = [one.name for one in carriers if one.name not in mesh.config.carriers]
-        self.carriers = Carriers(carriers, {name: why.get(name, parts.no_tunnels) for name in turned_off})
-        self.carrier_changes = Counter(dict.fromkeys([one.name for one in carriers], 0))
+        transports = (parts.vxlan, *encrypted, parts.sleeve)
+        why = {WireguardTransport.name: parts.no_wireguard or parts.no_tunnels}
+        turned_off = [
+            transport.name for transport in transports if transport.name not in mesh.config.transports
+        ]
+        self.transports = Transports(
+            transports, {name: why.get(name, parts.no_tunnels) for name in turned_off}
+        )
+        self.transport_changes = Counter(dict.fromkeys([transport.name for transport in transports], 0))
         forwarding = Forwarding(now, adopted, self._is_allowed, keep_open)
-        self.routing = Routing(parts, forwarding, self.carriers, self.shortcuts, names, events)
+        self.routing = Routing(parts, forwarding, self.transports, self.direct_paths, names, events)
         self.missed_time = MissedTime(now.mono)
         self._events = events
         self.frames: list[NodeEvent] = []
@@ -85,19 +91,19 @@ class Transport:
     # -- what the mesh reports -----------------------------------------------------------------------------
 
     def link_up(self, event: LinkUp, now: Instant) -> None:
-        """The carriers begin to test the paths to a neighbour."""
+        """The transports begin to test the paths to a neighbour."""
         self._update_short_ids()
         self.routing.former_neighbours.drop(event.peer)
-        self.carriers.link_up(event, self.short_id_of(event.peer), now)
-        self._let_sleeve_stand_by(event.link, self.carriers.choices[event.link].favourite, now)
+        self.transports.link_up(event, self.short_id_of(event.peer), now)
+        self._let_sleeve_stand_by(event.link, self.transports.choices[event.link].favourite, now)
         self.routing.stale = True
 
     def link_down(self, event: LinkDown, now: Instant) -> None:
         """A hop through the kernel stays for now, because it also works without the daemons."""
-        hop = hop_of(self.carriers, event.link)
-        if hop is not None and hop.carrier is CarrierKind.VXLAN:
+        hop = hop_of(self.transports, event.link)
+        if hop is not None and hop.transport is TransportKind.VXLAN:
             self.routing.former_neighbours.put(event.peer, hop, now.mono)
-        self.carriers.link_down(event, now)
+        self.transports.link_down(event, now)
         self.routing.stale = True
 
     def own_short_id(self, short_id: ShortId, now: Instant) -> None:
@@ -111,11 +117,11 @@ class Transport:
         others = self._mesh.routes.unicast_all.keys() - {self._mesh.self_name}
         if (since := self.missed_time.update(others, now.mono)) is not None:
             self._events.append(HostsBack(since))
-        for link, choice in self.carriers.choices.items():
+        for link, choice in self.transports.choices.items():
             short_id = self.short_id_of(choice.neighbour.peer)
-            self.routing.stale |= self.carriers.short_id_changed(link, short_id, now)
+            self.routing.stale |= self.transports.short_id_changed(link, short_id, now)
         self._update_short_ids()
-        self.shortcuts.topology_changed(self._short_ids, now)
+        self.direct_paths.topology_changed(self._short_ids, now)
         self.routing.topology_changed()
 
     def short_id_of(self, peer: PeerName) -> ShortId | None:
@@ -126,19 +132,21 @@ class Transport:
         return ShortId(summary.short_id) if self._mesh.short_ids.get(summary.short_id) == peer else None
 
     def _update_short_ids(self) -> None:
-        named = self.shortcuts.names()
+        named = self.direct_paths.names()
         named |= {ShortId(short_id): peer for short_id, peer in self._mesh.short_ids.items()}
-        named = {one: peer for one, peer in named.items() if peer not in self.routing.former_members}
+        named = {
+            short_id: peer for short_id, peer in named.items() if peer not in self.routing.former_members
+        }
         if named != self._peers_by_short_id:
             self._peers_by_short_id = named
             self._short_ids = {peer: short_id for short_id, peer in named.items()}
             self._events.append(RunSleeveCommand(SetPeerNames(named)))
 
-    # -- what the carriers report --------------------------------------------------------------------------
+    # -- what the transports report --------------------------------------------------------------------------
 
     def handle_events(self, now: Instant) -> int:
         """Returns how many of them concern other parts: all except the messages that test paths."""
-        events = self.carriers.collect(now)
+        events = self.transports.collect(now)
         concern_others = len(events)
         for name, event in events:
             match event:
@@ -149,18 +157,18 @@ class Transport:
                     self._events.append(RunSleeveCommand(event))
                     concern_others -= 1
                 case SendControl(link, tag, payload):
-                    self._mesh.send_control(link, self.carriers.index(link, name), tag, payload, now)
-                case NoCarrierYet(link):
+                    self._mesh.send_control(link, self.transports.index(link, name), tag, payload, now)
+                case NoTransportYet(link):
                     self._try_announced_addresses(link, now)
                     self._mesh.set_established(link, False, now)
                 case PathMtuIncreased():
                     self._events.append(ForgetPathMtus())
                 case Answered(short_id):
                     self.routing.answered(short_id, self._expects, now)
-                case CarrierChanged():
-                    self._carrier_changed(event, now)
-                case ShortcutUp() | ShortcutDown():
-                    if text := self.shortcuts.path_changed(event, now):
+                case TransportChanged():
+                    self._transport_changed(event, now)
+                case DirectPathUp() | DirectPathDown():
+                    if text := self.direct_paths.path_changed(event, now):
                         self._events.append(Log("info", text))
                     self.routing.stale = True
                 case Established() | Lost():
@@ -171,31 +179,31 @@ class Transport:
                     self._events.append(RunSleeveCommand(event))
         return concern_others
 
-    def _carrier_changed(self, chosen: CarrierChanged, now: Instant) -> None:
-        who, carrier, before = self._mesh.label(chosen.peer), chosen.carrier, chosen.before
-        if carrier is None:
+    def _transport_changed(self, chosen: TransportChanged, now: Instant) -> None:
+        who, transport, before = self._mesh.label(chosen.peer), chosen.transport, chosen.before
+        if transport is None:
             self._try_announced_addresses(chosen.link, now)
             self.missed_time.frames_lost(chosen.peer, now.mono)
             self._events.append(Log("warning", f"no frames get through to {who}: {chosen.reason}"))
         else:
             if (since := self.missed_time.frames_pass(chosen.peer)) is not None:
                 self._events.append(HostsBack(since))
-            instead = "" if before in (None, carrier) else f" now, no longer by {before}"
-            self._events.append(Log("info", f"frames to {who} go by {carrier}{instead}: {chosen.reason}"))
-            self.carrier_changes[carrier] += bool(instead)
-        self._let_sleeve_stand_by(chosen.link, carrier, now)
-        self._mesh.set_established(chosen.link, carrier is not None, now)
+            instead = "" if before in (None, transport) else f" now, no longer by {before}"
+            self._events.append(Log("info", f"frames to {who} go by {transport}{instead}: {chosen.reason}"))
+            self.transport_changes[transport] += bool(instead)
+        self._let_sleeve_stand_by(chosen.link, transport, now)
+        self._mesh.set_established(chosen.link, transport is not None, now)
         self.routing.stale = True
 
-    def _let_sleeve_stand_by(self, link: LinkId, carrier: str | None, now: Instant) -> None:
-        """Set whether the sleeve is only a reserve, because another carrier is used or likely to work."""
-        self._sleeve.stand_by(link, carrier not in (None, self._sleeve.name), now)
+    def _let_sleeve_stand_by(self, link: LinkId, transport: str | None, now: Instant) -> None:
+        """Set whether the sleeve is only a reserve, because another transport is used or likely to work."""
+        self._sleeve.stand_by(link, transport not in (None, self._sleeve.name), now)
 
     def _endpoint_found(self, order: UsePath, now: Instant) -> None:
         """The sleeve has found the endpoint of a peer."""
         if (link := self._sleeve.link_of(order.path)) is not None:
             self._wireguard.found_at(link, order.endpoint)
-        self.shortcuts.endpoint_found(order, now)
+        self.direct_paths.endpoint_found(order, now)
         self._events.append(RunSleeveCommand(order))
 
     def _expects(self, address: str) -> bool:
@@ -203,19 +211,19 @@ class Transport:
         outside = self._wireguard.outside(address) if is_inside(address) else address
         return not outside or self._mesh.expects(outside)
 
-    # -- addresses of hosts, and shortcuts -----------------------------------------------------------------
+    # -- addresses of hosts, and direct paths ----------------------------------------------------------
 
     def addresses_changed(self, addresses: Mapping[Interface, Reach], now: Instant) -> None:
         """Set the addresses of this host, the most useful first."""
         if self._addresses is not None:
             self._addresses.set_own(addresses, now)
-        self.shortcuts.addresses_changed(addresses, now)
+        self.direct_paths.addresses_changed(addresses, now)
 
     def use_announced_addresses(self, now: Instant) -> None:
         """Try the addresses that others announce, if these have changed."""
         if self._addresses is not None and self._addresses.changed():
             self._mesh.set_announced(self._addresses.of_others, now)
-            for link, choice in self.carriers.choices.items():
+            for link, choice in self.transports.choices.items():
                 if choice.is_cut_off:
                     self._try_announced_addresses(link, now)
 
@@ -223,7 +231,7 @@ class Transport:
         """No frames pass on this link: let the sleeve try the other networks of the peer, as only the
         datagrams of this one may be blocked.
         """
-        peer = self.carriers.choices[link].neighbour.peer
+        peer = self.transports.choices[link].neighbour.peer
         if self._addresses is not None and (announced := self._addresses.reachable(peer)):
             self._sleeve.add_addresses(link, [UdpAddress(*address) for address in announced], now)
 
@@ -231,11 +239,11 @@ class Transport:
         """The sleeve has sent frames over relays, with these pairs of source and destination."""
         peers = self._peers_by_short_id
         mine = {dst for src, dst in pairs if peers.get(src) == self._mesh.self_name}
-        self.shortcuts.relayed({peers[dst] for dst in mine if dst in peers}, now)
+        self.direct_paths.relayed({peers[dst] for dst in mine if dst in peers}, now)
 
-    def update_shortcuts(self, now: Instant) -> bool:
+    def update_direct_paths(self, now: Instant) -> bool:
         """Open and close paths as arranged with the peers. Returns whether there were any."""
-        changed = self.shortcuts.apply_changes(self._short_ids, now)
+        changed = self.direct_paths.apply_changes(self._short_ids, now)
         self.routing.stale |= changed
         return changed
 
@@ -249,7 +257,7 @@ class Transport:
         """Use the keys that the members have published, if these have changed."""
         if self._wireguard_keys is not None and self._wireguard_keys.changed():
             self.routing.stale |= self._wireguard.keys_changed(now)
-            self.shortcuts.keys_changed(self._short_ids, now)
+            self.direct_paths.keys_changed(self._short_ids, now)
 
     def configure_wireguard(self) -> None:
         """Tell the kernel its peers, if these have changed."""

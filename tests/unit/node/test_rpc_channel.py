@@ -5,14 +5,14 @@ import pytest
 from node.world import Member, World
 from tulle.errors import BadMessage, UserError
 from tulle.mesh.peername import PeerName
-from tulle.node.question_channel import BURST, MAX_BYTES, QuestionChannel
+from tulle.node.rpc_channel import BURST, MAX_BYTES, RpcChannel
 from tulle.node.versions import PeerVersions
 
 ONE, TWO = PeerName(1), PeerName(2)
 
 
 def ask(world: World, one: Member, ticket: int, body: object = None) -> None:
-    one.node.questions.ask(ticket, TWO, "trace", body, 3.0, world.now)
+    one.node.rpc.call(ticket, TWO, "trace", body, 3.0, world.now)
     world.settle()
 
 
@@ -27,10 +27,10 @@ def test_each_answer_belongs_to_its_question() -> None:
     one, two = world.pair()
     ask(world, one, 1, {"from": "web", "port": 80})
     ask(world, one, 2)
-    first, second = two.questions
+    first, second = two.rpc
     assert (first.peer, first.subject, first.body) == (ONE, "trace", {"from": "web", "port": 80})
-    two.node.questions.refuse(second, "web is\nnot here")
-    two.node.questions.answer(first, ["a", 1.5, None])
+    two.node.rpc.refuse(second, "web is\nnot here")
+    two.node.rpc.serve(first, ["a", 1.5, None])
     world.pass_time(10)
     assert one.answers[1] == ["a", 1.5, None]
     assert error_of(one, 2) == "h2 does not answer: web is?not here"
@@ -41,10 +41,10 @@ def test_a_missing_answer_is_explained_and_comes_too_late() -> None:
     one, two = world.pair()
     ask(world, one, 1)
     ask(world, one, 2)
-    one.node.questions.cancel(2)
+    one.node.rpc.cancel(2)
     world.pass_time(4)
-    two.node.questions.answer(two.questions[0], "late")
-    two.node.questions.answer(two.questions[1], "unwanted")
+    two.node.rpc.serve(two.rpc[0], "late")
+    two.node.rpc.serve(two.rpc[1], "unwanted")
     world.pass_time(1)
     assert error_of(one, 1) == "h2 has not answered within 3 s"
     assert 2 not in one.answers
@@ -66,12 +66,12 @@ def test_old_versions_are_not_asked(version: str, reason: str) -> None:
     mine.known_peers(mesh.peers())
     if version:
         mine.merge("weave", theirs.encode_all("weave", World().now)[0], TWO, False, World().now)
-    channel = QuestionChannel(mesh, mine)
+    channel = RpcChannel(mesh, mine)
     if reason:
         with pytest.raises(UserError, match=reason):
-            channel.ask(1, TWO, "trace", None, 3.0, World().now)
+            channel.call(1, TWO, "trace", None, 3.0, World().now)
     else:
-        channel.ask(1, TWO, "trace", None, 3.0, World().now)
+        channel.call(1, TWO, "trace", None, 3.0, World().now)
     assert bool(channel.outbox) == (not reason)
 
 
@@ -81,25 +81,25 @@ def test_size_and_number_have_limits() -> None:
     with pytest.raises(UserError, match="a question may have"):
         ask(world, one, 1, "x" * MAX_BYTES)
     ask(world, one, 2)
-    two.node.questions.answer(two.questions[0], "x" * MAX_BYTES)
+    two.node.rpc.serve(two.rpc[0], "x" * MAX_BYTES)
     world.settle()
     assert "the answer would have" in error_of(one, 2)
     for ticket in range(3, 3 + 2 * BURST):
         ask(world, one, ticket)
-    assert len(two.questions) == BURST
+    assert len(two.rpc) == BURST
     assert "questions per second" in error_of(one, 2 + 2 * BURST)
     world.pass_time(10)
     ask(world, one, 1000)
-    assert len(two.questions) == BURST + 1
+    assert len(two.rpc) == BURST + 1
 
 
 def test_an_answer_of_somebody_else_is_ignored() -> None:
     world = World()
     one, two = world.pair()
     ask(world, one, 1)
-    two.node.questions.answer(two.questions[0], "forged")
-    (message,) = two.node.questions.outbox
-    one.node.questions.receive("weave", message.payload, PeerName(3), world.now)
-    assert one.node.questions.collect() == []
+    two.node.rpc.serve(two.rpc[0], "forged")
+    (message,) = two.node.rpc.outbox
+    one.node.rpc.receive("weave", message.payload, PeerName(3), world.now)
+    assert one.node.rpc.collect() == []
     with pytest.raises(BadMessage):
-        one.node.questions.receive("weave", message.payload[:-3], TWO, world.now)
+        one.node.rpc.receive("weave", message.payload[:-3], TWO, world.now)

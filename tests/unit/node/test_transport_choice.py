@@ -1,16 +1,23 @@
-"""When frames go over to another carrier, and when they do not yet."""
+"""When frames go over to another transport, and when they do not yet."""
 
-from tulle.datapath.carrier import Neighbour
+from tulle.datapath.transport import Neighbour
 from tulle.mesh.mesh_events import LinkId
 from tulle.mesh.peername import PeerName
-from tulle.node.carrier_choice import FAILURE_MEMORY, GRACE, MAX_TRIAL, NEW_LINK_TIMEOUT, TRIAL, CarrierChoice
+from tulle.node.transport_choice import (
+    FAILURE_MEMORY,
+    GRACE,
+    MAX_TRIAL,
+    NEW_LINK_TIMEOUT,
+    TRIAL,
+    TransportChoice,
+)
 
 NEAR = Neighbour(LinkId(1), PeerName(2), None, "10.0.0.2", "10.0.0.1", 5, True, False)
 
 
-def choice() -> CarrierChoice:
-    """Both carriers work, and the better one is in use."""
-    both = CarrierChoice(NEAR, ("fast", "slow"), ("fast", "slow"), 0.0)
+def choice() -> TransportChoice:
+    """Both transports work, and the better one is in use."""
+    both = TransportChoice(NEAR, ("fast", "slow"), ("fast", "slow"), 0.0)
     both.works("slow", 0.0)
     both.works("fast", 0.0)
     both.chosen = both.best(0.0)
@@ -18,13 +25,13 @@ def choice() -> CarrierChoice:
     return both
 
 
-def review(both: CarrierChoice, now: float) -> str | None:
+def review(both: TransportChoice, now: float) -> str | None:
     both.chosen = both.best(now)
     return both.chosen
 
 
-def flap(both: CarrierChoice, now: float) -> float:
-    """The better carrier fails and works again; for how long it is on trial."""
+def flap(both: TransportChoice, now: float) -> float:
+    """The better transport fails and works again; for how long it is on trial."""
     both.fails("fast", now)
     review(both, now)
     both.works("fast", now + 1)
@@ -43,7 +50,7 @@ def test_what_has_failed_is_on_trial_before_it_is_used_again() -> None:
     assert both.next_review() == float("inf")
 
 
-def test_a_carrier_on_trial_is_used_if_there_is_no_other() -> None:
+def test_a_transport_on_trial_is_used_if_there_is_no_other() -> None:
     both = choice()
     both.fails("fast", 10.0)
     both.fails("slow", 10.5)
@@ -55,7 +62,7 @@ def test_a_carrier_on_trial_is_used_if_there_is_no_other() -> None:
     assert both.trial("fast", 11.2) is None
 
 
-def test_the_trial_of_an_unstable_carrier_grows_up_to_a_maximum() -> None:
+def test_the_trial_of_an_unstable_transport_grows_up_to_a_maximum() -> None:
     both = choice()
     trials = [flap(both, 10.0 + 2 * turn) for turn in range(10)]
     assert trials[:2] == [TRIAL, TRIAL]
@@ -73,15 +80,15 @@ def test_old_failures_are_forgotten() -> None:
     assert review(both, 100.0 + FAILURE_MEMORY + 1) == "fast"
 
 
-def test_a_carrier_that_the_other_end_lacks_is_never_chosen() -> None:
-    alone = CarrierChoice(NEAR, ("slow",), ("slow",), 0.0)
+def test_a_transport_that_the_other_end_lacks_is_never_chosen() -> None:
+    alone = TransportChoice(NEAR, ("slow",), ("slow",), 0.0)
     alone.works("fast", 0.0)
     assert alone.best(0.0) is None
     assert alone.next_review() == NEW_LINK_TIMEOUT
 
 
-def test_a_new_link_without_a_working_carrier_is_reported_once() -> None:
-    dead = CarrierChoice(NEAR, ("fast", "slow"), ("fast", "slow"), 10.0)
+def test_a_new_link_without_a_working_transport_is_reported_once() -> None:
+    dead = TransportChoice(NEAR, ("fast", "slow"), ("fast", "slow"), 10.0)
     assert dead.next_review() == 10.0 + NEW_LINK_TIMEOUT
     assert not dead.is_doubtful(9.9 + NEW_LINK_TIMEOUT)
     assert dead.is_doubtful(10.0 + NEW_LINK_TIMEOUT)
@@ -97,8 +104,8 @@ def test_a_link_that_has_worked_is_not_reported() -> None:
     assert not both.is_doubtful(NEW_LINK_TIMEOUT)
 
 
-def test_a_new_link_waits_briefly_for_its_best_carrier() -> None:
-    fresh = CarrierChoice(NEAR, ("fast", "slow"), ("fast", "slow"), 0.0)
+def test_a_new_link_waits_briefly_for_its_best_transport() -> None:
+    fresh = TransportChoice(NEAR, ("fast", "slow"), ("fast", "slow"), 0.0)
     fresh.works("slow", 0.1)
     assert review(fresh, 0.1) is None
     assert fresh.next_review() == GRACE
@@ -106,12 +113,12 @@ def test_a_new_link_waits_briefly_for_its_best_carrier() -> None:
     assert review(fresh, 0.5) == "fast"
 
 
-def test_a_new_link_does_not_wait_for_an_unusable_carrier() -> None:
-    late = CarrierChoice(NEAR, ("fast", "slow"), ("fast", "slow"), 0.0)
+def test_a_new_link_does_not_wait_for_an_unusable_transport() -> None:
+    late = TransportChoice(NEAR, ("fast", "slow"), ("fast", "slow"), 0.0)
     late.works("slow", 0.1)
     assert review(late, GRACE) == "slow"
     late.works("fast", GRACE + 1)
     assert review(late, GRACE + 1) == "fast"
-    hopeless = CarrierChoice(NEAR, ("fast", "slow"), ("slow",), 0.0)
+    hopeless = TransportChoice(NEAR, ("fast", "slow"), ("slow",), 0.0)
     hopeless.works("slow", 0.1)
     assert review(hopeless, 0.1) == "slow"

@@ -1,7 +1,7 @@
-"""The interface of carriers, which transport frames between two hosts.
+"""The interface of transports, which transport frames between two hosts.
 
-For each link (a TCP connection of the mesh), a carrier tests continuously whether it can reach the other end.
-It does no I/O: ``collect`` returns the events. ``node.carriers`` chooses which carrier is used.
+For each link (a TCP connection of the mesh), a transport tests continuously whether it can reach the other
+end. It does no I/O: ``collect`` returns the events. ``node.transports`` chooses which transport is used.
 """
 
 from dataclasses import dataclass, field
@@ -11,7 +11,7 @@ from typing import Protocol
 import msgspec
 
 from tulle.datapath.sleeve.commands import PathId, SleeveCommand
-from tulle.datapath.tables import CarrierKind, ShortId
+from tulle.datapath.tables import ShortId, TransportKind
 from tulle.instant import Instant
 from tulle.mesh.mesh_events import LinkId
 from tulle.mesh.peername import PeerName
@@ -46,8 +46,8 @@ class Neighbour:
     mesh_port: int | None = None
 
 
-class CarrierState(StrEnum):
-    """The state of a carrier for one link."""
+class TransportState(StrEnum):
+    """The state of a transport for one link."""
 
     TRYING = "trying"
     ESTABLISHED = "established"
@@ -56,14 +56,14 @@ class CarrierState(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class CarrierStatus:
+class TransportStatus:
     """Status of a link. ``mtu`` is the largest packet that passes, ``rtt`` in seconds; None if unknown.
 
     ``reason`` says why the state is not "established"; empty if it is. ``path_mtu`` is the MTU of the
-    underlying network, if the carrier measures it, and ``loss`` the share of datagrams that are lost there.
+    underlying network, if the transport measures it, and ``loss`` the share of datagrams that are lost there.
     """
 
-    state: CarrierState
+    state: TransportState
     mtu: int | None
     rtt: float | None
     encrypted: bool
@@ -73,14 +73,14 @@ class CarrierStatus:
 
 
 class Established(msgspec.Struct, frozen=True):
-    """The carrier reaches the peer of this link, with packets of up to ``mtu`` bytes."""
+    """The transport reaches the peer of this link, with packets of up to ``mtu`` bytes."""
 
     link: LinkId
     mtu: int
 
 
 class Lost(msgspec.Struct, frozen=True):
-    """The carrier does not reach the peer any more. It continues to try."""
+    """The transport does not reach the peer any more. It continues to try."""
 
     link: LinkId
     reason: str
@@ -93,7 +93,7 @@ class Silent(msgspec.Struct, frozen=True):
 
 
 class SendControl(msgspec.Struct, frozen=True):
-    """Send a message to the carrier at the other end of the link, over TCP."""
+    """Send a message to the transport at the other end of the link, over TCP."""
 
     link: LinkId
     tag: int
@@ -107,27 +107,27 @@ class SendFrame(msgspec.Struct, frozen=True):
 
 
 class Answered(msgspec.Struct, frozen=True):
-    """The kernel of a watched peer has answered an echo (see ``VxlanCarrier.watch``)."""
+    """The kernel of a watched peer has answered an echo (see ``VxlanTransport.watch``)."""
 
     short_id: ShortId
 
 
-class ShortcutUp(msgspec.Struct, frozen=True):
-    """A path to a peer without a link works (see ``SleeveCarrier.introduce``)."""
+class DirectPathUp(msgspec.Struct, frozen=True):
+    """A path to a peer without a link works (see ``SleeveTransport.introduce``)."""
 
     path: PathId
     peer: PeerName
 
 
-class ShortcutDown(msgspec.Struct, frozen=True):
-    """It does not work any more. The carrier continues to try until the path is closed."""
+class DirectPathDown(msgspec.Struct, frozen=True):
+    """It does not work any more. The transport continues to try until the path is closed."""
 
     path: PathId
     peer: PeerName
     reason: str
 
 
-CarrierEvent = (
+TransportEvent = (
     Established
     | Lost
     | Silent
@@ -135,19 +135,19 @@ CarrierEvent = (
     | SendFrame
     | Answered
     | SleeveCommand
-    | ShortcutUp
-    | ShortcutDown
+    | DirectPathUp
+    | DirectPathDown
 )
 
 
-class Carrier(Protocol):
+class Transport(Protocol):
     """One method of transporting frames, for all links.
 
     The tables must have a neighbour in ``direct`` as soon as ``link_up`` was called for it.
     """
 
     name: str
-    kind: CarrierKind
+    kind: TransportKind
 
     def link_up(self, neighbour: Neighbour, now: Instant) -> None:
         """A link is up: start testing whether its peer can be reached."""
@@ -159,10 +159,10 @@ class Carrier(Protocol):
         """The peer of this link has another short id, or none any more."""
 
     def control(self, link: LinkId, tag: int, payload: bytes, now: Instant) -> None:
-        """Handle a message from the carrier at the other end. Unknown ones are ignored."""
+        """Handle a message from the transport at the other end. Unknown ones are ignored."""
 
     def needed_path_mtu(self, link: LinkId) -> int | None:
-        """The path MTU that a link needs for this carrier, if nothing else is in the way; else None."""
+        """The path MTU that a link needs for this transport, if nothing else is in the way; else None."""
 
     def check_now(self, link: LinkId, now: Instant) -> None:
         """Another path to this link's peer does not answer: test ours at once."""
@@ -176,8 +176,8 @@ class Carrier(Protocol):
     def next_deadline(self) -> float:
         """When ``tick`` has something to do (monotonic)."""
 
-    def status(self, link: LinkId) -> CarrierStatus:
+    def status(self, link: LinkId) -> TransportStatus:
         """The status of a link that is up."""
 
-    def collect(self) -> list[CarrierEvent]:
+    def collect(self) -> list[TransportEvent]:
         """Events and commands since the last call, in order."""

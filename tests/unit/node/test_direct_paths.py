@@ -1,4 +1,4 @@
-"""Shortcuts: the rendezvous and the sleeve at work together, between two peers and a wire between them."""
+"""Direct paths: the rendezvous and the sleeve at work together, between two peers and a wire between them."""
 
 import pytest
 
@@ -71,8 +71,8 @@ def high(world: World) -> Host:
 
 def test_two_peers_find_each_other_by_their_own_addresses(world: World, low: Host, high: Host) -> None:
     world.run(4)
-    assert low.shortcuts.hops() == {HIGH: sleeve_hop(IDS[HIGH])}
-    assert high.shortcuts.hops() == {LOW: sleeve_hop(IDS[LOW])}
+    assert low.direct_paths.hops() == {HIGH: sleeve_hop(IDS[HIGH])}
+    assert high.direct_paths.hops() == {LOW: sleeve_hop(IDS[LOW])}
     assert "direct path" in low.log[0]
 
 
@@ -86,14 +86,14 @@ def test_the_rendezvous_is_told_when_frames_went_where(
 ) -> None:
     world.run(4)
     told = []
-    monkeypatch.setattr(low.shortcuts._rendezvous, "frames_sent", lambda *what: told.append(what))
+    monkeypatch.setattr(low.direct_paths._rendezvous, "frames_sent", lambda *what: told.append(what))
     ((path, _),) = low._open.values()
     low.sleeve.counted({path: PathCounters(5000, 5000, 5000, 0)}, world.now)
-    low.shortcuts.relayed({PeerName(7)}, world.now)
+    low.direct_paths.relayed({PeerName(7)}, world.now)
     assert told == [({PeerName(7)}, {HIGH: world.now.mono + BUSY_FOR}, world.now)]
 
 
-def test_peers_with_shortcuts_are_dialled_with_longer_pauses(world: World, low: Host) -> None:
+def test_peers_with_direct_paths_are_dialled_with_longer_pauses(world: World, low: Host) -> None:
     world.run(4)
     assert low.mesh.no_hurry == {HIGH}
     world.cut()
@@ -101,11 +101,11 @@ def test_peers_with_shortcuts_are_dialled_with_longer_pauses(world: World, low: 
     assert low.mesh.no_hurry == set()
 
 
-def test_shortcut_status_for_users(world: World, low: Host) -> None:
-    (before,) = low.shortcuts.views()
+def test_direct_path_status_for_users(world: World, low: Host) -> None:
+    (before,) = low.direct_paths.views()
     assert (before.endpoint, before.status, before.encounter.path) == (None, None, Path.NONE)
     world.run(4)
-    (view,) = low.shortcuts.views()
+    (view,) = low.direct_paths.views()
     assert view.endpoint == UdpAddress("192.168.1.6", 6783)
     assert view.encounter.path is Path.MET
     assert view.status is not None
@@ -113,16 +113,16 @@ def test_shortcut_status_for_users(world: World, low: Host) -> None:
     assert view.status.rtt is not None
 
 
-def test_a_lost_shortcut_is_not_used_after_two_seconds_and_recovers(world: World, low: Host) -> None:
+def test_a_lost_direct_path_is_not_used_after_two_seconds_and_recovers(world: World, low: Host) -> None:
     world.run(40)
     world.cut()
     world.run(2.5)
-    assert low.shortcuts.hops() == {}
+    assert low.direct_paths.hops() == {}
     assert low.mesh.met_at == {HIGH: None}
     assert "lost" in low.log[-1]
     world.heal()
     world.run(10)
-    assert low.shortcuts.hops() != {}
+    assert low.direct_paths.hops() != {}
 
 
 def test_peers_that_move_find_each_other_again(world: World, low: Host, high: Host) -> None:
@@ -131,27 +131,27 @@ def test_peers_that_move_find_each_other_again(world: World, low: Host, high: Ho
         host.leave()
         host.settle(world.network, ip)
     world.run(10)
-    assert low.shortcuts.hops() != {}
+    assert low.direct_paths.hops() != {}
     assert low.mesh.met_at == {HIGH: ("172.16.0.6", 6783)}
 
 
-def test_a_link_ends_the_shortcut_and_all_that_belongs_to_it(world: World, low: Host) -> None:
+def test_a_link_ends_the_direct_path_and_all_that_belongs_to_it(world: World, low: Host) -> None:
     world.run(4)
     low.mesh.established = {HIGH}
     low.topology_changed()
     world.run(0.1)
-    assert low.shortcuts.hops() == {}
+    assert low.direct_paths.hops() == {}
     assert low.open_paths == []
-    assert low.shortcuts.views() == []
+    assert low.direct_paths.views() == []
     assert low.mesh.met_at == {HIGH: None}
 
 
-def test_a_shortcut_to_a_lost_peer_keeps_its_short_id(world: World, low: Host) -> None:
+def test_a_direct_path_to_a_lost_peer_keeps_its_short_id(world: World, low: Host) -> None:
     world.run(4)
     low.know()
     world.run(10)
-    assert low.shortcuts.hops() == {HIGH: sleeve_hop(IDS[HIGH])}
-    assert low.shortcuts.names() == {IDS[HIGH]: HIGH}
+    assert low.direct_paths.hops() == {HIGH: sleeve_hop(IDS[HIGH])}
+    assert low.direct_paths.names() == {IDS[HIGH]: HIGH}
     low.know(HIGH)
     world.run(10)
     assert len(low.open_paths) == 1
@@ -161,18 +161,18 @@ def test_a_lost_peer_does_not_keep_a_short_id_that_another_peer_has(world: World
     """Frames for the new owner would go to it."""
     world.run(4)
     low.know()
-    low.shortcuts.topology_changed({PeerName(3): IDS[HIGH]}, world.now)
+    low.direct_paths.topology_changed({PeerName(3): IDS[HIGH]}, world.now)
     world.run(0.2)
-    assert low.shortcuts.names() == {}
-    assert low.shortcuts.hops() == {}
+    assert low.direct_paths.names() == {}
+    assert low.direct_paths.hops() == {}
 
 
-def test_a_lost_shortcut_to_a_lost_peer_is_closed_after_a_while(world: World, low: Host) -> None:
+def test_a_lost_direct_path_to_a_lost_peer_is_closed_after_a_while(world: World, low: Host) -> None:
     world.run(4)
     low.know()
     world.cut()
     world.run(4)
-    assert low.shortcuts.hops() == {}
+    assert low.direct_paths.hops() == {}
     world.run(KEEP_LOST_SECONDS)
     assert low.open_paths == []
 
@@ -181,13 +181,13 @@ def test_a_lost_shortcut_to_a_lost_peer_is_closed_after_a_while(world: World, lo
 def test_peers_with_different_passwords_do_not_meet(password: bytes | None) -> None:
     world = World(high_password=password)
     world.run(20)
-    assert world.low.shortcuts.hops() == {}
+    assert world.low.direct_paths.hops() == {}
 
 
 def test_without_a_password_paths_are_plain() -> None:
     world = World(None, None)
     world.run(4)
-    assert world.low.shortcuts.hops() != {}
+    assert world.low.direct_paths.hops() != {}
     assert [path.keys for path in world.low.open_paths] == [None]
 
 

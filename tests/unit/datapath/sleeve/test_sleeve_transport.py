@@ -1,11 +1,11 @@
 """Which paths there are, and whose."""
 
 from datapath.sleeve.wire import LINK, Wire
-from tulle.datapath.carrier import Lost, Neighbour, ShortcutDown, ShortcutUp
-from tulle.datapath.sleeve.carrier import SleeveCarrier
 from tulle.datapath.sleeve.commands import ClosePath, OpenPath, PathCounters, PathId, SendMessage, WeavePath
 from tulle.datapath.sleeve.key_derivation import native_path
+from tulle.datapath.sleeve.transport import SleeveTransport
 from tulle.datapath.tables import ShortId
+from tulle.datapath.transport import DirectPathDown, DirectPathUp, Lost, Neighbour
 from tulle.instant import Instant
 from tulle.mesh.mesh_events import LinkId
 from tulle.mesh.peername import PeerName
@@ -30,36 +30,36 @@ def neighbour(link: int, uid: int = 5, native: bool = True, key: bytes | None = 
 
 
 def test_a_path_is_open_in_the_step_in_which_its_link_is_settled() -> None:
-    carrier = SleeveCarrier(PeerName(1), 1376, 6783)
-    carrier.link_up(neighbour(1), NOW)
-    (opened,) = carrier.collect()
+    transport = SleeveTransport(PeerName(1), 1376, 6783)
+    transport.link_up(neighbour(1), NOW)
+    (opened,) = transport.collect()
     assert isinstance(opened, OpenPath)
-    assert carrier.next_deadline() <= NOW.mono
-    carrier.tick(NOW)
-    questions = carrier.collect()
+    assert transport.next_deadline() <= NOW.mono
+    transport.tick(NOW)
+    questions = transport.collect()
     assert questions
     assert all(isinstance(event, SendMessage) and event.path == opened.path for event in questions)
 
 
 def test_a_link_that_replaces_another_has_a_path_of_its_own() -> None:
     """The race that the original loses: both dial, and the loser ends after the winner has begun."""
-    carrier = SleeveCarrier(PeerName(1), 1376, 6783)
-    carrier.link_up(neighbour(1, uid=5), NOW)
-    carrier.link_down(LinkId(1), NOW)
-    carrier.link_up(neighbour(2, uid=6), NOW)
-    carrier.link_down(LinkId(1), NOW)
-    events = carrier.collect()
+    transport = SleeveTransport(PeerName(1), 1376, 6783)
+    transport.link_up(neighbour(1, uid=5), NOW)
+    transport.link_down(LinkId(1), NOW)
+    transport.link_up(neighbour(2, uid=6), NOW)
+    transport.link_down(LinkId(1), NOW)
+    events = transport.collect()
     first, second = [event for event in events if isinstance(event, OpenPath)]
     assert [event for event in events if isinstance(event, ClosePath)] == [ClosePath(first.path)]
     assert first.path != second.path
     assert first.format != second.format
-    assert carrier.status(LinkId(2)).mtu is None
+    assert transport.status(LinkId(2)).mtu is None
 
 
 def test_peers_of_weave_net_get_their_format() -> None:
-    carrier = SleeveCarrier(PeerName(1), 1376, 6783)
-    carrier.link_up(neighbour(1, native=False, key=b"k" * 32), NOW)
-    opened = carrier.collect()[0]
+    transport = SleeveTransport(PeerName(1), 1376, 6783)
+    transport.link_up(neighbour(1, native=False, key=b"k" * 32), NOW)
+    opened = transport.collect()[0]
     assert isinstance(opened, OpenPath)
     assert opened.format == WeavePath(PeerName(1), PeerName(2), b"k" * 32, True)
 
@@ -71,19 +71,19 @@ def test_two_peers_without_a_link_can_open_a_path() -> None:
     for side, end in enumerate(wire.ends):
         far, peer = wire.ends[1 - side].at, PeerName(2 - side)
         path = native_path(peer, secret, leads=side == 0, encrypted=True)
-        paths.append(end.carrier.introduce(peer, ShortId(12 - side), path, [far], wire.now))
+        paths.append(end.transport.introduce(peer, ShortId(12 - side), path, [far], wire.now))
     wire.run(1)
     assert [end.news for end in wire.ends] == [
-        [ShortcutUp(path, PeerName(2 - side))] for side, path in enumerate(paths)
+        [DirectPathUp(path, PeerName(2 - side))] for side, path in enumerate(paths)
     ]
-    assert [end.carrier.observed(path) for end, path in zip(wire.ends, paths, strict=True)] == [
+    assert [end.transport.observed(path) for end, path in zip(wire.ends, paths, strict=True)] == [
         end.at for end in wire.ends
     ]
-    assert wire.ends[0].carrier.path_status(paths[0]).encrypted
-    wire.ends[1].carrier.part(paths[1])
+    assert wire.ends[0].transport.path_status(paths[0]).encrypted
+    wire.ends[1].transport.part(paths[1])
     wire.run(3)
-    assert isinstance(wire.ends[0].news[-1], ShortcutDown)
-    assert wire.ends[1].news == [ShortcutUp(paths[1], PeerName(1))]
+    assert isinstance(wire.ends[0].news[-1], DirectPathDown)
+    assert wire.ends[1].news == [DirectPathUp(paths[1], PeerName(1))]
     assert wire.ends[1].open == {}
 
 
@@ -92,21 +92,21 @@ def test_a_path_beside_a_link_ends_with_the_link_only() -> None:
     wire.link()
     end = wire.ends[0]
     (path,) = end.open
-    end.carrier.part(path)
+    end.transport.part(path)
     wire.run(1)
     assert path in end.open
-    end.carrier.link_down(LINK, wire.now)
+    end.transport.link_down(LINK, wire.now)
     wire.run(3)
     assert end.open == {}
     assert isinstance(wire.ends[1].news[-1], Lost)
 
 
 def test_events_of_closed_paths_are_dropped() -> None:
-    carrier = SleeveCarrier(PeerName(1), 1376, 6783)
+    transport = SleeveTransport(PeerName(1), 1376, 6783)
     gone = PathId(9)
-    carrier.counted({gone: PathCounters(1, 1, 1, 0)}, NOW)
-    carrier.rename(gone, None, NOW)
-    carrier.part(gone)
-    assert carrier.observed(gone) is None
-    assert carrier.collect() == []
-    assert carrier.next_deadline() == float("inf")
+    transport.counted({gone: PathCounters(1, 1, 1, 0)}, NOW)
+    transport.rename(gone, None, NOW)
+    transport.part(gone)
+    assert transport.observed(gone) is None
+    assert transport.collect() == []
+    assert transport.next_deadline() == float("inf")

@@ -1,22 +1,22 @@
-"""A simulated carrier that asks the simulated network instead of sending frames.
+"""A simulated transport that asks the simulated network instead of sending frames.
 
-Two echoes per second on 300 x 299 paths would take nearly all the time of a simulation. This carrier reports
-what they would find, with the same delay.
+Two echoes per second on 300 x 299 paths would take nearly all the time of a simulation. This transport
+reports what they would find, with the same delay.
 """
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
-from tulle.datapath.carrier import (
-    CarrierEvent,
-    CarrierState,
-    CarrierStatus,
+from tulle.datapath.due_times import DueTimes
+from tulle.datapath.tables import ShortId, TransportKind
+from tulle.datapath.transport import (
     Established,
     Lost,
     Neighbour,
+    TransportEvent,
+    TransportState,
+    TransportStatus,
 )
-from tulle.datapath.due_times import DueTimes
-from tulle.datapath.tables import CarrierKind, ShortId
 from tulle.instant import Instant
 from tulle.mesh.mesh_events import LinkId
 from tulle.mtu import DEFAULT_MTU
@@ -33,17 +33,18 @@ class _Path:
     works: bool = False
 
 
-class SimulatedCarrier:
-    """See ``datapath.carrier.Carrier``. ``reaches`` returns whether frames pass in both directions now."""
+class SimulatedTransport:
+    """See ``datapath.transport.Transport``. ``reaches`` returns whether frames pass in both directions
+    now."""
 
     name = "fastdp"
-    kind = CarrierKind.VXLAN
+    kind = TransportKind.VXLAN
 
     def __init__(self, reaches: Callable[[str, str], bool]) -> None:
         self._reaches = reaches
         self._paths: dict[LinkId, _Path] = {}
         self._checks = DueTimes[LinkId]()
-        self._events: list[CarrierEvent] = []
+        self._events: list[TransportEvent] = []
 
     def paths_changed(self, now: Instant) -> None:
         """A path of the network may have changed."""
@@ -61,10 +62,10 @@ class SimulatedCarrier:
         self._checks.drop(link)
 
     def short_id_changed(self, link: LinkId, short_id: ShortId | None, now: Instant) -> None:
-        """Ignored: this carrier uses no short ids."""
+        """Ignored: this transport uses no short ids."""
 
     def own_short_id(self, short_id: ShortId, now: Instant) -> None:
-        """Ignored: this carrier uses no short ids."""
+        """Ignored: this transport uses no short ids."""
 
     def watch(self, targets: Mapping[ShortId, bool], now: Instant) -> None:
         """Ignored: vanished peers never answer here, and are forgotten in time."""
@@ -87,17 +88,19 @@ class SimulatedCarrier:
     def next_deadline(self) -> float:
         return self._checks.first()
 
-    def status(self, link: LinkId) -> CarrierStatus:
+    def status(self, link: LinkId) -> TransportStatus:
         if self._paths[link].works:
-            return CarrierStatus(CarrierState.ESTABLISHED, DEFAULT_MTU, None, False, "")
+            return TransportStatus(TransportState.ESTABLISHED, DEFAULT_MTU, None, False, "")
         if self._paths[link].neighbour.translated:
-            return CarrierStatus(CarrierState.UNUSABLE, None, None, False, "a router translates addresses")
-        return CarrierStatus(CarrierState.TRYING, None, None, False, "no frames pass")
+            return TransportStatus(
+                TransportState.UNUSABLE, None, None, False, "a router translates addresses"
+            )
+        return TransportStatus(TransportState.TRYING, None, None, False, "no frames pass")
 
     def needed_path_mtu(self, link: LinkId) -> int | None:
         """None: all paths have the same MTU."""
         return None
 
-    def collect(self) -> list[CarrierEvent]:
+    def collect(self) -> list[TransportEvent]:
         events, self._events = self._events, []
         return events

@@ -1,4 +1,4 @@
-"""Whole nodes with both real carriers, on a virtual network that can block either, and a virtual clock.
+"""Whole nodes with both real transports, on a virtual network that can block either, and a virtual clock.
 
 TCP always works. What is played here is what kernels and sockets do: echoes are answered, datagrams of the
 sleeve find their path by its index, and frames follow the tables.
@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from itertools import combinations, count
 from random import Random
 
-from tulle.datapath.sleeve.carrier import SleeveCarrier
 from tulle.datapath.sleeve.commands import (
     ClosePath,
     NativePath,
@@ -23,9 +22,10 @@ from tulle.datapath.sleeve.commands import (
     UdpAddress,
     UsePath,
 )
-from tulle.datapath.tables import CarrierKind, ShortId, Tables
+from tulle.datapath.sleeve.transport import SleeveTransport
+from tulle.datapath.tables import ShortId, Tables, TransportKind
 from tulle.datapath.tap_frame import ECHO_ETHERTYPE, ControlFrame, Delivery, decode
-from tulle.datapath.vxlan import VxlanCarrier
+from tulle.datapath.vxlan import VxlanTransport
 from tulle.events import Log
 from tulle.instant import Instant
 from tulle.mesh.config import MeshConfig
@@ -56,9 +56,9 @@ class Host:
     def ip(self) -> str:
         return f"10.0.0.{self.number}"
 
-    def carriers(self) -> set[str | None]:
+    def transports(self) -> set[str | None]:
         """What its links use."""
-        return {self.node.carrier(link.link) for link in self.node.mesh.links()}
+        return {self.node.transport(link.link) for link in self.node.mesh.links()}
 
     @property
     def version(self) -> int:
@@ -86,8 +86,8 @@ class Cluster:
         name = PeerName(number)
         rng = Random(self.rng.random())
         config = MeshConfig(name, f"h{number}", rng.getrandbits(60) | 1, password=password)
-        vxlan = VxlanCarrier(None, 1376, VXLAN_PORT, rng.getrandbits(64))
-        parts = Parts(Mesh(config, rng), None, None, vxlan, SleeveCarrier(name, 1376, PORT))
+        vxlan = VxlanTransport(None, 1376, VXLAN_PORT, rng.getrandbits(64))
+        parts = Parts(Mesh(config, rng), None, None, vxlan, SleeveTransport(name, 1376, PORT))
         return Node(parts, at_once(lambda records: None), self.now)
 
     @property
@@ -144,7 +144,7 @@ class Cluster:
                 return False
             port = VXLAN_PORT
             ip = hop.remote_ip
-            if hop.carrier is CarrierKind.SLEEVE:
+            if hop.transport is TransportKind.SLEEVE:
                 assert hop.peer is not None
                 port, ip = PORT, at.aims[hop.peer].ip if hop.peer in at.aims else ""
             following = self.hosts.get(ip)

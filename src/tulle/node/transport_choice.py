@@ -1,0 +1,99 @@
+"""Chooses the transport for one link: the best one that works and has not failed recently.
+
+After a failure, a transport must work for some time before frames use it again, and longer after several
+failures. So a path that fails again and again does not interrupt the traffic each time. On a new link, the
+best transport has a moment to prove that it works before frames use another one.
+"""
+
+import math
+from collections.abc import Sequence
+
+from tulle.datapath.transport import Neighbour
+
+TRIAL = 4.0
+"""Seconds for which a transport must work after a failure before it is preferred again."""
+MAX_TRIAL = 60.0
+GRACE = 1.0
+"""Seconds that the best transport of a new link has; it needs half of that."""
+NEW_LINK_TIMEOUT = 3.0
+"""Seconds after which a new link without a working transport is reported: a path that was interrupted before
+the first frame has never worked, so no transport reports its loss."""
+FAILURE_MEMORY = 60.0
+"""Seconds for which a failure counts."""
+_FREE_FAILURES = 2
+"""Failures within that time that do not extend the trial."""
+
+
+class TransportChoice:
+    """The choice for one link, among the transports that both ends have. Times are monotonic seconds.
+
+    ``usable`` are the transports that may work, as far as this is known for a new link.
+    """
+
+    def __init__(
+        self, neighbour: Neighbour, offered: Sequence[str], usable: Sequence[str], now: float
+    ) -> None:
+        self.neighbour = neighbour
+        self.offered = tuple(offered)
+        self.chosen: str | None = None
+        self.last: str | None = None
+        """The last transport in use, also while there is none."""
+        self.favourite = usable[0] if usable else None
+        """The transport for which a new link waits."""
+        self._wait_until = now + GRACE
+        self._report_at = now + NEW_LINK_TIMEOUT
+        self._working: dict[str, float] = {}
+        """The time from which each working transport may be preferred."""
+        self._failures: dict[str, list[float]] = {}
+
+    def works(self, transport: str, now: float) -> None:
+        """Frames pass with this transport."""
+        recent = sum(1 for failed in self._failures.get(transport, ()) if failed > now - FAILURE_MEMORY)
+        trial = min(TRIAL * 2 ** max(0, recent - _FREE_FAILURES), MAX_TRIAL) if recent else 0.0
+        if transport in self.offered:
+            self._report_at = math.inf
+            self._working.setdefault(transport, now + trial)
+
+    def fails(self, transport: str, now: float) -> None:
+        """Frames do not pass with this transport any more."""
+        self._working.pop(transport, None)
+        recent = [failed for failed in self._failures.get(transport, ()) if failed > now - FAILURE_MEMORY]
+        self._failures[transport] = [*recent, now]
+
+    def is_doubtful(self, now: float) -> bool:
+        """Whether no transport worked in the first seconds of the link; True only once."""
+        if now < self._report_at:
+            return False
+        self._report_at = math.inf
+        return True
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether no transport works, although each had time to prove it."""
+        return self.chosen is None and (self.last is not None or self._report_at == math.inf)
+
+    def best(self, now: float) -> str | None:
+        """The transport to use. The one in use needs no trial while it works."""
+        working = [transport for transport in self.offered if transport in self._working]
+        if now < self._wait_until and self.chosen is None and self.favourite not in working:
+            return None
+        proven = (
+            transport for transport in working if transport == self.chosen or self._working[transport] <= now
+        )
+        return next(proven, working[0] if working else None)
+
+    def trial(self, transport: str, now: float) -> float | None:
+        """Seconds that this transport must still work before it is preferred; None if it is not on trial."""
+        until = self._working.get(transport, -math.inf)
+        return until - now if until > now and transport != self.chosen else None
+
+    def next_review(self) -> float:
+        """When the result of ``best`` or ``is_doubtful`` may change without an event."""
+        if self.chosen is None:
+            return min(self._report_at, self._wait_until if self._working else math.inf)
+        review = math.inf
+        for transport in self.offered:
+            if transport == self.chosen:
+                break
+            review = min(review, self._working.get(transport, math.inf))
+        return review

@@ -1,0 +1,275 @@
+"""The transports of this host, and which one transports frames to each neighbour.
+
+Transports are in order of preference. The ``TransportChoice`` of a link decides which working one is used. A
+link is established while there is one. Every change is reported with its reason.
+"""
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+import msgspec
+
+from tulle.datapath.due_times import DueTimes
+from tulle.datapath.sleeve.commands import SleeveCommand
+from tulle.datapath.tables import Hop, ShortId, TransportKind
+from tulle.datapath.transport import (
+    Answered,
+    DirectPathDown,
+    DirectPathUp,
+    Established,
+    Lost,
+    Neighbour,
+    SendControl,
+    SendFrame,
+    Silent,
+    Transport,
+    TransportState,
+    TransportStatus,
+)
+from tulle.datapath.wireguard import WireguardTransport
+from tulle.instant import Instant
+from tulle.mesh.mesh_events import LinkDown, LinkId, LinkUp
+from tulle.mesh.peername import PeerName
+from tulle.node.transport_choice import TransportChoice
+from tulle.node.wireguard_direct_paths import is_direct_path
+
+
+class TransportChanged(msgspec.Struct, frozen=True):
+    """Frames of this link are transported by another transport, or by none (None).
+
+    ``before``: the last one that transported them, also if none did for some time; None: there was none yet.
+    """
+
+    link: LinkId
+    peer: PeerName
+    before: str | None
+    transport: str | None
+    reason: str
+
+
+class PathMtuIncreased(msgspec.Struct, frozen=True):
+    """The path MTU of this link has increased, but the kernel still remembers the old one."""
+
+    link: LinkId
+
+
+class NoTransportYet(msgspec.Struct, frozen=True):
+    """This link is new, and no transport works yet: the peer may have gone."""
+
+    link: LinkId
+
+
+MTU_CHECK_INTERVAL = 5.0
+"""Seconds between checks for increased path MTUs."""
+
+TransportsEvent = (
+    TransportChanged
+    | NoTransportYet
+    | PathMtuIncreased
+    | Established
+    | Lost
+    | SendFrame
+    | Answered
+    | SendControl
+    | SleeveCommand
+    | DirectPathUp
+    | DirectPathDown
+)
+
+
+class Transports:
+    """All transports, best first. ``turned_off``: names of transports that are not offered, with the
+    reasons."""
+
+    def __init__(self, transports: Sequence[Transport], turned_off: Mapping[str, str] | None = None) -> None:
+        self._transports = {transport.name: transport for transport in transports}
+        self._turned_off = turned_off or {}
+        self.choices: dict[LinkId, TransportChoice] = {}
+        self._reviews = DueTimes[LinkId]()
+        self._chosen: list[tuple[str, TransportChanged | NoTransportYet]] = []
+        self._next_mtu_check = 0.0
+
+    def link_up(self, event: LinkUp, short_id: ShortId | None, now: Instant) -> None:
+        """A link is up: every transport that both ends offer starts testing."""
+        neighbour = Neighbour(
+            link=event.link,
+            peer=event.peer,
+            short_id=short_id,
+            remote_ip=event.remote_ip,
+            local_ip=event.local_ip,
+            conn_uid=event.conn_uid,
+            native=event.native,
+            translated=event.translated,
+            secret=event.session_key is not None and not event.both_trusted,
+            session_key=event.session_key,
+            outbound=event.outbound,
+            remote_port=event.remote_port,
+            mesh_port=event.mesh_port,
+        )
+        public = replace(neighbour, session_key=None)  # only the sleeve needs the key, and does not keep it
+        transports = self._of(event.transports)
+        for transport in transports:
+            transport.link_up(neighbour if transport.kind is TransportKind.SLEEVE else public, now)
+        states = {transport.name: transport.status(event.link).state for transport in transports}
+        hopeful = [name for name, state in states.items() if state is not TransportState.UNUSABLE]
+        choice = self.choices[event.link] = TransportChoice(public, event.transports, hopeful, now.mono)
+        self._reviews.plan(event.link, choice.next_review())
+
+    def link_down(self, event: LinkDown, now: Instant) -> None:
+        """A link is closed."""
+        choice = self.choices.pop(event.link, None)
+        if choice is not None:
+            self._reviews.drop(event.link)
+            for transport in self._of(choice.offered):
+                transport.link_down(event.link, now)
+
+    def short_id_changed(self, link: LinkId, short_id: ShortId | None, now: Instant) -> bool:
+        """Set the short id of a link's peer. Returns whether it has changed."""
+        choice = self.choices[link]
+        if choice.neighbour.short_id == short_id:
+            return False
+        choice.neighbour = replace(choice.neighbour, short_id=short_id)
+        for transport in self._of(choice.offered):
+            transport.short_id_changed(link, short_id, now)
+        return True
+
+    def control(self, link: LinkId, index: int, tag: int, payload: bytes, now: Instant) -> None:
+        """Handle a message from the other end for the transport with this index on this link."""
+        choice = self.choices.get(link)
+        if choice is not None and index < len(choice.offered) and choice.offered[index] in self._transports:
+            self._transports[choice.offered[index]].control(link, tag, payload, now)
+
+    def index(self, link: LinkId, transport: str) -> int:
+        """The index of a transport on this link, which is the same at both ends."""
+        return self.choices[link].offered.index(transport)
+
+    def frame(self, data: bytes, now: Instant) -> None:
+        """Handle a frame from the TAP device. Transports ignore frames for others."""
+        for transport in self._transports.values():
+            transport.frame(data, now)
+
+    def tick(self, now: Instant) -> None:
+        """Do what is due, and return to better transports that have worked again for some time."""
+        for transport in self._transports.values():
+            transport.tick(now)
+        for link in self._reviews.take(now.mono):
+            if self.choices[link].is_doubtful(now.mono):
+                self._chosen.append(("", NoTransportYet(link)))
+            self._choose(link, "it has worked for a while", now)
+
+    def next_deadline(self) -> float:
+        """When ``tick`` has something to do."""
+        return min(
+            self._reviews.first(), *[transport.next_deadline() for transport in self._transports.values()]
+        )
+
+    def kind(self, link: LinkId) -> TransportKind | None:
+        """The kind of the transport in use for this link; None if there is none."""
+        choice = self.choices.get(link)
+        return None if choice is None or choice.chosen is None else self._transports[choice.chosen].kind
+
+    def chosen(self, link: LinkId) -> str | None:
+        """The name of the transport in use for this link; None if there is none."""
+        choice = self.choices.get(link)
+        return None if choice is None else choice.chosen
+
+    def encrypted_hop(self, link: LinkId) -> Hop | None:
+        """The hop to a link's peer through the kernel's WireGuard; None if it cannot be used."""
+        choice = self.choices[link]
+        wireguard = self._transports.get(WireguardTransport.name)
+        offered = WireguardTransport.name in choice.offered
+        return wireguard.hop(link) if offered and isinstance(wireguard, WireguardTransport) else None
+
+    def statuses(self, link: LinkId, now: float) -> list[tuple[str, TransportStatus]]:
+        """The status of each transport for a link, best first. ``now`` is monotonic."""
+        choice = self.choices.get(link)
+        if choice is None:
+            return []
+        return [
+            (name, _with_trial(choice, name, transport.status(link), now))
+            if name in choice.offered
+            else (name, self._missing(name))
+            for name, transport in self._transports.items()
+        ]
+
+    def collect(self, now: Instant) -> list[tuple[str, TransportsEvent]]:
+        """Events since the last call, with the transport's name. Changes of transports follow their causes.
+
+        ``Established`` and ``Lost`` are only returned for WireGuard's direct paths. Control messages for
+        links that have been closed are dropped.
+        """
+        events: list[tuple[str, TransportsEvent]] = []
+        for name, transport in self._transports.items():
+            for event in transport.collect():
+                if isinstance(event, Established | Lost) and not is_direct_path(event.link):
+                    self._update_choice(name, event, now)
+                elif isinstance(event, Silent):
+                    self._check_others(name, event.link, now)
+                elif not (isinstance(event, SendControl) and event.link not in self.choices):
+                    events.append((name, event))
+        chosen, self._chosen = self._chosen, []
+        return [*events, *chosen, *self._increased_path_mtus(now.mono)]
+
+    def _missing(self, name: str) -> TransportStatus:
+        reason = self._turned_off.get(name, "the peer does not offer it")
+        return TransportStatus(TransportState.UNUSABLE, None, None, False, reason)
+
+    def _update_choice(self, name: str, event: Established | Lost, now: Instant) -> None:
+        choice = self.choices.get(event.link)
+        if choice is None:
+            return
+        if isinstance(event, Established):
+            choice.works(name, now.mono)
+            self._choose(event.link, f"full-size frames pass (mtu {event.mtu})", now)
+        else:
+            choice.fails(name, now.mono)
+            self._choose(event.link, event.reason, now)
+
+    def _increased_path_mtus(self, now: float) -> list[tuple[str, PathMtuIncreased]]:
+        """Links where one transport fails because of the packet size, but another measures a sufficient
+        MTU."""
+        if now < self._next_mtu_check:
+            return []
+        self._next_mtu_check = now + MTU_CHECK_INTERVAL
+        return [
+            (transport.name, PathMtuIncreased(link))
+            for link, choice in self.choices.items()
+            for transport in self._of(choice.offered)
+            if (needed := transport.needed_path_mtu(link)) is not None
+            and self._path_mtu(link, choice) >= needed
+        ]
+
+    def _path_mtu(self, link: LinkId, choice: TransportChoice) -> int:
+        """The path MTU measured by the transports of a link; 0 if none has."""
+        return max(
+            (transport.status(link).path_mtu or 0 for transport in self._of(choice.offered)), default=0
+        )
+
+    def _check_others(self, name: str, link: LinkId, now: Instant) -> None:
+        """Let the other transports test this link at once, as they may have failed for the same reason."""
+        choice = self.choices.get(link)
+        for transport in self._of(choice.offered) if choice is not None else ():
+            if transport.name != name:
+                transport.check_now(link, now)
+
+    def _choose(self, link: LinkId, reason: str, now: Instant) -> None:
+        choice = self.choices[link]
+        best, before = choice.best(now.mono), choice.chosen
+        if best != before:
+            choice.chosen = best
+            chosen = TransportChanged(link, choice.neighbour.peer, choice.last, best, reason)
+            choice.last = best or choice.last
+            self._chosen.append((best or before or "", chosen))
+        self._reviews.plan(link, choice.next_review())
+
+    def _of(self, offered: Sequence[str]) -> list[Transport]:
+        return [self._transports[name] for name in offered if name in self._transports]
+
+
+def _with_trial(choice: TransportChoice, name: str, status: TransportStatus, now: float) -> TransportStatus:
+    """The status, with the remaining time as its reason if the transport works again, but is not used yet."""
+    remaining = choice.trial(name, now)
+    if remaining is None:
+        return status
+    return replace(status, reason=f"works again; will be used if it works for {math.ceil(remaining)} s more")
