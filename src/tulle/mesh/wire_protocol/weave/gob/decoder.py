@@ -4,7 +4,7 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from tulle.errors import BadMessage
-from tulle.mesh.wire_protocol.weave.gob.definitions import FIRST_ID, WIRE, Sent, known_to_both, understand
+from tulle.mesh.wire_protocol.weave.gob.definitions import LOWEST_ID, WIRE, Sent, known_to_both, understand
 from tulle.mesh.wire_protocol.weave.gob.reading import Measured, Read, read_int, read_uint, reader
 from tulle.mesh.wire_protocol.weave.gob.schema import Plain, Struct, Type, plain
 
@@ -27,7 +27,7 @@ class Encoded(NamedTuple):
         """Decode the value. Raises BadMessage if it is invalid, or not of this kind."""
         try:
             number, at = read_int(self.message, 0)
-            definitions = self.definitions if number >= FIRST_ID else ()
+            definitions = self.definitions if number >= LOWEST_ID else ()
             read = _top_level_reader(plain(kind), number, definitions)
             value, at = read(Measured.of(self.message), at)
         except IndexError:
@@ -112,7 +112,7 @@ def _parse(definitions: tuple[bytes, ...]) -> dict[int, Sent]:
     sent: dict[int, Sent] = {}
     for message in definitions:
         number, definition = _parse_definition(message)
-        if number < FIRST_ID or number in sent:
+        if number < LOWEST_ID or number in sent:
             raise BadMessage("a type is defined twice, or under a reserved number")
         sent[number] = definition
     return sent

@@ -22,8 +22,10 @@ from tulle.mesh.wire_protocol.weave.gob.schema import (
     plain,
 )
 
+LOWEST_ID = 64
+"""The lowest type id that a peer may define. Current Go versions begin here, older ones at 65."""
 FIRST_ID = 65
-"""The first number for types that are defined in a stream."""
+"""The first type id that tulle defines in a stream. All Go versions accept it."""
 
 _FIELD = Struct("fieldType", (("Name", STRING), ("Id", INT)))
 _COMMON = Struct("CommonType", (("Name", STRING), ("Id", INT)))
