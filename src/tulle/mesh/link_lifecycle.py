@@ -15,6 +15,7 @@ from tulle.mesh.dialing.connector import Connector
 from tulle.mesh.eviction import dispensable
 from tulle.mesh.links.connection import NAME_CHECK_SECONDS, WEAVE_NAME_CHECK_SECONDS, Link
 from tulle.mesh.links.handshake import (
+    CHANNELS,
     FROM,
     PREFERENCE,
     SEEKS,
@@ -79,6 +80,8 @@ class LinkLifecycle:
         self._on_down = on_down
         self.terminations = 0
         self.required_settings: Callable[[], Sequence[RequiredSetting]] = tuple
+        self.channel_names: list[str] = []
+        """The gossip channels that the handshake announces."""
         self._patience = Patience()
         self._wake_at = math.inf
         self._conn_ids: dict[LinkId, int] = {}
@@ -92,6 +95,7 @@ class LinkLifecycle:
             FROM: without_zone(local[0]),
             SEES: without_zone(remote[0]),
             PREFERENCE: str(preference),
+            CHANNELS: " ".join(self.channel_names),
         }
         expected = self._connector.expected_peer(remote) if outbound else None
         if expected is not None:

@@ -116,6 +116,7 @@ class Mesh:
     def add_channel(self, channel: Channel) -> None:
         """Share this channel's state with all peers."""
         self._gossip.add_channel(channel)
+        self._lifecycle.channel_names.append(channel.name)
 
     # -- connections -------------------------------------------------------------------------------------
 

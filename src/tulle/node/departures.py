@@ -80,9 +80,9 @@ class Departures:
         return [pack(_FORMAT, [departure for departure in chosen if departure.minutes > 0])]
 
     def digest(self, fine: bool, now: Instant) -> bytes:
-        """See ``mesh.channel.Comparable``. Empty if nobody has left."""
+        """See ``mesh.channel.Comparable``."""
         known = repr(sorted(self._left.items())).encode()
-        return blake2b(known, digest_size=16).digest() if self._left else b""
+        return blake2b(known, digest_size=16).digest()
 
     def compare(self, theirs: bytes, fine: bool, sender: PeerName, now: Instant) -> Keys | None:
         """See ``mesh.channel.Comparable``."""

@@ -1,5 +1,6 @@
 """Channels over whole networks: states that become equal, broadcasts, messages over many hops, relays."""
 
+from collections.abc import Mapping
 from random import Random
 
 import pytest
@@ -8,7 +9,8 @@ from sim.mesh.cluster import Cluster, ForeignSession
 from sim.mesh.set_channel import SetChannel
 from tulle.errors import Incompatible
 from tulle.mesh.channel import Merged
-from tulle.mesh.gossip.router import COMPARE_DELAY_SECONDS
+from tulle.mesh.gossip.router import COMPARE_DELAY_SECONDS, PERIOD_SECONDS
+from tulle.mesh.link_lifecycle import SessionFactory
 from tulle.mesh.mesh_events import LinkDown
 from tulle.mesh.wire_protocol.weave.session import WeaveSession
 
@@ -160,3 +162,31 @@ def test_all_messages_arrive_in_a_busy_network(seed: int) -> None:
         cluster.run(rng.random() * 0.2)
     everything = set().union(*(channel.words for channel in channels.values()))
     cluster.run_until(lambda: all(channel.words == everything for channel in channels.values()), limit=90)
+
+
+def test_a_host_with_an_empty_channel_asks_for_the_state() -> None:
+    """It has missed the broadcast and the initial sync, and has nothing to send that would show it."""
+    cluster, channels = _network(_line(2))
+    cluster.run(2 + COMPARE_DELAY_SECONDS)
+    channels[1].words.add("missed")
+    cluster.run_until(lambda: channels[2].words == {"missed"}, limit=2 * PERIOD_SECONDS)
+
+
+def _without_channel_list(
+    outbound: bool, features: Mapping[str, str], password: bytes | None, private_key: bytes
+) -> WeaveSession:
+    """The handshake of versions up to 0.6."""
+    older = {key: value for key, value in features.items() if key != "Channels"}
+    return WeaveSession(outbound, older, password, private_key)
+
+
+@pytest.mark.parametrize("session", [WeaveSession, _without_channel_list])
+def test_a_channel_converges_through_a_host_that_lacks_it(session: SessionFactory) -> None:
+    cluster = Cluster(0, latency=0.005)
+    early, late = SetChannel(), SetChannel()
+    early.add("before the third host came")
+    cluster.start(1, channels=[SetChannel("other")], session=session, discovery=False)
+    cluster.start(2, 1, channels=[early], discovery=False)
+    cluster.run(2 * PERIOD_SECONDS)
+    cluster.start(3, 1, channels=[late], discovery=False)
+    cluster.run_until(lambda: late.words == early.words, limit=3 * PERIOD_SECONDS)

@@ -6,7 +6,10 @@ when it sends its own digests. While changes are in flight, digests differ for n
 handles that.
 
 Channels without digests (``Comparable``) are compared by a hash of their complete state, and send all of it
-if that differs.
+if that differs. An empty state has a digest too: that is how a host that missed everything asks for it.
+
+A neighbour ignores the digests of a channel that it lacks, so it gets the complete state, which it forwards.
+Otherwise hosts that are connected only through an older version would never converge.
 
 Message format: one byte that says whether the digest is detailed, the length of the channel's name, the name,
 and the digest.
@@ -20,8 +23,9 @@ from typing import TypeGuard
 
 from tulle.errors import BadMessage
 from tulle.instant import Instant
-from tulle.mesh.channel import NO_KEYS, Channel, Comparable, Keys
+from tulle.mesh.channel import NO_KEYS, Channel, Comparable, Keys, OnlyUnicasts
 from tulle.mesh.links.connection import Link
+from tulle.mesh.links.handshake import PeerHello
 from tulle.mesh.links.table import LinkTable
 from tulle.mesh.peername import PeerName
 from tulle.mesh.topology.digests import DigestReplies
@@ -62,17 +66,25 @@ class AntiEntropy:
             replies.reset()
 
     def queue_digests(self, channel: str, neighbours: Iterable[PeerName], now: Instant) -> list[PeerName]:
-        """Queue a digest for these neighbours. Returns those that need the complete state instead."""
+        """Queue a digest for these neighbours. Returns those that need the complete state."""
         if not _digest(self._channels[channel], False, now):
             return list(neighbours)
-        others = []
+        need_state = []
         for neighbour in neighbours:
             link = self._links.up[neighbour]
-            if link.hello is not None and link.hello.records:
-                self._queue(link, (channel, False))
-            else:
-                others.append(neighbour)
-        return others
+            if link.hello is None or not link.hello.records:
+                need_state.append(neighbour)
+                continue
+            self._queue(link, (channel, False))
+            if not self._has_channel(link.hello, channel):
+                need_state.append(neighbour)
+        return need_state
+
+    def _has_channel(self, neighbour: PeerHello, channel: str) -> bool:
+        if neighbour.channels:
+            return channel in neighbour.channels
+        # Versions up to 0.6 do not list their channels. They all have the large ones, which are comparable.
+        return _is_comparable(self._channels[channel])
 
     def encode(self, keys: Keys, now: Instant) -> list[GossipMessage]:
         """The queued digests, computed from the current state."""
@@ -118,11 +130,12 @@ class AntiEntropy:
 
 
 def _digest(channel: Channel, fine: bool, now: Instant) -> bytes:
-    """The digest of a channel, or a hash of its complete state; empty if the channel has no state."""
+    """The digest of a channel, or a hash of its complete state; empty if there is nothing to compare."""
+    if isinstance(channel, OnlyUnicasts):
+        return b""
     if _is_comparable(channel):
         return channel.digest(fine, now)
-    said = channel.encode_all(DIALECT, now)
-    return blake2b(b"".join(said), digest_size=16).digest() if said else b""
+    return blake2b(b"".join(channel.encode_all(DIALECT, now)), digest_size=16).digest()
 
 
 def _is_comparable(channel: Channel) -> TypeGuard[Comparable]:

@@ -28,6 +28,9 @@ _RECORDS = "PeerRecords"
 """The peer accepts the short encoding of the topology (``topology.encoding``), and digests of channels
 (``gossip.anti_entropy``)."""
 
+CHANNELS = "Channels"
+"""The names of the sender's gossip channels, separated by spaces. It only forwards all others."""
+
 SEEKS = "Seeks"
 """The name of the peer to which the dialling end wants to connect."""
 
@@ -52,6 +55,7 @@ class PeerHello(msgspec.Struct, frozen=True):
     ``seeks``: the peer to which it wants to connect; None: any. ``own_ip`` and ``seen_ip``: its own address
     and that of this host, from its perspective; "" if unknown. ``port``: its ``--port``; None if unknown.
     ``ipv6``: frames can go over IPv6. ``preference``: see ``PREFERENCE``; None if it knows no such thing.
+    ``channels``: see ``CHANNELS``; empty for Weave Net and versions up to 0.6, which do not list them.
     """
 
     name: PeerName
@@ -69,6 +73,7 @@ class PeerHello(msgspec.Struct, frozen=True):
     port: int | None = None
     ipv6: bool = False
     preference: int | None = None
+    channels: frozenset[str] = frozenset()
 
     def is_translated(self, local_ip: str, remote_ip: str) -> bool:
         """Whether a NAT is between the ends: the other end sees other addresses than these."""
@@ -134,6 +139,7 @@ def read_features(values: Mapping[str, str]) -> PeerHello:
         port=_number(values[_PORT], _PORT) if _PORT in values else None,
         ipv6=values.get(_IPV6) == "1",
         preference=_preference(values.get(PREFERENCE)),
+        channels=frozenset(values.get(CHANNELS, "").split()),
     )
 
 
