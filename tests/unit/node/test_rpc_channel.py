@@ -30,7 +30,7 @@ def test_each_answer_belongs_to_its_question() -> None:
     first, second = two.rpc
     assert (first.peer, first.subject, first.body) == (ONE, "trace", {"from": "web", "port": 80})
     two.node.rpc.refuse(second, "web is\nnot here")
-    two.node.rpc.serve(first, ["a", 1.5, None])
+    two.node.rpc.respond(first, ["a", 1.5, None])
     world.pass_time(10)
     assert one.answers[1] == ["a", 1.5, None]
     assert error_of(one, 2) == "h2 does not answer: web is?not here"
@@ -43,8 +43,8 @@ def test_a_missing_answer_is_explained_and_comes_too_late() -> None:
     ask(world, one, 2)
     one.node.rpc.cancel(2)
     world.pass_time(4)
-    two.node.rpc.serve(two.rpc[0], "late")
-    two.node.rpc.serve(two.rpc[1], "unwanted")
+    two.node.rpc.respond(two.rpc[0], "late")
+    two.node.rpc.respond(two.rpc[1], "unwanted")
     world.pass_time(1)
     assert error_of(one, 1) == "h2 has not answered within 3 s"
     assert 2 not in one.answers
@@ -81,7 +81,7 @@ def test_size_and_number_have_limits() -> None:
     with pytest.raises(UserError, match="a question may have"):
         ask(world, one, 1, "x" * MAX_BYTES)
     ask(world, one, 2)
-    two.node.rpc.serve(two.rpc[0], "x" * MAX_BYTES)
+    two.node.rpc.respond(two.rpc[0], "x" * MAX_BYTES)
     world.settle()
     assert "the answer would have" in error_of(one, 2)
     for ticket in range(3, 3 + 2 * BURST):
@@ -97,7 +97,7 @@ def test_an_answer_of_somebody_else_is_ignored() -> None:
     world = World()
     one, two = world.pair()
     ask(world, one, 1)
-    two.node.rpc.serve(two.rpc[0], "forged")
+    two.node.rpc.respond(two.rpc[0], "forged")
     (message,) = two.node.rpc.outbox
     one.node.rpc.receive("weave", message.payload, PeerName(3), world.now)
     assert one.node.rpc.collect() == []
