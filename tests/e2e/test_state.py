@@ -29,11 +29,26 @@ def test_a_full_disk(lab: Lab) -> None:
     one.launch()
     kept = one.container("kept")
     address = one.attach(kept).ip
+    one.tulle("gateway", "192.168.8.0/24", one.short)
+    one.tulle("network", "create", "shop")
     filler = fill(one)
     late = one.container("late")
     failed = one.refuses("attach", late.reference)
     assert "written" in failed.stderr or "full" in failed.stderr, failed
     assert late.addresses() == []
+    for command in (
+        ("publish", "5432", "kept"),
+        ("gateway", "--remove", "192.168.8.0/24"),
+        ("network", "rm", "shop"),
+        ("allow", kept.reference, "web"),
+        ("dns-remove", kept.reference),
+        ("detach", kept.reference),
+    ):
+        assert "nothing was changed" in one.refuses(*command).stderr, command
+    assert one.json("publish")["ports"] == []
+    assert len(one.json("gateway")["gateways"]) == 1
+    assert "shop" in one.tulle("network", "ls")
+    assert [interface.ip for interface in kept.addresses()] == [address]
     assert one.knows(kept.name) == {address}
     filler.unlink()
     assert wait_until(lambda: one.attach(late), what="it works again").ip != address

@@ -18,6 +18,7 @@ from tulle.host_keys.invitation import Invitation
 from tulle.host_keys.joining import LearnSeniority
 from tulle.host_keys.member_events import Event, FormerMembers, PasswordChanged
 from tulle.host_keys.members import View, times_removed
+from tulle.host_keys.open_invitations import MAX_NUMBER as MAX_INVITATIONS
 from tulle.host_keys.open_invitations import OpenInvitations
 from tulle.host_keys.password_manager import PasswordManager
 from tulle.host_keys.password_requests import decode as decode_request
@@ -337,6 +338,15 @@ class MembersChannel:
                 self.password
             )  # publishes the same password, so that the new host can get it
         return self._invitations.invite(self._me.name, seconds, now)
+
+    def check_invitation_limit(self, now: Instant) -> None:
+        """Raise UserError if ``invite`` would replace an invitation that is still open."""
+        if self._invitations.is_full(now):
+            raise UserError(
+                f"this host has {MAX_INVITATIONS} open invitations, which is the limit; use one of them, wait"
+                " until one expires, or run this on another host",
+                409,
+            )
 
     def remove(self, name: PeerName) -> None:
         """Remove a host that no longer exists or has lost its key, until somebody admits it again."""

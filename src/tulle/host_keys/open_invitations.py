@@ -19,7 +19,7 @@ TOLERANCE = 600
 """Seconds by which the clocks of two hosts may differ, for invitations that were made while one was away."""
 
 MAX_NUMBER = 64
-"""Maximum number of open invitations of one host. One more replaces the one that expires first."""
+"""Maximum number of open invitations of one host. The command refuses more; see ``is_full``."""
 
 
 class OpenInvitations:
@@ -39,19 +39,33 @@ class OpenInvitations:
         """Create an invitation for one host. ``name`` is that of this host."""
         store = self._store
         invitation = Invitation(name, store.own.public, store.rng.randbytes(SECRET_SIZE))
-        own = {
-            statement.slot: offer
-            for statement, offer in self._offers()
-            if statement.signer == store.own.public
-        }
+        open_until = self._own_open(now)
         slots = [bytes([number]) for number in range(MAX_NUMBER)]
-        slot = min(slots, key=lambda slot: self._ends.get(own[slot].public, 0.0) if slot in own else 0.0)
+        slot = min(slots, key=lambda slot: open_until.get(slot, -math.inf))
         sets, end = store.view.sets, int(now.wall) + seconds
         offer = Offer(invitation.proof.public, seconds, marks(sets.revoked), sets.knew, end)
         store.make_statement(INVITATION, slot, write(offer))
         self.just_made.add(Slot(INVITATION, store.own.public, slot))
         self.update(now)
         return invitation
+
+    def is_full(self, now: Instant) -> bool:
+        """Whether another invitation would replace one that a host can still use."""
+        return len(self._own_open(now)) >= MAX_NUMBER
+
+    def _own_open(self, now: Instant) -> dict[bytes, float]:
+        """When each usable invitation of this host expires, by its slot."""
+        store = self._store
+        admissions = (read(statement, Admission) for statement in store.of(ADMISSION))
+        used = {admission.invitation for admission in admissions if admission is not None}
+        return {
+            statement.slot: self._ends[offer.public]
+            for statement, offer in self._offers()
+            if statement.signer == store.own.public
+            and self._ends.get(offer.public, -math.inf) > now.mono
+            and offer.public not in used
+            and store.view.sets.is_informed(known_revocations(offer))
+        }
 
     def inviter(self, invitation: bytes, key: bytes) -> bytes:
         """See ``Membership.invited_by``."""

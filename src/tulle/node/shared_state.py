@@ -39,7 +39,7 @@ class SharedState:
             if channel
         ]
         self._timed = [channel for channel in (parts.ipam, *by_peer) if channel]
-        self.write_ahead = WriteAhead(write, parts.ipam, parts.names)
+        self.write_ahead = WriteAhead(write, parts.ipam, parts.names, parts.settings)
         self._events = events
         self._networks_seen = () if parts.networks else self._networks.generation
         self._services_seen = -1, -1

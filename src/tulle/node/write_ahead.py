@@ -3,6 +3,7 @@
 A record is kept until a write with its latest value has succeeded. Until then, answers that depend on it wait
 here, and messages to other hosts in the part of the node that sends them. If a write fails, these answers
 become errors, and all records are written again: with the next new one, or after a second.
+Staged settings are the exception: they get one attempt, because their command reports the failure.
 
 Writing may take time. The node continues meanwhile, and saves the records of that time together afterwards.
 """
@@ -18,6 +19,7 @@ from tulle.instant import Instant
 from tulle.ipam.allocator import Allocator
 from tulle.ipam.allocator_events import Done, Failed
 from tulle.names.nameserver import Nameserver
+from tulle.resources.channel import SettingsChannel
 
 Commit = Callable[[Sequence[Save]], None]
 """Writes records so that they survive a crash, all or none. Raises StorageError."""
@@ -48,11 +50,19 @@ def at_once(commit: Commit) -> Write:
 class WriteAhead:
     """Saves the records of these parts and those passed to ``keep``, one batch at a time."""
 
-    def __init__(self, write: Write, ipam: Allocator | None = None, names: Nameserver | None = None) -> None:
+    def __init__(
+        self,
+        write: Write,
+        ipam: Allocator | None = None,
+        names: Nameserver | None = None,
+        settings: SettingsChannel | None = None,
+    ) -> None:
         self.error: StorageError | None = None
         """The error of the last write."""
         self.retry_at = math.inf
         self._write, self._ipam, self._names = write, ipam, names
+        self._settings = settings or SettingsChannel()
+        self._settings.waits_for_disk = True
         self._unsaved: dict[tuple[str, str], Save] = {}
         self._answers: list[Done] = []
         """Answers that may depend on unsaved records."""
@@ -78,10 +88,11 @@ class WriteAhead:
         self._now = now.mono
         if not self._is_writing:
             self._collect()
-            if not self._unsaved:
+            staged = self._settings.staged_records()
+            if not self._unsaved and not staged:
                 self._all_saved()
-            elif self._has_new or now.mono >= self.retry_at:
-                self._start_write()
+            elif staged or self._has_new or now.mono >= self.retry_at:
+                self._start_write(staged)
         events, self._events = self._events, []
         return events
 
@@ -97,14 +108,17 @@ class WriteAhead:
                     case _:
                         self._events.append(event)
 
-    def _start_write(self) -> None:
+    def _start_write(self, staged: list[Save]) -> None:
         self._is_writing, self._has_new, self.retry_at = True, False, math.inf
         self._writes += 1
         batch = dict(self._unsaved)
-        self._write([*batch.values()], partial(self._ended, batch))
+        self._write([*batch.values(), *staged], partial(self._ended, batch))
 
     def _ended(self, batch: dict[tuple[str, str], Save], error: StorageError | None) -> None:
         self._is_writing = False
+        self._settings.written(error)
+        if error is not None and not self._unsaved and self.error is None:
+            return  # only staged settings, whose command reports it; nothing is left to write
         if error is not None:
             if self.error is None:
                 self._events.append(Log("error", str(error)))

@@ -2,7 +2,11 @@
 
 An entry never changes, and has an id that nobody else gives. Removing it leaves only the id, so a host that
 was away cannot bring it back. If both sides of a partition set the same, there are two entries. Whoever
-removes a setting removes all its entries. Entries that cannot be are left out, whoever sends them.
+removes a setting removes all its entries. Invalid entries are left out, whoever sends them.
+
+A command's changes are *staged* until they are on disk: other hosts hear nothing of them, and a failed write
+drops them. So call ``add`` and ``remove``, and then ``NodeRunner.saved`` with no ``await`` between them: the
+changes take effect together, or ``saved`` raises and none does.
 """
 
 from collections.abc import Iterable, Sequence
@@ -11,7 +15,7 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
-from tulle.errors import BadMessage, UserError
+from tulle.errors import BadMessage, StorageError, UserError
 from tulle.events import Save
 from tulle.instant import Instant
 from tulle.mesh.channel import Broadcast, Keys, Merged, Outgoing
@@ -86,6 +90,17 @@ class _Message(NamedTuple):
     entries: Sequence[tuple[bytes, bytes]] = ()
 
 
+class StagedChanges:
+    """Changes of this host that are written in one transaction: bodies by id, empty for a removal."""
+
+    def __init__(self) -> None:
+        self.bodies: dict[bytes, bytes] = {}
+        self.is_handed_over = False
+        """Whether their write has started; later changes belong to the next one."""
+        self.is_saved = False
+        self.error: StorageError | None = None
+
+
 class SettingsChannel:
     """The channel "tulle-settings". ``restored`` are the stored records; those of others are ignored."""
 
@@ -101,16 +116,20 @@ class SettingsChannel:
         self._sorted: Sequence[Setting] | None = None
         self._removed: dict[bytes, None] = {}
         self._unsaved: dict[bytes, Save] = {}
+        self.waits_for_disk = False
+        """Set by whoever writes ``staged_records``. Otherwise changes take effect immediately."""
+        self.staged: list[StagedChanges] = []
+        """Oldest first."""
         for kind, key, value in restored:
             if kind == KIND and _is_possible(bytes.fromhex(key), value):
                 self._store(bytes.fromhex(key), value)
         self._unsaved.clear()
 
     def all(self) -> Sequence[Setting]:
-        """Each setting once, in order."""
+        """Each setting once, in order, with the staged changes."""
         if self._sorted is None:
             self._sorted = sorted(
-                set(self._known.values()), key=lambda setting: (type(setting).__name__, setting)
+                set(self._current().values()), key=lambda setting: (type(setting).__name__, setting)
             )
         return self._sorted
 
@@ -123,19 +142,34 @@ class SettingsChannel:
         check(setting)
         if ident in self._removed:
             raise UserError("this client was removed, and cannot return; give it a new key", 409)
-        if len(self._bodies) >= MAX_SETTINGS:
+        if len(self._bodies) + sum(len(changes.bodies) for changes in self.staged) >= MAX_SETTINGS:
             raise UserError(f"there are {MAX_SETTINGS} ports, gateways and clients; remove some first", 409)
-        if setting not in self._known.values():
-            self._store(ident, msgspec.msgpack.encode(setting))
-            self.outbox.append(Broadcast(frozenset((ident,))))
+        if setting not in self._current().values():
+            self._change({ident: msgspec.msgpack.encode(setting)})
 
     def remove(self, setting: Setting) -> None:
         """Remove this from all hosts."""
-        found = [ident for ident, known in self._known.items() if known == setting]
-        for ident in found:
-            self._store(ident, b"")
-        if found:
-            self.outbox.append(Broadcast(frozenset(found)))
+        if found := [ident for ident, known in self._current().items() if known == setting]:
+            self._change(dict.fromkeys(found, b""))
+
+    def staged_records(self) -> list[Save]:
+        """The records of the staged changes. Report the result of their write to ``written``."""
+        if not self.staged:
+            return []
+        (changes,) = self.staged
+        changes.is_handed_over = True
+        return [Save(KIND, ident.hex(), body) for ident, body in changes.bodies.items()]
+
+    def written(self, error: StorageError | None) -> None:
+        """Apply the changes whose write has succeeded, or drop them and all that were staged after them."""
+        if error is not None:
+            for changes in self.staged:
+                changes.error = error
+            self.staged, self._sorted = [], None
+        elif self.staged and self.staged[0].is_handed_over:
+            changes = self.staged.pop(0)
+            changes.is_saved, self._sorted = True, None
+            self._apply(changes.bodies)
 
     def collect(self) -> Iterable[Save]:
         """The changed records since the last call."""
@@ -167,6 +201,31 @@ class SettingsChannel:
         """Ignored: this channel has no messages to single peers."""
 
     # -- inside
+
+    def _change(self, bodies: dict[bytes, bytes]) -> None:
+        if not self.waits_for_disk:
+            self._apply(bodies)
+            return
+        if not self.staged or self.staged[-1].is_handed_over:
+            self.staged.append(StagedChanges())
+        self.staged[-1].bodies |= bodies
+        self._sorted = None
+
+    def _apply(self, bodies: dict[bytes, bytes]) -> None:
+        for ident, body in bodies.items():
+            self._store(ident, body)
+        self.outbox.append(Broadcast(frozenset(bodies)))
+
+    def _current(self) -> dict[bytes, Setting]:
+        """The settings by id, as they are when all staged changes are saved."""
+        current = dict(self._known)
+        for changes in self.staged:
+            for ident, body in changes.bodies.items():
+                if (setting := _decode(body)) is None:
+                    current.pop(ident, None)
+                else:
+                    current[ident] = setting
+        return current
 
     def _has(self, ident: bytes) -> bool:
         return ident in self._bodies or ident in self._removed

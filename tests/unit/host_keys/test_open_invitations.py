@@ -115,3 +115,17 @@ def test_many_invitations_are_open_at_a_time() -> None:
     lab.settle()
     assert sum(accepts(lab, 1, one) for one in made) == 64
     assert accepts(lab, 1, made[-1])
+
+
+def test_at_the_limit_only_unusable_invitations_are_replaced() -> None:
+    lab = Lab(1)
+    host = lab.hosts[1]
+    made = [host.invite(HOUR + number, lab.now) for number in range(64)]
+    lab.settle()
+    with pytest.raises(UserError, match="64 open invitations"):
+        host.check_invitation_limit(lab.now)
+    host.admit(PeerName(77), bytes(range(32)), made.pop().proof.public)
+    host.check_invitation_limit(lab.now)
+    made.append(host.invite(HOUR, lab.now))
+    lab.settle()
+    assert all(accepts(lab, 1, invitation) for invitation in made)

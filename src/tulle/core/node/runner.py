@@ -155,13 +155,20 @@ class NodeRunner:
         self._pump_soon()
 
     async def saved(self) -> None:
-        """Wait until all records until now are on disk. Raises StorageError."""
+        """Wait until all records until now are on disk. Raises StorageError.
+
+        Staged settings have taken effect if this returns, and are dropped if it raises.
+        """
+        staged = self.node.settings.staged[-1] if self.node.settings.staged else None
         self.pump()
         for _ in range(2):  # the batch that is being written, and the next one
             turn = self.node.current_write
             while self._disk is not None and turn is not None and self.node.current_write == turn:
                 await self._disk.next()
-        self.node.raise_unsaved()
+        if staged is not None and staged.error is not None:
+            raise staged.error
+        if staged is None or not staged.is_saved:
+            self.node.raise_unsaved()
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Run ``work`` in the background, and log its errors."""

@@ -154,7 +154,10 @@ class IngressController:
 
     def _check_free(self, wanted: PublishedPort) -> None:
         port = Port(wanted.protocol, wanted.port)
-        service = self.services().get(port)
+        published = self.services()
+        service = published.get(port)
+        if service is None and len(published) >= MAX_PORTS:
+            raise UserError(f"{MAX_PORTS} ports are published, which is the limit; remove some first", 409)
         if service is not None and service.name != name_of(wanted):
             raise UserError(
                 f"port {port} of all hosts belongs to {service.name}: choose another port, or run"

@@ -18,6 +18,7 @@ from tulle.core.node.runner import NodeRunner, now
 from tulle.errors import StorageError, UserError
 from tulle.events import Save
 from tulle.host.store import Change, Record, Store
+from tulle.resources.channel import PublishedPort
 
 IP = IPv4Address("10.1.1.1")
 
@@ -111,3 +112,30 @@ async def test_records_that_nobody_waits_for_are_kept_when_refused(rig: Rig) -> 
     runner.commit([Record("k", "c", b"4")])
     await runner.saved()
     assert store.written[-1] == Save("k", "c", b"4")
+
+
+async def test_settings_that_cannot_be_written_never_take_effect(rig: Rig) -> None:
+    settings, store = rig.node.settings, rig.store
+    old, new = PublishedPort("tcp", 443, "web", 8443), PublishedPort("tcp", 443, "web", 443)
+    store.go.set()
+    settings.add(b"old-port", old)
+    await rig.runner.saved()
+    gossiped = settings.encode_all("weave", now())
+
+    store.go.clear()
+    store.problem = StorageError("disk full")
+    settings.add(b"new-port", new)
+    settings.remove(old)
+    command = asyncio.ensure_future(rig.runner.saved())
+    await asyncio.sleep(0)
+    assert settings.encode_all("weave", now()) == gossiped
+    store.go.set()
+    with pytest.raises(StorageError, match="disk full"):
+        await command
+    assert settings.all() == [old]
+
+    store.problem, store.written = None, []
+    rig.node.keep(Save("k", "later", b"1"))
+    await rig.runner.saved()
+    assert [change for change in store.written if change.kind == "setting"] == []
+    assert settings.encode_all("weave", now()) == gossiped
