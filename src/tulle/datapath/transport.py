@@ -107,7 +107,13 @@ class SendFrame(msgspec.Struct, frozen=True):
 
 
 class Answered(msgspec.Struct, frozen=True):
-    """The kernel of a watched peer has answered an echo (see ``VxlanTransport.watch``)."""
+    """The kernel of a watched peer answers echoes, still or again (see ``watch``)."""
+
+    short_id: ShortId
+
+
+class Unanswered(msgspec.Struct, frozen=True):
+    """The kernel of a watched peer has stopped answering: the host has failed."""
 
     short_id: ShortId
 
@@ -134,6 +140,7 @@ TransportEvent = (
     | SendControl
     | SendFrame
     | Answered
+    | Unanswered
     | SleeveCommand
     | DirectPathUp
     | DirectPathDown

@@ -6,7 +6,7 @@ daemon. Heartbeats then only help to find the reason. The kernel transports the 
 """
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 from dataclasses import replace
 
 import msgspec
@@ -26,7 +26,6 @@ from tulle.datapath.tap_frame import (
 )
 from tulle.datapath.transport import (
     TIMER_SLACK,
-    Answered,
     Established,
     Lost,
     Neighbour,
@@ -37,6 +36,7 @@ from tulle.datapath.transport import (
     TransportState,
     TransportStatus,
 )
+from tulle.datapath.watch import Watch
 from tulle.errors import BadMessage
 from tulle.instant import Instant
 from tulle.mesh.mesh_events import LinkId
@@ -49,9 +49,6 @@ OVERHEAD = 50
 
 IPV6_OVERHEAD = 20
 """Additional bytes over IPv6."""
-
-WATCH_INTERVAL = 2.0
-"""Seconds between echoes to peers without a link."""
 
 
 class _Path(msgspec.Struct):
@@ -78,14 +75,6 @@ class _Path(msgspec.Struct):
         return self.heartbeats.next_send
 
 
-class _Watch(msgspec.Struct):
-    """Peers without a link whose kernels get echoes: short id, and whether over relays."""
-
-    targets: Mapping[ShortId, bool] = msgspec.field(default_factory=dict)
-    next_probe: float = float("inf")
-    sequence: int = 0
-
-
 class VxlanTransport:
     """See ``transport.Transport``. ``mtu`` is the overlay's, ``port`` the UDP port of the tunnels.
 
@@ -104,7 +93,7 @@ class VxlanTransport:
         self._paths: dict[LinkId, _Path] = {}
         self._due_times = DueTimes[LinkId]()
         self._by_id: dict[ShortId, LinkId] = {}
-        self._watch = _Watch()
+        self._watch = Watch()
         self._watch_uid = watch_uid
         self._events: list[TransportEvent] = []
 
@@ -152,16 +141,11 @@ class VxlanTransport:
         """Set our short id."""
         self._self_id = short_id
 
-    def watch(self, targets: Mapping[ShortId, bool], now: Instant) -> None:
-        """Send echoes to these peers without a link from now on; ``Answered`` reports each answer.
-
-        The value is True if echoes must go over relays.
-        """
-        self._watch.targets = dict(targets)
-        if not targets:
-            self._watch.next_probe = float("inf")
-        elif self._watch.next_probe == float("inf"):
-            self._watch.next_probe = now.mono
+    def watch(
+        self, targets: Mapping[ShortId, bool], now: Instant, suspects: Set[ShortId] = frozenset()
+    ) -> None:
+        """Send echoes to these peers without a route from now on: see ``Watch.set_targets``."""
+        self._watch.set_targets(targets, suspects, now.mono)
 
     def control(self, link: LinkId, tag: int, payload: bytes, now: Instant) -> None:
         """The other end has received our heartbeats."""
@@ -199,11 +183,10 @@ class VxlanTransport:
         """Send what is due, and evaluate missing answers."""
         for link in self._due_times.take(now.mono + TIMER_SLACK):
             self._probe(self._paths[link], now.mono)
-        if self._watch.next_probe <= now.mono + TIMER_SLACK:
-            self._probe_watched(now.mono)
+        self._probe_watched(now.mono)
 
     def next_deadline(self) -> float:
-        return min(self._watch.next_probe, self._due_times.first())
+        return min(self._watch.next_deadline(), self._due_times.first())
 
     def status(self, link: LinkId) -> TransportStatus:
         """The status of a link. Raises KeyError if it is closed."""
@@ -224,7 +207,7 @@ class VxlanTransport:
 
     def collect(self) -> list[TransportEvent]:
         events, self._events = self._events, []
-        return events
+        return [*events, *self._watch.collect()]
 
     # Received frames
 
@@ -244,8 +227,7 @@ class VxlanTransport:
         except BadMessage:
             return
         if echo.uid == self._watch_uid:
-            if frame.src in self._watch.targets:
-                self._events.append(Answered(frame.src))
+            self._watch.answered(frame.src, now)
             return
         path = self._path_of(frame.src)
         if path is None or echo.uid != path.neighbour.conn_uid:
@@ -280,16 +262,12 @@ class VxlanTransport:
             self._send(path, ECHO_ETHERTYPE, Echo(path.neighbour.conn_uid, sequence, size).encode())
 
     def _probe_watched(self, now: float) -> None:
-        watch = self._watch
-        watch.next_probe = now + WATCH_INTERVAL if watch.targets else float("inf")
-        watch.sequence += 1
-        if self._self_id is None:
-            return
-        payload = Echo(self._watch_uid, watch.sequence, SMALL).encode()
-        for short_id, routed in watch.targets.items():
-            delivery = Delivery.ROUTED if routed else Delivery.DIRECT
-            frame = ControlFrame(short_id, self._self_id, ECHO_ETHERTYPE, payload, delivery=delivery)
-            self._events.append(SendFrame(frame.encode()))
+        for short_id, over_relays in self._watch.due_echoes(now):
+            if self._self_id is not None:
+                payload = Echo(self._watch_uid, 0, SMALL).encode()
+                delivery = Delivery.ROUTED if over_relays else Delivery.DIRECT
+                frame = ControlFrame(short_id, self._self_id, ECHO_ETHERTYPE, payload, delivery=delivery)
+                self._events.append(SendFrame(frame.encode()))
 
     def _send(self, path: _Path, ethertype: int, payload: bytes) -> None:
         short_id = path.neighbour.short_id

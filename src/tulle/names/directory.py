@@ -4,9 +4,10 @@ Every operation costs as much as the entries concerned, however many names there
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from ipaddress import IPv4Address
 
+from tulle.mesh.peername import PeerName
 from tulle.names.entry import Entry, Key
 from tulle.names.hostname import is_hostname, own_first, parents, wire_form
 
@@ -32,7 +33,34 @@ class Directory:
         ``published_ports``."""
         self.changes: set[Key] | None = None
         """Receives the keys that are added and removed, if somebody has set it and takes them out."""
+        self.failed: frozenset[PeerName] = frozenset()
+        """The hosts that frames do not reach."""
+        self._drained: frozenset[PeerName] = frozenset()
         self._addresses: dict[bytes, tuple[IPv4Address, ...]] = {}
+
+    def set_failed(self, hosts: frozenset[PeerName]) -> None:
+        """Avoid the containers of these hosts: see ``preferred``."""
+        if hosts != self.failed:
+            self.failed = hosts
+            self._preference_changed()
+
+    def set_drained(self, hosts: frozenset[PeerName]) -> None:
+        """Avoid the containers of these hosts, which are in maintenance: see ``preferred``."""
+        if hosts != self._drained:
+            self._drained = hosts
+            self._preference_changed()
+
+    def preferred(self, keys: Collection[Key]) -> Collection[Key]:
+        """The entries that get new connections. Those of drained hosts, and then those of failed hosts, are
+        used only if there are no others."""
+        if not self.failed and not self._drained:
+            return keys
+        working = [key for key in keys if key.origin not in self.failed]
+        return [key for key in working if key.origin not in self._drained] or working or keys
+
+    def _preference_changed(self) -> None:
+        self._addresses.clear()
+        self.generation += 1
 
     def add(self, entry: Entry) -> None:
         """Add a live entry. It is ignored if no query can have its name."""
@@ -64,12 +92,12 @@ class Directory:
         self._changed(key, name)
 
     def addresses(self, name: bytes) -> tuple[IPv4Address, ...]:
-        """The addresses of a name, unique and ascending; the same tuple until they change."""
+        """The ``preferred`` addresses of a name, unique and ascending; the same tuple until they change."""
         known = self._addresses.get(name)
         if known is None:
             if name not in self._by_name:
                 return ()
-            numbers = sorted({key.address for key in self._by_name[name]})
+            numbers = sorted({key.address for key in self.preferred(self._by_name[name])})
             known = self._addresses[name] = tuple(map(IPv4Address, numbers))
         return known
 

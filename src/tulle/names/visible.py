@@ -84,7 +84,8 @@ class VisibleNames:
         """The reachable addresses that are registered for exactly this name."""
         if not self._has_strangers:
             return filter(self._is_reached, self._all.addresses(name))
-        return (key.ip for key in self._all.named(name) if self._is_reached(key.ip, key.origin))
+        reached = [key for key in self._all.named(name) if self._is_reached(key.ip, key.origin)]
+        return (key.ip for key in self._all.preferred(reached))
 
     def is_parent(self, name: bytes) -> bool:
         """Whether there is a name below this one."""

@@ -19,6 +19,7 @@ from tulle.datapath.transport import (
     Lost,
     SendControl,
     SendFrame,
+    Unanswered,
 )
 from tulle.datapath.wireguard import WireguardTransport, is_inside
 from tulle.events import Log
@@ -165,6 +166,8 @@ class NodeDatapath:
                     self._events.append(ForgetPathMtus())
                 case Answered(short_id):
                     self.routing.answered(short_id, self._expects, now)
+                case Unanswered(short_id):
+                    self.routing.unanswered(short_id)
                 case TransportChanged():
                     self._transport_changed(event, now)
                 case DirectPathUp() | DirectPathDown():

@@ -223,6 +223,20 @@ class Node:
         return self._routing.without_daemon(now)
 
     @property
+    def reachable(self) -> frozenset[PeerName]:
+        """The other hosts that frames reach, with or without a daemon."""
+        return self._routing.reachable
+
+    @property
+    def failed(self) -> frozenset[PeerName]:
+        """The known hosts that frames do not reach. A change causes ``ServicesChanged``."""
+        return self._state.names.directory.failed
+
+    def forwards_to(self, short_id: ShortId) -> bool:
+        """Whether frames reach the host with this short id, which may be known only from the kernel."""
+        return self._routing.forwards_to(short_id)
+
+    @property
     def current_write(self) -> int | None:
         """The number of the current write; None if there is none."""
         return self._write_ahead.turn

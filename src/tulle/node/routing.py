@@ -1,6 +1,7 @@
 """The forwarding tables: by which hop frames reach each host, also one without a daemon.
 
-``datapath.forwarding`` computes them. This module decides when, and tells it which hosts to remember.
+``datapath.forwarding`` computes them. This module decides when, and tells it which hosts to remember. It also
+concludes which hosts have failed, so that DNS, published ports and gateways avoid them.
 """
 
 import math
@@ -63,6 +64,10 @@ class Routing:
         """The hops of links that have just closed, perhaps only because a daemon has ended."""
         self.stale = True
         """Whether something of this host has changed, so that the tables must be computed again."""
+        self.reachable: frozenset[PeerName] = frozenset()
+        """The other hosts that frames reach, with or without a daemon."""
+        self._unanswered: set[ShortId] = set()
+        """The hosts without a route in the mesh whose kernels answer no echoes either."""
         self._saved_peers = _by_address(parts)
         """Names of the hosts in the tables of an earlier daemon, by IP address."""
         self._given: Tables | None = None
@@ -114,12 +119,43 @@ class Routing:
         if direct := self._direct_paths.direct():
             view = replace(view, direct={**direct, **view.direct})
         tables = self._forwarding.update(view, now)
-        self._vxlan.watch(self._forwarding.watched(), now)
+        self._watch(now)
         without_daemon = {host.name for host in self._forwarding.without_daemon() if host.name is not None}
         self._direct_paths.keep(without_daemon | self._mesh.routes.unicast_all.keys(), now)
         if tables is not self._given:
             self._given = tables
             self._events.append(UseTables(tables))
+
+    # -- failed hosts --------------------------------------------------------------------------------------
+
+    def unanswered(self, short_id: ShortId) -> None:
+        """The kernel of a host without a route has stopped answering."""
+        self._unanswered.add(short_id)
+        self._find_failed()
+
+    def forwards_to(self, short_id: ShortId) -> bool:
+        """Whether the tables have a route to this host, and it has not failed. Its name may be unknown."""
+        return short_id in self._forwarding.tables.routes and short_id not in self._unanswered
+
+    def _watch(self, now: Instant) -> None:
+        """A host that gossip still reaches has lost its route by missing probes, not by closing its links."""
+        watched, connected = self._forwarding.watched(), self._mesh.routes.unicast_all
+        suspects = {host.short_id for host in self._forwarding.without_daemon() if host.name in connected}
+        self._vxlan.watch(watched, now, suspects)
+        self._unanswered &= watched.keys()
+        self._find_failed()
+
+    def _find_failed(self) -> None:
+        """Also a host that frames have never reached has failed. Its names stay, and so do policies."""
+        reachable, known = set(self._mesh.routes.unicast), set(self._mesh.peers())
+        for host in self._forwarding.without_daemon():
+            name = self._name_of(host) or self._mesh.short_ids.get(host.short_id)
+            if name is not None:
+                known.add(name)
+                if host.short_id not in self._unanswered:
+                    reachable.add(name)
+        self.reachable = frozenset(reachable - self.former_members)
+        self._names.directory.set_failed(frozenset(known - reachable - {self._mesh.self_name}))
 
     # -- hosts without a daemon ----------------------------------------------------------------------------
 
@@ -140,6 +176,9 @@ class Routing:
 
         ``expects``: whether a link with the host at an address may come back.
         """
+        if short_id in self._unanswered:
+            self._unanswered.remove(short_id)
+            self._find_failed()
         host = self._forwarding.answered(short_id, now, expects)
         if host is None:
             return

@@ -26,6 +26,7 @@ from tulle.datapath.transport import (
     Transport,
     TransportState,
     TransportStatus,
+    Unanswered,
 )
 from tulle.datapath.wireguard import WireguardTransport
 from tulle.instant import Instant
@@ -71,6 +72,7 @@ TransportsEvent = (
     | Lost
     | SendFrame
     | Answered
+    | Unanswered
     | SendControl
     | SleeveCommand
     | DirectPathUp

@@ -162,7 +162,8 @@ def services(
     def healthy(name: str) -> Sequence[IPv4Address]:
         ill = {key.address for key in directory.named(wire_form(f"{UNHEALTHY}.{name}.{domain}."))}
         keys = directory.named(wire_form(f"{name}.{domain}."))
-        found = {key.address for key in keys if takes_part(key.origin)} - ill
+        usable = [key for key in keys if takes_part(key.origin) and key.address not in ill]
+        found = {key.address for key in directory.preferred(usable)}
         return [IPv4Address(address) for address in sorted(found)[:MAX_TARGETS]]
 
     def choose(queue: Sequence[tuple[_Claim, str]]) -> Service:

@@ -4,7 +4,7 @@ Two echoes per second on 300 x 299 paths would take nearly all the time of a sim
 reports what they would find, with the same delay.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass
 
 from tulle.datapath.due_times import DueTimes
@@ -67,7 +67,7 @@ class SimulatedTransport:
     def own_short_id(self, short_id: ShortId, now: Instant) -> None:
         """Ignored: this transport uses no short ids."""
 
-    def watch(self, targets: Mapping[ShortId, bool], now: Instant) -> None:
+    def watch(self, targets: Mapping[ShortId, bool], now: Instant, suspects: Set[ShortId]) -> None:
         """Ignored: vanished peers never answer here, and are forgotten in time."""
 
     def control(self, link: LinkId, tag: int, payload: bytes, now: Instant) -> None:

@@ -1,6 +1,6 @@
 """Whole nodes in memory: real mesh, allocator and nameserver, a transport that the test commands, no I/O."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from ipaddress import IPv4Interface, IPv4Network
 from random import Random
@@ -89,7 +89,7 @@ class FakeTransport:
     def own_short_id(self, short_id: ShortId, now: Instant) -> None:
         self.own_id = short_id
 
-    def watch(self, targets: Mapping[ShortId, bool], now: Instant) -> None:
+    def watch(self, targets: Mapping[ShortId, bool], now: Instant, suspects: Set[ShortId]) -> None:
         self.watched = targets
 
     def needed_path_mtu(self, link: LinkId) -> int | None:

@@ -1,0 +1,97 @@
+"""The failure detector for hosts to which the mesh has no route.
+
+Such a host may only lack its daemon: then its kernel still forwards frames, and answers echoes. Otherwise it
+has failed, and DNS, published ports and gateways fail over to other hosts.
+
+Echoes are counted, not timed, so a daemon that was stalled raises no false alarm. Hosts with a route get no
+echoes from here: an idle cluster has no additional traffic.
+"""
+
+import math
+from collections.abc import Mapping, Set
+
+import msgspec
+
+from tulle.datapath.due_times import DueTimes
+from tulle.datapath.tables import ShortId
+from tulle.datapath.transport import TIMER_SLACK, Answered, Unanswered
+
+INTERVAL = 1.0
+"""Seconds between echoes to a host that answers."""
+RETRY = 0.1
+"""Seconds between echoes while an answer is missing."""
+FAILED_INTERVAL = 2.0
+"""Seconds between echoes to a host that has failed."""
+FAILED_AFTER = 13
+"""Unanswered echoes in a row after which a host has failed. They outlast an interruption of one second."""
+SUSPECT_FAILED_AFTER = 5
+"""The same for a host whose transports have just missed their own probes for more than half a second."""
+REPORT_INTERVAL = 2.0
+"""Seconds between reports that a host still answers. Each report wakes all parts of the node."""
+
+
+class _Target(msgspec.Struct):
+    """``limit``: the number of ``missed`` echoes at which it has failed."""
+
+    over_relays: bool
+    limit: int
+    missed: int = 0
+    failed: bool = False
+    probed_at: float = -math.inf
+    reported_at: float = -math.inf
+
+
+class Watch:
+    """Decides when each host gets an echo, and what its answers mean. Times are monotonic seconds."""
+
+    def __init__(self) -> None:
+        self._targets: dict[ShortId, _Target] = {}
+        self._due = DueTimes[ShortId]()
+        self._events: list[Answered | Unanswered] = []
+
+    def set_targets(self, targets: Mapping[ShortId, bool], suspects: Set[ShortId], now: float) -> None:
+        """Watch exactly these hosts. The value is True if echoes must go over relays."""
+        for short_id in self._targets.keys() - targets.keys():
+            del self._targets[short_id]
+            self._due.drop(short_id)
+        for short_id, over_relays in targets.items():
+            if short_id in self._targets:
+                self._targets[short_id].over_relays = over_relays
+            else:
+                limit = SUSPECT_FAILED_AFTER if short_id in suspects else FAILED_AFTER
+                self._targets[short_id] = _Target(over_relays, limit)
+                self._due.plan(short_id, now)
+
+    def due_echoes(self, now: float) -> list[tuple[ShortId, bool]]:
+        """The hosts that get an echo now, and whether over relays."""
+        echoes = []
+        for short_id in self._due.take(now + TIMER_SLACK):
+            target = self._targets[short_id]
+            if target.missed >= target.limit and not target.failed:
+                target.failed = True
+                self._events.append(Unanswered(short_id))
+            target.missed += 1
+            target.probed_at = now
+            self._due.plan(short_id, now + (FAILED_INTERVAL if target.failed else RETRY))
+            echoes.append((short_id, target.over_relays))
+        return echoes
+
+    def answered(self, short_id: ShortId, now: float) -> None:
+        """The answer to any echo has arrived."""
+        target = self._targets.get(short_id)
+        if target is None:
+            return
+        if target.failed or now + TIMER_SLACK >= target.reported_at + REPORT_INTERVAL:
+            target.reported_at = now
+            self._events.append(Answered(short_id))
+        target.missed, target.limit, target.failed = 0, FAILED_AFTER, False
+        self._due.plan(short_id, target.probed_at + INTERVAL)
+
+    def next_deadline(self) -> float:
+        """When to call ``due_echoes``."""
+        return self._due.first()
+
+    def collect(self) -> list[Answered | Unanswered]:
+        """The events since the last call."""
+        events, self._events = self._events, []
+        return events
