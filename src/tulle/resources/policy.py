@@ -7,7 +7,7 @@ kernel compares packets with (``host/bpf/rules.h``).
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from typing import NamedTuple
 
 from tulle.errors import UserError
@@ -112,9 +112,12 @@ def _parse_rule(word: str) -> Rule:
 def _parse_who(who: str, word: str) -> str:
     if _ADDRESS.match(who):
         try:
-            return str(IPv4Network(who, strict=False)).removesuffix("/32")
+            written = IPv4Interface(who)
         except ValueError:
             raise UserError(f"{who[:60]!r} is not an address or a subnet; {_FORMS}") from None
+        # `tulle ps` prints 10.32.0.2/12. Read as a subnet, that would allow the whole network.
+        is_subnet = written.ip == written.network.network_address
+        return str(written.network if is_subnet else written.ip).removesuffix("/32")
     name = who.removesuffix(".")
     if name.isdigit() or name == NOBODY or not is_hostname(f"{name}."):
         raise UserError(f"{word[:60]!r} does not say who may connect; {_FORMS}")
