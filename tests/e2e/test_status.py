@@ -72,6 +72,7 @@ def test_a_group_may_look_but_change_nothing(lab: Lab) -> None:
     for command in ("status", "ps", "report", "version"):
         assert as_nobody(command).returncode == 0, command
     assert as_nobody("stop").returncode == 1
+    assert "read-only" in as_nobody("trace", "web", "db").stderr
     host.tulle("status", "--check")
 
 

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
-from tulle.api.unix_http import DEFAULT_SOCKET, send_request
+from tulle.api.unix_http import DEFAULT_SOCKET, MAX_URL, URL_TOO_LONG, send_request
 from tulle.errors import UserError
 
 TIMEOUT = 30.0
@@ -71,6 +71,8 @@ class Client:
         target = "/" + "/".join(quote(step, safe=":", errors="surrogateescape") for step in steps)
         if query:
             target += "?" + urlencode(query, doseq=True, errors="surrogateescape")
+        if len(target) > MAX_URL:
+            raise UserError(URL_TOO_LONG)
         payload = b"" if body is None else json.dumps(body).encode()
         head = (
             f"{method} {target} HTTP/1.0\r\nHost: tulle\r\nAccept: {accept}\r\n"

@@ -6,10 +6,11 @@ import socket
 from collections.abc import Callable
 
 from aiohttp import web
-from aiohttp.http_exceptions import HttpProcessingError
+from aiohttp.http_exceptions import HttpProcessingError, LineTooLong
 
 from tulle.api.responses import Handler, error_response, one_line
 from tulle.api.sockets import accept_connections
+from tulle.api.unix_http import MAX_URL, URL_TOO_LONG
 from tulle.host.client_limit import ClientLimit
 from tulle.host.tasks import Tasks
 
@@ -76,6 +77,7 @@ class HttpListener:
             loop=loop,
             access_log=None,  # type: ignore[arg-type]  # aiohttp documents None
             lingering_time=LINGERING,
+            max_line_size=MAX_URL,
             logger=_logger(),
         )
         try:
@@ -121,6 +123,9 @@ class _Requests(web.RequestHandler):
         message: str | None = None,
     ) -> web.StreamResponse:
         """See aiohttp, whose messages mark the position of the error on another line."""
+        if isinstance(exc, LineTooLong):
+            is_url = exc.args[1] == MAX_URL
+            message = URL_TOO_LONG if is_url else f"a header is too long (limit {exc.args[1]} bytes)"
         text = None if message is None else one_line(message.rstrip("^ \n")) + "\n"
         return super().handle_error(request, status, exc, text)
 

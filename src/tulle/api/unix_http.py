@@ -4,6 +4,9 @@ import socket
 
 DEFAULT_SOCKET = "/run/tulle/tulle.sock"
 """The control socket of the daemon."""
+MAX_URL = 256 * 1024
+"""Bytes in the path and query of a request: enough for the longest template, with each character quoted."""
+URL_TOO_LONG = f"the request is too long (limit {MAX_URL} bytes); give fewer or shorter arguments"
 
 
 def send_request(path: str, request: bytes, timeout: float | None) -> tuple[int, str]:

@@ -9,6 +9,7 @@ import pytest
 
 from api.conftest import Ask
 from tulle.api import http_listener
+from tulle.api.unix_http import MAX_URL
 
 Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
@@ -66,7 +67,8 @@ async def test_slow_clients_are_closed(
         b"GET /status HTTP/9.9\r\nHost\r\n\r\n",
         b"GET / HTTP/1.1\r\nHost: a\r\nBad Header: 1\r\n\r\n",
         b"POST /attach HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\nnonsense\r\n\r\n",
-        b"GET /" + b"x" * 20000 + b" HTTP/1.1\r\nHost: a\r\n\r\n",
+        pytest.param(b"GET /" + b"x" * MAX_URL + b" HTTP/1.1\r\nHost: a\r\n\r\n", id="a long URL"),
+        pytest.param(b"GET / HTTP/1.1\r\nHost: " + b"x" * 20000 + b"\r\n\r\n", id="a long header"),
         b"POST /attach HTTP/1.0\r\nContent-Encoding: gzip\r\nContent-Length: 3\r\n\r\nabc",
         b"POST /connect HTTP/1.0\r\nContent-Type: multipart/form-data\r\nContent-Length: 3\r\n\r\nabc",
         b"POST /connect HTTP/1.0\r\nContent-Type: application/x-www-form-urlencoded; charset=none\r\n"
