@@ -189,6 +189,10 @@ def test_containers_that_the_runtime_has_lost(one: PluginHost) -> None:
     assert [len(box.addresses()) for box in boxes] == [1, 0, 1]
     one.cni("GC", {**copy, "cni.dev/valid-attachments": []})
     assert [len(box.addresses()) for box in boxes] == [1, 0, 0]
+    one.cni("GC", plugin)
+    assert [len(box.addresses()) for box in boxes] == [1, 0, 0]
+    one.cni("GC", {**plugin, "cni.dev/valid-attachments": None})  # an empty list, as Go writes it
+    assert [len(box.addresses()) for box in boxes] == [0, 0, 0]
 
 
 def test_a_connection_that_fails_leaves_the_first_one(one: PluginHost) -> None:
@@ -261,6 +265,7 @@ def test_errors_and_a_daemon_that_is_down(one: PluginHost) -> None:
 def test_reset_removes_what_was_installed(one: PluginHost) -> None:
     assert "Plugins: CNI" in one.tulle("status")
     installed = [one.private("/etc/cni") / "net.d/99-tulle.conflist", one.private("/opt/cni") / "bin/tulle"]
+    installed.append(one.private("/usr/lib/cni") / "tulle")
     assert all(path.exists() for path in installed)
     one.tulle("reset", "--force")
     wait_until(lambda: not any(path.exists() for path in installed), what="the files are gone")

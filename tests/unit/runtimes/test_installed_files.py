@@ -57,6 +57,23 @@ def test_cni_changes_nothing_unless_a_user_asks(tmp_path: Path, networks: Path, 
     assert bool(files(networks)) == (asked is None), "what was there stays, unless it is turned off"
 
 
+def test_nomad_finds_the_networks_although_it_creates_no_directory(tmp_path: Path) -> None:
+    (tmp_path / "usr/bin").mkdir(parents=True)
+    (tmp_path / "usr/bin/nomad").touch()
+    InstalledFiles("tulle", root=tmp_path).update([SHOP])
+    assert files(tmp_path) == {"usr/bin/nomad"}
+    made = InstalledFiles("tulle", True, tmp_path)
+    made.update([SHOP])
+    assert files(tmp_path / "opt/cni") == {
+        "bin/tulle",
+        "config/99-tulle.conflist",
+        "config/99-tulle_shop.conflist",
+    }
+    made.remove()
+    assert files(tmp_path) == {"usr/bin/nomad"}
+    assert not (tmp_path / "opt/cni").exists()
+
+
 def test_an_earlier_version_s_networks_are_renamed(tmp_path: Path, networks: Path) -> None:
     """They came before the shared one. What a user made of a copy stays."""
     of_user = {

@@ -14,8 +14,10 @@ from typing import Any
 from tulle.networks.network import Network
 from tulle.runtimes.engine_files import Description, EngineFiles, descriptions, names_here, second_name
 
-NETWORKS = ("etc/cni/net.d", "opt/cni/config")
-"""Where runtimes look for networks; the second is Nomad's."""
+NOMAD_NETWORKS = "opt/cni/config"
+"""Where Nomad looks for networks. It does not create this directory."""
+NETWORKS = ("etc/cni/net.d", NOMAD_NETWORKS)
+"""Where runtimes look for networks."""
 PROGRAMS = (
     "opt/cni/bin",
     "usr/local/libexec/cni",
@@ -59,13 +61,13 @@ class CniFiles:
     @property
     def has_engine(self) -> bool:
         """Whether there is an engine that uses CNI. Docker has a containerd for itself."""
-        there = {
-            name
-            for name in (*_ENGINES, "dockerd")
-            for binary in _BINARIES
-            if self._files.exists(f"{binary}/{name}")
-        }
-        return self.is_used or bool(there - ({"containerd", "dockerd"} if "dockerd" in there else set()))
+        engines = set(filter(self._has_program, _ENGINES))
+        if self._has_program("dockerd"):
+            engines.discard("containerd")
+        return self.is_used or bool(engines)
+
+    def _has_program(self, name: str) -> bool:
+        return any(self._files.exists(f"{directory}/{name}") for directory in _BINARIES)
 
     @property
     def lacking(self) -> list[str]:
@@ -111,10 +113,9 @@ class CniFiles:
                 self._files.change(directory / "tulle", None)
         for link in self._links():
             self._files.change(link, None)
-        first = self._files.root / PROGRAMS[0]
-        with suppress(OSError):  # there are other plugins, or no directory
-            first.rmdir()
-            first.parent.rmdir()
+        for place in (PROGRAMS[0], NOMAD_NETWORKS, "opt/cni"):
+            with suppress(OSError):  # it has files of other programs, or does not exist
+                (self._files.root / place).rmdir()
 
     def update(self, networks: Iterable[Network]) -> None:
         """Describe these and the shared network, if they are wanted."""
@@ -143,6 +144,8 @@ class CniFiles:
                 described = conflist(name, network.name, maps_ports and not network.internal)
                 wanted[_ISOLATED.format(network.name)] = described
             directories.add(self._files.root / NETWORKS[0])
+            if self._has_program("nomad"):
+                directories.add(self._files.root / NOMAD_NETWORKS)
         for path in ours:
             if path.name not in wanted:
                 self._files.change(path, None)

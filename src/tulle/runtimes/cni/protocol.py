@@ -25,6 +25,7 @@ WRONG_VERSION, WRONG_ENVIRONMENT, UNREADABLE, WRONG_CONFIGURATION, TRY_AGAIN = 1
 FAILED, MISSING = 100, 101
 """Error codes of this plugin: the request failed; CHECK found a difference."""
 
+_VALID = "cni.dev/valid-attachments"
 _EVERYTHING = {4: "0.0.0.0/0", 6: "::/0"}
 _NAMELESS = re.compile(r"(.*-)?[0-9a-f]{12,64}\Z")
 """Ids of containers that are not names."""
@@ -56,7 +57,7 @@ class Configuration(msgspec.Struct):
     allow: str | None = None
     runtime: RuntimeConfig = msgspec.field(name="runtimeConfig", default_factory=RuntimeConfig)
     previous: dict[str, Any] | None = msgspec.field(name="prevResult", default=None)
-    valid: list[Attachment] | None = msgspec.field(name="cni.dev/valid-attachments", default=None)
+    valid: list[Attachment] | None = msgspec.field(name=_VALID, default=None)
 
 
 class CniError(Exception):
@@ -201,9 +202,14 @@ def _copy_of(attachment: str) -> str:
 def parse(text: bytes) -> Configuration:
     """Read the configuration of a call. Raises CniError."""
     try:
-        configuration = msgspec.convert(_without_null(msgspec.json.decode(text)), Configuration)
+        fields = msgspec.json.decode(text)
+        configuration = msgspec.convert(_without_null(fields), Configuration)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise CniError(UNREADABLE, f"the network configuration cannot be read: {error}") from None
+    if (
+        _VALID in fields
+    ):  # null is an empty list: no attachment is valid. Without the field, GC removes nothing
+        configuration.valid = configuration.valid or []
     configuration.network = configuration.network or None  # an empty name, as some templates write it
     if configuration.version not in VERSIONS:
         supported = ", ".join(VERSIONS)
