@@ -86,10 +86,12 @@ def joined_engines(lab: "Lab", count: int, *arguments: object) -> "list[Engine]"
 class EngineHost(Host):
     """A host with mounts and a host name of its own, for whatever runs on it, tulle's daemon included.
 
-    The directories ``places`` are its own.
+    The directories ``places`` are its own. The directories ``shadowed`` have the machine's files, but new
+    files there are its own. So nothing is left on the machine, except for empty mount points in ``/run``.
     """
 
     places: tuple[str, ...] = _PRIVATE
+    shadowed: tuple[str, ...] = ()
 
     def mounts(self) -> dict[str, Path]:
         """Further directories that are others on this host, and where these are."""
@@ -98,12 +100,14 @@ class EngineHost(Host):
     def create(self) -> None:
         super().create()
         self.lab.remember_engine(self.name)
-        lines = []
+        absent = [Path(place) for place in self.places if not os.path.exists(place)]
+        parents = [str(place.parent) for place in absent if not place.is_relative_to("/run")]
+        shadowed = sorted(filter(os.path.isdir, {*self.shadowed, *parents}))
+        lines = [line for directory in shadowed for line in self._shadow(directory)]
         for place in self.places:
             private = self.private(place)
             private.mkdir(parents=True)
-            Path(place).mkdir(parents=True, exist_ok=True)
-            lines.append(f"mount --bind {private} {place}")
+            lines.append(f"mount --bind -o X-mount.mkdir {private} {place}")
         lines += [f"mount --bind {other} {place}" for place, other in self.mounts().items()]
         script = "\n".join(["set -e", *lines, f"hostname {self.short}", "echo made", "exec sleep infinity"])
         apart = ["unshare", "--mount", "--uts", "--propagation", "slave", "sh", "-c", script]
@@ -111,6 +115,33 @@ class EngineHost(Host):
         assert self._keeper.stdout is not None
         said = self._keeper.stdout.readline()
         assert said == "made\n", f"the mounts of {self.name} could not be made: {said}"
+
+    def _shadow(self, directory: str) -> list[str]:
+        """The commands that replace a directory by a private one with the same entries, except for
+        tulle's."""
+        private = self.private(directory)
+        private.mkdir(parents=True)
+        table = []
+        for entry in Path(directory).iterdir():
+            own = private / entry.name
+            if entry.name == "tulle":
+                continue
+            if entry.is_symlink():
+                own.symlink_to(entry.readlink())
+                continue
+            if entry.is_dir():
+                own.mkdir()
+            else:
+                own.touch()
+            source, target = (str(path).replace(" ", r"\040") for path in (entry, own))
+            table.append(f"{source} {target} none rbind,nofail\n")
+        fstab = private.with_name(f"{private.name}.fstab")  # one process for all entries
+        fstab.write_text("".join(table))
+        return [
+            f"mount --bind {private} {private}",
+            f"mount --all --fstab {fstab}",
+            f"mount --move {private} {directory}",  # the machine's files are not below the lab's directory
+        ]
 
     def _enter(self) -> list[str]:
         entered = super()._enter()

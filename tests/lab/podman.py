@@ -42,6 +42,7 @@ class PodmanHost(PluginHost):
         *PluginHost.places,
         "/etc/containers",
         "/var/lib/containers",
+        "/var/lib/cni",
         "/run/containers",
         "/run/libpod",
         "/run/netns",
@@ -128,7 +129,7 @@ class NewPodmanHost(PodmanHost):
 class ContainerdHost(PluginHost):
     """A host with a containerd of its own."""
 
-    places = (*PluginHost.places, "/run/containerd", "/var/lib/containerd")
+    places = (*PluginHost.places, "/run/containerd", "/var/lib/containerd", "/var/lib/cni")
 
     def start_containerd(self) -> None:
         """Start it, with the image unpacked in ``image``, and return when it answers."""
