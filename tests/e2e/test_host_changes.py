@@ -121,3 +121,17 @@ def test_a_program_that_insists_is_reported_and_left_alone(lab: Lab) -> None:
     said = "keeps changing the address 169.254.53.53/32 of tulle"
     wait_until(lambda: said in str(one.report()["Warnings"]), 60, what="status says so", interval=1)
     assert one.log.read_text().count(said) == 1
+
+
+@pytest.mark.slow
+def test_dockers_nftables_backend_may_rewrite_its_chain(lab: Lab) -> None:
+    """Docker 29 does so for each container that starts or stops on one of its bridges."""
+    (host,) = lab.network(1)
+    chain = "ip docker-bridges raw-PREROUTING"
+    host.nft("add table ip docker-bridges")
+    host.nft(f"add chain {chain} {{ type filter hook prerouting priority raw; }}")
+    for container in range(2):
+        rule = f'ip daddr 172.17.0.{container + 2} iifname != "docker0" counter drop'
+        host.nft(f"flush chain {chain}\nadd rule {chain} {rule}")
+        wait_until(lambda: "bridged by tulle" in host.run("nft", "list", "chain", *chain.split()).stdout)
+    assert "docker-bridges" not in host.log.read_text() + host.view("status")

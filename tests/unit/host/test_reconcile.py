@@ -70,9 +70,12 @@ class Thing:
     lasts: bool = False
     """Whether it is still right when the reconciler looks again at once."""
     restored: list[str] = field(default_factory=list)
+    expected: bool = False
 
     async def differences(self, complete: bool) -> Sequence[Difference]:
-        return [Difference("route", "the route", self.wrong, self.restore)] if self.wrong else []
+        return (
+            [Difference("route", "the route", self.wrong, self.restore, self.expected)] if self.wrong else []
+        )
 
     async def restore(self) -> None:
         if self.refuses:
@@ -107,6 +110,17 @@ async def test_a_fight_is_given_up_and_said_once(caplog: pytest.LogCaptureFixtur
     assert problem.startswith("systemd-network keeps changing the route: it was removed")
     assert module._REMEDIES["systemd-network"] in problem
     assert caplog.text.count("keeps changing") == 1
+
+
+async def test_an_expected_change_is_restored_each_time_without_alarm(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    thing = Thing(expected=True)
+    reconciler = Reconciler([thing])
+    for _ in range(2 * LIMIT):
+        await reconciler.check()
+    assert len(thing.restored) == 2 * LIMIT
+    assert (reconciler.problems(), reconciler.repairs["route"], caplog.text) == ([], 0, "")
 
 
 async def test_a_fight_stays_a_problem_if_the_other_program_is_slow(caplog: pytest.LogCaptureFixture) -> None:

@@ -147,6 +147,12 @@ class Chain:
     def __str__(self) -> str:
         return chain_name(self.family, self.table, self.name)
 
+    @property
+    def is_rewritten(self) -> bool:
+        """Whether its owner replaces all rules in normal operation: Docker's nftables backend does so for
+        each container that starts or stops."""
+        return self.table == "docker-bridges"
+
     def changes(self, wanted: dict[str, bytes], bridge: str) -> list[Message]:
         """The requests that replace tulle's rules in this chain; none if they are complete and in the right
         place. ``bridge``: that of tulle."""

@@ -219,8 +219,8 @@ class Firewall:
         missing = []
         for chain, changes in await asyncio.to_thread(foreign_chains.needed, accepted):
             what = f"the rule for tulle in the {chain.hook} chain {chain}"
-            rule = Difference(_KIND, what, "was missing", partial(self._accept_in, chain, changes))
-            missing.append((chain, rule))
+            restore = partial(self._accept_in, chain, changes)
+            missing.append((chain, Difference(_KIND, what, "was missing", restore, chain.is_rewritten)))
         return missing
 
     async def _missing_in_legacy(self) -> list[Difference]:

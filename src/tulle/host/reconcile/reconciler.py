@@ -80,6 +80,9 @@ class Difference(msgspec.Struct, frozen=True):
     wrong: str
     restore: Callable[[], Awaitable[None]]
     """Raises OSError or UserError."""
+    expected: bool = False
+    """Another program causes it in normal operation. It is restored each time, and is not counted or
+    logged."""
 
     def __str__(self) -> str:
         return f"{self.what} {self.wrong}"
@@ -202,8 +205,9 @@ class Reconciler:
                 if len(restored) == before:
                     self._problems = {what: text for what, text in self._problems.items() if what in seen}
                     break
-            if restored and by_others:
-                self._log_repairs(list(restored.values()))
+            repairs = [difference for difference in restored.values() if not difference.expected]
+            if repairs and by_others:
+                self._log_repairs(repairs)
             return list(restored)
 
     async def _compare(self, part: Part, seen: set[str], complete: bool) -> Sequence[Difference]:
@@ -226,6 +230,8 @@ class Reconciler:
             reason = error.strerror if isinstance(error, OSError) and error.strerror else error
             self._report(str(found), f"{found} and cannot be restored: {reason}")
             return False
+        if found.expected:
+            return True
         self.repairs[found.kind] += 1
         if found.kind in self._changed_by:
             self._last_changed_by[str(found)] = self._changed_by[found.kind]
