@@ -402,3 +402,14 @@ def patient(engine: Engine) -> bool:
     """Whether the engine never waited for the plugin, but for a second when the daemon was just killed."""
     log = engine.log.read_text()
     return "retrying in 2s" not in log and "retrying in 4s" not in log
+
+
+def test_an_exposed_host_needs_the_subnet_of_a_new_network(joined: list[Engine]) -> None:
+    """Docker rejects a pool that overlaps a route of the host, and asks for another one without a limit."""
+    engine = joined[0]
+    engine.host.tulle("expose")
+    try:
+        assert f"add --subnet {RANGE}" in create(engine, "exposed", check=False)
+        create(engine, "exposed", "--subnet", RANGE)
+    finally:
+        engine.host.tulle("hide")

@@ -37,6 +37,10 @@ TIMEOUT = 15.0
 FREE_TIMEOUT = 1.0
 """Seconds for the search for a free address that an error message recommends."""
 
+MAX_OFFERS = 100
+"""How often in a row Docker gets the default subnet without creating a network. If the host has a route into
+a subnet, as after ``tulle expose``, Docker asks for another one for ever."""
+
 
 class Ipam:
     """The handlers of the driver. ``whole`` is the range of the cluster; None: tulle allocates no addresses.
@@ -60,6 +64,8 @@ class Ipam:
         """Chosen addresses that Docker has released."""
         self._on_idle = on_idle
         self.ipv6 = Ipv6Addresses()
+        self._offers = 0
+        """Answers with the default subnet since Docker last created a network."""
 
     def covers(self, subnet: IPv4Network) -> bool:
         """Whether tulle allocates the addresses of a subnet."""
@@ -78,9 +84,28 @@ class Ipam:
         if request.v6:
             return self.ipv6.request_pool(request.pool or "")
         pool = choose_pool(request, self._addresses.default_subnet, self._whole, self.creating)
+        if not request.pool:
+            self._count_offer(pool)
         self.ipv6.last_pool = pool
         nobody = f"{pool.subnet.network_address}/{pool.subnet.prefixlen}"
         return {"PoolID": pool.ident, "Pool": str(pool.subnet), "Data": {plugin_messages.GATEWAY: nobody}}
+
+    def _count_offer(self, pool: Pool) -> None:
+        self._offers += 1
+        if self._offers > MAX_OFFERS:
+            self._offers = 0
+            raise UserError(
+                f"Docker does not choose {pool.subnet} by itself, because this host has a route or a DNS"
+                " server"
+                f" in it (`tulle expose` adds a route); add --subnet {pool.subnet}",
+                409,
+            )
+
+    def network_created(self, reserved: Iterable[IPv4Address]) -> None:
+        """Docker has accepted a pool. The ``reserved`` addresses that it requested belong to no container."""
+        self._offers = 0
+        for address in reserved:
+            self.ipv6.has_started(address)
 
     async def request_address(self, request: AddressRequest) -> Answer:
         """Allocate an address for a container, or one that a network reserves."""

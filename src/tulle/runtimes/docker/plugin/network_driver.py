@@ -167,8 +167,7 @@ class Driver:
         if not network.isolated or network.swarm:  # others were checked where a user created them
             check_options(request, network)
         self.networks.add(network)
-        for text in network.reserved:
-            self.ipam.ipv6.has_started(IPv4Address(text))
+        self.ipam.network_created(map(IPv4Address, network.reserved))
         if isinstance(self.isolated, IsolatedNetworkSync) and network.isolated == "":
             self._background.spawn(self._publish(self.isolated, network.ident))
         self._routing = self._background.spawn(self.route())
