@@ -19,7 +19,7 @@ def test_three_fresh_machines_and_a_stranger(lab: Lab, debian_packages: tuple[Pa
     for machine in (one, stranger):
         machine.sh(f"apt-get install -y {machine.put(debian_packages[0])}")
     can_log_in(one, two, three)
-    assert "tulle add root@HOST" in one.sh("tulle init").stdout
+    assert "tulle host add root@HOST" in one.sh("tulle init").stdout
     one.sh(f"tulle add root@{two.address} root@{three.address}", timeout=900)
     stranger.sh(f"tulle enable {one.address}")
     refused = "tulle status connections | grep 'the peer uses a password'"
@@ -41,4 +41,4 @@ def test_three_fresh_machines_and_a_stranger(lab: Lab, debian_packages: tuple[Pa
 
     stranger.sh("tulle reset")
     assert stranger.sh("systemctl is-enabled tulle", check=False).stdout == "disabled\n"
-    assert "has a network already" in one.sh("tulle init", check=False).stderr
+    assert "is in a cluster already" in one.sh("tulle init", check=False).stderr

@@ -153,11 +153,10 @@ class Client:
             elsewhere = single_instance.find()
             if elsewhere is not None and elsewhere.socket not in (None, self.path):
                 return NotRunning(f"nothing answers on {self.path}, but {elsewhere}; give its --socket")
-            new = "; a new network starts with `tulle init`" if self._command == "tulle" else ""
-            return NotRunning(
-                f"the daemon is not running (nothing answers on {self.path}); "
-                f"start it with `{self._command} launch`, or `systemctl start tulle` for a service{new}"
-            )
+            advice = "start it with `tulle up`; a new host needs `tulle init` or `tulle join`"
+            if self._command != "tulle":
+                advice = f"start it with `{self._command} launch`, or `systemctl start tulle` for a service"
+            return NotRunning(f"the daemon is not running (nothing answers on {self.path}); {advice}")
         if isinstance(error, PermissionError):
             return UserError(
                 f"only root may use {self.path}; run this command as root (`launch --status-group` allows"

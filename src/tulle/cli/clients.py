@@ -17,12 +17,7 @@ KEEP_ALIVE = 25
 _BLACK_ON_WHITE, _NORMAL = "\x1b[30;107m", "\x1b[0m"
 
 
-@click.group()
-def client() -> None:
-    """Let laptops and phones into the network, with WireGuard alone."""
-
-
-@client.command()
+@click.command()
 @click.argument("name")
 @click.option(
     "--network",
@@ -103,7 +98,7 @@ def qr_code(text: str) -> str:
     return "".join(f"{_BLACK_ON_WHITE}{line}{_NORMAL}\n" for line in drawn.getvalue().splitlines()) + "\n"
 
 
-@client.command("ls")
+@click.command()
 @json_option()
 @pass_session
 def list_clients(session: Session, as_json: bool) -> None:
@@ -127,7 +122,7 @@ def list_clients(session: Session, as_json: bool) -> None:
     say_table([("NAME", "ADDRESS", "NETWORK", "GATEWAYS", "ADDED BY", "STATE"), *rows])
 
 
-@client.command("rm")
+@click.command()
 @click.argument("name")
 @pass_session
 def remove(session: Session, name: str) -> None:

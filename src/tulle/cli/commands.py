@@ -1,91 +1,93 @@
-"""The list of commands. The module of a command is imported when it runs, so that commands start quickly."""
+"""Makes click commands from the table in ``command_tree``. A command's module is imported when it runs."""
 
+import copy
 import importlib
-from typing import Any, NamedTuple
+from collections.abc import Iterable, Mapping
+from typing import Any
 
 import click
 
 from tulle import __version__
+from tulle.cli.command_tree import (
+    COMMANDS,
+    FOR_SYSTEMD,
+    LISTED,
+    SECTIONS,
+    SUPERSEDED,
+    SYNONYMS,
+    Entry,
+    Noun,
+)
 from tulle.cli.program_name import WEAVE, Personality
 from tulle.cli.session import Session, add_common_options, common_option, say
 from tulle.cli.weave_commands import REMOVED, ignored_command
 
-
-class Entry(NamedTuple):
-    """A command: ``module:attribute`` in ``tulle.cli``, and its description in the list of commands."""
-
-    place: str
-    text: str
-    options: tuple[str, ...] = ("socket",)
+_HELP_OPTIONS = ["--help", "-h"]
+_NOT_FOR_WEAVE = {"host", "cluster", "container", "port", "policy", "dns", "daemon", "proxy", "up", "down"}
+"""As ``weave``, the help lists the flat spellings instead of these."""
 
 
-_BOTH = ("socket", "state_dir")
-COMMANDS = {
-    "init": Entry("init:init", "Start the first host of a closed network.", _BOTH),
-    "launch": Entry("launch:launch", "Start the daemon and join the network.", _BOTH),
-    "enable": Entry("service:enable", "Install and start the service, also at boot.", _BOTH),
-    "disable": Entry("service:disable", "Stop the service; containers stay connected.", _BOTH),
-    "prime": Entry("peers:prime", "Wait until addresses can be allocated."),
-    "stop": Entry("lifecycle:stop", "Stop the daemon; containers stay connected.", _BOTH),
-    "reset": Entry("lifecycle:reset", "Leave the network and remove everything from this machine.", _BOTH),
-    "connect": Entry("peers:connect", "Connect to more peers."),
-    "join": Entry("joining:join", "Move this host to another network; containers stay connected."),
-    "forget": Entry("peers:forget", "Stop connecting to peers."),
-    "add": Entry("hosts:add", "Install tulle on more hosts over SSH, and connect them."),
-    "upgrade": Entry("hosts:upgrade", "Install another version, one host after the other."),
-    "invite": Entry("invite:invite", "Invite a new host, which then needs no password."),
-    "rmpeer": Entry("peers:rmpeer", "Free the addresses of a host that no longer exists."),
-    "lock": Entry("lock:lock", "Close an open network while it runs."),
-    "rotate": Entry("members:rotate", "Change the password of all hosts."),
-    "owner-key": Entry("members:owner_key", "Create the key that outranks all hosts."),
-    "revoke": Entry("members:revoke", "Lock a host out of the network."),
-    "attach": Entry("containers:attach", "Connect a container."),
-    "detach": Entry("containers:detach", "Disconnect a container."),
-    "expose": Entry("containers:expose", "Connect this host itself."),
-    "hide": Entry("containers:hide", "Disconnect this host."),
-    "network": Entry("networks:network", "Create, list and remove isolated networks."),
-    "publish": Entry("publishing:publish", "Publish a port on all hosts."),
-    "gateway": Entry("gateway:gateway", "Lead containers to a subnet outside, through other hosts."),
-    "allow": Entry("allow:allow", "Say who may connect to a container."),
-    "client": Entry("clients:client", "Let laptops and phones into the network."),
-    "dns-add": Entry("names:dns_add", "Add DNS names."),
-    "dns-remove": Entry("names:dns_remove", "Remove DNS names."),
-    "dns-lookup": Entry("names:dns_lookup", "Print the addresses of a DNS name."),
-    "dns-args": Entry("names:dns_args", "Print the DNS options for `docker run`."),
-    "env": Entry("docker_env:env", "Print the shell command that selects the Docker API proxy."),
-    "config": Entry("docker_env:config", "Print the option that selects the proxy for one Docker command."),
-    "docker-tls-args": Entry("docker_env:docker_tls_args", "Print the TLS options of the Docker engine.", ()),
-    "status": Entry("status:status", "Show the state of the network, and problems."),
-    "map": Entry("map:show_map", "Show the network as a page in the browser."),
-    "trace": Entry("trace:trace", "Show whether a container reaches another one, and what is in the way."),
-    "report": Entry("status:report", "Print the complete state as JSON, or with a template."),
-    "top": Entry("top:top", "Show who talks to whom now."),
-    "ps": Entry("status:ps", "List attached containers."),
-    "simulate": Entry("simulate:simulate", "Simulate clusters with faults.", ()),
-    "version": Entry("status:version", "Print the versions."),
-    "completion": Entry("completion:completion", "Print the script for shell completion.", ()),
-    "help": Entry("help_command:help_command", "Explain a command.", ()),
-}
+class _Table(click.Group):
+    """A group whose commands come from a table. ``path``: the words between the program and these
+    commands."""
 
-FOR_SYSTEMD = {
-    "docker-responder": Entry("docker_responder:docker_responder", "Answer Docker while no daemon runs."),
-}
-"""Started by systemd units only; not listed by help."""
+    def __init__(
+        self, table: Mapping[str, Entry | Noun], personality: Personality, path: str, **attributes: Any
+    ) -> None:
+        super().__init__(**attributes)
+        self.personality = personality
+        self._table, self._path = table, path
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        return list(self._table)
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        """Import and return the command with this name or synonym."""
+        name = cmd_name if cmd_name in self._table else SYNONYMS.get(cmd_name, "")
+        entry = self._table.get(name)
+        if entry is not None and name not in self.commands:
+            if isinstance(entry, Noun):
+                self.commands[name] = _Verbs(name, entry, self.personality)
+            else:
+                self.commands[name] = _load(f"{self._path} {name}".strip(), entry, self.personality)
+        return self.commands.get(name)
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """For an unknown command, name the right one."""
+        word = args[0]
+        if self.get_command(ctx, word) is None and not word.startswith("-") and not ctx.resilient_parsing:
+            from tulle.cli.other_words import unknown_command
+
+            raise unknown_command(ctx, word, self._advice(), self._table)
+        return super().resolve_command(ctx, args)
+
+    def _advice(self) -> Mapping[str, str]:
+        """What to use instead of some words that are no commands."""
+        raise NotImplementedError
+
+    def _write_list(self, formatter: click.HelpFormatter, title: str, names: Iterable[str]) -> None:
+        """Write from the table, without importing the commands."""
+        with formatter.section(title):
+            formatter.write_dl([(name.ljust(10), self._table[name].text) for name in names])
 
 
-class Cli(click.Group):
+class Cli(_Table):
     """The command line, with the defaults for a program name."""
 
     def __init__(self, personality: Personality) -> None:
         super().__init__(
+            COMMANDS | FOR_SYSTEMD,
+            personality,
+            "",
             name=personality.command,
-            help="Connect containers on many hosts to one network, without a server.",
-            context_settings={"help_option_names": ["--help", "-h"], "max_content_width": 100},
-            params=[common_option(field, personality) for field in _BOTH],
+            help="An encrypted overlay network with DNS service discovery for containers on many hosts.",
+            epilog=f"`{personality.command} help COMMAND` explains a command, with an example.",
+            context_settings={"help_option_names": _HELP_OPTIONS, "max_content_width": 100},
+            params=[common_option(field, personality) for field in ("socket", "state_dir")],
         )
         self.params += [_local_option(), _version_option()]
-        self.personality = personality
-        self._made: dict[str, click.Command] = {}
 
     def make_context(
         self, info_name: str | None, args: list[str], parent: click.Context | None = None, **extra: Any
@@ -95,38 +97,92 @@ class Cli(click.Group):
         return super().make_context(info_name, args, parent, **extra)
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """All commands, in the order of the table."""
-        return list(COMMANDS)
+        """The commands that the help lists and the shell completes."""
+        if self.personality is WEAVE:
+            return [name for name in COMMANDS if name not in _NOT_FOR_WEAVE]
+        return list(LISTED)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Import and return the command with this name."""
-        entry = COMMANDS.get(cmd_name) or FOR_SYSTEMD.get(cmd_name)
-        if entry is None:
-            return ignored_command(cmd_name)
-        if cmd_name not in self._made:
-            module, attribute = entry.place.split(":")
-            found = getattr(importlib.import_module(f"tulle.cli.{module}"), attribute)
-            command: click.Command = found if isinstance(found, click.Command) else found(self.personality)
-            add_common_options(command, entry.options)
-            self._made[cmd_name] = command
-        return self._made[cmd_name]
-
-    def resolve_command(
-        self, ctx: click.Context, args: list[str]
-    ) -> tuple[str | None, click.Command | None, list[str]]:
-        """For an unknown command, name the right one."""
-        word = args[0]
-        if self.get_command(ctx, word) is None and not word.startswith("-"):
-            from tulle.cli.other_words import OF_TULLE, unknown_command
-
-            others = REMOVED if self.personality is WEAVE else REMOVED | OF_TULLE
-            raise unknown_command(ctx, word, others, COMMANDS)
-        return super().resolve_command(ctx, args)
+        return super().get_command(ctx, cmd_name) or ignored_command(cmd_name)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the list from the table, without importing the commands."""
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, entry.text) for name, entry in COMMANDS.items()])
+        sections = {"Commands": self.list_commands(ctx)} if self.personality is WEAVE else SECTIONS
+        for title, names in sections.items():
+            self._write_list(formatter, title, names)
+
+    def _advice(self) -> Mapping[str, str]:
+        from tulle.cli.other_words import INSTEAD
+
+        return REMOVED if self.personality is WEAVE else REMOVED | INSTEAD
+
+
+class _Verbs(_Table):
+    """A noun, such as ``port``. If a released command has the same name, it gets what begins with no verb."""
+
+    def __init__(self, name: str, noun: Noun, personality: Personality) -> None:
+        verb, first = next(iter(noun.verbs.items()))
+        super().__init__(
+            noun.verbs,
+            personality,
+            name,
+            name=name,
+            help=f"{noun.text}\n\n{noun.help}".strip(),
+            epilog=_example(f"{name} {verb}", first, personality),
+            params=[common_option("socket", None)],
+        )
+
+    def make_context(
+        self, info_name: str | None, args: list[str], parent: click.Context | None = None, **extra: Any
+    ) -> click.Context:
+        first = args[0] if args else ""
+        has_verb = SYNONYMS.get(first, first) in self._table or first in _HELP_OPTIONS
+        completes_verb = not args and extra.get("resilient_parsing")
+        if self._path in SUPERSEDED and not has_verb and not completes_verb:
+            released = _load(self._path, SUPERSEDED[self._path], self.personality)
+            return released.make_context(info_name, args, parent, **extra)
+        return super().make_context(info_name, args, parent, **extra)
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        self._write_list(formatter, "Commands", self._table)
+
+    def _advice(self) -> Mapping[str, str]:
+        return {}
+
+
+def _load(name: str, entry: Entry, personality: Personality) -> click.Command:
+    """A copy of the implementation, as the table describes it."""
+    module, attribute = entry.place.split(":")
+    found = getattr(importlib.import_module(f"tulle.cli.{module}"), attribute)
+    implementation: click.Command = found if isinstance(found, click.Command) else found(personality)
+    command = copy.copy(implementation)
+    command.name = name.rpartition(" ")[2]
+    command.help = entry.help or implementation.help
+    command.epilog = "\n\n".join(filter(None, [implementation.epilog, _example(name, entry, personality)]))
+    command.params = [
+        _required(param) if param.name in entry.required else param
+        for param in implementation.params
+        if param.name not in entry.fixed and (not entry.only or param.name in entry.only)
+    ]
+    if entry.fixed or entry.only:  # invoke() fills in the defaults of the parameters that were left out
+        command.callback = lambda **given: click.get_current_context().invoke(
+            implementation, **given, **entry.fixed
+        )
+    add_common_options(command, entry.options)
+    return command
+
+
+def _required(param: click.Parameter) -> click.Parameter:
+    changed = copy.copy(param)
+    changed.required = True
+    if param.metavar is not None:  # without the brackets of its last word: [SUBNET] [HOST...]
+        *first, last = param.metavar.split()
+        changed.metavar = " ".join([*first, last[1:-1] if last.startswith("[") else last])
+    return changed
+
+
+def _example(name: str, entry: Entry, personality: Personality) -> str:
+    """The end of a help text. The backspace keeps click from wrapping it."""
+    return f"\b\nExample:\n  {personality.command} {name} {entry.example}".rstrip()
 
 
 def _version_option() -> click.Option:

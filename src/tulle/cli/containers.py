@@ -42,10 +42,11 @@ def _check_network(name: str) -> None:
         raise UserError("the network has an empty name; `network ls` lists all")
 
 
+NETWORK_NAME = CheckedText("name", _check_network)
 NETWORK = click.option(
     "--network",
     metavar="NAME",
-    type=CheckedText("name", _check_network),
+    type=NETWORK_NAME,
     shell_complete=complete_networks,
     help="Name of an isolated network, see `network`.",
 )

@@ -54,6 +54,24 @@ def gateway(
     session.client.post("gateways", body=body)
 
 
+@click.command()
+@click.option("--internet", is_flag=True, help="In place of SUBNET: the gateways for everything outside.")
+@click.option(
+    "--network",
+    metavar="NAME",
+    default="",
+    shell_complete=complete_networks,
+    help="The isolated network whose gateways are removed.  [default: the shared network]",
+)
+@click.argument("subnet", required=False)
+@json_option()
+@click.pass_context
+def remove(ctx: click.Context, internet: bool, network: str, subnet: str | None, as_json: bool) -> None:
+    """Remove the gateways of a SUBNET. Containers then reach it through their own hosts."""
+    words = () if subnet is None else (subnet,)
+    ctx.invoke(gateway, remove=True, internet=internet, network=network, words=words, as_json=as_json)
+
+
 def _list(session: Session, as_json: bool) -> None:
     answer = session.client.get_json("gateways")
     if as_json:

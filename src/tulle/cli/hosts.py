@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from tulle.cli.session import Session, inform, note, pass_session
+from tulle.cli.session import Session, inform, json_option, note, pass_session, say_json
 from tulle.errors import UserError
 
 if TYPE_CHECKING:
@@ -48,8 +48,9 @@ _SSH_OPTIONS = click.option(
     help="Install this package, instead of the one from which this host was installed.",
 )
 @click.argument("hosts", nargs=-1, required=True, metavar="HOST...")
+@json_option()
 @pass_session
-def add(session: Session, file: Path | None, hosts: tuple[str, ...]) -> int:
+def add(session: Session, file: Path | None, hosts: tuple[str, ...], as_json: bool) -> int:
     """Install tulle on more hosts over SSH, and connect them to the network of this one.
 
     Each HOST is what you give to `ssh`: root, or a user who may use `sudo`. The new host gets the version and
@@ -69,17 +70,25 @@ def add(session: Session, file: Path | None, hosts: tuple[str, ...]) -> int:
             started = {
                 pool.submit(add_host, shell, package, network, _steps_of(shell)): shell for shell in shells
             }
-            added = [_tell(started[done].name, done.result) for done in as_completed(started)]
+            results = _Results(hosts, as_json)
+            for done in as_completed(started):
+                try:
+                    results.succeeded(started[done].name, done.result())
+                except UserError as error:
+                    results.failed(started[done].name, error)
+                    note(f"{started[done].name}: {error}")
+    results.finish()
     if cancelled.is_set():
         raise click.Abort
-    return 0 if added.count(True) == len(set(hosts)) else 1
+    return 0 if results.all_succeeded else 1
 
 
 @click.command()
 @_SSH_OPTIONS
 @click.argument("targets", nargs=-1, required=True, metavar="[FILE] [HOST...]")
+@json_option()
 @pass_session
-def upgrade(session: Session, targets: tuple[str, ...]) -> int:
+def upgrade(session: Session, targets: tuple[str, ...], as_json: bool) -> int:
     """Install another version on this host and others, one after the other. Containers stay connected.
 
     FILE is a package, which is installed on this host first. Without it, the HOSTs get the version of this
@@ -97,6 +106,7 @@ def upgrade(session: Session, targets: tuple[str, ...]) -> int:
             raise UserError("no host was upgraded, because some cannot be reached")
         shells = [*([Shell()] if file is not None else []), *remote]
         cancelled = _catch_signals("the present host is finished first")
+        results = _Results([shell.name for shell in shells], as_json)
         for number, shell in enumerate(shells):
             if cancelled.is_set():
                 raise click.Abort
@@ -105,9 +115,12 @@ def upgrade(session: Session, targets: tuple[str, ...]) -> int:
                     shell, package, survey(shell), _steps_of(shell), also_older=file is not None
                 )
             except UserError as error:
+                results.failed(shell.name, error)
+                results.finish()
                 left = ", ".join(shell.name for shell in shells[number + 1 :])
                 raise UserError(f"{shell.name}: {error}{f'. Not upgraded: {left}' if left else ''}") from None
-            inform(f"{shell.name}: {done or f'has {package.version} already'}")
+            results.succeeded(shell.name, done or f"has {package.version} already")
+    results.finish()
     return 0
 
 
@@ -171,10 +184,26 @@ def _steps_of(shell: "Shell") -> Callable[[str], None]:
     return lambda text: note(f"{shell.name}: {text}")
 
 
-def _tell(host: str, result: Callable[[], str]) -> bool:
-    try:
-        inform(f"{host}: {result()}")
-    except UserError as error:
-        note(f"{host}: {error}")
-        return False
-    return True
+class _Results:
+    """What has happened on each host: printed line by line, or at the end as JSON."""
+
+    def __init__(self, hosts: Sequence[str], as_json: bool) -> None:
+        self._as_json = as_json
+        self._results = dict.fromkeys(hosts, (False, "not reached"))
+
+    @property
+    def all_succeeded(self) -> bool:
+        return all(ok for ok, _ in self._results.values())
+
+    def succeeded(self, host: str, text: str) -> None:
+        self._results[host] = True, text
+        if not self._as_json:
+            inform(f"{host}: {text}")
+
+    def failed(self, host: str, error: UserError) -> None:
+        self._results[host] = False, str(error)
+
+    def finish(self) -> None:
+        if self._as_json:
+            rows = [{"host": host, "ok": ok, "result": text} for host, (ok, text) in self._results.items()]
+            say_json({"hosts": rows})

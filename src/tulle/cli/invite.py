@@ -18,11 +18,11 @@ from tulle.cli.session import Session, json_option, note, pass_session, say, say
 )
 @json_option()
 @pass_session
-def invite(session: Session, hours: int, as_json: bool) -> None:
-    """Invite a new host, which then needs no password.
+def invite(session: Session, hours: int, as_json: bool, starter: str = "enable") -> None:
+    """Print the command that joins a new host, with a join token instead of the password.
 
-    The command prints one line to run on that host, after tulle was installed there. It admits one host, and
-    also works while this host is down. Keep it secret until it is used.
+    Install tulle on that host, and run the command there. The token admits one host, and works even while
+    this host is down. Keep it secret until it is used.
     """
     answer = session.client.post("invite", body={"hours": hours})
     if as_json:
@@ -35,5 +35,6 @@ def invite(session: Session, hours: int, as_json: bool) -> None:
     if session.personality is not TULLE:
         say(by_hand)
         return
-    say(shlex.join([TULLE.command, "enable", *options]))
-    note(f"or this, if that host does not use systemd:\n{by_hand}")
+    say(shlex.join([TULLE.command, starter, *options]))
+    if starter == "enable":  # the released spelling, which hosts with version 0.6 understand too
+        note(f"or this, if that host does not use systemd:\n{by_hand}")

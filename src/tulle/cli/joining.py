@@ -1,15 +1,22 @@
 """The command ``join``."""
 
+import contextlib
+import shlex
+import sys
 import time
+from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 import click
 
 from tulle.api.client import Client
 from tulle.api.unix_http import DEFAULT_SOCKET
+from tulle.cli import new_host, service
+from tulle.cli.flags import shared_options
 from tulle.cli.password_file import read_password
 from tulle.cli.peers import PEER
-from tulle.cli.session import Session, inform, pass_session
+from tulle.cli.session import Session, inform, json_option, say_json
 from tulle.errors import UserError
 
 PAUSE = 0.2
@@ -18,22 +25,72 @@ LONGEST_RESTART = 60.0
 
 
 @click.command()
-@click.option("--password-file", metavar="FILE", help="Password of the other network; -: standard input.")
-@click.option("--invitation", metavar="TEXT", help="Invitation to it, instead of the password.")
+@click.option("--invitation", "--token", metavar="TOKEN", help="The join token that `host invite` printed.")
+@click.option("--password-file", metavar="FILE", help="The cluster's password instead; -: standard input.")
+@shared_options
 @click.argument("peers", nargs=-1, type=PEER, required=True, metavar="PEER...")
-@pass_session
-def join(session: Session, password_file: str | None, invitation: str | None, peers: tuple[str, ...]) -> None:
-    """Move this host to the network of other hosts. Its containers stay connected.
+@json_option()
+@click.pass_context
+def join(
+    ctx: click.Context,
+    /,
+    password_file: str | None,
+    invitation: str | None,
+    peers: tuple[str, ...],
+    as_json: bool,
+    **shared: str | None,
+) -> None:
+    """Join the cluster of a PEER, which is HOST or HOST:PORT. `host invite` prints the complete command.
 
-    This host must be alone in its network, for example because it was launched without a peer. Containers
-    keep their addresses. If another one has the same address there, the container gets a new one at once, and
-    the command says so. Names and isolated networks stay.
-
-    If the other network cannot be reached, everything stays as it is.
+    On a new host, this starts the service. A host that already runs alone moves to the other cluster: its
+    containers stay connected and keep their DNS names and networks. They also keep their addresses, unless
+    one is in use there; the command lists those that change. If the cluster is unreachable, nothing moves.
     """
+    session = ctx.find_object(Session)
+    assert session is not None
     if password_file is not None and invitation is not None:
         raise click.UsageError("an invited host needs no password; leave one of them out")
     password = None if password_file is None else read_password(password_file)
+    changed = []
+    with contextlib.redirect_stdout(sys.stderr) if as_json else contextlib.nullcontext():
+        if session.client.pid() is None and not Path(session.state_dir, "tulle.db").exists():
+            _check_credentials(session, password, invitation)
+            service.need_root("join")
+            new_host.start(ctx, shared, peers=peers, password=password, invitation=invitation)
+        else:
+            _check_options(shared)
+            changed = _move(session, peers, password, invitation)
+    if as_json:
+        say_json({"peers": peers, "changed": changed})
+
+
+def _check_credentials(session: Session, password: str | None, invitation: str | None) -> None:
+    """Raise UserError if a new host would start without authentication, or lose a stored password."""
+    file = Path(session.state_dir, "password")
+    if file.exists():
+        if password is not None and password != read_password(str(file)):
+            raise UserError(f"{file} has the password of another cluster; remove that file first")
+    elif password is None and invitation is None:
+        raise UserError(
+            "a new host needs a join token: `tulle host invite` on a host of the cluster prints the complete"
+            " command; or give the cluster's password with --password-file"
+        )
+
+
+def _check_options(shared: Mapping[str, str | None]) -> None:
+    if given := [
+        f"--{flag.replace('_', '-')}={value}" for flag, value in shared.items() if value is not None
+    ]:
+        raise UserError(
+            f"this host is not new, and a move keeps its options: run `tulle set {shlex.join(given)}` first,"
+            " and then this command without them"
+        )
+
+
+def _move(
+    session: Session, peers: tuple[str, ...], password: str | None, invitation: str | None
+) -> list[str]:
+    """Move the running daemon. Returns a line for each container whose address has changed."""
     session.client.post("join", body={"peers": peers, "password": password, "invitation": invitation})
     move = _wait(session.client)
     if move["state"] != "done":
@@ -43,6 +100,7 @@ def join(session: Session, password_file: str | None, invitation: str | None, pe
     inform(f"this host is in the network of {' '.join(peers)} now")
     for line in move["changed"]:
         inform(f"new address: {line}")
+    return list(move["changed"])
 
 
 def _wait(client: Client) -> Any:
@@ -63,8 +121,6 @@ def _wait(client: Client) -> Any:
 
 def _change_service(session: Session, peers: tuple[str, ...], other_password: bool) -> None:
     """Let the service start with these peers from now on. The daemon itself has the new password."""
-    from tulle.cli.service import change_settings, is_active
-
-    if session.socket == DEFAULT_SOCKET and is_active():
+    if session.socket == DEFAULT_SOCKET and service.is_active():
         former = dict.fromkeys(("TULLE_PASSWORD", "TULLE_PASSWORD_FILE") if other_password else ())
-        change_settings({"TULLE_PEERS": " ".join(peers), **former})
+        service.change_settings({"TULLE_PEERS": " ".join(peers), **former})

@@ -7,8 +7,10 @@ import click
 
 from tulle import __version__
 from tulle.api.unix_http import DEFAULT_SOCKET
-from tulle.cli.commands import COMMANDS, Cli
+from tulle.cli.command_tree import ALIASES, listed_commands
+from tulle.cli.commands import Cli
 from tulle.cli.program_name import TULLE
+from tulle.cli.reference import context_of
 from tulle.cli.session import DEFAULT_STATE_DIR
 
 _FILES = {
@@ -24,29 +26,31 @@ def manual() -> str:
     lines = [
         f'.TH TULLE 1 "" "tulle {__version__}"',
         ".SH NAME",
-        "tulle \\- container networking across hosts",
+        "tulle \\- encrypted overlay network for containers",
     ]
     lines += [".SH SYNOPSIS", ".B tulle", "COMMAND [OPTION...] [ARGUMENT...]"]
     lines += [".SH DESCRIPTION", *_text(program.help), ".SH COMMANDS"]
-    with click.Context(program, info_name=TULLE.command, obj=None) as root:
-        for name in COMMANDS:
-            lines += _command(program, root, name)
+    for name, _ in listed_commands():
+        lines += _command(context_of(name), name)
+    lines += [".SH ALIASES", "These spellings of earlier versions keep working."]
+    for alias, name in ALIASES.items():
+        lines += [".TP", f".B {_escaped(alias)}", _escaped(name)]
     lines.append(".SH FILES")
     for path, text in _FILES.items():
         lines += [".TP", f".I {path}", text]
     return "\n".join(lines) + "\n"
 
 
-def _command(program: Cli, root: click.Context, name: str) -> Iterator[str]:
-    command = program.get_command(root, name)
-    assert command is not None
-    with click.Context(command, info_name=name, parent=root) as context:
-        yield f'.SS "{_escaped(" ".join([name, *command.collect_usage_pieces(context)]))}"'
-        yield from _text(command.help)
-        for param in command.get_params(context):
-            record = param.get_help_record(context) if isinstance(param, click.Option) else None
-            if record is not None and "--help" not in param.opts:
-                yield from (".TP", f".B {_escaped(record[0])}", *_text(record[1]))
+def _command(context: click.Context, name: str) -> Iterator[str]:
+    command = context.command
+    yield f'.SS "{_escaped(" ".join([name, *command.collect_usage_pieces(context)]))}"'
+    yield from _text(command.help)
+    for param in command.get_params(context):
+        record = param.get_help_record(context) if isinstance(param, click.Option) else None
+        if record is not None and "--help" not in param.opts:
+            yield from (".TP", f".B {_escaped(record[0])}", *_text(record[1]))
+    yield ".PP"
+    yield from _text((command.epilog or "").replace("\b", ""))
 
 
 def _text(text: str | None) -> Iterator[str]:

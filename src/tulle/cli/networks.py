@@ -4,8 +4,8 @@ from typing import Any
 
 import click
 
-from tulle.cli.completion import complete_networks
-from tulle.cli.other_words import NetworkCommands
+from tulle.cli import containers
+from tulle.cli.completion import complete_containers, complete_networks
 from tulle.cli.session import CheckedText, Session, json_option, pass_session, say, say_json, say_table
 from tulle.networks.address_arguments import parse_ip, parse_subnet
 
@@ -13,15 +13,7 @@ SUBNET = CheckedText("subnet", parse_subnet)
 IP = CheckedText("address", parse_ip)
 
 
-@click.group(cls=NetworkCommands)
-def network() -> None:
-    """Create, list and remove isolated networks.
-
-    A network exists on all hosts. Its containers reach only each other, and have their own DNS names.
-    """
-
-
-@network.command("ls")
+@click.command()
 @json_option()
 @pass_session
 def list_networks(session: Session, as_json: bool) -> None:
@@ -30,12 +22,15 @@ def list_networks(session: Session, as_json: bool) -> None:
     if as_json:
         say_json(answer)
         return
-    rows = [("NAME", "SUBNET", "INTERNAL", "HOSTS")]
+    rows = [("NAME", "SUBNET", "INTERNAL", "DEFAULT DENY", "HOSTS")]
+    if (ipam := session.client.get_json("report")["IPAM"]) is not None:
+        rows.append(("(shared)", ipam["Range"], "no", "no", "all"))
     rows += [
         (
             network["name"],
             network["subnet"],
             "yes" if network["internal"] else "no",
+            "yes" if network.get("closed") else "no",
             ", ".join(network["hosts"]) or "-",
         )
         for network in answer["networks"]
@@ -43,11 +38,15 @@ def list_networks(session: Session, as_json: bool) -> None:
     say_table(rows)
 
 
-@network.command()
+@click.command()
 @click.option("--subnet", metavar="CIDR", type=SUBNET, help="Subnet.  [default: a free one]")
 @click.option("--internal", is_flag=True, help="No access to anything outside the network.")
 @click.option(
-    "--closed", is_flag=True, help="Its containers accept only what their rules allow, see `allow`."
+    "--default-deny",
+    "--closed",
+    "closed",
+    is_flag=True,
+    help="Its containers accept only what their allow rules permit; see `policy`.",
 )
 @click.option(
     "--shared-address",
@@ -70,7 +69,7 @@ def create(session: Session, /, name: str, as_json: bool, **options: Any) -> Non
         say(made["subnet"])
 
 
-@network.command()
+@click.command()
 @click.argument("name", shell_complete=complete_networks)
 @click.option("--json", is_flag=True, expose_value=False, help="Print JSON (the default).")
 @pass_session
@@ -79,7 +78,7 @@ def inspect(session: Session, name: str) -> None:
     say_json(session.client.get_json("networks", name))
 
 
-@network.command("rm")
+@click.command()
 @click.argument("names", nargs=-1, required=True, metavar="NAME...", shell_complete=complete_networks)
 @pass_session
 def remove(session: Session, names: tuple[str, ...]) -> None:
@@ -90,3 +89,26 @@ def remove(session: Session, names: tuple[str, ...]) -> None:
         session.client.get_json("networks", name)
     for name in names:
         session.client.request("DELETE", ["networks", name])
+
+
+@click.command()
+@click.argument("network", type=containers.NETWORK_NAME, shell_complete=complete_networks)
+@click.argument("container", shell_complete=complete_containers)
+@json_option()
+@click.pass_context
+def connect(ctx: click.Context, network: str, container: str, as_json: bool) -> None:
+    """Connect a container to a network, and print its address.
+
+    `container attach --network` has more options. For a Docker container, use `docker network connect`.
+    """
+    ctx.invoke(containers.attach, network=network, words=(container,), as_json=as_json)
+
+
+@click.command()
+@click.argument("network", type=containers.NETWORK_NAME, shell_complete=complete_networks)
+@click.argument("container", shell_complete=complete_containers)
+@json_option()
+@click.pass_context
+def disconnect(ctx: click.Context, network: str, container: str, as_json: bool) -> None:
+    """Disconnect a container from a network, and print its former address."""
+    ctx.invoke(containers.detach, network=network, words=(container,), as_json=as_json)

@@ -18,7 +18,8 @@ def plain_status(program: str, arguments: list[str]) -> int | None:
         return None
     if os.path.basename(program) == "weave" or sys.stdout is None:
         return None
-    request = f"GET /{'/'.join(arguments)} HTTP/1.0\r\nHost: tulle\r\n\r\n"
+    query = "?details=false" if len(arguments) == 1 and sys.stdout.isatty() else ""
+    request = f"GET /{'/'.join(arguments)}{query} HTTP/1.0\r\nHost: tulle\r\n\r\n"
     try:
         path = os.environ.get("TULLE_SOCKET") or DEFAULT_SOCKET
         status, text = send_request(path, request.encode(), TIMEOUT)

@@ -1,4 +1,4 @@
-"""The commands ``enable`` and ``disable``, which install the systemd service.
+"""The commands ``up``, ``down`` and ``enable``, which install the systemd service.
 
 The Debian package contains the units. For other installations (pipx, uv, a virtual environment), ``enable``
 writes them, with the path of the program.
@@ -16,9 +16,9 @@ from pathlib import Path
 import click
 
 from tulle.cli.flags import shared_options
+from tulle.cli.service_options import changed_variables
 from tulle.cli.session import Session, inform, note, pass_session
-from tulle.cli.settings_file import SETTINGS, read_settings
-from tulle.config.shared_options import as_settings
+from tulle.cli.settings_file import PASSWORD, PEERS, SETTINGS, is_set, read_settings
 from tulle.errors import UserError
 from tulle.host.private_file import write_private
 
@@ -73,8 +73,8 @@ def enable(
     need_root("enable")
     if not SYSTEMD.exists():
         raise UserError(
-            "this machine does not use systemd: start the daemon with `tulle launch`, which has the same"
-            " options, or let your supervisor run `tulle launch --foreground`"
+            "this machine does not use systemd: start the daemon with `tulle daemon run`, which has the same"
+            " options, or let your supervisor run `tulle daemon run --foreground`"
         )
     changes = _changed_settings(peers, cni, invitation, given)
     _checked_settings(changes)
@@ -82,7 +82,7 @@ def enable(
         _check_is_free(session)
     program = _own_program()
     installed = _program_of_unit()
-    if installed not in (None, program) and os.path.exists(str(installed)) and _in_use():
+    if installed not in (None, program) and os.path.exists(str(installed)) and is_in_use():
         raise UserError(
             f"the service belongs to another installation of tulle; run `{installed} disable` first "
             "(containers stay connected)"
@@ -112,6 +112,28 @@ def enable(
     if invitation is not None:
         _wait_for_admission(session)
     inform("the service tulle is running; `tulle status` shows its state")
+    _warn_if_unauthenticated(session)
+
+
+@click.command()
+@click.pass_context
+def up(ctx: click.Context) -> None:
+    """Start the service, now and at boot. On a new host, use `init` or `join` instead."""
+    session = ctx.find_object(Session)
+    assert session is not None
+    need_root("up")
+    settings = _stored_settings()
+    has_state = any(Path(session.state_dir, name).exists() for name in ("tulle.db", "password"))
+    if not (has_state or is_set(settings, PASSWORD) or is_set(settings, PEERS)):
+        raise UserError(
+            "this host is in no cluster yet: `tulle init` starts an encrypted cluster, and `tulle host"
+            " invite`"
+            " on a host of an existing one prints the `tulle join` command"
+        )
+    if is_active() and not _systemctl("is-enabled", "--quiet", _UNIT).returncode:
+        inform("the service tulle is already running; `tulle status` shows its state")
+        return
+    ctx.invoke(enable, peers=(), cni=None, invitation=None)
 
 
 @click.command()
@@ -155,6 +177,12 @@ def stop(*, at_boot: bool = False) -> None:
         _systemctl(*(("disable", "--now") if at_boot else ("stop",)), "--quiet", _UNIT)
 
 
+def restart() -> None:
+    """Restart the service, even if it has failed often. Raises UserError if the daemon does not start."""
+    _systemctl("reset-failed", _UNIT)
+    _must("restart", _UNIT)
+
+
 def stop_at_boot() -> None:
     """Do not start the service at boot. It may run."""
     _must("disable", "--quiet", _UNIT)
@@ -171,6 +199,19 @@ def units_for(program: str) -> dict[str, str]:
         unit.name: _PROGRAM.sub(lambda _: f"ExecStart={program}", unit.read_text())
         for unit in (files("tulle") / "systemd").iterdir()
     }
+
+
+def variables() -> dict[str, str]:
+    """The variables that the service gets from the settings file. Raises UserError."""
+    return read_settings(_stored_settings()).variables
+
+
+def _stored_settings() -> bytes:
+    try:
+        return SETTINGS.read_bytes() if SETTINGS.exists() else b""
+    except OSError as error:
+        advice = "; run this command as root" if isinstance(error, PermissionError) else ""
+        raise UserError(f"{SETTINGS} could not be read: {error.strerror}{advice}") from None
 
 
 def change_settings(changes: Mapping[str, str | None]) -> None:
@@ -192,7 +233,8 @@ def change_settings(changes: Mapping[str, str | None]) -> None:
 def with_setting(settings: str, name: str, value: str | None) -> str:
     """Replace a setting in the text of the settings file; None removes it."""
     there = re.compile(_SETTING.format(name) + ("" if value is not None else r"\n?"), re.MULTILINE)
-    line = "" if value is None else f'{name}="{value}"'
+    escaped = re.sub(r'(["\\])', r"\\\1", value or "")
+    line = "" if value is None else f'{name}="{escaped}"'
     if value is None or there.search(settings):
         return there.sub(lambda _: line, settings)
     return f"{settings}{'' if settings.endswith(chr(10)) or not settings else chr(10)}{line}\n"
@@ -202,7 +244,7 @@ def _changed_settings(
     peers: tuple[str, ...], cni: bool | None, invitation: str | None, shared: Mapping[str, str]
 ) -> dict[str, str | None]:
     """What ``enable`` writes into the settings file; other settings stay."""
-    changes = as_settings({f"--{flag.replace('_', '-')}": value for flag, value in shared.items()})
+    changes = changed_variables(variables(), shared)
     if peers:
         changes["TULLE_PEERS"] = " ".join(peers)
     if cni is not None:
@@ -210,6 +252,15 @@ def _changed_settings(
     if invitation is not None:
         changes |= {"TULLE_INVITATION": invitation, "TULLE_PASSWORD": None, "TULLE_PASSWORD_FILE": None}
     return changes
+
+
+def _warn_if_unauthenticated(session: Session) -> None:
+    if session.client.pid() is not None and not session.client.get_json("report")["Router"]["Encryption"]:
+        note(
+            "note: the cluster is unauthenticated: any machine that reaches this host can join, and traffic"
+            " is"
+            " not encrypted; `tulle cluster encrypt` changes that"
+        )
 
 
 def _check_is_free(session: Session) -> None:
@@ -240,10 +291,7 @@ def _checked_settings(changes: Mapping[str, str | None]) -> bytes:
 
     Raises UserError if systemd would not pass all of it to the daemon.
     """
-    try:
-        data = SETTINGS.read_bytes() if SETTINGS.exists() else b""
-    except OSError as error:
-        raise UserError(f"{SETTINGS} could not be read: {error.strerror}") from None
+    data = _stored_settings()
     for name, value in changes.items():
         data = with_setting(data.decode(errors="surrogateescape"), name, value).encode(
             errors="surrogateescape"
@@ -275,7 +323,7 @@ def _program_of_unit() -> str | None:
     return found[1] if found else None
 
 
-def _in_use() -> bool:
+def is_in_use() -> bool:
     """Whether the service runs or will. The units of an installed package are always there."""
     return not all(_systemctl(state, "--quiet", _UNIT).returncode for state in ("is-enabled", "is-active"))
 

@@ -145,9 +145,8 @@ def json_option() -> Callable[[Callable[..., Any]], Callable[..., Any]]:
 
 def add_common_options(command: click.Command, fields: Iterable[str]) -> None:
     """Allow ``--socket`` and ``--state-dir`` also after the command, and explain excess arguments."""
-    for subcommand in command.commands.values() if isinstance(command, click.Group) else [command]:
-        if not any(param.nargs == -1 for param in subcommand.params if isinstance(param, click.Argument)):
-            subcommand.params.append(_Excess())
+    if not any(param.nargs == -1 for param in command.params if isinstance(param, click.Argument)):
+        command.params.append(_Excess())
     known = {param.name for param in command.params}
     for field in fields:
         if field not in known:

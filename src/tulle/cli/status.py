@@ -1,6 +1,7 @@
 """The commands ``status``, ``report``, ``ps`` and ``version``."""
 
 import json
+import sys
 from collections.abc import Sequence
 from typing import Any
 
@@ -47,9 +48,10 @@ CHECK_TIMEOUT = 10.0
 @click.option(
     "--check", is_flag=True, help="Print one line. Exit status 0: no problems; 1: problems; 2: not working."
 )
+@click.option("-v", "--verbose", is_flag=True, help="Show the details too, as without a terminal.")
 @pass_session
-def status(session: Session, view: str | None, as_json: bool, check: bool) -> int | None:
-    """Show a summary with problems, or one table.
+def status(session: Session, view: str | None, as_json: bool, check: bool, verbose: bool) -> int | None:
+    """Show a summary, and problems with their remedies; or one table.
 
     targets: addresses to connect to; connections: of this host; peers: all hosts with their connections; dns:
     names; ipam: address ranges of the hosts; groups: multicast groups and their members; members: hosts with
@@ -61,7 +63,10 @@ def status(session: Session, view: str | None, as_json: bool, check: bool) -> in
         return _check(session.client)
     if not as_json:
         steps = ["status", *([view] if view else [])]
-        text = session.client.request("GET", steps, _columns(session)).text
+        query = _columns(session)
+        if not (view or verbose) and sys.stdout is not None and sys.stdout.isatty():
+            query["details"] = "false"  # scripts of released versions read the details
+        text = session.client.request("GET", steps, query).text
         if view == "members" and not text:
             note("note: hosts have keys only in networks with a password")
         say(text)

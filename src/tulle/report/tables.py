@@ -32,10 +32,15 @@ _LEAST_SHARE = 0.0001
 
 
 def status(report: Report) -> str:
-    """The summary: whether everything is well, the problems, and a section for each service."""
+    """The summary, and a section with details for each service."""
+    return f"{summary(report)}\n{sections(report)}"
+
+
+def summary(report: Report) -> str:
+    """One line about hosts and containers, and the problems."""
     problems = attention(report)
     first = "\n".join(filter(None, [_overview(report, bool(problems)), openness(report)]))
-    return f"{first}\n{problems}\n{sections(report)}"
+    return f"{first}\n{problems}"
 
 
 def attention(report: Report) -> str:

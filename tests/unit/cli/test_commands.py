@@ -13,7 +13,7 @@ from api.fake_daemon import FakeDaemon
 from cli.conftest import Run
 from tulle import __version__
 from tulle.cli import lock
-from tulle.cli.commands import COMMANDS
+from tulle.cli.command_tree import ALIASES, COMMANDS, LISTED, listed_commands
 from tulle.cli.program_name import WEAVE
 from tulle.cli.weave_commands import REMOVED
 from tulle.core.requests import (
@@ -354,7 +354,7 @@ def test_without_a_daemon_one_line_says_how_to_start_it(tulle: Run, line: str) -
     assert (got.status, got.out) == (1, "")
     assert got.err.count("\n") == 1
     assert got.err.startswith("tulle: the daemon is not running")
-    assert got.err.endswith("for a service; a new network starts with `tulle init`\n")
+    assert got.err.endswith("`tulle up`; a new host needs `tulle init` or `tulle join`\n")
 
 
 def test_the_daemons_refusal_is_one_line(tulle: Run, daemon: FakeDaemon) -> None:
@@ -386,18 +386,21 @@ def test_removed_commands_say_so(tulle: Run, name: str) -> None:
     assert got.err.count("\n") == 1
 
 
-@pytest.mark.parametrize("name", list(COMMANDS))
-def test_help(tulle: Run, name: str) -> None:
-    by_flag = tulle(name, "--help")
+@pytest.mark.parametrize("name", sorted({*COMMANDS, *dict(listed_commands())}))
+def test_help_ends_with_an_example(tulle: Run, name: str) -> None:
+    by_flag = tulle(*name.split(), "--help")
     assert by_flag.status == 0
     assert by_flag.out.startswith(f"Usage: tulle {name}")
-    assert tulle("help", name).out == by_flag.out
+    assert by_flag.out.splitlines()[-1].strip().startswith(f"tulle {name}")
+    assert tulle("help", *name.split()).out == by_flag.out
 
 
 def test_help_in_general(tulle: Run) -> None:
     got = tulle("help")
     assert got.out == tulle("--help").out
-    assert all(f"  {name} " in got.out for name in COMMANDS)
+    assert all(f"\n  {name} " in got.out for name in LISTED)
+    assert not any(f"\n  {name} " in got.out for name in ALIASES)
+    assert all(f"\n  {name} " in tulle("help", personality=WEAVE).out for name in ("launch", "rmpeer"))
     assert tulle("help", "nonsense").status == 2
 
 
@@ -405,13 +408,6 @@ def test_nothing_at_all_shows_help_as_an_error(tulle: Run) -> None:
     got = tulle()
     assert (got.status, got.out) == (2, "")
     assert got.err.startswith("Usage: tulle")
-
-
-@pytest.mark.parametrize("name", list(COMMANDS))
-def test_the_table_says_what_the_command_says(tulle: Run, name: str) -> None:
-    """Help lists commands from the table without importing them, so the two must not drift apart."""
-    words = COMMANDS[name].text.rstrip(".").split()
-    assert words[0] in tulle("help", name).out
 
 
 def test_lock_names_the_hosts_and_changes_nothing_without_an_answer(tulle: Run, daemon: FakeDaemon) -> None:

@@ -9,7 +9,6 @@ import pytest
 
 from cli.conftest import Run
 from tulle.cli import completion
-from tulle.cli.commands import COMMANDS
 from tulle.cli.program_name import WEAVE
 
 
@@ -37,7 +36,9 @@ def complete(*words: str) -> list[str]:
 
 
 def test_commands_and_views_are_completed() -> None:
-    assert complete("dns-") == [name for name in COMMANDS if name.startswith("dns-")]
+    assert complete("p") == ["ps", "port", "policy", "proxy"]
+    assert complete("gateway", "") == ["ls", "add", "rm"]
+    assert complete("port", "add", "--ne") == ["--network"]
     assert complete("status", "") == ["targets", "connections", "peers", "dns", "ipam", "groups", "members"]
     assert "--ipalloc-range" in complete("launch", "--ip")
 

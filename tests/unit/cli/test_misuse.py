@@ -3,7 +3,6 @@
 import contextlib
 import io
 import os
-import re
 import shlex
 from pathlib import Path
 
@@ -13,22 +12,27 @@ from hypothesis import strategies as st
 
 from cli.conftest import Run
 from tulle.cli.command_line import run
-from tulle.cli.commands import COMMANDS
-from tulle.cli.networks import network
-from tulle.cli.other_words import OF_NETWORK, OF_TULLE
+from tulle.cli.command_tree import COMMANDS, SYNONYMS
+from tulle.cli.other_words import INSTEAD
 from tulle.cli.program_name import TULLE, WEAVE
-from tulle.cli.status import VIEWS
 
 WRONG = [
     ("nonsense", "tulle: there is no command 'nonsense'"),
-    ("start", "`tulle enable` starts the service"),
+    ("start", "`tulle up` starts the service"),
     ("restart", "`systemctl restart tulle`"),
-    ("peers", "`tulle status peers`"),
-    ("remove h2", "`tulle reset` removes tulle from this host"),
-    ("logs -f", "`journalctl -u tulle`"),
+    ("peers", "`tulle host ls`"),
+    ("remove h2", "the noun comes first"),
     ("help atach", "did you mean 'attach'?"),
-    ("help network delete", "`tulle network rm NAME`"),
-    ("network delete shop", "`tulle network rm NAME`"),
+    ("help network prune", "there are ls, create, inspect, rm"),
+    ("port open 443", "there are ls, add, rm"),
+    ("port add 443", "Missing argument"),
+    ("port ls --remove", "No such option"),
+    ("port rm 443 web", "'web' is one argument too many"),
+    ("policy add db", "Missing argument"),
+    ("gateway rm", "name either a subnet"),
+    ("set --mtu wide", "--mtu: 'wide' is not"),
+    ("set --unset metric-addr", "did you mean metrics-addr?"),
+    ("set --password swordfish", "`tulle cluster rotate`"),
     ("network create shop 10.5.0.0/16", "did you mean `--subnet 10.5.0.0/16`?"),
     ("trace web", "write `tulle trace [OPTIONS] A B`"),
     ("trace web db 80", "did you mean `--port 80`?"),
@@ -108,6 +112,7 @@ def test_wrong_command_lines(tulle: Run, line: str, words: str) -> None:
     assert "--help`)\n" in got.err
 
 
+ACT_WITHOUT_A_DAEMON = {"init", "join", "launch", "reset", "up", "down", "enable", "disable", "set", "logs"}
 WORDS = st.one_of(
     st.text(max_size=12),
     st.sampled_from(
@@ -120,7 +125,7 @@ WORDS = st.one_of(
 @given(words=st.lists(WORDS, max_size=5), weave=st.booleans())
 def test_no_words_whatever_show_a_traceback(tmp_path: Path, words: list[str], weave: bool) -> None:
     """Some commands are left to other tests: they act even where no daemon runs."""
-    words = [word for word in words if word not in ("init", "launch", "reset")]
+    words = [word for word in words if word not in ACT_WITHOUT_A_DAEMON]
     out, err = io.StringIO(), io.StringIO()
     with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
         status = run(WEAVE if weave else TULLE, words)
@@ -131,11 +136,5 @@ def test_no_words_whatever_show_a_traceback(tmp_path: Path, words: list[str], we
     assert os.listdir(tmp_path) == []
 
 
-def test_words_of_other_programs_lead_to_commands_that_exist() -> None:
-    assert not set(OF_TULLE) & set(COMMANDS)
-    for table in (OF_TULLE, OF_NETWORK):
-        for text in table.values():
-            named = re.findall(r"`tulle ([\w-]+)(?: ([a-z]+))?", text)
-            assert {first for first, _ in named} <= set(COMMANDS), text
-            assert {second for first, second in named if first == "status" and second} <= set(VIEWS)
-            assert {second for first, second in named if first == "network"} <= set(network.commands)
+def test_advice_is_only_for_words_that_are_no_commands() -> None:
+    assert not set(INSTEAD) & {*COMMANDS, *(word for word, name in SYNONYMS.items() if name in COMMANDS)}

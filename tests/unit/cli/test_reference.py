@@ -8,10 +8,11 @@ from pathlib import Path
 import click
 import pytest
 
-from tulle.cli.commands import COMMANDS, Cli
+from tulle.cli.command_tree import COMMANDS, RELEASED, SYNONYMS, listed_commands
+from tulle.cli.commands import Cli
 from tulle.cli.flags import FLAGS
 from tulle.cli.program_name import TULLE
-from tulle.cli.reference import reference
+from tulle.cli.reference import context_of, reference
 from tulle.config.options import LISTS, PARSERS, SWITCHES
 
 ROOT = Path(__file__).parents[3]
@@ -24,7 +25,8 @@ def test_the_reference_is_up_to_date() -> None:
 
 def test_every_command_is_in_it() -> None:
     text = reference()
-    assert all(f"\n## {name}\n" in text for name in COMMANDS)
+    assert all(f"### {name}\n" in text for name, _ in listed_commands())
+    assert all(f"\n| `{name}" in text for name in RELEASED)
 
 
 def test_every_flag_of_a_daemon_can_be_given() -> None:
@@ -45,22 +47,40 @@ def written_commands() -> Iterator[tuple[str, str]]:
                     yield path.name, (found[1] or "").strip()
 
 
+def parse(line: str) -> None:
+    """Parse a command line as far as possible without running it. Raises UsageError."""
+    words = shlex.split(line.partition("|")[0].partition(">")[0], comments=True)
+    context = Cli(TULLE).make_context("tulle", words)
+    while isinstance(context.command, click.Group):
+        name, command, rest = context.command.resolve_command(
+            context, [*context._protected_args, *context.args]
+        )
+        assert command is not None
+        context = command.make_context(name, rest, parent=context)
+
+
 @pytest.mark.parametrize(("where", "line"), list(written_commands()))
 def test_commands_in_the_documentation_exist(where: str, line: str) -> None:
-    words = shlex.split(line.partition("|")[0].partition(">")[0], comments=True)
-    with Cli(TULLE).make_context("tulle", words) as context:
-        name, command, rest = Cli(TULLE).resolve_command(context, [*context._protected_args, *context.args])
-        assert command is not None
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(command, "callback", None)
-            command.make_context(name, rest, parent=context, resilient_parsing=False)
+    parse(line)
+
+
+@pytest.mark.parametrize(("name", "example"), [(name, entry.example) for name, entry in listed_commands()])
+def test_the_examples_in_the_help_are_valid(name: str, example: str) -> None:
+    parse(f"{name} {example}")
+
+
+def test_commands_that_messages_recommend_exist() -> None:
+    verbs = dict(listed_commands())
+    nouns = {name.split()[0] for name in verbs if " " in name} - RELEASED.keys()
+    for path in (ROOT / "src" / "tulle").rglob("*.py"):
+        for first, second in re.findall(
+            r"(?<!`)`tulle ([a-z][a-z-]+)(?: ([a-z][a-z-]+)[ `])?", path.read_text()
+        ):
+            assert SYNONYMS.get(first, first) in COMMANDS, path
+            assert first not in nouns or not second or f"{first} {second}" in verbs, path
 
 
 def test_help_texts_fit_the_width() -> None:
-    program = Cli(TULLE)
-    with click.Context(program, info_name="tulle", obj=None, max_content_width=100) as root:
-        for name in COMMANDS:
-            command = program.get_command(root, name)
-            assert command is not None
-            with click.Context(command, info_name=name, parent=root) as context:
-                assert max(map(len, command.get_help(context).splitlines())) <= 100
+    for name in (*COMMANDS, *dict(listed_commands())):
+        context = context_of(name)
+        assert max(map(len, context.get_help().splitlines())) <= 100

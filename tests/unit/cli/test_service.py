@@ -1,6 +1,7 @@
 """``enable`` and ``disable``: what they write, and what they say where they cannot work."""
 
 import errno
+import json
 from collections.abc import Callable
 from pathlib import Path
 
@@ -106,7 +107,7 @@ def test_no_systemd(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(TULLE, ["enable", "192.0.2.1"]) == 1
     said = capsys.readouterr().err
     assert "does not use systemd" in said
-    assert "`tulle launch`" in said
+    assert "`tulle daemon run`" in said
     assert said.count("\n") == 1
 
 
@@ -230,5 +231,80 @@ def test_init_replaces_no_password(machine: Path, capsys: pytest.CaptureFixture[
     password.write_text("of all hosts\n")
     words = ["--state-dir", str(machine), "--socket", str(machine / "tulle.sock"), "init"]
     assert run(TULLE, words) == 1
-    assert "is the password of a network" in capsys.readouterr().err
+    assert "is the password of a cluster" in capsys.readouterr().err
     assert password.read_text() == "of all hosts\n"
+
+
+@pytest.fixture
+def systemd(machine: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The settings file of a machine whose service runs."""
+    monkeypatch.setattr(service, "SYSTEMD", machine)
+    monkeypatch.setattr(service, "_systemctl", answering(""))
+    monkeypatch.setattr(kernel_features, "_missing", list)
+    monkeypatch.setattr(InstalledFiles, "install_plugins", lambda _: None)
+    return machine / "default"
+
+
+@pytest.mark.parametrize("command", ["enable", "set"])
+def test_an_empty_option_erases_no_other_and_can_be_set_again(systemd: Path, command: str) -> None:
+    systemd.write_text(
+        'TULLE_OPTIONS="--password-file /etc/pw --host=192.0.2.1"\nTULLE_TRUSTED_SUBNETS=10.0.0.0/16\n'
+    )
+    assert run(TULLE, [command, "--trusted-subnets", ""]) == 0
+    assert service.variables() == {
+        "TULLE_OPTIONS": "--password-file /etc/pw --host=192.0.2.1 --trusted-subnets ''"
+    }
+    assert run(TULLE, [command, "--trusted-subnets", "10.1.0.0/16"]) == 0
+    assert service.variables() == {
+        "TULLE_OPTIONS": "--password-file /etc/pw --host=192.0.2.1",
+        "TULLE_TRUSTED_SUBNETS": "10.1.0.0/16",
+    }
+
+
+def test_set_changes_shows_and_unsets_options(systemd: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    systemd.write_text('TULLE_PASSWORD="swordfish"\nTULLE_OPTIONS="--metrics-addr 127.0.0.1:1 --no-proxy"\n')
+    pattern = r'(\w+)"$'
+    assert (
+        run(TULLE, ["set", "--metrics-addr", "127.0.0.1:6782", "--no-dns", "--hostname-match", pattern]) == 0
+    )
+    capsys.readouterr()
+    assert run(TULLE, ["set", "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["options"] == {
+        "--metrics-addr": "127.0.0.1:6782",
+        "--no-dns": "1",
+        "--no-proxy": "1",
+        "--hostname-match": pattern,
+    }
+    assert run(TULLE, ["set", "--dns-listen-address", "127.0.0.1"]) == 2, "it contradicts a stored option"
+    assert run(TULLE, ["set", "--no-dns=false", "--unset", "no-proxy", "--unset=--hostname-match"]) == 0
+    assert service.variables() == {
+        "TULLE_PASSWORD": "swordfish",
+        "TULLE_OPTIONS": "",
+        "TULLE_METRICS_ADDR": "127.0.0.1:6782",
+    }
+
+
+def test_options_with_which_the_daemon_does_not_start_are_undone(
+    systemd: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    systemd.write_text('TULLE_MTU="1400"\n')
+    started_with = []
+
+    def restart() -> None:
+        started_with.append(service.variables())
+        if "TULLE_METRICS_ADDR" in started_with[-1]:
+            raise UserError("the address is in use")
+
+    monkeypatch.setattr(service, "restart", restart)
+    assert run(TULLE, ["set", "--metrics-addr", "127.0.0.1:6782", "--mtu", "9000"]) == 1
+    assert "restored, because the address is in use" in capsys.readouterr().err
+    assert started_with[-1] == service.variables() == {"TULLE_MTU": "1400"}
+
+
+@pytest.mark.parametrize("line", ["up", "join 192.0.2.1"])
+def test_a_new_host_does_not_start_unauthenticated(
+    systemd: Path, line: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run(TULLE, line.split()) == 1
+    assert "`tulle host invite`" in capsys.readouterr().err
+    assert not list(systemd.parent.iterdir())

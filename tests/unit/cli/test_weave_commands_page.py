@@ -7,7 +7,8 @@ from pathlib import Path
 import click
 import pytest
 
-from tulle.cli.commands import COMMANDS, Cli
+from tulle.cli.command_tree import RELEASED
+from tulle.cli.commands import Cli
 from tulle.cli.program_name import WEAVE
 from tulle.cli.weave_commands import IGNORED as IGNORED_COMMANDS
 from tulle.cli.weave_commands import REMOVED
@@ -88,7 +89,7 @@ def test_every_command_has_its_row() -> None:
     rows = section("Commands")
     missing = [
         name
-        for name in {*COMMANDS, *REMOVED, *IGNORED_COMMANDS}.difference(OURS)
+        for name in {*RELEASED, *REMOVED, *IGNORED_COMMANDS}.difference(OURS)
         if not re.search(rf"`(?:weave |stop-\.\.\.)?{re.escape(name)}[ `\[]", rows)
         and not name.startswith("stop-")
     ]

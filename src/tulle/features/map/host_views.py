@@ -16,6 +16,9 @@ from tulle.mesh.peername import PeerName, format_name
 from tulle.report.schema import Report
 
 SUBJECT = "host"
+WITHOUT_TRAFFIC = "without traffic"
+"""The request body that saves the second of measuring. Version 0.6 ignores it."""
+MAX_CONCURRENT = 32
 IN_USE = 10.0
 """Seconds for which the others are asked after somebody has looked."""
 
@@ -58,6 +61,18 @@ class HostViews:
             self._runner.spawn(self._ask_all())
         return {format_name(peer): view for peer, view in self._views.items()}
 
+    async def query_all(self) -> Mapping[str, HostView | str]:
+        """Ask all reachable hosts once, without waiting for them to measure their traffic."""
+        mesh = self._runner.node.mesh
+        peers = sorted(mesh.routes.unicast_all.keys() - {mesh.self_name})
+        limit = asyncio.Semaphore(MAX_CONCURRENT)
+
+        async def query(peer: PeerName) -> HostView | str:
+            async with limit:
+                return await self._view_of(peer, WITHOUT_TRAFFIC)
+
+        return dict(zip(map(format_name, peers), await asyncio.gather(*map(query, peers)), strict=True))
+
     async def _ask_all(self) -> None:
         pause = FIRST_PAUSE
         try:
@@ -74,16 +89,20 @@ class HostViews:
             self._views.clear()
 
     async def _ask(self, peer: PeerName) -> None:
-        view: HostView | str
-        try:
-            view = await self._rpc.call_for(peer, SUBJECT, None, HostView)
-        except UserError as error:
-            view = str(error)
+        view = await self._view_of(peer, None)
         if self._asking and view != self._views.get(peer):
             self._views[peer] = view
 
-    async def _tell(self, _: Any) -> object:
+    async def _view_of(self, peer: PeerName, body: str | None) -> HostView | str:
+        try:
+            return await self._rpc.call_for(peer, SUBJECT, body, HostView)
+        except UserError as error:
+            return str(error)
+
+    async def _tell(self, body: Any) -> object:
         """The view of this host."""
+        if body == WITHOUT_TRAFFIC:
+            return msgspec.to_builtins(host_view(await self._report()))
         if time.monotonic() >= self._answer_until:
             traffic = (await self._traffic.measure(False)).hosts[0]
             before = time.thread_time()

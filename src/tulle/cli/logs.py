@@ -1,0 +1,40 @@
+"""The command ``logs``."""
+
+import subprocess
+from pathlib import Path
+
+import click
+
+from tulle.api.unix_http import DEFAULT_SOCKET
+from tulle.cli import service
+from tulle.cli.session import Session, pass_session
+from tulle.errors import UserError
+
+
+@click.command()
+@click.option("-f", "--follow", is_flag=True, help="Keep printing new lines.")
+@click.option(
+    "-n",
+    "--tail",
+    "lines",
+    type=click.IntRange(0),
+    default=200,
+    metavar="N",
+    help="Start with the last N lines.  [default: 200]",
+)
+@pass_session
+def logs(session: Session, follow: bool, lines: int) -> int:
+    """Print the log of the daemon: the journal of the service, or tulle.log in the state directory."""
+    file = Path(session.state_dir, "tulle.log")
+    may_be_service = session.socket == DEFAULT_SOCKET and service.SYSTEMD.exists()
+    if may_be_service and (service.is_in_use() or not file.exists()):
+        command = ["journalctl", "--no-pager", "--unit", "tulle", f"--lines={lines}"]
+        follow_option = "--follow"
+    elif file.exists():
+        command = ["tail", "-n", str(lines), str(file)]
+        follow_option = "-F"  # also across rotations
+    else:
+        raise UserError(f"there is no {file}; a daemon in the foreground logs to its standard error", 404)
+    if follow:
+        command.insert(1, follow_option)
+    return 1 if subprocess.run(command, check=False).returncode else 0

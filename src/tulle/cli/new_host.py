@@ -1,0 +1,71 @@
+"""Starts the daemon for the first time, in an encrypted cluster: the common part of ``init`` and ``join``."""
+
+from collections.abc import Mapping
+from pathlib import Path
+
+import click
+
+from tulle.api.unix_http import DEFAULT_SOCKET
+from tulle.cli import service
+from tulle.cli.session import Session, inform
+from tulle.errors import UserError
+from tulle.host.private_file import write_private
+
+
+def uses_service(session: Session) -> bool:
+    """Whether the daemon of this session is the one that systemd starts."""
+    return service.SYSTEMD.exists() and session.socket == DEFAULT_SOCKET
+
+
+def start(
+    ctx: click.Context,
+    shared: Mapping[str, str | None],
+    *,
+    peers: tuple[str, ...] = (),
+    password: str | None = None,
+    invitation: str | None = None,
+) -> None:
+    """Start the service, or else a daemon in the background. After a failure, the host is new again."""
+    session = ctx.find_object(Session)
+    assert session is not None
+    password_file = Path(session.state_dir, "password")
+    is_new_password = password is not None and not password_file.exists()
+    if is_new_password:
+        try:
+            password_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            write_private(password_file, f"{password}\n".encode())  # the daemon takes it over
+        except OSError as error:
+            raise UserError(f"{password_file} could not be written: {error.strerror}") from None
+    try:
+        if uses_service(session):
+            ctx.invoke(service.enable, peers=peers, cni=None, invitation=invitation, **shared)
+        else:
+            _launch(ctx.find_root(), {**shared, "invitation": invitation}, peers)
+    except BaseException:
+        _undo(session, remove_password=is_new_password)
+        raise
+
+
+def _undo(session: Session, remove_password: bool) -> None:
+    """Let the command be repeated after a failed start. Nothing may start later without the password."""
+    from tulle.api import single_instance
+
+    state = Path(session.state_dir, "tulle.db")
+    if uses_service(session):
+        service.stop(at_boot=True)
+    if not state.exists() or single_instance.find() is None:
+        for file in state.parent.glob(f"{state.name}*"):
+            file.unlink(missing_ok=True)
+        if remove_password:
+            state.with_name("password").unlink(missing_ok=True)
+
+
+def _launch(root: click.Context, flags: Mapping[str, str | None], peers: tuple[str, ...]) -> None:
+    """Start the daemon in the background, as nothing here starts services."""
+    assert isinstance(root.command, click.Group)
+    launch = root.command.get_command(root, "launch")
+    assert launch is not None
+    words = [f"--{flag.replace('_', '-')}={value}" for flag, value in flags.items() if value is not None]
+    with launch.make_context("launch", [*words, *peers], parent=root) as inner:
+        launch.invoke(inner)
+    inform("nothing starts it at boot: let your supervisor run `tulle daemon run --foreground`")

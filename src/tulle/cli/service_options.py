@@ -1,0 +1,86 @@
+"""Reads and changes the options of the service among the variables of /etc/default/tulle.
+
+An option can be there twice: as a variable of its own (``TULLE_MTU``), and in ``TULLE_OPTIONS``, which takes
+precedence. A change removes both and writes one, so the last change always takes effect. Everything else in
+``TULLE_OPTIONS`` stays.
+"""
+
+import shlex
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from tulle.cli.flags import FLAGS, Flag
+from tulle.cli.weave_flags import with_current_names
+from tulle.errors import UserError
+
+Value = str | tuple[str, ...]
+"""The value of an option: several for a repeatable one, and "1" or "0" for a switch."""
+
+_OPTIONS = "TULLE_OPTIONS"
+_BY_FIELD = {flag.field: flag for flag in FLAGS}
+_BY_SPELLING = {spelling: flag for flag in FLAGS for spelling in (flag.spelling, flag.short) if spelling}
+
+
+class _Written(NamedTuple):
+    """Words of TULLE_OPTIONS that belong together. ``flag`` None: they are not one of FLAGS."""
+
+    flag: Flag | None
+    value: str
+    words: list[str]
+
+
+def current_options(variables: Mapping[str, str]) -> dict[str, Value]:
+    """The options that the service gets from these variables, by field."""
+    options: dict[str, Value] = {}
+    for flag in FLAGS:
+        if text := variables.get(_variable(flag)):  # the daemon ignores empty variables
+            options[flag.field] = tuple(text.split()) if flag.repeatable else text
+    repeated: dict[str, tuple[str, ...]] = {}
+    for written_flag, value, _ in _written(variables):
+        if written_flag is None:
+            continue
+        field = written_flag.field
+        repeated[field] = (*repeated.get(field, ()), value)
+        options[field] = repeated[field] if written_flag.repeatable else value
+    return options
+
+
+def changed_variables(
+    variables: Mapping[str, str], changes: Mapping[str, Value | None]
+) -> dict[str, str | None]:
+    """The variables to write, or to remove (None), for these changes. A change to None restores the
+    default."""
+    before = list(_written(variables))
+    kept = [written for written in before if written.flag is None or written.flag.field not in changes]
+    words = [word for written in kept for word in written.words]
+    result: dict[str, str | None] = {}
+    for field, value in changes.items():
+        flag = _BY_FIELD[field]
+        text = " ".join(value) if isinstance(value, tuple) else value
+        result[_variable(flag)] = text or None
+        if text == "":  # an empty variable has no effect, unlike an empty option
+            words += [flag.spelling, ""]
+    if words != [word for written in before for word in written.words]:
+        result[_OPTIONS] = shlex.join(words)
+    return result
+
+
+def _variable(flag: Flag) -> str:
+    return f"TULLE_{flag.field.upper()}"
+
+
+def _written(variables: Mapping[str, str]) -> Iterator[_Written]:
+    try:
+        words = iter(with_current_names(shlex.split(variables.get(_OPTIONS, ""))))
+    except ValueError:
+        raise UserError(f"{_OPTIONS} has a quotation mark that is not closed; correct it first") from None
+    for word in words:
+        spelling, equals, value = word.partition("=")
+        flag = _BY_SPELLING.get(spelling)
+        if flag is None or equals:
+            yield _Written(flag, value, [word])
+        elif flag.metavar is None:
+            yield _Written(flag, "1", [word])
+        else:
+            value = next(words, "")
+            yield _Written(flag, value, [word, value])

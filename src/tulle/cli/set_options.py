@@ -1,0 +1,132 @@
+"""The command ``set``, which changes the options of the service."""
+
+import difflib
+from collections.abc import Mapping
+from typing import Any
+
+import click
+
+from tulle.cli import service
+from tulle.cli.flags import FLAGS, launch_options
+from tulle.cli.launch import Launch
+from tulle.cli.program_name import Personality
+from tulle.cli.service_options import Value, changed_variables, current_options
+from tulle.cli.session import Session, inform, note, say_json, say_table
+from tulle.cli.weave_flags import with_current_names
+from tulle.config.shared_options import SHARED
+from tulle.errors import UserError
+
+_NOT_OPTIONS = {
+    "password": "`tulle cluster encrypt` and `tulle cluster rotate` set the password",
+    "invitation": "`tulle join --invitation TOKEN PEER` uses a join token",
+}
+"""Flags of the daemon that have a command of their own. They are secrets, so they are not shown either."""
+
+
+class _Set(Launch):
+    """Takes ``--no-dns=false`` as ``--unset no-dns``. ``launch`` just leaves such a switch out."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        words = [word if with_current_names([word]) else f"--unset={word.partition('=')[0]}" for word in args]
+        return super().parse_args(ctx, words)
+
+
+def set_options(personality: Personality) -> click.Command:
+    """The command, with the defaults for a program name."""
+    options = launch_options(personality)
+    for option in options:
+        option.envvar, option.show_envvar = None, False  # only what is typed is a change
+        option.hidden = option.name in _NOT_OPTIONS
+    unset = click.Option(
+        ["--unset"], multiple=True, metavar="NAME", help="Restore the default of this option. Repeatable."
+    )
+    return _Set(
+        "set",
+        callback=click.pass_context(_set),
+        params=[*options, unset, click.Option(["--json", "as_json"], is_flag=True, help="Print JSON.")],
+        help="Change options of the service, and restart it. Containers stay connected.\n\n"
+        "Without options, show those that are set. They are stored in /etc/default/tulle. If the daemon does"
+        " not start with the new options, the former ones are restored.",
+    )
+
+
+def _set(ctx: click.Context, /, unset: tuple[str, ...], as_json: bool, **given: Any) -> None:
+    session = ctx.find_object(Session)
+    assert session is not None
+    changes: dict[str, Value | None] = dict.fromkeys(map(_field, unset))
+    for field, value in given.items():
+        if value not in (None, (), False):
+            changes[field] = "1" if value is True else value
+    for field in changes.keys() & _NOT_OPTIONS.keys():
+        raise click.UsageError(_NOT_OPTIONS[field])
+    if changes:
+        _check(changes)
+        restarted = _apply(session, changes)
+        for field in sorted(changes.keys() & set(SHARED)):
+            note(f"note: {_spelling(field)} must be the same on all hosts of the cluster")
+        if not as_json:
+            inform(
+                "the service was restarted" if restarted else "saved; this applies when the service starts"
+            )
+            return
+    _show(current_options(service.variables()), as_json)
+
+
+def _field(name: str) -> str:
+    """The field of an option that was typed as metrics-addr, --metrics-addr or TULLE_METRICS_ADDR."""
+    field = name.lstrip("-").replace("-", "_").lower().removeprefix("tulle_")
+    fields = [flag.field for flag in FLAGS]
+    if field not in fields:
+        close = difflib.get_close_matches(field, fields, 1)
+        hint = f"; did you mean {close[0].replace('_', '-')}?" if close else ""
+        raise click.UsageError(f"there is no option {name!r}{hint}")
+    return field
+
+
+def _spelling(field: str) -> str:
+    return "--" + field.replace("_", "-")
+
+
+def _check(changes: Mapping[str, Value | None]) -> None:
+    """Raise UsageError if the daemon would refuse the changed options."""
+    from tulle.config.options import FlagError, parse_options
+
+    try:
+        parse_options({**current_options(service.variables()), **changes})
+    except FlagError as error:
+        raise click.UsageError(str(error)) from None
+
+
+def _apply(session: Session, changes: Mapping[str, Value | None]) -> bool:
+    """Store the changes; returns whether the service was restarted with them."""
+    service.need_root("set")
+    is_active = service.is_active()
+    if not service.SYSTEMD.exists() or (not is_active and session.client.pid() is not None):
+        raise UserError(
+            "the daemon is not run by the service, so it would ignore this; stop it, and give the option to"
+            " `tulle daemon run`"
+        )
+    before = service.variables()
+    variables = changed_variables(before, changes)
+    service.change_settings(variables)
+    if not is_active:
+        return False
+    try:
+        service.restart()
+    except UserError as error:
+        service.change_settings({name: before.get(name) for name in variables})
+        service.restart()
+        raise UserError(f"the former options were restored, because {error}") from None
+    return True
+
+
+def _show(options: Mapping[str, Value], as_json: bool) -> None:
+    shown = {_spelling(field): value for field, value in options.items() if field not in _NOT_OPTIONS}
+    if as_json:
+        say_json({"options": shown})
+        return
+    rows = [
+        (spelling, (" ".join(value) if isinstance(value, tuple) else value) or "''")
+        for spelling, value in shown.items()
+    ]
+    say_table([("OPTION", "VALUE"), *rows])

@@ -1,0 +1,62 @@
+"""The first hour with the nouns and verbs of the help, on hosts without systemd."""
+
+import shlex
+from collections.abc import Iterator
+
+import pytest
+
+from lab import Host, Lab, wait_until
+
+
+def table(host: Host, line: str) -> list[str]:
+    return [" ".join(row.split()) for row in host.tulle(*line.split()).splitlines()]
+
+
+@pytest.fixture
+def hosts(lab: Lab) -> Iterator[list[Host]]:
+    """``init`` and ``join`` leave daemons in the background."""
+    first, second = lab.make_hosts(2)
+    first.tulle("init")
+    try:
+        command = shlex.split(first.tulle("host", "invite"))
+        assert command[:2] == ["tulle", "join"]
+        assert second.json(*command[1:])["peers"]
+        try:
+            yield [first, second]
+        finally:
+            second.tulle("daemon", "stop")
+    finally:
+        first.tulle("daemon", "stop")
+
+
+def test_from_init_to_a_published_port(hosts: list[Host]) -> None:
+    first, second = hosts
+    wait_until(lambda: any(row["encrypted"] for row in first.json("host", "ls")["hosts"]), what="a transport")
+    web = second.container("web")
+    address = second.tulle("container", "attach", "--hostname", "web", web.reference)
+
+    here, there = first.json("host", "ls")["hosts"]
+    assert (here["state"], here["containers"]) == ("here", [])
+    assert (there["state"], there["address"]) == ("connected", str(second.address))
+    assert table(first, "hosts list")[0] == "NAME ADDRESS STATE TRANSPORT RTT VERSION CONTAINERS"
+    assert first.json("container", "ls") == {"containers": []}
+    assert address in table(first, "container ls --all-hosts")[1]
+    wait_until(lambda: any(row.startswith(f"web {address} ") for row in table(first, "dns ls")))
+
+    first.tulle("port", "add", "8443", "web:80")
+    first.tulle("gateway", "add", "192.168.8.0/24", there["id"])
+    second.tulle("policy", "add", web.reference, "outside:80")
+    assert first.json("port", "ls") == first.json("publish") != {"ports": []}
+    assert first.json("gateway", "ls")["gateways"][0]["subnet"] == "192.168.8.0/24"
+    assert first.json("policy", "ls")["containers"][0]["allow"] == ["outside:80"]
+    first.tulle("port", "rm", "8443")
+    first.tulle("gateway", "remove", "192.168.8.0/24")
+    second.tulle("policy", "reset", web.reference)
+    assert not first.json("port", "ls")["ports"]
+    assert not first.json("gateway")["gateways"]
+    assert "outside" not in first.tulle("policy", "ls")
+
+    first.tulle("network", "create", "--default-deny", "--subnet", "10.9.0.0/24", "shop")
+    assert table(first, "network ls")[1:] == ["(shared) 10.32.0.0/12 no no all", "shop 10.9.0.0/24 no yes -"]
+    assert first.tulle("network", "connect", "shop", first.container("db").reference).startswith("10.9.0.")
+    assert "is ready on port" in first.tulle("logs")
