@@ -139,8 +139,8 @@ CONNECTION_STATES = ("established", "pending", "retrying", "failed", "connecting
 class DirectPathReport(_Shape, frozen=True, kw_only=True):
     """New: the path to a peer without a connection.
 
-    ``state`` is one of DIRECT_PATH_STATES. If it is "direct", the sleeve sends frames to ``address`` (UDP), and
-    ``attrs`` and ``traffic`` are as for a connection. Otherwise the neighbour ``via`` forwards them,
+    ``state`` is one of DIRECT_PATH_STATES. If it is "direct", the sleeve sends frames to ``address`` (UDP),
+    and ``attrs`` and ``traffic`` are as for a connection. Otherwise the neighbour ``via`` forwards them,
     ``reason`` says why, and ``sealed`` whether they are encrypted so that only the peer can read them.
     ``retry_in``: seconds to the next attempt; None: the other peer decides.
     """
