@@ -11,7 +11,7 @@ from tulle.resources.policy import NOBODY, parse_rules
 
 
 @click.command(
-    epilog="A RULE is WHO or WHO:PORT. WHO is the name of containers on the same network, an address, a"
+    epilog="A RULE is WHO or WHO:PORT. WHO is the DNS name of containers on the same network, an address, a"
     " subnet, or `outside`. PORT is 5432, 53/udp or 8000-8010. The rule `nobody` removes all others."
 )
 @click.option("--remove", is_flag=True, help="Remove these rules.")
@@ -23,10 +23,10 @@ from tulle.resources.policy import NOBODY, parse_rules
 def allow(
     session: Session, remove: bool, reset: bool, container: str | None, rules: tuple[str, ...], as_json: bool
 ) -> None:
-    """Say who may connect to a CONTAINER of this host. Once it has rules, nobody else may.
+    """Allow connections to a CONTAINER on this host. Once it has allow rules, all others are denied.
 
-    Without a RULE, show the rules on all hosts, and what they have refused lately. Changes last until the
-    container is removed; the label tulle.allow sets rules for each new one.
+    Without a RULE, list the rules on all hosts, and what they refused recently. Changes last until the
+    container is removed; the label tulle.allow sets rules permanently.
     """
     checked(parse_rules, ", ".join(rules))
     if reset and (rules or remove or not container):

@@ -118,7 +118,7 @@ def expose(
     addresses: tuple[str, ...],
     as_json: bool,
 ) -> None:
-    """Connect this host itself to the network, and print its addresses."""
+    """Give this host an address on the shared network, and print it."""
     body: dict[str, Any] = {"addresses": addresses, "without_masquerade": without_masquerade}
     if hostname is not None:
         body["hostname"] = hostname
@@ -130,7 +130,7 @@ def expose(
 @json_option()
 @pass_session
 def hide(session: Session, addresses: tuple[str, ...], as_json: bool) -> None:
-    """Disconnect this host and print its former addresses."""
+    """Remove this host's addresses on the shared network, and print them."""
     answer = _post(session.client, "hide", {"addresses": addresses})
     _note_missing(answer, addresses, "this host", session.personality.network)
     say_addresses(answer, as_json)

@@ -98,8 +98,10 @@ def tls_flags(words: list[str], configuration: Path) -> list[str]:
         flag = re.match(r"--?([a-z]+)(?:=(.*))?\Z", word, re.DOTALL)
         if flag is None or flag[1] not in TLS_FLAGS:
             continue
-        switch = flag[1] in _SWITCHES
-        found[flag[1]] = flag[2] if flag[2] is not None else "true" if switch else next(following, "")
+        name, value = flag[1], flag[2]
+        if value is None:
+            value = "true" if name in _SWITCHES else next(following, "")
+        found[name] = value
     return [
         f"--{name}" if name in _SWITCHES else f"--{name}={found[name]}"
         for name in TLS_FLAGS

@@ -44,8 +44,8 @@ FLAGS = (
         "Port for peers, TCP and UDP. The next UDP port is used too. Same on all hosts.",
         "6783",
     ),
-    Flag("name", "MAC", "Peer name, like 02:00:00:00:00:01.", "random, kept in the state directory"),
-    Flag("nickname", "TEXT", "Name of this host in messages and tables.", "the host's name"),
+    Flag("name", "MAC", "Peer ID, like 02:00:00:00:00:01.", "random, kept in the state directory"),
+    Flag("nickname", "TEXT", "Host name in messages and tables.", "the machine's name"),
     Flag("resume", None, "Connect to the peers of the last run."),
     Flag("no_discovery", None, "Connect only to the given peers, not to others that they know."),
     Flag("conn_limit", "N", "Maximum number of connections to peers; 0: no limit.", "200"),
@@ -139,7 +139,7 @@ TOPICS = {
         " metrics_addr log_level"
     ),
     "Other hosts": "password host name no_discovery conn_limit",
-    "Network of the containers": "mtu no_fastdp no_bypass no_pm_qos bridge interface ipalloc_default_subnet"
+    "Container network": "mtu no_fastdp no_bypass no_pm_qos bridge interface ipalloc_default_subnet"
     " published_ports",
     "DNS": "no_dns dns_domain dns_listen_address dns_ttl dns_fallback_timeout resolv_conf",
     "Control and monitoring": "foreground socket state_dir status_group status_addr http_addr",
@@ -160,7 +160,7 @@ def launch_options(personality: Personality) -> list[click.Option]:
 
 
 def shared_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Adds the options that all hosts of a network have in common, for commands that start the service."""
+    """Adds the options that all hosts of a cluster have in common, for commands that start the service."""
     for flag in reversed(FLAGS):
         if flag.field in SHARED:
             told = _help(flag, TULLE).removesuffix(" Repeatable.")

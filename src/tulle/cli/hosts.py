@@ -51,13 +51,13 @@ _SSH_OPTIONS = click.option(
 @json_option()
 @pass_session
 def add(session: Session, file: Path | None, hosts: tuple[str, ...], as_json: bool) -> int:
-    """Install tulle on more hosts over SSH, and connect them to the network of this one.
+    """Install tulle on more hosts over SSH, and admit them to the cluster.
 
-    Each HOST is what you give to `ssh`: root, or a user who may use `sudo`. The new host gets the version and
-    the common options of this one, and needs no internet. If it does not connect, everything is undone
-    there.
+    Each HOST is what you give to `ssh`: root, or a user who may use `sudo`. The new host gets this host's
+    version and cluster-wide options, and needs no internet access. If it does not connect, the installation
+    is undone.
 
-    A host that is connected already is left alone, or upgraded if its version is older.
+    A host that is already connected is left alone, or upgraded if its version is older.
     """
     from tulle.deploy.adding import Network
     from tulle.deploy.adding import add as add_host
@@ -89,11 +89,11 @@ def add(session: Session, file: Path | None, hosts: tuple[str, ...], as_json: bo
 @json_option()
 @pass_session
 def upgrade(session: Session, targets: tuple[str, ...], as_json: bool) -> int:
-    """Install another version on this host and others, one after the other. Containers stay connected.
+    """Install another version, one host after the other. Containers stay connected.
 
-    FILE is a package, which is installed on this host first. Without it, the HOSTs get the version of this
-    one. Each HOST is written as for `add`. The command waits until a host is connected again. It stops at the
-    first that is not, and says how to return to the former version there.
+    FILE is a package, which is installed on this host first. Without it, the HOSTs get this host's version.
+    Each HOST is written as for `host add`. The command waits until each host has reconnected. It stops at the
+    first host that does not, and says how to roll that host back.
     """
     from tulle.deploy.ssh import Shell
     from tulle.deploy.survey import survey

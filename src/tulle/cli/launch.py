@@ -70,9 +70,10 @@ def launch(personality: Personality) -> click.Command:
             *unsupported_options(),
         ],
         help=(
-            "Start the daemon and join the network.\n\n"
+            "Start the daemon without a service, for example under another supervisor.\n\n"
             "Each PEER is HOST or HOST:PORT of a host in the network; one is enough, the daemon finds the"
-            " others. The first host needs none. The command returns when the daemon is ready.\n\n"
+            " others. The command returns when the daemon is ready. A new host needs --password-file or"
+            " --invitation: without them, the cluster is unauthenticated and unencrypted.\n\n"
             f"Most options can also be set by a variable: {personality.environment}_PORT is --port."
         ),
     )

@@ -16,10 +16,11 @@ _AT_BOOT = "/etc/systemd/system/multi-user.target.wants/tulle.service"
 @click.command()
 @pass_session
 def stop(session: Session) -> None:
-    """Stop the daemon.
+    """Stop the daemon. For the service, use `down`.
 
-    Containers keep their interfaces and addresses, and the next launch takes them over. Meanwhile traffic on
-    this host and through the kernel (fastdp) continues. Traffic through the daemon (sleeve) stops.
+    Containers keep their interfaces and addresses, and the next daemon takes them over. Meanwhile the kernel
+    keeps forwarding (wireguard, fastdp). DNS for this host's containers and the userspace transport (sleeve)
+    stop.
     """
     client = session.client
     with may_be_missing(session, NotRunning):
@@ -32,10 +33,10 @@ def stop(session: Session) -> None:
 @click.option("--force", is_flag=True, help="Also if no other host can take over the addresses.")
 @pass_session
 def reset(session: Session, force: bool) -> None:
-    """Leave the network, give this host's addresses to other hosts, and remove everything from this machine.
+    """Leave the cluster, hand this host's addresses to other hosts, and remove everything from this machine.
 
-    Containers lose their interfaces. Run it before `stop`: without a running daemon, the addresses stay
-    reserved until `rmpeer` is run for this host.
+    Containers lose their interfaces. Run it while the daemon runs: otherwise the addresses stay reserved
+    until `host rm` is run for this host.
     """
     client = session.client
     password = os.path.join(session.state_dir, "password")

@@ -29,11 +29,11 @@ PAUSE, PATIENCE = 0.2, 30.0
 def lock(
     session: Session, yes: bool, without: tuple[str, ...], force: bool, trusted_subnets: str, as_json: bool
 ) -> None:
-    """Close an open network while it runs: only its hosts and those that they invite can join from now on.
+    """Encrypt a running, unauthenticated cluster. Afterwards only hosts that you add or invite can join.
 
-    Containers stay connected. The command lists the hosts and asks, because whoever is in the network now
-    becomes a member. This host is the first one, which can revoke all others. Hosts that are off follow when
-    they return.
+    Containers stay connected. Every host that is in the cluster now becomes a member, so the command lists
+    them and asks. This host becomes the most senior member, which can revoke all others. Hosts that are off
+    follow when they return.
     """
     terms = {"without": without, "force": force, "trusted_subnets": trusted_subnets}
     found = session.client.post("lock", body={**terms, "preview": True})

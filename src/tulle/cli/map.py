@@ -20,7 +20,7 @@ from tulle.cli.session import Session, inform, pass_session
 @click.command("map")
 @pass_session
 def show_map(session: Session) -> None:
-    """Show the network as a page in the browser.
+    """Show the cluster in the browser.
 
     Prints a link, which works until you press Ctrl-C, and opens it if this machine has a desktop. To open it
     on another machine, run the printed ssh command there first.

@@ -36,10 +36,10 @@ def _common(command: Callable[..., Any]) -> Callable[..., Any]:
 @_common
 @pass_session
 def rotate(session: Session, password_file: str | None, force: bool, as_json: bool) -> None:
-    """Change the password of all hosts. No connection or traffic is interrupted.
+    """Change the cluster's password on all hosts, without interrupting connections or traffic.
 
-    Hosts that are off receive it when they return. Weave Net peers and older versions of tulle know the
-    password alone, so they are disconnected: the command names them and does nothing without --force.
+    Hosts that are off receive it when they return. Weave Net peers and tulle versions without host keys would
+    be disconnected: the command lists them, and changes nothing without --force.
     """
     body = {"password": _password(password_file), "force": force}
     _tell(session.client.post("rotate", body=body), as_json)
@@ -67,14 +67,14 @@ def revoke(
     force: bool,
     as_json: bool,
 ) -> None:
-    """Lock a host out of the network, and change the password of all others.
+    """Expel a host from the cluster, and change the password of all others.
 
-    HOST is a nickname, a name or the fingerprint of a host key. All other hosts close their connections with
-    HOST and drop its traffic as soon as they receive the revocation. This cannot be undone: to admit HOST
-    again, run `reset` on it and launch it as a new one. The clients that HOST has added are removed.
+    HOST is a host name, a peer ID or the fingerprint of a host key. All other hosts close their connections
+    to HOST and drop its traffic as soon as they receive the revocation. The VPN clients that HOST added are
+    removed. This cannot be undone: to admit HOST again, run `cluster leave` on it and join it as a new host.
 
-    Whoever stole HOST may have admitted other hosts with it. Those that joined by its word alone are locked
-    out too if they joined since TIME. With --since, hosts that HOST has revoked since then are members again.
+    An attacker may have used HOST to admit other hosts. Hosts that only HOST admitted are expelled too if
+    they joined since TIME. With --since, hosts that HOST has revoked since then are members again.
     """
     terms: dict[str, Any] = {}
     if owner_key is not None:
@@ -93,8 +93,8 @@ def revoke(
 def owner_key(session: Session) -> None:
     """Create the owner key, which outranks all hosts, and print it.
 
-    With it, `revoke --owner-key` also works against a stolen host that was there before all others. Keep it
-    on paper or in a file, but on no host. It is created once for a network, on the host that joined first.
+    With it, `host revoke --owner-key` works even against a compromised host that joined before all others.
+    Keep it on paper or in a file, but on no host. Create it once per cluster, on the host that joined first.
     """
     from tulle.host_keys.owner_key import owner_key_text, parse_owner_key
 

@@ -54,10 +54,11 @@ def enable(
     invitation: str | None,
     **shared: str | None,
 ) -> None:
-    """Install and start the daemon as a service, also at boot.
+    """Install and start the service, now and at boot. `join`, `set` and `up` are the current spellings.
 
-    Each PEER is HOST or HOST:PORT of a host in the network. Peers and options are written to
-    /etc/default/tulle, which has the other settings too. What is not given stays as it is there.
+    Each PEER is HOST or HOST:PORT of a host in the cluster. Peers and options are written to
+    /etc/default/tulle; other settings there stay. On a new host without a join token or a password, this
+    starts an unauthenticated cluster.
     """
     import asyncio
 
@@ -139,10 +140,10 @@ def up(ctx: click.Context) -> None:
 @click.command()
 @pass_session
 def disable(session: Session) -> None:
-    """Stop the daemon and its service. Containers stay connected.
+    """Stop the service, and do not start it at boot. Containers stay connected.
 
     If no container is connected, interfaces and firewall rules are removed too. Addresses, names and settings
-    are kept for the next start; `tulle reset` leaves the network for good.
+    are kept for `up`; `cluster leave` leaves the cluster for good.
     """
     import asyncio
 

@@ -53,9 +53,9 @@ CHECK_TIMEOUT = 10.0
 def status(session: Session, view: str | None, as_json: bool, check: bool, verbose: bool) -> int | None:
     """Show a summary, and problems with their remedies; or one table.
 
-    targets: addresses to connect to; connections: of this host; peers: all hosts with their connections; dns:
-    names; ipam: address ranges of the hosts; groups: multicast groups and their members; members: hosts with
-    keys, and the revoked ones.
+    targets: addresses that this host connects to; connections: this host's, with their transports; peers: the
+    connections of all hosts; dns: DNS records; ipam: each host's address ranges; groups: multicast groups and
+    their members; members: host keys, including revoked ones.
     """
     if check:
         if view is not None or as_json:

@@ -26,9 +26,9 @@ _TITLES: Row = ("SENT/S", "RECEIVED/S", "WHO", "WITH")
 @json_option()
 @pass_session
 def top(session: Session, once: bool, as_json: bool) -> None:
-    """Show who talks to whom now, on all hosts: the containers with the most traffic first, then the hosts.
+    """Show the current traffic on all hosts: the busiest containers first, then the hosts.
 
-    Amounts are bytes per second. Ctrl-C ends it.
+    Amounts are bytes per second. Ctrl-C exits.
     """
     if as_json:
         say_json(_ask(session))

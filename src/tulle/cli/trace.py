@@ -17,17 +17,17 @@ NOT_REACHED = 1
 @click.argument("start", metavar="A", shell_complete=complete_containers)
 @click.argument("end", metavar="B", shell_complete=complete_containers)
 @click.option("--port", type=click.IntRange(1, 65535), metavar="N", help="Also test this TCP port of B.")
-@click.option("--udp", is_flag=True, help="The port is one of UDP.")
+@click.option("--udp", is_flag=True, help="The port is a UDP port.")
 @json_option()
 @pass_session
 def trace(session: Session, start: str, end: str, port: int | None, udp: bool, as_json: bool) -> int:
-    """Show whether A reaches B, and if not, where packets stop and what to do.
+    """Test whether A reaches B. If not, show where packets stop and what to do.
 
-    A and B are containers, their DNS names or addresses, or hosts, anywhere in the network. Real packets are
-    sent from A. B can have a port, as in db:5432. Exit status 0: B is reached; 1: it is not.
+    A and B are containers, their DNS names or addresses, or hosts, anywhere in the cluster. Real packets are
+    sent from A. B can have a port, as in db:5432. Exit status 0: B is reachable; 1: it is not.
 
-    If A is the address of a client outside, the way leads through a published port of each host. If B is an
-    address outside, its gateway is named.
+    If A is the address of an external client, the path through each host's published port is tested. If B is
+    an external address, its egress gateway is shown.
     """
     if not start.strip() or not end.strip():
         raise click.UsageError("name two containers or hosts")

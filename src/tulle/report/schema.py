@@ -438,7 +438,7 @@ def established_info(transport: str, name: str, nick_name: str, encrypted: bool 
 
     ``encrypted``: whether frames are; None: there is no password, and this is not mentioned.
     """
-    shield = "" if encrypted is None else "encrypted   " if encrypted else "unencrypted "
+    shield = {None: "", True: "encrypted   ", False: "unencrypted "}[encrypted]
     return f"{shield}{transport} {label(name, nick_name)}".strip()
 
 

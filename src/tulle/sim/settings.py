@@ -61,7 +61,9 @@ class Settings:
 
     def addresses(self, number: int, families: str = "46") -> tuple[str, ...]:
         """The addresses of host ``number`` that belong to these families."""
-        has = "46" if number in self.both else "6" if number in self.ipv6 else "4"
+        has = "6" if number in self.ipv6 else "4"
+        if number in self.both:
+            has = "46"
         found = {"4": ip_of(number), "6": f"fd00::{number:x}"}
         return tuple(found[family] for family in has if family in families)
 

@@ -102,7 +102,9 @@ def refusal_in(kind: int, flags: int, body: bytes) -> KernelRefused | None:
     code = -struct.unpack_from("=i", body)[0]
     if not code:
         return None
-    echoed = 0 if kind == _DONE else _HEADER.size if flags & _CAPPED else int.from_bytes(body[4:8], "little")
+    echoed = 0  # the bytes of the request that the kernel repeats
+    if kind != _DONE:
+        echoed = _HEADER.size if flags & _CAPPED else int.from_bytes(body[4:8], "little")
     rest = body[4 + (echoed + 3 & ~3) :] if flags & _EXPLAINED else b""
     text = dict(attributes(rest)).get(_TEXT, b"").rstrip(b"\0").decode(errors="replace")
     return KernelRefused(code, text or os.strerror(code))

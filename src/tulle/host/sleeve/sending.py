@@ -17,7 +17,7 @@ LEAST_SIZE = 400
 _FRAME = int(Kind.FRAME)
 _LENGTH = LENGTH.size
 
-_MOST_EVEN = 48
+_MAX_EVEN = 48
 """Datagrams of a unit whose total padding, less than five bytes each, fits into the header's field."""
 
 
@@ -134,7 +134,7 @@ class PathSender:
         """Send a frame that needs several datagrams, in as many units as the maximum group size requires."""
         if len(frame) + self._tag > self._group * self._piece:
             found = Superframe.read(frame)
-            if found is not None and found.payload + found.gso_size + self._tag <= _MOST_EVEN * self._piece:
+            if found is not None and found.payload + found.gso_size + self._tag <= _MAX_EVEN * self._piece:
                 self._split(found, frame)
                 return
         self._whole(frame)
@@ -157,7 +157,7 @@ class PathSender:
         The headers of each unit overwrite the end of the one before it, which is already encrypted.
         """
         buffers, head, tag, size = self._buffers, found.payload, self._tag, len(frame)
-        group = min(self._group, _MOST_EVEN)
+        group = min(self._group, _MAX_EVEN)
         step = max(1, (group * self._piece - tag - head) // found.gso_size) * found.gso_size
         piece = _even(head + step + tag, self._piece)
         together = -(-(head + step + tag) // piece)
