@@ -385,7 +385,8 @@ class MembersChannel:
     def tick(self, now: Instant) -> None:
         """Publish what is due."""
         self._store.now = now
-        self._store.seniority.begin(now.wall)
+        if self._store.seniority.begin(now):
+            self._store.changed(sets=True)
         if now.mono >= self._host_due():
             if now.mono > self._published_at + 2 * self._interval:
                 self._interval = MIN_INTERVAL

@@ -1,29 +1,82 @@
-"""Finds removed hosts of which only the removal must be remembered."""
+"""Finds removed hosts of which only the removal must be remembered.
 
-from collections.abc import Iterable
+Each host finds the members by following admissions from itself. So a removed host's admissions can be dropped
+unless they are what connects the remaining hosts, as those of the first host often do.
+"""
+
+from collections import deque
+from collections.abc import Iterable, Mapping, Set
 
 from tulle.host_keys.members import contents
-from tulle.host_keys.statement import ADMISSION, HOST, INVITATION, REMOVAL, Statements
+from tulle.host_keys.statement import ADMISSION, HOST, INVITATION, REMOVAL, Slot, Statements
 from tulle.host_keys.statement_contents import Removal
 
 DAY = 86_400.0
 """Seconds. What a host did on the day before it was revoked is doubtful, so others can still undo it."""
 
 
-def forgettable(statements: Statements, gone: Iterable[bytes]) -> list[bytes]:
-    """Those of the ``gone`` hosts that others have removed, and that connect no two other hosts.
-
-    A host that has said something else, such as the password in force, is not forgotten.
-    """
+def removed_hosts(statements: Statements, gone: Iterable[bytes]) -> set[bytes]:
+    """Those of the ``gone`` hosts that have a removal, and said nothing that must stay, like a password."""
     removed = {signed.slot for signed, found in contents(statements, REMOVAL, Removal) if found.number}
     candidates = removed.intersection(gone)
     if not candidates:
-        return []
-    candidates -= {slot.signer for slot in statements.all if slot.kind not in (HOST, ADMISSION, INVITATION)}
-    partners: dict[bytes, set[bytes]] = {host: set() for host in candidates}
+        return candidates
+    return candidates - {
+        slot.signer for slot in statements.all if slot.kind not in (HOST, ADMISSION, INVITATION)
+    }
+
+
+def without_connectors(statements: Statements, removed: Set[bytes], present: Set[bytes]) -> set[bytes]:
+    """The ``removed`` hosts without those that are needed to lead from each other host to all the rest."""
+    if not present:
+        return set()
+    admitted: dict[bytes, list[bytes]] = {}
+    admitted_by: dict[bytes, list[bytes]] = {}
+    for place in sorted(place for place in statements.all if place.kind == ADMISSION):
+        admitted.setdefault(place.signer, []).append(place.slot)
+        admitted_by.setdefault(place.slot, []).append(place.signer)
+    root = min(present)  # the same on all hosts, so that they keep the same statements
+    return set(removed) - _connectors(root, admitted, removed) - _connectors(root, admitted_by, removed)
+
+
+def with_one_partner(statements: Statements, removed: Set[bytes]) -> set[bytes]:
+    """The ``removed`` hosts that have admitted, or were admitted by, only one host."""
+    partners: dict[bytes, set[bytes]] = {host: set() for host in removed}
     for statement in statements.of(ADMISSION):
-        if statement.slot in candidates:
+        if statement.slot in removed:
             partners[statement.slot].add(statement.signer)
-        if statement.signer in candidates:
+        if statement.signer in removed:
             partners[statement.signer].add(statement.slot)
-    return [host for host, others in partners.items() if len(others) <= 1]
+    return {host for host, others in partners.items() if len(others) <= 1}
+
+
+def places_of(statements: Statements, hosts: Set[bytes]) -> set[Slot]:
+    """What is dropped when these hosts are forgotten: their statements, and their admissions."""
+    return {
+        place
+        for place in statements.all
+        if place.signer in hosts or (place.kind == ADMISSION and place.slot in hosts)
+    }
+
+
+def _connectors(root: bytes, edges: Mapping[bytes, list[bytes]], removed: Set[bytes]) -> set[bytes]:
+    """The removed hosts on the paths from ``root`` to all others, which avoid removed hosts if they can."""
+    came_from = {root: root}
+    waiting = deque([root])
+    while waiting:
+        host = waiting.popleft()
+        for neighbour in edges.get(host, ()):
+            if neighbour in came_from:
+                continue
+            came_from[neighbour] = host
+            if neighbour in removed:
+                waiting.append(neighbour)
+            else:
+                waiting.appendleft(neighbour)
+    needed: set[bytes] = set()
+    for host in came_from.keys() - removed:
+        step = came_from[host]
+        while step in removed and step not in needed:
+            needed.add(step)
+            step = came_from[step]
+    return needed

@@ -7,6 +7,9 @@ asks a member that has admitted it.
 The clocks of two hosts are not compared: a new host says that it joined after those that it meets first, and
 the others put it after all that they have known for some time.
 
+A machine without a clock battery may start in 1970. When its clock is set, it corrects the time of its first
+start; others always accept a later time.
+
 The **owner key** outranks all hosts. It is the one that the first host has announced.
 """
 
@@ -30,6 +33,10 @@ JOINED_VALUE, OWNER_VALUE = "joined", "owner"
 
 LATEST = 1 << 50
 """No host joins after this time, whatever it says."""
+
+CLOCK_STEP = 90 * 86_400.0
+"""Seconds. If the clock jumps ahead by more during the first run, it was not set at the start. Smaller steps
+are left alone: a suspended machine has them too."""
 
 _OWNER, _SETTLED = "owner", "settled"
 
@@ -57,6 +64,8 @@ class Seniority:
         self.events: list[Save] = []
         self._heard: dict[bytes, float] = {}
         """When this run heard first of a host, by the monotonic clock."""
+        self._first_start: Instant | None = None
+        """Only in the run in which it happened."""
         self._is_new = joins and self._joined.keys() <= {own}
 
     def rank(self, key: bytes) -> tuple[float, bytes]:
@@ -77,10 +86,22 @@ class Seniority:
             for key in hosts:
                 self._remember(key, 0)
 
-    def begin(self, wall: float) -> None:
-        """Remember the first start of this host."""
+    def begin(self, now: Instant) -> bool:
+        """Remember the first start of this host. Returns whether its time had to be corrected."""
         if self._own not in self._joined:
-            self._remember(self._own, int(wall * 1000))
+            self._first_start = now
+            self._remember(self._own, int(now.wall * 1000))
+        return self._correct_first_start(now)
+
+    def _correct_first_start(self, now: Instant) -> bool:
+        if self._first_start is None:
+            return False
+        started = now.wall - (now.mono - self._first_start.mono)
+        if started < self._joined[self._own] / 1000 + CLOCK_STEP:
+            return False
+        # Rounded up: the time is an estimate, and must not outrank hosts that started at the same moment.
+        self._remember(self._own, min((int(started) + 1) * 1000, LATEST))
+        return True
 
     def settle(self, order: Sequence[bytes], at: int) -> None:
         """These hosts have begun the network at this time, in this order. What others say does not count."""
@@ -101,6 +122,7 @@ class Seniority:
         Returns whether anything has changed.
         """
         begun = len(self.events)
+        self._correct_first_start(now)
         earliest = self._earliest(now)
         for key in descriptions.keys() - {self._own}:
             said = descriptions[key].values.get(JOINED_VALUE, b"")

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Set
 from random import Random
 
 from tulle.events import Log
-from tulle.host_keys.former_hosts import DAY, forgettable
+from tulle.host_keys.former_hosts import DAY, places_of, removed_hosts, with_one_partner, without_connectors
 from tulle.host_keys.host_key import HostKey, fingerprint
 from tulle.host_keys.member_events import Event
 from tulle.host_keys.members import MemberSets, View, compute_members, compute_view
@@ -193,7 +193,7 @@ class StatementStore:
             self._sets = None
 
     def clean(self) -> None:
-        """Forget passwords that a later one has replaced, and removed hosts that admitted nobody who is left.
+        """Forget passwords that a later one has replaced, and removed hosts that no other member depends on.
 
         What remains of a removed host is its removal, so it cannot return unnoticed. This waits for a day,
         because a stolen host may have removed it.
@@ -208,9 +208,20 @@ class StatementStore:
         }
         doubtful = {host for host, end in ends.items() if end > self.now.wall}
         self.clean_at = min((ends[host] for host in doubtful), default=math.inf)
-        for host in forgettable(self._statements, gone - doubtful):
-            for place in [slot for slot in self._statements.all if _is_about(slot, host)]:
+        if removed := removed_hosts(self._statements, gone - doubtful):
+            for place in sorted(places_of(self._statements, self._forgettable(removed))):
                 self._drop(place)
+
+    def _forgettable(self, removed: Set[bytes]) -> Set[bytes]:
+        hosts = without_connectors(self._statements, removed, self.view.present)
+        if not hosts:
+            return hosts
+        rest = self._statements.without(places_of(self._statements, hosts))
+        after = compute_members(self.own.public, rest, self.seniority)
+        if after.members - hosts == self.sets.members - hosts and after.revoked == self.sets.revoked:
+            return hosts
+        # After a revocation, only the admissions that knew of it count, and a removed host has made one.
+        return with_one_partner(self._statements, removed)
 
     def learn(self) -> None:
         """Remember when hosts have joined."""
@@ -249,7 +260,3 @@ class StatementStore:
     def _drop_all_of(self, signer: bytes) -> None:
         for place in [place for place in self._statements.all if place.signer == signer]:
             self._drop(place)
-
-
-def _is_about(place: Slot, host: bytes) -> bool:
-    return place.signer == host or (place.kind == ADMISSION and place.slot == host)

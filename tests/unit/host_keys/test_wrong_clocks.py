@@ -103,3 +103,19 @@ def test_a_host_can_be_revoked_again_to_bring_others_back() -> None:
     lab.settle()
     assert lab.members(2) == {1, 2, 4}
     assert SECRET != lab.hosts[4].password == lab.hosts[1].password
+
+
+@pytest.mark.parametrize("in_1970", [1, 3])
+def test_a_first_start_in_1970_counts_from_when_it_really_was(in_1970: int) -> None:
+    """Also for hosts that are launched without peers, and connected later."""
+    lab = Lab(3)
+    lab.groups = [{1}, {2}, {3}]
+    lab.wrong = {in_1970: -1e9}
+    for number in lab.hosts:
+        lab.launch(number, new_key=True)
+        lab.settle(3)
+    lab.groups = [{1, 2, 3}]
+    lab.settle(2)
+    lab.wrong = {}
+    lab.settle(2)
+    assert [order(lab, number) for number in lab.hosts] == [[1, 2, 3]] * 3
