@@ -139,6 +139,46 @@ def test_removing_a_dead_peer_frees_its_share(lab: Lab) -> None:
 
 
 @pytest.mark.slow
+def test_hosts_that_vanish_leave_addresses_for_others_and_are_removed_together(lab: Lab) -> None:
+    first, lost = lab.network(2)
+    first.attach(first.container("seed"))
+    lost.attach(lost.container("job"))
+    wait_until(lambda: owned_of_reserve(first, lost) >= 4096, what="it has a fair share")
+    # Small networks each use a random part of the reserve, so some of them depend on the lost host.
+    networks = [f"net{number}" for number in range(8)]
+    for number, name in enumerate(networks):
+        first.tulle("network", "create", "--subnet", f"10.70.{number}.0/24", name)
+    lost.kill()
+    lab.switch.unplug(lost.port)
+    wait_until(lambda: "unreachable" in first.view("ipam"), 90, "the loss is noticed")
+    late = lab.host()
+    late.launch(first)
+    wait_until(lambda: owned_of_reserve(first, late), what="the new host has joined")
+    for name in networks:
+        late.attach(late.container(name), "--network", name)
+
+    def remove(*words: str) -> list[str]:
+        return [host["nickname"] for host in first.json("rmpeer", "--unreachable-for", *words)["hosts"]]
+
+    assert remove("1h", "--force") == []
+    wait_until(lambda: remove("1s") == [lost.short], 90, "it is listed")
+    assert lost.short in first.owners()
+    assert remove("1s", "--force") == [lost.short]
+    assert first.owners() == {first.short, late.short}
+
+
+def owned_of_reserve(observer: Host, owner: Host) -> int:
+    """How many of the addresses that stand for isolated networks a host owns."""
+    start, end = int(IPv4Address("10.47.128.0")), int(IPv4Address("10.48.0.0"))
+    arcs = [
+        (int(IPv4Address(entry["Token"])), entry["Size"])
+        for entry in observer.report()["IPAM"]["Entries"]
+        if entry["Nickname"] == owner.short
+    ]
+    return sum(max(0, min(token + size, end) - max(token, start)) for token, size in arcs)
+
+
+@pytest.mark.slow
 def test_nobody_sends_anything_to_a_peer_that_was_removed_anywhere(lab: Lab) -> None:
     """Its containers run, and others have their addresses now; one host knows it by old tables only."""
     one, two, three = hosts = lab.network(3)

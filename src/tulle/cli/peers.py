@@ -1,8 +1,11 @@
 """The commands ``connect``, ``forget``, ``rmpeer`` and ``prime``."""
 
+import json
+import re
 import socket
 import time
 from collections.abc import Sequence
+from datetime import timedelta
 from typing import Any
 
 import click
@@ -11,7 +14,18 @@ from tulle.api.client import Client
 from tulle.api.validation import check_target
 from tulle.cli.program_name import WEAVE
 from tulle.cli.progress import explain_delay
-from tulle.cli.session import CheckedText, Session, checked, inform, may_be_missing, note, pass_session
+from tulle.cli.session import (
+    CheckedText,
+    Session,
+    checked,
+    inform,
+    json_option,
+    may_be_missing,
+    note,
+    pass_session,
+    say_json,
+    say_table,
+)
 from tulle.errors import UserError
 from tulle.mesh.peer_addresses import parse_target
 from tulle.mesh.peername import called
@@ -20,6 +34,8 @@ PEER = CheckedText("peer", check_target)
 
 ATTEMPT = 6.0
 """Seconds in which ``connect`` waits for the result of the first attempts."""
+
+_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
 @click.command()
@@ -130,25 +146,78 @@ def _known_targets(client: Client) -> set[str]:
 @click.option(
     "--force", is_flag=True, help="Free the addresses. The hosts and their containers must no longer exist."
 )
-@click.argument("peers", nargs=-1, required=True, metavar="PEER...")
+@click.option(
+    "--unreachable-for",
+    metavar="DURATION",
+    help="Instead of PEER: all hosts that have been unreachable for this long, such as 30m, 1h or 7d.",
+)
+@click.argument("peers", nargs=-1, metavar="PEER...")
+@json_option()
 @pass_session
-def rmpeer(session: Session, force: bool, peers: tuple[str, ...]) -> None:
+def rmpeer(
+    session: Session, force: bool, unreachable_for: str | None, peers: tuple[str, ...], as_json: bool
+) -> None:
     """Free the addresses of hosts that no longer exist, given by nickname or name.
 
     If containers of such a host still run, their addresses will be allocated a second time. tulle cannot see
     that of an unreachable host. So without --force, this command changes nothing: it prints what is known
     about the host.
     """
+    if unreachable_for is not None:
+        if peers:
+            raise click.UsageError("specify either hosts or --unreachable-for, not both")
+        _remove_unreachable(session.client, checked(_parse_duration, unreachable_for), force, as_json)
+        return
+    if not peers:
+        raise click.UsageError("Missing argument 'PEER...'; or use --unreachable-for")
     if "" in peers:
         raise click.UsageError("a host has an empty name; `status ipam` lists all with their names")
     check = force and len(peers) > 1 and session.personality is not WEAVE
+    query = {name: "true" for name, is_set in (("force", force), ("json", as_json)) if is_set}
+    removed = []
     for peer in _checked_hosts(session.client, peers) if check else peers:
-        query = {"force": "true"} if force else {}
         with (
             may_be_missing(session),
             explain_delay(session.client, "the other peers' view of its addresses"),
         ):
-            inform(session.client.request("DELETE", ["peer", peer], query, wait=True).text)
+            response = session.client.request("DELETE", ["peer", peer], query, wait=True).text
+            if as_json:
+                removed.append({"name": peer, **json.loads(response)})
+            else:
+                inform(response)
+    if as_json:
+        say_json({"removed": True, "hosts": removed, "kept": []})
+
+
+def _parse_duration(text: str) -> int:
+    """The seconds of a duration like 90s, 30m, 1h or 7d. Raises UserError."""
+    found = re.fullmatch(r"([1-9][0-9]{0,8})([smhd])", text)
+    if found is None:
+        raise UserError(f"{text[:40]!r} is not a duration; write it like 90s, 30m, 1h or 7d")
+    return int(found[1]) * _SECONDS[found[2]]
+
+
+def _remove_unreachable(client: Client, seconds: int, force: bool, as_json: bool) -> None:
+    with explain_delay(client, "the other peers' view of their addresses"):
+        result = client.post("remove-unreachable", body={"seconds": seconds, "force": force}, wait=True)
+    if as_json:
+        say_json(result)
+        return
+    rows = [("HOST", "PEER ID", "UNREACHABLE FOR", "RESULT")]
+    for host in (*result["hosts"], *result["kept"]):
+        if host["reason"]:
+            outcome = f"kept: {host['reason']}"
+        elif force:
+            outcome = f"removed, {host['addresses']} addresses freed"
+        else:
+            outcome = "--force would remove it"
+        rows.append(
+            (host["nickname"], host["name"], str(timedelta(seconds=host["unreachable_seconds"])), outcome)
+        )
+    if len(rows) > 1:
+        say_table(rows)
+    else:
+        inform("no host is unreachable")
 
 
 def _checked_hosts(client: Client, peers: Sequence[str]) -> list[str]:

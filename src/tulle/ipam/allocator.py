@@ -30,9 +30,9 @@ from tulle.ipam.reclaim import Reclaimer
 from tulle.ipam.requests import Allocate, Claim, Prime, Request
 from tulle.ipam.required_settings import required_settings
 from tulle.ipam.resume import resume
-from tulle.ipam.ring import Ring
+from tulle.ipam.ring import Range, Ring
 from tulle.ipam.ring_messages import STATE, MessageHandler
-from tulle.ipam.space_requests import TULLE_TIMEOUT
+from tulle.ipam.space_requests import TULLE_TIMEOUT, SpaceRequests
 from tulle.ipam.status import IpamStatus, PaxosStatus, conflicts, entries
 from tulle.ipam.stored_addresses import NAMES, NAMES_KEY, RecordTuple, nicknames_record, restore
 from tulle.ipam.takeover import Takeovers
@@ -63,6 +63,7 @@ class Allocator:
 
     def __init__(self, config: IpamConfig, rng: Random, restored: Iterable[RecordTuple] = ()) -> None:
         self.config = config
+        self._rng = rng
         journal, directory = Journal(), Directory(config.peer)
         previous = restore(restored, config.peer)
         owned = OwnedRanges(config.peer, config.allocation_range, previous.allocations, journal)
@@ -74,11 +75,7 @@ class Allocator:
         self._election, self._messages, self._space_requests = election, messages, space_requests
         self._pending = PendingRequests(owned, space_requests, journal, directory)
         self._reclaimer = Reclaimer(owned, space_requests, journal, directory)
-        self._prefetches = [Prefetch(owned, space_requests, host_range(config.default_subnet), rng)]
-        if config.reserve is not None and config.reserve != config.default_subnet:
-            self._prefetches.append(
-                Prefetch(owned, space_requests, host_range(config.reserve), rng, fair=True)
-            )
+        self._prefetches = _prefetches(config, owned, space_requests, rng)
         self._takeovers = Takeovers(
             owned, journal, messages.request_ring, self._ownership_changed, directory.label, self._in_use
         )
@@ -149,6 +146,25 @@ class Allocator:
         """Whether an address of the subnet can be allocated without another peer."""
         return self._owned.first_free(host_range(subnet)) is not None
 
+    def is_out_of_reach(self, subnet: IPv4Network) -> bool:
+        """Whether only unreachable peers can have free addresses in the subnet."""
+        free = self._owned.ring.free_by_owner(host_range(subnet))
+        free.pop(self.config.peer, None)
+        reachable = free.keys() & self._space_requests.reachable
+        return free.keys() != reachable and not any(free[peer] for peer in reachable)
+
+    def request_block(self, within: IPv4Network, size: int, now: Instant) -> bool:
+        """Ask a reachable peer for an aligned block of this size. False if none has one to spare."""
+        double = 2 * size  # the giver keeps half
+        blocks = []
+        for arc in self._owned.ring.arcs():
+            if arc.entry.peer in self._space_requests.reachable and arc.entry.free >= double:
+                for part in (piece.clip(network_range(within)) for piece in arc.ranges):
+                    end = part.end // double * double
+                    if end - double >= part.start:
+                        blocks.append(Range(end - double, end))
+        return bool(blocks) and self._space_requests.request(self._rng.choice(blocks), self._owned.ring, now)
+
     def release(self, ident: str, address: IPv4Address | None, now: Instant) -> list[IPv4Interface]:
         """Release one address, or all of a container. Returns the released ones."""
         released = self._owned.release(ident, address)
@@ -203,6 +219,14 @@ class Allocator:
         """
         return self._directory.find(text, self._owned.ring.owners)
 
+    def unreachable_owners(self) -> Mapping[PeerName, float]:
+        """Since when each unreachable owner has been so at least, on this run's monotonic clock."""
+        return self._directory.unreachable_owners
+
+    def nickname(self, peer: PeerName) -> str:
+        """The host name of a peer, also of an owner that is long gone; "" if unknown."""
+        return self._directory.nickname(peer)
+
     # -- what the node knows
 
     def ask_who_answers(self, answers: Callable[[PeerName], bool]) -> None:
@@ -224,6 +248,7 @@ class Allocator:
         """Set the peers reachable over any number of hops, nicknames, and the peers that run tulle."""
         reachable -= {self.config.peer}
         self._directory.update(reachable, nicknames, now.mono)
+        self._directory.track_owners(self._owned.ring.owners, now.mono)
         news = reachable - self._space_requests.reachable
         self._space_requests.reachable, self._space_requests.natives = reachable, natives
         self._takeovers.reachable_changed(reachable, now)
@@ -372,6 +397,7 @@ class Allocator:
         """Continue after a merge; the ring was ``before`` until then."""
         if self._owned.ring is not before:
             self._handover.merged(before, now)
+            self._directory.track_owners(self._owned.ring.owners, now.mono)
         self._pending.retry(now)
         self._update_prefetches(now)
 
@@ -385,6 +411,7 @@ class Allocator:
 
     def _ownership_changed(self, now: Instant) -> None:
         self._journal.send(Broadcast(STATE))
+        self._directory.track_owners(self._owned.ring.owners, now.mono)
         self._pending.retry(now)
 
     def _report_free(self, now: Instant) -> None:
@@ -399,6 +426,20 @@ class Allocator:
         self._owned.report_free()
         if self._owned.ring is not before:
             self._journal.send(Gossip(STATE))
+
+
+def _prefetches(
+    config: IpamConfig, owned: OwnedRanges, space_requests: SpaceRequests, rng: Random
+) -> list[Prefetch]:
+    """For the default subnet, and for the reserve if there is one."""
+    subnet, reserve = config.default_subnet, config.reserve
+    if reserve is None or reserve == subnet:
+        return [Prefetch(owned, space_requests, host_range(subnet), rng)]
+    spare = network_range(reserve) if reserve.subnet_of(subnet) else None
+    return [
+        Prefetch(owned, space_requests, host_range(subnet), rng, spare=spare),
+        Prefetch(owned, space_requests, host_range(reserve), rng, fair=True),
+    ]
 
 
 def _left() -> UserError:

@@ -27,6 +27,8 @@ class Directory:
         """Whether the host of an unreachable peer answers, so that it is not gone."""
         self._away_since: dict[PeerName, float] = {}
         self._started_at: float | None = None
+        self.unreachable_owners: dict[PeerName, float] = {}
+        """When this run first saw that each of them is an owner and unreachable."""
 
     def nicknames(self, owners: frozenset[PeerName]) -> dict[PeerName, str]:
         """Nicknames to send: of peers in the mesh, and of owners that are gone. The mesh has the newest."""
@@ -45,6 +47,13 @@ class Directory:
         self._learned |= self._mesh_names
         self._changed = True
         self._mesh_names = {peer: clean_nickname(text) for peer, text in nicknames.items()}
+
+    def track_owners(self, owners: frozenset[PeerName], mono: float) -> None:
+        """Update ``unreachable_owners`` after a change of the owners or of the reachable peers."""
+        before = self.unreachable_owners
+        self.unreachable_owners = {
+            peer: before.get(peer, mono) for peer in owners - self.reachable if peer != self._me
+        }
 
     def learn(self, nicknames: Mapping[PeerName, str]) -> None:
         """Add nicknames that another peer sent."""

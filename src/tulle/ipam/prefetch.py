@@ -3,6 +3,10 @@
 A host that joins after the first division owns nothing, and others may own nothing in the default subnet.
 Such a host asks for a little space while others have plenty. It asks for little, because space that it never
 uses is lost to all if the host disappears.
+
+The *reserve*, which stands for all isolated networks, is small, and a host needs a good part of it to start
+containers during a partition. So a host gets a starter share, and its fair share with its first container.
+Once unreachable hosts own much of the reserve, newcomers take only crumbs, and ask when they need more.
 """
 
 import math
@@ -33,10 +37,20 @@ SHARE_CHECK = 30.0
 SMALL_SHARE = 8
 """A host asks if it has less than a fair share divided by this."""
 
+STARTER_SHARE = 1024
+"""Of the reserve, for a host without containers: two addresses on every /24 network."""
+
+SCARCE = 0.25
+"""If unreachable hosts own more than this fraction of the reserve, the next two limits apply."""
+
+SCARCE_SHARE, SCARCE_STARTER_SHARE = 512, 16
+"""For a host with containers (one address on every /24 network), and for a host without."""
+
 
 class Prefetch:
-    """Keeps some free space in ``subnet``. ``fair``: as much as each peer can have, instead of a little.
+    """Keeps some free space in ``subnet``. ``fair``: it is the reserve, so take a share instead of a little.
 
+    ``spare``: the end of the subnet, which is left alone while other parts have space.
     Peers that joined with an earlier version may have a small share. They ask once in each run.
     """
 
@@ -47,9 +61,14 @@ class Prefetch:
         subnet: Range,
         rng: Random,
         fair: bool = False,
+        spare: Range | None = None,
     ) -> None:
         self._owned, self._space_requests, self._subnet, self._rng = owned, space_requests, subnet, rng
         self._fair = fair
+        self._preferred = subnet if spare is None else Range(subnet.start, spare.start)
+        self._waits_for_container = fair and not self._has_containers
+        self._is_growing = False
+        """Whether the starter share is about to be replaced by the fair one."""
         self.due = math.inf
         self._retry_delay = MIN_RETRY
         self._share_check = 0.0 if fair else math.inf
@@ -62,9 +81,13 @@ class Prefetch:
         """Start or stop asking, depending on whether we lack space now."""
         if self._owned.divided and not self._share_check:
             self._share_check = now.mono + SHARE_CHECK
+        if self._waits_for_container and self._has_containers:
+            self._waits_for_container, self._is_growing = False, not self._lacks
         if not self._lacks:
             self.due, self._retry_delay = self._share_check or math.inf, MIN_RETRY
             self._lacking_since = math.inf
+            if self._is_growing:
+                self.due = now.mono
             return
         if self._lacking_since == math.inf:
             self._lacking_since, self._delay_fraction = now.mono, self._rng.random()
@@ -78,16 +101,20 @@ class Prefetch:
         """Ask if it is time to, and if a peer has plenty."""
         if now.mono < self.due:
             return
+        is_growing, self._is_growing = self._is_growing, False
         if self._lacks:
             self._delay_fraction = math.inf
             self.due = now.mono + self._retry_delay
             self._retry_delay = min(2 * self._retry_delay, MAX_RETRY)
+        elif is_growing:
+            self.due = self._share_check or math.inf
+            if self._owned.space.free_in(self._subnet) > self._share // 2:
+                return
         else:
             self.due = self._share_check = math.inf
-            free = self._owned.space.free_in(self._subnet)
-            if free >= self._fair_share // SMALL_SHARE:
+            if self._owned.space.free_in(self._subnet) >= self._share // SMALL_SHARE:
                 return
-        pieces = self._candidates()
+        pieces = self._candidates(self._preferred) or self._candidates(self._subnet)
         if pieces:
             most = max(piece.size for piece in pieces)
             wanted = self._rng.choice([piece for piece in pieces if piece.size == most])
@@ -98,18 +125,38 @@ class Prefetch:
         return self._owned.divided and self._owned.space.first_free(self._subnet) is None
 
     @property
-    def _fair_share(self) -> int:
-        return self._subnet.size // (len(self._space_requests.reachable) + 1)
+    def _has_containers(self) -> bool:
+        return bool(self._owned.allocations.idents())
 
-    def _candidates(self) -> list[Range]:
+    @property
+    def _share(self) -> int:
+        """How many addresses of the reserve this host should own."""
+        fair = self._subnet.size // (len(self._space_requests.reachable) + 1)
+        if self._is_scarce:
+            return min(fair, SCARCE_SHARE if self._has_containers else SCARCE_STARTER_SHARE)
+        return fair if self._has_containers else min(fair, STARTER_SHARE)
+
+    @property
+    def _is_scarce(self) -> bool:
+        present = {self._owned.me, *self._space_requests.reachable}
+        out_of_reach = sum(
+            max(piece.clip(self._subnet).size, 0)
+            for arc in self._owned.ring.arcs()
+            if arc.entry.peer not in present
+            for piece in arc.ranges
+        )
+        return out_of_reach > SCARCE * self._subnet.size
+
+    def _candidates(self, within: Range) -> list[Range]:
         """A part of each arc with plenty of free space: its end, which is used last."""
         found = []
+        twice_the_share = 2 * self._share if self._fair else 0  # the giver keeps half
         for arc in self._owned.ring.arcs():
             for piece in arc.ranges if arc.entry.peer in self._space_requests.reachable else ():
-                inside = piece.clip(self._subnet)
+                inside = piece.clip(within)
                 many = min(inside.size, arc.entry.free)
                 if many >= MIN_SPARE and self._fair:
-                    found.append(Range(max(inside.start, inside.end - 2 * self._fair_share), inside.end))
+                    found.append(Range(max(inside.start, inside.end - twice_the_share), inside.end))
                 elif many >= MIN_SPARE:
                     size = 1 << min(MAX_REQUEST, many // 4).bit_length() - 1
                     end = inside.end // size * size

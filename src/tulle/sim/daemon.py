@@ -28,6 +28,7 @@ from tulle.mtu import DEFAULT_MTU
 from tulle.names.nameserver import Nameserver
 from tulle.names.network_answers import NetworkAnswers
 from tulle.names.resolver import Resolver
+from tulle.networks.address_choice import reserve_of
 from tulle.networks.channel import NetworkChannel
 from tulle.networks.stored_networks import restored_networks
 from tulle.node.announced_addresses import AnnouncedAddresses
@@ -248,7 +249,8 @@ class Daemon:
         )
         is_weave_net = number in settings.weave_net
         bootstrap = Consensus(len(self._machine.targets) + 1) if is_weave_net else settings.bootstrap(number)
-        ipam_config = IpamConfig(self.name, uid, settings.universe, settings.universe, bootstrap)
+        reserve = None if is_weave_net else reserve_of(settings.universe)
+        ipam_config = IpamConfig(self.name, uid, settings.universe, settings.universe, bootstrap, reserve)
         transport = self.reach or VxlanTransport(None, DEFAULT_MTU, PORT + 1, rng.getrandbits(64))
         session = WeaveNetSession if is_weave_net else WeaveSession
         mesh = Mesh(mesh_config, rng, host_key_sessions(members) if members is not None else session)

@@ -56,6 +56,8 @@ WRONG = [
     ("invite --hours 0", "0 is not in the range 1<=x<=720"),
     ("launch --invitation tulle1x h2", "not a complete invitation"),
     ("rmpeer", "Missing argument"),
+    ("rmpeer --unreachable-for soon", "is not a duration"),
+    ("rmpeer --unreachable-for 1h h2", "not both"),
     ("rmpeer '' h2", "a host has an empty name"),
     ("attach", "Missing argument"),
     ("attach 10.2.1.1/24", "which container?"),

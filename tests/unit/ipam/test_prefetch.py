@@ -1,7 +1,7 @@
 """A host has some space before it needs it, unless the others have none to spare."""
 
 import math
-from ipaddress import IPv4Network
+from ipaddress import IPv4Interface, IPv4Network
 from random import Random
 
 from ipam.builders import NOW, A, B, C, ring
@@ -9,7 +9,16 @@ from tulle.instant import Instant
 from tulle.ipam.allocations import Allocations
 from tulle.ipam.journal import Journal
 from tulle.ipam.owned_ranges import OwnedRanges
-from tulle.ipam.prefetch import DELAY_FACTOR, MAX_RETRY, MIN_RETRY, MIN_SPARE, SHARE_CHECK, Prefetch
+from tulle.ipam.prefetch import (
+    DELAY_FACTOR,
+    MAX_RETRY,
+    MIN_RETRY,
+    MIN_SPARE,
+    SCARCE_STARTER_SHARE,
+    SHARE_CHECK,
+    STARTER_SHARE,
+    Prefetch,
+)
 from tulle.ipam.ring import Range, Ring
 from tulle.ipam.space_requests import SpaceRequests
 from tulle.mesh.peername import PeerName
@@ -135,3 +144,44 @@ def test_owners_with_little_space_and_unreachable_ones_are_not_asked() -> None:
 def test_nothing_is_due_before_the_first_division_and_for_owners() -> None:
     assert Host(owned(), B).provision.due == math.inf
     assert Host(owned((0, A, 256)), B).provision.due == math.inf
+
+
+RESERVE = Range(1 << 15, 1 << 16)
+
+
+def _with_reserve(known: Ring) -> tuple[Host, Prefetch]:
+    host = Host(known.report_free(B, lambda piece: piece.size), B)
+    return host, Prefetch(host.land, host.space_requests, RESERVE, Random(1), fair=True)
+
+
+def _request(host: Host, prefetch: Prefetch, now: Instant) -> Range:
+    prefetch.update(now)
+    prefetch.tick(now.later(1))
+    _, wanted = host.asked.pop()
+    host.space_requests.fulfilled(wanted)
+    return wanted
+
+
+def test_the_fair_share_of_the_reserve_comes_with_the_first_container() -> None:
+    host, prefetch = _with_reserve(Ring(0, 1 << 16).divide([B]))
+    wanted = _request(host, prefetch, NOW)
+    assert wanted.size == 2 * STARTER_SHARE
+    host.land.adopt(host.land.ring.grant(Range(wanted.end - STARTER_SHARE, wanted.end), A))
+    host.land.assign("web", IPv4Interface((wanted.end - 2, 16)))
+    assert _request(host, prefetch, NOW.later(5)).size > RESERVE.size // 2
+
+
+def test_vanished_hosts_without_containers_leave_most_of_the_reserve() -> None:
+    known = Ring(0, 1 << 16).divide([B])
+    for visitor in range(100, 200):
+        host, prefetch = _with_reserve(known)
+        wanted = _request(host, prefetch, NOW)
+        known = host.land.ring.grant(Range((wanted.start + wanted.end) // 2, wanted.end), PeerName(visitor))
+    assert wanted.size == 2 * SCARCE_STARTER_SHARE
+    assert sum(max(piece.clip(RESERVE).size, 0) for piece in known.owned_ranges(B)) > 0.6 * RESERVE.size
+
+
+def test_space_for_the_shared_network_is_not_taken_from_the_reserve() -> None:
+    host, _ = _with_reserve(Ring(0, 1 << 16).divide([B]))
+    prefetch = Prefetch(host.land, host.space_requests, Range(1, (1 << 16) - 1), Random(1), spare=RESERVE)
+    assert _request(host, prefetch, NOW).end <= RESERVE.start

@@ -21,6 +21,10 @@ ON = "@"
 RELEASE_TRIES, RELEASE_PAUSE = 10, 0.3
 """How often to check whether another host has released an address, and the seconds between."""
 
+SHARE_TRIES, SHARE_PAUSE = 4, 0.5
+"""How often to ask for a share if a network's window belongs to unreachable hosts, and the seconds
+between."""
+
 
 class NetworkAddresses:
     """The addresses of this host's containers on isolated networks."""
@@ -46,6 +50,8 @@ class NetworkAddresses:
         window, had = self._window(network), self._addresses.held_by(ident)
         if not self._addresses.allocator.has_free(window.ring):
             share = await self._allocate_share(network, ident)
+            if share is None and self._addresses.allocator.is_out_of_reach(window.ring):
+                share = await self._obtain_share(network, ident)
             if share is not None:
                 return share
         while True:
@@ -60,6 +66,19 @@ class NetworkAddresses:
             await self._addresses.claim(f"network:{network.id}", held)  # never allocate it again
         await self._note(ident, held, found, had)
         return found
+
+    async def _obtain_share(self, network: Network, ident: str) -> IPv4Interface | None:
+        """Get another share from a reachable host, and return its address; None if there is none to get."""
+        shares = Shares.of(network, self._addresses.allocator.config.allocation_range)
+        for _ in range(SHARE_TRIES if shares.count else 0):
+            if not self._addresses.request_block(
+                shares.reserve, shares.reserve.num_addresses // shares.count
+            ):
+                break
+            await asyncio.sleep(SHARE_PAUSE)
+            if (address := await self._allocate_share(network, ident)) is not None:
+                return address
+        return None
 
     async def _allocate_share(self, network: Network, ident: str) -> IPv4Interface | None:
         """An address from this host's shares of the network; None if none is free."""

@@ -1,0 +1,47 @@
+"""Removes all hosts that have been unreachable for a given time (``rmpeer --unreachable-for``).
+
+The time is measured on this daemon's monotonic clock, so no two hosts' clocks are compared, and a restart of
+the daemon starts the count again. That can only make the command remove fewer hosts.
+"""
+
+from tulle.core.ipam.addresses import Addresses
+from tulle.core.node.runner import now
+from tulle.core.requests import LostHost, LostHosts
+from tulle.mesh.peername import PeerName, format_name
+from tulle.node.node import Node
+
+
+async def remove_lost_hosts(node: Node, addresses: Addresses, seconds: float, force: bool) -> LostHosts:
+    """Remove them one after the other; without ``force``, only list them. Raises UserError."""
+    found, kept = [], []
+    for peer in sorted(_unreachable_for(node)):
+        unreachable = _unreachable_for(node).get(peer)
+        if unreachable is None:  # it has returned while others were removed
+            continue
+        host = LostHost(format_name(peer), _nickname(node, peer), int(unreachable))
+        if unreachable < seconds:
+            host.reason = "not unreachable for long enough"
+        elif node.mesh.answers(peer) or peer in node.without_daemon(now().mono):
+            host.reason = "its machine still responds"
+        elif force:
+            host.addresses = (await addresses.takeover(host.name, force=True)).addresses
+        (kept if host.reason else found).append(host)
+    if force:
+        await addresses.saved()
+    return LostHosts(removed=force, hosts=found, kept=kept)
+
+
+def _unreachable_for(node: Node) -> dict[PeerName, float]:
+    """The seconds for which each owner of addresses, and each member, has been unreachable at least."""
+    members = node.members.view.keys if node.members is not None else {}
+    since = {peer: at for peer, at in node.last_reached().items() if peer in members}
+    if node.ipam is not None:
+        since |= node.ipam.unreachable_owners()
+    mono = now().mono
+    return {peer: mono - at for peer, at in since.items()}
+
+
+def _nickname(node: Node, peer: PeerName) -> str:
+    if node.members is not None and (key := node.members.view.keys.get(peer)) is not None:
+        return node.members.view.hosts[key].nickname
+    return node.ipam.nickname(peer) if node.ipam is not None else ""
