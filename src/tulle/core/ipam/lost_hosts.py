@@ -13,7 +13,8 @@ from tulle.node.node import Node
 
 async def remove_lost_hosts(node: Node, addresses: Addresses, seconds: float, force: bool) -> LostHosts:
     """Remove them one after the other; without ``force``, only list them. Raises UserError."""
-    found, kept = [], []
+    found: list[LostHost] = []
+    kept: list[LostHost] = []
     for peer in sorted(_unreachable_for(node)):
         unreachable = _unreachable_for(node).get(peer)
         if unreachable is None:  # it has returned while others were removed
