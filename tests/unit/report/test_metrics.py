@@ -78,7 +78,7 @@ def test_each_peer_has_one_sample_whatever_there_is_to_it() -> None:
         page = exposition(msgspec.structs.replace(report, router=router)).decode()
         assert page.count("tulle_connection_established{") == 1
         assert scrape(msgspec.structs.replace(report, router=router))[
-            key("tulle_connection_established", peer=link.peer, nickname="h2", transport=link.attrs.name)
+            key("tulle_connection_established", peer=link.peer, nickname="h2", carrier=link.attrs.name)
         ]
 
 
@@ -86,12 +86,10 @@ def test_our_metrics() -> None:
     found = scrape(troubled())
     who = {"peer": "02:00:00:00:00:02", "nickname": "h2"}
     assert found[key("tulle_info", version="0.1.0", name="02:00:00:00:00:01", nickname="h1")] == 1
-    assert found[key("tulle_connection_degraded", transport="sleeve", **who)] == 1
-    assert (
-        found[key("tulle_connection_established", transport="", peer="02:00:00:00:00:03", nickname="")] == 0
-    )
-    assert found[key("tulle_connection_mtu_bytes", transport="sleeve", **who)] == 1376
-    assert math.isclose(found[key("tulle_connection_rtt_seconds", transport="sleeve", **who)], 0.0004567)
+    assert found[key("tulle_connection_degraded", carrier="sleeve", **who)] == 1
+    assert found[key("tulle_connection_established", carrier="", peer="02:00:00:00:00:03", nickname="")] == 0
+    assert found[key("tulle_connection_mtu_bytes", carrier="sleeve", **who)] == 1376
+    assert math.isclose(found[key("tulle_connection_rtt_seconds", carrier="sleeve", **who)], 0.0004567)
     assert found[key("tulle_connection_sent_bytes_total", **who)] == 1234567
     assert found[key("tulle_topology_connections", state="pending")] == 1
     assert found[key("tulle_drop_no_route_total")] == 4711
