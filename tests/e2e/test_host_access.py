@@ -161,3 +161,30 @@ def test_the_line_for_resolv_conf(tmp_path: Path) -> None:
         file.write_text(f"nameserver 127.0.53.53\nnameserver {ROUTER}\n")
         wait_until(lambda: f"OnThisHost: through {file}" in host.view("status"))
         assert host.report()["DNS"]["Upstream"] == [ROUTER], "it does not ask itself"
+
+
+@pytest.mark.slow
+def test_a_container_with_the_address_of_a_machine_is_reported() -> None:
+    with Lab() as own:
+        host, machine = own.make_hosts(2)
+        machine.ip("address add 10.32.0.7/32 dev lo")
+        host.ip(f"route add default via {machine.address}")
+        host.launch()
+        box = host.container("twin")
+        servers = Answering(machine, "machine", 80), Answering(box, "twin", 80)
+        seen_as(host, "10.32.0.7", "machine")
+        host.attach(host.container("harmless"), "10.32.0.8/12")
+        assert "no problems" in host.view("status")
+        host.attach(box, "10.32.0.7/12")
+        problem = "no longer reaches the machine at 10.32.0.7,"
+        wait_until(lambda: problem in host.view("status"))
+        host.kill()
+        host.relaunch()
+        wait_until(lambda: problem in host.view("status"), what="the next daemon knows it, too")
+        host.stop()
+        host.launch("--no-host-access")
+        assert seen_as(host, "10.32.0.7", "machine") == str(host.address)
+        assert "no problems" in host.view("status")
+        assert "OnThisHost: off" in host.view("status")
+        for server in servers:
+            server.close()

@@ -3,7 +3,9 @@
 import sys
 from ipaddress import IPv4Address
 
-from lab import Host, Lab, wait_until
+import pytest
+
+from lab import Container, Host, Lab, wait_until
 from lab.namespace import NETNS_CONFIGURATION
 
 
@@ -101,6 +103,73 @@ def test_another_dns_server_has_port_53_of_the_host(lab: Lab) -> None:
     address = one.attach(box).ip
     assert box.resolve(box.name) == [address]
     assert box.resolve("www.example") == [IPv4Address("192.0.2.1")]
+
+
+@pytest.mark.slow
+def test_port_53_stays_free_for_other_dns_servers(lab: Lab) -> None:
+    """For a published port, for Docker's port mapping, and for a server that starts later."""
+    host, client = lab.make_hosts(2)
+    host.launch("--published-ports", "53")
+    box, pihole = host.container("box"), host.container("pihole")
+    address = host.attach(box, "--hostname", "box").ip
+    host.attach(pihole, "--hostname", "pihole")
+    pihole.start(sys.executable, "-c", OTHER_SERVER)
+
+    def dig(asker: Host | Container, server: object, *options: str) -> str:
+        words = ("dig", "+short", "+tries=1", *options, f"@{server}", "box.tulle.internal")
+        return asker.run(*words, check=False).stdout.strip()
+
+    def check_both_servers() -> None:
+        wait_until(lambda: dig(client, host.address) == "192.0.2.1", what="the other server answers")
+        for asker, server in ((box, "169.254.53.53"), (host, "169.254.53.53"), (host, "127.0.53.53")):
+            for transport in ("+notcp", "+tcp"):
+                assert dig(asker, server, transport, "+time=60") == str(address)
+
+    host.tulle("publish", "53/udp", "pihole")
+    check_both_servers()
+    host.tulle("publish", "--remove", "53/udp")
+    host.start(sys.executable, "-c", OTHER_SERVER)
+    check_both_servers()
+    for hook in ("prerouting", "output"):
+        host.nft(
+            f"table ip docker {{ chain {hook} {{ type nat hook {hook} priority -100;"
+            f" fib daddr type local udp dport 53 dnat to {host.address}:53; }}; }}"
+        )
+    check_both_servers()
+
+
+@pytest.mark.slow
+def test_queries_are_refused_at_once_without_a_daemon(lab: Lab) -> None:
+    """So that clients turn to their next server without a timeout."""
+    (host,) = lab.network(1)
+    host.kill()
+    with host.socket() as client:
+        client.connect(("127.0.53.53", 53))
+        client.send(b"?")
+        with pytest.raises(ConnectionRefusedError):
+            client.recv(512)
+
+
+@pytest.mark.slow
+def test_a_machine_and_a_container_with_the_same_name(lab: Lab) -> None:
+    host, office = lab.make_hosts(2)
+    records = ("--local=/example/", "--host-record=db.corp.example,192.0.2.80")
+    office.start("dnsmasq", "--keep-in-foreground", "--conf-file=", "--pid-file=", "--no-resolv", *records)
+    wait_until(lambda: ":53 " in office.run("ss", "-lnu").stdout, what="the DNS server of the office runs")
+    resolv_conf = host.directory / "resolv.conf"
+    resolv_conf.write_text(f"nameserver {office.address}\nsearch corp.example\n")
+    host.launch("--resolv-conf", resolv_conf)
+    db, web, machine = host.container("db"), host.container("web"), IPv4Address("192.0.2.80")
+    db_address, web_address = (
+        host.attach(box, "--hostname", name).ip for box, name in ((db, "db"), (web, "web"))
+    )
+    assert (web.resolve("db"), web.resolve("db.corp.example")) == ([db_address], [machine])
+    assert web.resolve("web.corp.example") == []
+
+    own_file = NETNS_CONFIGURATION / db.name / "resolv.conf"
+    own_file.write_text(f"search corp.example\nnameserver {db.resolver()}\n")
+    assert db.resolve("db.corp.example") == [machine], "even if that is its first search domain"
+    assert db.resolve("web") == [web_address]
 
 
 def test_names_on_an_internal_network_with_a_search_domain(lab: Lab) -> None:

@@ -14,6 +14,7 @@ TABLES = {
     "inet tulle": ("input", ""),
     "netdev tulle": ("answers", ""),
     "inet tulle-host": ("chosen", "containers"),
+    "inet tulle-resolver": ("queries", ""),
     "inet tulle-clients": ("passing", ""),
     "inet tulle-published": ("ports", ""),
     "ip tulle-no-router": ("forward", "links"),

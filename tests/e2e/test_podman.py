@@ -34,6 +34,7 @@ def test_podman_with_cni(lab: Lab) -> None:
     wait_until(lambda: two.knows("web") == two.knows("www") != set(), what="the names are known")
     assert far.pings("web")
     assert "1 packets received" in one.in_container("web", "ping", "-c", "1", far.name)
+    assert "search tulle.internal" in one.in_container("web", "cat", "/etc/resolv.conf")
     assert "1 packets received" in one.in_container("web", "ping", "-c", "1", two.address)
     one.podman("exec", "-d", "web", "sh", "-c", SERVER)
     wait_until(lambda: port_answers(two, one.address, 8080), what="the port answers")
@@ -124,6 +125,7 @@ def test_podman_with_netavark(lab: Lab) -> None:
     wait_until(lambda: two.knows("web") == two.knows("www") != set(), what="the names are known")
     assert far.pings("web")
     assert "1 packets received" in one.in_container("web", "ping", "-c", "1", far.name)
+    assert "search tulle.internal" in one.in_container("web", "cat", "/etc/resolv.conf")
     assert "1 packets received" in one.in_container("web", "ping", "-c", "1", two.address)
     inspected = one.inspect("web")
     assert inspected["NetworkSettings"]["Networks"]["tulle"]["Gateway"] == "169.254.53.53"

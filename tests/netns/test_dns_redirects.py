@@ -270,14 +270,14 @@ def test_the_engine_gets_only_names_of_neighbours_from_internal_networks(
 
 @pytest.mark.parametrize("options", ["", "options ndots:1\n", "options ndots:0\n"])
 def test_search_domains_hide_no_containers(serve: Serve, container: Space, options: str) -> None:
-    """Another server has a machine called web in this domain."""
+    """Another server answers all names in both domains, as with wildcard records."""
 
     async def work(ports: Ports, _queries: RedirectedQueries) -> None:
         await ports.connect(await find_container(container.reference), [IPv4Interface("10.32.0.5/12")])
         assert await asyncio.to_thread(container.resolve, "web") == [WEB]
         assert await asyncio.to_thread(container.resolve, "mail.corp.example") == [OWN]
         in_full = await asyncio.to_thread(container.resolve, "web.corp.example")
-        assert in_full == [OWN if "ndots:0" in options else WEB]
+        assert in_full == [OWN]
         assert await asyncio.to_thread(container.resolve, "web.example") == [OWN]
 
     file = NETNS_CONFIGURATION / container.name / "resolv.conf"

@@ -53,6 +53,7 @@ FLAGS = (
         "no_fastdp", None, "Do not use the kernel data path (fastdp); the daemon carries all frames (sleeve)."
     ),
     Flag("no_bypass", None, "Send all frames through the bridge, so that packet filters see them; slower."),
+    Flag("no_host_access", None, "Do not route this host's own connections and DNS queries to containers."),
     Flag(
         "no_pm_qos", None, "Save power: let processors sleep while the daemon carries frames; more latency."
     ),
@@ -140,7 +141,7 @@ TOPICS = {
     ),
     "Other hosts": "password host name no_discovery conn_limit",
     "Container network": "mtu no_fastdp no_bypass no_pm_qos bridge interface ipalloc_default_subnet"
-    " published_ports",
+    " published_ports no_host_access",
     "DNS": "no_dns dns_domain dns_listen_address dns_ttl dns_fallback_timeout resolv_conf",
     "Control and monitoring": "foreground socket state_dir status_group status_addr http_addr",
     "Docker": "docker_api no_plugin plugin_name plugin_v2 no_proxy",

@@ -61,6 +61,7 @@ class LaunchOptions(ProxyOptions):
     trusted_subnets: tuple[IPv4Network | IPv6Network, ...] = ()
     no_fastdp: bool = False
     no_bypass: bool = False
+    no_host_access: bool = False
     no_pm_qos: bool = False
     mtu: int = DEFAULT_MTU
     bridge: str = "tulle"

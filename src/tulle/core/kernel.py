@@ -26,6 +26,7 @@ from tulle.host.firewall import ingress as published_ports
 from tulle.host.firewall.default_gateway import Routed
 from tulle.host.firewall.forwarding import Forwarding, NoRouter, turn_off
 from tulle.host.firewall.ingress import IngressTable
+from tulle.host.firewall.resolver_port import ResolverPort
 from tulle.host.firewall.ruleset import FirewallConfig, OtherHosts
 from tulle.host.firewall.table import Firewall
 from tulle.host.full_tables import FullTables
@@ -462,5 +463,6 @@ async def remove_ways() -> None:
     """Remove what lets clients, laptops and programs of this host in, and what forwards their packets."""
     await published_ports.remove()
     await asyncio.to_thread(host_access.remove)
+    await ResolverPort().remove()
     await remove_client_rules()
     await asyncio.to_thread(turn_off)

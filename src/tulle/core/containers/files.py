@@ -41,6 +41,12 @@ class ContainerFiles:
         except (OSError, UserError) as error:
             log.warning("%s: the files for its names could not be written: %s", request.container.id, error)
 
+    def search_domains(self) -> list[str]:
+        """For runtimes that write resolv.conf themselves: the cluster's domain, then those of the host."""
+        if self._dns is None:
+            return []
+        return resolv_conf.search_domains(self._dns.domain, self._host_conf.current())
+
     def update(self, container_id: str) -> None:
         """Correct a resolv.conf that an earlier daemon wrote, if the resolver moved or is now off."""
         name = namespace_name(container_id)

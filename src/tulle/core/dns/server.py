@@ -1,6 +1,5 @@
 """Starts the DNS server for containers, and redirects their queries to it."""
 
-import logging
 import secrets
 from contextlib import AsyncExitStack
 from ipaddress import IPv4Address
@@ -19,14 +18,13 @@ from tulle.host.dns.redirected_queries import RedirectedQueries
 from tulle.host.dns.redirects import Redirects
 from tulle.host.dns.resolv_conf import LARGEST, THIS_MACHINE, read_text
 from tulle.host.dns.search_domains import SearchDomains
-from tulle.host.dns.server import DnsServer, PortInUse
+from tulle.host.dns.server import DnsServer
+from tulle.host.firewall.resolver_port import ResolverPort
 from tulle.host.firewall.ruleset import REDIRECTED_DNS
 from tulle.host.netlink.interfaces import has_ipv6, uses_ipv6
 from tulle.host.tasks import Tasks
 from tulle.names.network_answers import NetworkAnswers
 from tulle.node.node import Node
-
-log = logging.getLogger(__name__)
 
 
 def dns_service(options: LaunchOptions) -> DnsService | None:
@@ -65,6 +63,8 @@ def missing_servers(options: LaunchOptions) -> list[str]:
 async def start_dns(options: LaunchOptions, node: Node, views: DnsViews, kernel: Kernel) -> DnsServer | None:
     """Start the DNS server for containers; None if it is off."""
     dns = dns_service(options)
+    if dns is None or options.dns_listen_address is not None:
+        await ResolverPort().remove()  # of an earlier daemon with other options
     if dns is None or node.names is None:
         return None
     if node.networks is not None and uses_ipv6(options.mtu):
@@ -76,15 +76,13 @@ async def start_dns(options: LaunchOptions, node: Node, views: DnsViews, kernel:
         Path(options.resolv_conf),
         options.dns_fallback_timeout,
     )
-    try:
+    if options.dns_listen_address is None:
+        await server.start_shared(str(dns.address))
+        kernel.reconciler.add(server.resolver_port)
+    else:
         await server.start()
-    except PortInUse:
-        if options.dns_listen_address is not None:
-            raise
-        log.info("another DNS server has port 53 of this host; containers use port %d", REDIRECTED_DNS)
-    if server.is_open:
-        address = DEFAULT_RESOLVER if dns.address.is_unspecified else dns.address
-        kernel.client_tunnels.dns = str(address), dns.port
+    address = DEFAULT_RESOLVER if dns.address.is_unspecified else dns.address
+    kernel.client_tunnels.dns = str(address), dns.port
     return server
 
 
@@ -103,7 +101,7 @@ async def redirect_dns(
         return
     rng = Random(secrets.randbits(64))
     answers = views.answering(NetworkAnswers(node.names, options.dns_ttl, rng, first=True))
-    redirects = Redirects(options.bridge, address, server.is_open, applied)
+    redirects = Redirects(options.bridge, address, applied)
     server.name_of = redirects.name_of
     server.search = SearchDomains(redirects.locate)
     for resolver in (address, RESOLVER_6) if has_ipv6(options.mtu) else (address,):
@@ -114,7 +112,7 @@ async def redirect_dns(
     kernel.ports.listeners.append(redirects.changed)
     await redirects.start()
     cleanup.push_async_callback(redirects.stop)
-    ports = [*([53] if options.dns_listen_address is None and server.is_open else []), REDIRECTED_DNS]
+    ports = [*([53] if options.dns_listen_address is None else []), REDIRECTED_DNS]
     reachability = Reachability(address, ports, node.names.domain, options.bridge, redirects.containers)
     kernel.reconciler.add(reachability)
     tasks = Tasks()

@@ -49,7 +49,7 @@ class VpnServers:
         if self._kernel.wireguard is None:
             raise UserError(f"it uses no WireGuard ({self._kernel.wireguard_use.reason})")
         if self._kernel.client_tunnels.dns is None:
-            raise UserError("its DNS server is off, or another program has port 53 (--dns-listen-address)")
+            raise UserError("its DNS server is off (--no-dns)")
         own = await asyncio.to_thread(own_addresses, self._kernel.bridge.name)
         for ip in (self._node.mesh.public_address(), *(str(address.ip) for address in own)):
             if parse_host_address(address := format_address((ip, self._port))):

@@ -92,28 +92,25 @@ class _Protocol:
         )
 
 
-def rules(
-    resolver: IPv4Address, link_local: IPv6Address | None = None, port_53_open: bool = True
-) -> list[Message]:
+def rules(resolver: IPv4Address, link_local: IPv6Address | None = None) -> list[Message]:
     """The content of the table for a container. ``resolver`` is the address of the host's DNS server.
 
     ``link_local`` is the container's IPv6 address on its interface, by which the host knows it. Without it,
-    queries over IPv6 are not redirected. ``port_53_open``: ``resolver`` also answers on port 53, so
-    queries to that port are not redirected.
+    queries over IPv6 are not redirected. Nor are those that are sent to ``resolver`` anyway.
     """
     if link_local is None:
-        return [*_encoded(resolver, False, port_53_open)]
-    *common, last = _encoded(resolver, True, port_53_open)
+        return [*_encoded(resolver, False)]
+    *common, last = _encoded(resolver, True)
     return [*common, last._replace(body=last.body.replace(_OWN_ADDRESS.packed, link_local.packed))]
 
 
 @lru_cache(maxsize=4)
-def _encoded(resolver: IPv4Address, ipv6: bool, port_53_open: bool) -> Sequence[Message]:
+def _encoded(resolver: IPv4Address, ipv6: bool) -> Sequence[Message]:
     """The same for all containers: with ``ipv6``, the last rule has ``_OWN_ADDRESS``."""
     protocols = [_Protocol("ip", "ipv4", "icmp", resolver, 16, 20), *([_ipv6()] if ipv6 else [])]
     expires = {"flags": ["timeout", "dynamic"], "timeout": LEASE, "size": 4}
     timer = nft.Set(_TIMER, "ether_type", [_ELEMENT], expires)
-    found = [*_lease(protocols), *_redirection(protocols, port_53_open)]
+    found = [*_lease(protocols), *_redirection(protocols)]
     found.append(("source", "", [protocols[0].is_("daddr"), MASQUERADE]))
     if ipv6:
         own_address = {"snat": {"family": "ip6", "addr": str(_OWN_ADDRESS)}}
@@ -140,13 +137,12 @@ def _lease(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
             yield "lease", "", [protocol.is_("saddr"), *refusal, _timer("delete")]
 
 
-def _redirection(protocols: Sequence[_Protocol], port_53_open: bool) -> Iterator[Rule]:
+def _redirection(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
     """Resolvers that query authoritative servers ask for no recursion, and are not redirected."""
     recursion_desired = match(transport(80, 8), 1)
     yield "redirect", "", [match(meta("mark"), MARK), RETURN]
     for protocol in protocols:
-        if port_53_open:
-            yield "redirect", "", [protocol.is_("daddr"), RETURN]
+        yield "redirect", "", [protocol.is_("daddr"), RETURN]
         to_server = {"family": protocol.name, "addr": str(protocol.server), "port": REDIRECTED_DNS}
         for query in (
             [match(field("udp", "dport"), 53), recursion_desired],

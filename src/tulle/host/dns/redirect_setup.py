@@ -64,8 +64,8 @@ class Interface(msgspec.Struct, frozen=True):
     resolv_conf: Path | None = None
 
 
-def install(resolver: IPv4Address, interface: Interface | None, port_53_open: bool = True) -> bool:
-    """Redirect DNS queries to ``resolver``; False after ``refuse``. For ``port_53_open`` see ``rules``.
+def install(resolver: IPv4Address, interface: Interface | None) -> bool:
+    """Redirect DNS queries to ``resolver``; False after ``refuse``.
 
     Queries without a route leave by ``interface``. It is None for Docker's networks: there, all queries are
     for a resolver inside the container.
@@ -79,7 +79,7 @@ def install(resolver: IPv4Address, interface: Interface | None, port_53_open: bo
             link_local = _prepare_ipv6(interface)
         except OSError as error:  # for example while the interface is down
             log.info("DNS queries of a container over IPv6 are not redirected: %s", error.strerror)
-    rules = redirect_rules.rules(resolver, link_local, port_53_open)
+    rules = redirect_rules.rules(resolver, link_local)
     if TABLE in tables:  # replacing it takes longer
         nft.send([*_REPLACE, *rules])
     else:
@@ -92,9 +92,9 @@ def install(resolver: IPv4Address, interface: Interface | None, port_53_open: bo
     return True
 
 
-def fingerprint(resolver: IPv4Address, port_53_open: bool) -> str:
+def fingerprint(resolver: IPv4Address) -> str:
     """A text that changes with what ``install`` adds to containers."""
-    rules = redirect_rules.rules(resolver, IPv6Address("fe80::1"), port_53_open)
+    rules = redirect_rules.rules(resolver, IPv6Address("fe80::1"))
     routes = [_loopback_route(0), *_rules(0, socket.AF_INET), *_rules(0, socket.AF_INET6)]
     return hashlib.sha256(repr((rules, routes)).encode()).hexdigest()[:16]
 

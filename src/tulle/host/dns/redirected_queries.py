@@ -9,6 +9,7 @@ import logging
 import socket
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing, closing
+from functools import partial
 from ipaddress import IPv4Address, IPv6Address
 
 import dns.exception
@@ -102,7 +103,8 @@ class RedirectedQueries:
     async def _ask_others_first(self, query: bytes, client: Address) -> bytes:
         """The reply of another server, or ours if that is better. Raises TimeoutError."""
         source = address_of(client).packed
-        if searched := await self._search.answer(self._answers, query, client, tcp=False):
+        ask = partial(self._ask_server, client=client)
+        if searched := await self._search.answer(self._answers, query, client, False, ask):
             return searched
         ours = self._answers.answer_relative(query, source, tcp=False)
         try:
@@ -150,7 +152,8 @@ class RedirectedQueries:
         if isinstance(known, bytes):
             yield known
             return
-        if searched := await self._search.answer(self._answers, query, client, tcp=True):
+        ask = partial(self._first_reply_over_tcp, client=client)
+        if searched := await self._search.answer(self._answers, query, client, True, ask):
             yield searched
             return
         ours = self._answers.answer_relative(query, address_of(client).packed, tcp=True)
@@ -159,14 +162,15 @@ class RedirectedQueries:
                 yield message
             return
         try:
-            async with (
-                asyncio.timeout(TIMEOUT_IF_KNOWN),
-                aclosing(self._ask_others_over_tcp(query, client)) as replies,
-            ):
-                reply = self._or_ours(await anext(replies), ours)
+            async with asyncio.timeout(TIMEOUT_IF_KNOWN):
+                reply = self._or_ours(await ask(query), ours)
         except (EOFError, OSError):
             reply = ours
         yield reply
+
+    async def _first_reply_over_tcp(self, query: bytes, client: Address) -> bytes:
+        async with aclosing(self._ask_others_over_tcp(query, client)) as replies:
+            return await anext(replies)
 
     async def _ask_others_over_tcp(self, query: bytes, client: Address) -> AsyncGenerator[bytes]:
         """Like ``_ask_others``. Raises OSError and EOFError."""

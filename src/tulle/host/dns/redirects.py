@@ -50,11 +50,8 @@ class Redirects:
         self,
         bridge: str,
         resolver: IPv4Address,
-        port_53_open: bool = True,
         applied: AppliedSettings | None = None,
     ) -> None:
-        """``port_53_open``: see ``redirect_rules.rules``."""
-        self._port_53_open = port_53_open
         self._bridge = bridge
         self._bridge_mac = _NO_MAC
         self._resolver = resolver
@@ -63,7 +60,7 @@ class Redirects:
         self._ready: dict[str, str] = {}
         """The references of containers that have the rules or are about to get them, by port."""
         self._applied = applied or AppliedSettings()
-        self._fingerprint = redirect_setup.fingerprint(resolver, port_53_open)
+        self._fingerprint = redirect_setup.fingerprint(resolver)
         self._by_address: dict[IPv4Address | IPv6Address, Endpoint] = {}
         self._probed: set[str] = set()
         """The ports of containers that were probed for missing rules and have not answered."""
@@ -188,7 +185,7 @@ class Redirects:
 
     def _redirect(self, interface: Interface | None) -> bool:
         """Install the rules in the calling thread's container."""
-        return redirect_setup.install(self._resolver, interface, self._port_53_open)
+        return redirect_setup.install(self._resolver, interface)
 
     def _interface(self, endpoint: Endpoint) -> Interface | None:
         """None where an engine chooses the name."""

@@ -147,10 +147,14 @@ class ResolvConfFile:
         return found.st_dev, found.st_ino, found.st_mtime_ns, found.st_size
 
 
+def search_domains(domain: str, host: ResolvConf) -> list[str]:
+    """Our domain comes first, so that a short name finds a container before a machine outside."""
+    return list(filter(None, dict.fromkeys(name.rstrip(".") for name in (domain, *host.search))))
+
+
 def for_container(server: str, domain: str, host: ResolvConf) -> str:
     """The file for a container: our server, and our domain before the search domains of the host."""
-    domains = dict.fromkeys(name.rstrip(".") for name in (domain, *host.search))
-    lines = [f"nameserver {server}", " ".join(["search", *filter(None, domains)])]
+    lines = [f"nameserver {server}", " ".join(["search", *search_domains(domain, host)])]
     options = [option for option in host.options if option != "use-vc"]  # only for the queries of this host
     if options:
         lines.append(" ".join(["options", *options]))

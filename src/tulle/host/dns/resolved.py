@@ -1,13 +1,18 @@
 """Tells systemd-resolved to ask tulle for the names in its domain, and for no others.
 
 The settings belong to the bridge, so they end with it, and those of other links and VPNs stay as they are.
+The exception is ``FallbackDNS=``: before version 257, a DNS server on any link turns these servers off. So
+the bridge gets none while they are the only ones.
 """
 
 import asyncio
+import os
+import re
 import shutil
 import subprocess
 from ipaddress import IPv4Address
 from pathlib import Path
+from typing import NamedTuple
 
 from tulle.errors import UserError
 from tulle.host.netlink import interfaces
@@ -17,6 +22,15 @@ from tulle.host.reconcile.reconciler import Difference
 _STATE = Path("/run/systemd/resolve")
 _STUB = IPv4Address("127.0.0.53")
 _TIMEOUT = 5.0
+_KEEPS_FALLBACK_SINCE = 257
+
+
+class _State(NamedTuple):
+    """Changes with the settings of systemd-resolved, and is cheaper to read than these."""
+
+    link: tuple[int, int]
+    """The index of the bridge, and the size of the file with its settings."""
+    upstream_servers: bytes
 
 
 def is_running() -> bool:
@@ -38,43 +52,78 @@ class Resolved:
             "dnsovertls": "no",
             "dns": str(server) if port == 53 else f"{server}:{port}",  # ports need systemd 246
         }
-        self._told: tuple[int, int] | None = None
+        self._reconciled: _State | None = None
         """The result of ``_state`` after the last change."""
+        self.needs_fallback = False
+        """Whether the bridge has no settings, because they would turn the fallback servers off."""
 
     @property
     def is_told(self) -> bool:
-        """Whether it has the settings."""
-        return self._told is not None
+        """Whether systemd-resolved has the settings."""
+        return self._reconciled is not None and not self.needs_fallback
 
     async def differences(self, _complete: bool) -> list[Difference]:
         """See ``reconciler.Part``."""
-        if self._told is not None and self._told == self._state():
+        state = self._state()
+        if self._reconciled == state:
             return []
-        self._told = None
         if not is_running():  # as fast as passing it to a thread
+            self._reconciled, self.needs_fallback = None, False
             return []
+        needs_fallback = await asyncio.to_thread(_relies_on_fallback, self._bridge)
+        is_intact = self._reconciled is not None and self._reconciled.link == state.link
+        if is_intact and needs_fallback == self.needs_fallback:  # only other links have changed
+            self._reconciled = state
+            return []
+        self._reconciled, self.needs_fallback = None, needs_fallback
         what = f"the DNS server of {self._bridge} in systemd-resolved"
+        if needs_fallback:
+            return [Difference("link", what, "would turn the fallback servers off", self.revert)]
         return [Difference("link", what, "was not set", self.tell)]
 
     async def tell(self) -> None:
         """Raises UserError and OSError."""
         for name, value in self._settings.items():
             await asyncio.to_thread(_resolvectl, name, self._bridge, value)
-        self._told = self._state()
+        self._reconciled = self._state()
 
-    def _state(self) -> tuple[int, int]:
-        """The index of the bridge, and the size of the file in which systemd-resolved keeps its settings."""
+    async def revert(self) -> None:
+        """Remove the settings, also those of an earlier daemon. Raises UserError and OSError."""
+        await asyncio.to_thread(_resolvectl, "revert", self._bridge)
+        self._reconciled = self._state()
+
+    def _state(self) -> _State:
         index = interfaces.index_of(self._bridge) or 0
-        try:
-            return index, (_STATE / "netif" / str(index)).stat().st_size
-        except FileNotFoundError:
-            return index, 0
+        return _State((index, len(_content(_STATE / "netif" / str(index)))), _content(_STATE / "resolv.conf"))
 
 
-def _resolvectl(*words: str) -> None:
+def _content(file: Path) -> bytes:
     try:
-        done = subprocess.run(["resolvectl", *words], capture_output=True, text=True, timeout=_TIMEOUT)
+        return file.read_bytes()
+    except FileNotFoundError:
+        return b""
+
+
+def _relies_on_fallback(bridge: str) -> bool:
+    """Whether a DNS server on the bridge would turn off the only other servers. Blocking."""
+    version = re.search(r"\d+", _resolvectl("--version"))
+    if version is not None and int(version[0]) >= _KEEPS_FALLBACK_SINCE:
+        return False
+    # "Global: 192.0.2.1" and "Link 2 (eth0): 192.0.2.2", with further servers on indented lines.
+    scopes = re.findall(r"^(?:Global|Link \d+ \((.*)\)):(.*)$", _resolvectl("dns"), re.MULTILINE)
+    if any(servers.strip() for link, servers in scopes if link != bridge):
+        return False
+    return "Fallback DNS Servers" in _resolvectl("status")
+
+
+def _resolvectl(*words: str) -> str:
+    plain = os.environ | {"LC_ALL": "C", "SYSTEMD_COLORS": "0"}
+    try:
+        done = subprocess.run(
+            ["resolvectl", *words], capture_output=True, text=True, timeout=_TIMEOUT, env=plain
+        )
     except subprocess.TimeoutExpired:
         raise UserError("systemd-resolved does not answer", 503) from None
     if done.returncode:
         raise UserError(f"resolvectl says: {' '.join(done.stderr.split())}", 500)
+    return done.stdout

@@ -1,13 +1,26 @@
-"""Finds containers whose names programs ask for with a search domain.
+"""Tells the short name of a container from the full name of a machine outside.
 
-Containers often have the search domains of their host in resolv.conf. The C library then asks for ``db`` as
-``db.corp.example`` first, and a DNS server outside may have a machine with this name.
+With ``search corp.example`` in its resolv.conf, a program that looks up ``db`` asks for ``db.corp.example``,
+exactly like a program that means that machine. Where tulle can, it avoids this by putting its own domain
+first. For the other containers, the rule is:
+
+- A query under a search domain that is not the first one is a full name: a short name of a container would
+  have been answered at the first one.
+- Under the first search domain, the machine wins if the upstream server has a record for exactly this name.
+  Otherwise the container does. A wildcard record does not count, because it would hide all containers.
 """
 
 import asyncio
 import logging
 import os
+import secrets
 import time
+from collections.abc import Awaitable, Callable
+
+import dns.exception
+import dns.message
+import dns.name
+import dns.rcode
 
 from tulle.errors import UserError
 from tulle.host.containers import naming
@@ -17,17 +30,22 @@ from tulle.host.dns.udp import Address, address_of
 from tulle.host.probes.processes import processes_in
 from tulle.host.threads import run_in_new_thread
 from tulle.names.hostname import wire_form
+from tulle.names.question import parse
 from tulle.names.resolver import Answers
 from tulle.networks.endpoints import Container
 
 log = logging.getLogger(__name__)
 
+UPSTREAM_TIMEOUT = 1.5
+"""Seconds until the container wins over a silent upstream server. Some clients retry after 2.5 seconds."""
 _KEPT_FOR = 10.0
-"""Seconds for which the search domains of a container are remembered. Engines can change its files."""
+"""Seconds for which search domains and verdicts are remembered. Engines can change a container's files."""
 _MAX_KEPT = 1024
 
 Domains = dict[bytes, int]
-"""The search domains in wire form. Names with fewer dots than the number are completed with them first."""
+"""Search domains in wire form. Names with fewer dots than the number are completed with them first."""
+AskUpstream = Callable[[bytes], Awaitable[bytes]]
+"""Returns the reply of the server that the client may ask. Raises OSError and EOFError."""
 
 
 class SearchDomains:
@@ -36,10 +54,15 @@ class SearchDomains:
     def __init__(self, locate: Locate) -> None:
         self._locate = locate
         self._known: dict[Container, tuple[float, asyncio.Future[Domains]]] = {}
-        """When they were read, and the result. Queries of the same moment share it."""
+        """When they were read, and the result. Concurrent queries share it."""
+        self._verdicts: dict[tuple[Container, bytes], tuple[float, asyncio.Future[bool]]] = {}
+        """Whether a name is that of a machine. Shared, so that A and AAAA queries get the same one."""
 
-    async def answer(self, answers: Answers, query: bytes, client: Address, tcp: bool) -> bytes | None:
-        """The answer for a name of ours that a program of this client has completed; None if it has not."""
+    async def answer(
+        self, answers: Answers, query: bytes, client: Address, tcp: bool, ask: AskUpstream
+    ) -> bytes | None:
+        """The answer for a container's name to which the client has added its search domain; None if the
+        query is for something else."""
         found = answers.answer_searched(query, address_of(client).packed, tcp)
         member = self._locate(address_of(client)) if found else None
         if member is None:
@@ -49,9 +72,21 @@ class SearchDomains:
         except OSError as error:  # this host has no free thread
             log.debug("the search domains of %s are not known: %s", member.container.shown, error)
             return None
-        return next(
-            (searched.reply for searched in found if searched.dots < domains.get(searched.domain, 0)), None
-        )
+        for searched in found:
+            if searched.dots < domains.get(searched.domain, 0):
+                is_machine = await self._is_machine(member.container, parse(query).name, searched.domain, ask)
+                return None if is_machine else searched.reply
+        return None
+
+    async def _is_machine(self, asker: Container, name: bytes, domain: bytes, ask: AskUpstream) -> bool:
+        now = time.monotonic()
+        asked_at, verdict = self._verdicts.get((asker, name), (0.0, None))
+        if verdict is None or now - asked_at >= _KEPT_FOR:
+            if len(self._verdicts) >= _MAX_KEPT:
+                self._verdicts.clear()
+            verdict = asyncio.ensure_future(_has_own_record(name, domain, ask))
+            self._verdicts[asker, name] = now, verdict
+        return await asyncio.shield(verdict)
 
     async def _domains_of(self, container: Container) -> Domains:
         now = time.monotonic()
@@ -64,8 +99,32 @@ class SearchDomains:
         return await asyncio.shield(reading)
 
 
+async def _has_own_record(name: bytes, domain: bytes, ask: AskUpstream) -> bool:
+    """Whether the upstream server knows a name, and answers differently for a random name in its domain."""
+    random_label = secrets.token_hex(8).encode()
+    records = await _records(name, ask)
+    return bool(records) and records != await _records(
+        bytes([len(random_label)]) + random_label + domain, ask
+    )
+
+
+async def _records(name: bytes, ask: AskUpstream) -> set[str]:
+    """The IPv4 addresses and aliases of a name, or else its IPv6 addresses. Empty without a reply."""
+    try:
+        async with asyncio.timeout(UPSTREAM_TIMEOUT):
+            for record_type in ("A", "AAAA"):
+                query = dns.message.make_query(dns.name.from_wire(name, 0)[0], record_type)
+                reply = dns.message.from_wire(await ask(query.to_wire()))
+                if reply.answer or reply.rcode() != dns.rcode.NOERROR:
+                    break
+    except (OSError, EOFError, dns.exception.DNSException) as error:  # includes TimeoutError
+        log.debug("the upstream DNS server gave no answer under a search domain: %r", error)
+        return set()
+    return {record.to_text() for records in reply.answer for record in records}
+
+
 def _read(container: Container) -> Domains:
-    """The search domains of all programs in the container's network namespace, as they can differ."""
+    """The first search domain of each process in the container's network namespace, as they can differ."""
     domains: Domains = {}
     try:
         processes = [*processes_in(os.stat(naming.parse_reference(container.reference)))]
@@ -84,7 +143,7 @@ def _read(container: Container) -> Domains:
             found = resolv_conf.read(file, 0 if is_own_root else os.O_NOFOLLOW)
         except OSError:
             continue
-        for domain in found.search:
+        for domain in found.search[:1]:
             wire = _wire_form(domain)
             domains[wire] = max(found.ndots, domains.get(wire, 0))
     return domains

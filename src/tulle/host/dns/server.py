@@ -8,6 +8,7 @@ import errno
 import socket
 import time
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -18,12 +19,11 @@ from tulle.host.dns.search_domains import SearchDomains
 from tulle.host.dns.tcp import ForwardOverTcp, TcpPort
 from tulle.host.dns.udp import Address, Forward, Send, UdpPort, address_of
 from tulle.host.dns.upstream import PORT, Upstream
+from tulle.host.firewall.resolver_port import FOR_HOST, PRIVATE_PORTS, ResolverPort
 from tulle.host.socket_addresses import is_own_address
 from tulle.names.question import bare_error
 from tulle.names.resolver import Answers, Verdict
 
-FOR_HOST = "127.0.53.53"
-"""The address for the host's resolv.conf. Container engines copy that file without loopback addresses."""
 FALLBACK_TIMEOUT = 5.0
 _SAME_PORT_TRIES = 10
 """Attempts to find a port that is free for both UDP and TCP."""
@@ -57,6 +57,7 @@ class DnsServer:
         """Describes how programs of this host get the names."""
         self.search: SearchDomains | None = None
         """None: the search domains of containers are not known."""
+        self.resolver_port = ResolverPort()
         self._ports: list[tuple[UdpPort, TcpPort]] = []
 
     async def start(self) -> None:
@@ -66,10 +67,18 @@ class DnsServer:
         self.listen = (host, port)
         self._ports.append(await serve(bound, self._resolver, self._forward, self._forward_over_tcp))
 
-    async def serve_host(self) -> None:
-        """Open port 53 of ``FOR_HOST``, too. Raises UserError if that fails."""
-        bound = bind(FOR_HOST, PORT)
+    async def start_shared(self, address: str) -> None:
+        """Serve port 53 of one of tulle's addresses, and leave that port free for other DNS servers.
+
+        Raises UserError if that fails.
+        """
+        bound = _bind_private(address)
+        private_port = bound[0].getsockname()[1]
         self._ports.append(await serve(bound, self._resolver, self._forward, self._forward_over_tcp))
+        try:
+            await self.resolver_port.forward(address, private_port)
+        except OSError as problem:
+            raise _explain(address, PORT, problem) from problem
 
     @property
     def is_open(self) -> bool:
@@ -98,6 +107,8 @@ class DnsServer:
         for udp, tcp in ports:
             udp.close()
             await tcp.close()
+        if self.resolver_port.is_used:
+            await self.resolver_port.remove()
 
     def _forward(self, query: bytes, send: Send, client: Address) -> bytes | None:
         return self.upstream.queue.add(
@@ -116,10 +127,13 @@ class DnsServer:
         yield reply if isinstance(reply, bytes) else await self._forwarded(query, client, tcp=True)
 
     async def _forwarded(self, query: bytes, client: Address, tcp: bool) -> bytes:
-        searched = await self.search.answer(self._resolver, query, client, tcp) if self.search else None
-        if searched is None and self._resolver.stays_inside(address_of(client).packed):
-            return bare_error(query, dns.rcode.SERVFAIL)
-        return searched or await self.upstream.forward(query, tcp)
+        async def ask(asked: bytes) -> bytes:
+            if self._resolver.stays_inside(address_of(client).packed):
+                return bare_error(asked, dns.rcode.SERVFAIL)
+            return await self.upstream.forward(asked, tcp)
+
+        searched = await self.search.answer(self._resolver, query, client, tcp, ask) if self.search else None
+        return searched or await ask(query)
 
     def _is_self(self, address: str) -> bool:
         """Whether ``address`` is that of this server."""
@@ -161,6 +175,13 @@ def bind(host: str, port: int) -> tuple[socket.socket, socket.socket]:
                 raise _explain(host, port, problem) from problem
         else:
             return udp, tcp
+
+
+def _bind_private(host: str) -> tuple[socket.socket, socket.socket]:
+    for port in PRIVATE_PORTS[:-1]:
+        with suppress(PortInUse):
+            return bind(host, port)
+    return bind(host, PRIVATE_PORTS[-1])
 
 
 async def serve(

@@ -114,8 +114,8 @@ _FIELDS = {
     ("udp", "length"): (_TRANSPORT, 4, Type(0, 2, _big)),
 }
 """Header, offset and type of fields."""
-_CHECKSUM = 6
-"""The offset of UDP's checksum."""
+_CHECKSUMS = {"udp": 6, "tcp": 16}
+"""The offset of the checksum in each header."""
 _VERDICTS = {"drop": 0, "accept": 1, "return": 0xFFFFFFFB}
 _JUMP = 0xFFFFFFFD
 _SET_CHANGES = {"update": 1, "delete": 2}
@@ -164,7 +164,7 @@ class _Rule:
             self._mangle(content["key"], content["value"])
         elif kind == "set":
             place = text(1, content["set"].removeprefix("@")) + number(3, _SET_CHANGES[content["op"]])
-            self._put(ETHER_TYPE.encode(content["elem"], ETHER_TYPE.length))
+            self._load(content["elem"])
             self._append("dynset", place + number(4, _REGISTER))
         elif kind in _NAT:
             self._translate(kind, content)
@@ -304,7 +304,7 @@ class _Rule:
         if kind == "payload":
             header, offset, found = self._place(place)
             where = number(2, header) + number(3, offset) + number(4, found.length)
-            checksum = number(6, 1) + number(7, _CHECKSUM) + number(8, 0)
+            checksum = number(6, 1) + number(7, _CHECKSUMS[place["protocol"]]) + number(8, 0)
             self._append("payload", number(5, _REGISTER) + where + checksum)
         elif kind == "meta":
             self._append("meta", number(2, _META[place["key"]][0]) + number(3, _REGISTER))

@@ -1,4 +1,4 @@
-"""Leads the connections that programs of this host open to containers of the shared network onto the bridge.
+"""Routes the connections that processes of this host open to containers of the shared network to the bridge.
 
 A route to the range of the containers would change more: the host could not reach other machines in that
 range any more, would answer their connections on the bridge, and would choose another source for its answers
@@ -7,6 +7,9 @@ to containers. So the firewall marks new connections to exactly those addresses 
 The answers come back as those to any client outside (``host/bpf/gateway.h``). Over TCP, containers see a
 link-local address that differs between hosts: two that choose the same source port would otherwise end each
 other's connections. Else they see their gateway, the only address outside to which all have a route.
+
+The table also remembers the machines in that range that have replied to this host, so that ``status`` can
+report a container that takes the address of one.
 """
 
 import asyncio
@@ -17,7 +20,17 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address
 from tulle.host.containers.bridge import RESOLVER_6
 from tulle.host.firewall import marks, nft
 from tulle.host.firewall.default_gateway import Gateway
-from tulle.host.firewall.expressions import RETURN, TCP_UDP, any_of, bits, connection, field, match, meta
+from tulle.host.firewall.expressions import (
+    RETURN,
+    TCP_UDP,
+    any_of,
+    bits,
+    connection,
+    field,
+    match,
+    meta,
+    prefix,
+)
 from tulle.host.firewall.nfnetlink import key_of
 from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.netlink.requests import Rtnl
@@ -31,7 +44,11 @@ SOURCES = IPv4Network("169.254.64.0/18")
 """The addresses under which containers see hosts. The metadata of clouds have others."""
 _SOURCES_6 = PREFIX[1 << 16]
 _SETS = {4: "containers", 6: "containers6"}
+_MACHINES = "machines"
+_MACHINE_OPTIONS = {"flags": ["timeout", "dynamic"], "timeout": 7 * 24 * 3600, "size": 4096}
+_TCP_RESET = 0x04
 _CHAINS = (
+    nft.Chain("replies", "input", "filter", 300),
     nft.Chain("chosen", "output", "route", -150),
     nft.Chain("let_out", "output", "filter", -5),
     nft.Chain("source", "postrouting", "nat", 98),
@@ -51,16 +68,23 @@ class HostAccess:
     def __init__(self, gateway: Gateway, port: int) -> None:
         """``port``: that of the mesh. Connections to it are for other hosts, whatever address these have."""
         self._gateway, self._port = gateway, port
-        self._table = OwnedTable(TABLE)
+        self._table = OwnedTable(TABLE, dynamic_sets=[_MACHINES])
         self._lock = asyncio.Lock()
         self.addresses: set[int] = set()
         """The IPv4 addresses of the containers that this host reaches."""
 
     async def start(self) -> None:
         """Load the table, with the addresses that an earlier daemon left. Raises OSError."""
-        members = await asyncio.to_thread(self._table.members, _SETS[4])
-        self.addresses = {int.from_bytes(key_of(member), "big") for member in members}
+        self.addresses = await asyncio.to_thread(self._members, _SETS[4])
         await self._load()
+
+    async def shadowed_machines(self) -> list[IPv4Address]:
+        """Addresses at which this host reached a machine lately, and now a container. Raises OSError."""
+        machines = await asyncio.to_thread(self._members, _MACHINES) if self.addresses else set()
+        return sorted(map(IPv4Address, machines & self.addresses))
+
+    def _members(self, set_name: str) -> set[int]:
+        return {int.from_bytes(key_of(member), "big") for member in self._table.members(set_name)}
 
     async def change(self, reached: Set[int], gone: Set[int]) -> None:
         """Reach these containers, and those no longer. Raises OSError."""
@@ -88,6 +112,8 @@ class HostAccess:
             )
             for version, name in _SETS.items()
         ]
+        machines = [str(IPv4Address(address)) for address in self._members(_MACHINES)]
+        sets.append(nft.Set(_MACHINES, "ipv4_addr", machines, _MACHINE_OPTIONS))
         self._table.write(nft.whole_table(TABLE, _CHAINS, _rules(self._gateway, self._port), sets))
 
     def describe(self) -> list[KernelObject]:
@@ -132,3 +158,19 @@ def _rules(gateway: Gateway, port: int) -> Iterator[nft.Rule]:
     yield "leaving", "no mark for tunnels", [*sent, marks.give(marks.PACKET, 0)]
     arriving = match(meta("iifname"), gateway.bridge)
     yield "answers", "for reverse path filters", [arriving, ours, marks.give(marks.PACKET, marks.ROUTED)]
+    if gateway.inside is not None:
+        yield from _machine_rules(gateway.bridge, gateway.inside)
+
+
+def _machine_rules(bridge: str, container_range: IPv4Network) -> Iterator[nft.Rule]:
+    """Only replies count: other packets with such a source can be forged, or come from routed containers."""
+    source = field("ip", "saddr")
+    reply = [
+        match(source, prefix(container_range)),
+        match(meta("iifname"), any_of([bridge, "lo"]), "!="),
+        match(connection("direction"), "reply"),
+    ]
+    is_reset = match(bits(field("tcp", "flags"), _TCP_RESET), _TCP_RESET)
+    remember = {"set": {"op": "update", "elem": source, "set": f"@{_MACHINES}"}}
+    yield "replies", "firewalls reject in the name of absent machines", [*reply, is_reset, RETURN]
+    yield "replies", "machines in the range of the containers", [*reply, remember]

@@ -233,10 +233,10 @@ class _Encoder:
         of = self._sets[content["name"]]
         if "interval" in of.get("flags", ()):
             return _intervals(_network(member) for member in content["elem"])
+        kind = _TYPES[of["type"]]
         if "timeout" in of:
             timeout = attribute(_TIMEOUT, (of["timeout"] * 1000).to_bytes(8, "big"))
-            return [element(ETHER_TYPE.encode(member, 2)) + timeout for member in content["elem"]]
-        kind = _TYPES[of["type"]]
+            return [element(kind.encode(member, kind.length)) + timeout for member in content["elem"]]
         return [element(kind.encode(member, kind.length)) for member in content["elem"]]
 
     def _rule(self, family: int, place: bytes, content: Command) -> bytes:

@@ -22,7 +22,9 @@ class OwnedTable:
     the right number of them.
     """
 
-    def __init__(self, name: str, family: str = "inet") -> None:
+    def __init__(self, name: str, family: str = "inet", dynamic_sets: Collection[str] = ()) -> None:
+        """The members of ``dynamic_sets`` are not compared, because the table's own rules add them."""
+        self._dynamic_sets = dynamic_sets
         self._name, self._family, self._number = name, family, nfnetlink.FAMILIES[family]
         self._lock = threading.Lock()
         self._rules = 0
@@ -125,7 +127,7 @@ class OwnedTable:
             candidate for candidate in messages if candidate.kind in (NEWSET, NEWSETELEM, DELSETELEM)
         ):
             name = nfnetlink.text_of(dict(attributes(message.body))[nfnetlink.SET_NAME])
-            if name != nft.NO_NAME:  # nobody can change those
+            if name != nft.NO_NAME and name not in self._dynamic_sets:  # nobody can change unnamed sets
                 members = self._members.setdefault(name, set())
                 change = members.difference_update if message.kind == DELSETELEM else members.update
                 change(map(nft.limit_of, nfnetlink.members_in(message) if message.kind != NEWSET else ()))

@@ -98,7 +98,8 @@ class Netavark:
     async def _set_up(self, namespace: str, call: Call) -> dict[str, Any]:
         request = connect_request(namespace, call, self._network(call.network))
         endpoint = await self._connecting.connect(request)
-        return result(endpoint, self._connecting.gateways(endpoint.network))
+        answer = result(endpoint, self._connecting.gateways(endpoint.network))
+        return answer | {"dns_search_domains": self._connecting.search_domains()}
 
     def _network(self, network: Network) -> str | None:
         """The name of an isolated network on all hosts; None: the shared one."""
