@@ -12,6 +12,7 @@ from urllib.parse import quote, urlencode
 
 from tulle.api.unix_http import DEFAULT_SOCKET, MAX_URL, URL_TOO_LONG, send_request
 from tulle.errors import UserError
+from tulle.host.system_calls import pidfd_open
 
 TIMEOUT = 30.0
 """Seconds for an answer, except for requests that may wait without limit."""
@@ -115,7 +116,7 @@ class Client:
         """Wait until this process has ended. Returns False after ``timeout`` seconds."""
         if pid:
             try:
-                handle = os.pidfd_open(pid)
+                handle = pidfd_open(pid)
             except ProcessLookupError:
                 return True
             try:

@@ -16,6 +16,7 @@ from typing import Any, NoReturn
 from tulle.api.client import Client, NotRunning, Refused
 from tulle.cli.session import note
 from tulle.errors import UserError
+from tulle.host.system_calls import memfd_create
 
 TIMEOUT = 30.0
 """Seconds for which ``launch`` waits until the daemon is ready."""
@@ -78,7 +79,7 @@ def wait_until_ended(client: Client, pid: int | None) -> None:
 
 def exec_daemon(flags: Mapping[str, Any], socket: str, secret: str) -> NoReturn:
     """Replace this process by the daemon, which then logs to standard error."""
-    handle = os.memfd_create("tulle-flags")
+    handle = memfd_create("tulle-flags")
     os.write(handle, json.dumps({"flags": dict(flags), "background": False}).encode())
     os.lseek(handle, 0, os.SEEK_SET)
     os.dup2(handle, 0)

@@ -1,0 +1,34 @@
+"""System calls that ``os`` lacks if Python was built for an old C library, as conda-forge's is.
+
+Every kernel that tulle supports has them, so they are called through ``ctypes`` then.
+"""
+
+import os
+
+_SYS_PIDFD_OPEN = 434
+"""The same number on all architectures that tulle runs on."""
+_MFD_CLOEXEC = 1
+
+
+def pidfd_open(pid: int) -> int:
+    """A descriptor that becomes readable when the process exits. Raises OSError."""
+    if hasattr(os, "pidfd_open"):
+        return os.pidfd_open(pid)
+    return _call_libc("syscall", _SYS_PIDFD_OPEN, pid, 0)
+
+
+def memfd_create(name: str) -> int:
+    """The descriptor of a new file that exists only in memory. Raises OSError."""
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create(name)
+    return _call_libc("memfd_create", name.encode(), _MFD_CLOEXEC)
+
+
+def _call_libc(function: str, *arguments: int | bytes) -> int:
+    import ctypes  # only here, because commands must start quickly
+
+    result: int = getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments)
+    if result < 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number))
+    return result
