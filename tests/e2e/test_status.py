@@ -1,6 +1,7 @@
 """What users read of running daemons: metrics as scraped, JSON as printed, exit statuses."""
 
 import signal
+import socket
 import subprocess
 
 import pytest
@@ -91,3 +92,20 @@ def test_an_interrupted_launch_leaves_nothing(lab: Lab, interruption: signal.Sig
         assert "not running" in host.refuses("status").stderr
         assert not has_bridge()
         host.forget_state()
+
+
+def test_a_service_that_is_stopped_during_its_first_start_leaves_nothing(lab: Lab) -> None:
+    host = lab.host()
+    host.begin_launch()
+    assert host.process is not None
+    with host.inside(lambda: socket.socket(socket.AF_NETLINK, socket.SOCK_RAW)) as links:
+        links.bind((0, 1))  # notifications about links
+        links.settimeout(60)
+        seen = host.run("ip", "-o", "link").stdout.encode()
+        while b"tulle" not in seen:
+            seen = links.recv(1 << 16)
+        host.process.send_signal(signal.SIGTERM)
+    assert host.process.wait(60) == 0
+    if "is ready on port" not in host.log.read_text():  # a daemon that was ready leaves the network running
+        assert "tulle" not in host.run("ip", "-o", "link").stdout
+        assert host.run("nft", "list", "tables").stdout == ""

@@ -7,6 +7,7 @@ import gc
 import json
 import logging
 import os
+import signal
 import sys
 from functools import partial
 from logging.handlers import RotatingFileHandler
@@ -102,6 +103,13 @@ async def _run(options: LaunchOptions, background: bool) -> None:
     )
     daemon = asyncio.ensure_future(run_daemon(options, ready))
     waiting = asyncio.ensure_future(ready.wait())
+
+    def abort_start() -> None:
+        if not daemon.cancelling():  # a second signal must not interrupt the undoing
+            daemon.cancel()
+
+    # Until the daemon is ready and installs its own handler. By default, SIGTERM would skip the undoing.
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, abort_start)
     try:
         await asyncio.wait({daemon, waiting}, return_when=asyncio.FIRST_COMPLETED)
     except asyncio.CancelledError:  # by SIGINT; only the daemon may cancel its own tasks
@@ -109,6 +117,12 @@ async def _run(options: LaunchOptions, background: bool) -> None:
         await asyncio.wait({daemon})
         raise
     waiting.cancel()
+    if daemon.cancelled():
+        life.cancel()
+        if background:
+            raise UserError("the daemon was stopped during its start")
+        logging.getLogger("tulle").info("stopped during the start")
+        return
     if background and not daemon.done():
         _close_standard_streams()
     await daemon
