@@ -107,12 +107,11 @@ def add(shell: Shell, package: Package, network: Network, tell: Tell) -> str:
     if seen.has_daemon:
         return _update(shell, package, network, seen, tell)
     check(seen, package)
-    is_new = not seen.version and not seen.has_state
-    with workplace(shell, "remove_package" if is_new else _RESTORE) as place:
+    with workplace(shell, _undo_script(seen)) as place:
         try:
             return _join(shell, package, network, seen, place, tell)
         except Exception as error:
-            raise UserError(f"{error}. {_undone(shell, place)}") from None
+            raise UserError(f"{error}. {_undone(shell, place, seen)}") from None
 
 
 _RESTORE = """
@@ -121,6 +120,15 @@ for file in $place/tulle_*.deb; do
   [ ! -e "$file" ] || install_package "$file"
 done
 [ ! -e $place/settings ] || cp -p $place/settings /etc/default/tulle"""
+
+
+def _undo_script(seen: Survey) -> str:
+    """What returns a host to the state in which it was seen."""
+    if seen.version:
+        return _RESTORE
+    if seen.has_state:
+        return f"{_RESTORE}\nremove_program"
+    return "remove_package"
 
 
 def _join(shell: Shell, package: Package, network: Network, seen: Survey, place: str, tell: Tell) -> str:
@@ -162,10 +170,10 @@ def _update(shell: Shell, package: Package, network: Network, seen: Survey, tell
     return f"connected already; {done}" if done else "connected already"
 
 
-def _undone(shell: Shell, place: str) -> str:
-    """Leave the host as it was before, and say so."""
+def _undone(shell: Shell, place: str, before: Survey) -> str:
+    """Undo the installation, and say what the host has now."""
     try:
-        shell.run(f"sh {place}/undo")
+        version = shell.run(f"sh {place}/undo >/dev/null; installed_version").strip()
     except Lost:
         return (
             f"It does not answer any more, and undoes everything by itself within {ABANDONED // 60} minutes,"
@@ -173,6 +181,11 @@ def _undone(shell: Shell, place: str) -> str:
         )
     except Failed as error:
         return f"Not everything could be undone there: {error}"
+    if version != before.version:  # old versions cannot make a copy of their package
+        return (
+            f"The service is disabled there, but the package was not restored: it has {version or 'none'}"
+            f" instead of {before.version or 'none'}"
+        )
     return "Everything was undone there"
 
 

@@ -23,6 +23,7 @@ survey() { # what is known about this host, and the report of its daemon at the 
 	echo "state $([ ! -e /var/lib/tulle/tulle.db ] || echo yes)"
 	echo "daemon $(grep ' @tulle-daemon$' /proc/net/unix | head -n 1 | cut -d : -f 1)"
 	echo "caller ${SSH_CONNECTION%% *}"
+	echo "unpacker $(unpacker)"
 	echo "report"
 	tulle report 2>/dev/null || true
 }
@@ -65,8 +66,34 @@ unpack() { # and run the scripts of the package, as dpkg would
 	sh $metadata/postinst configure "$before" >/dev/null
 }
 
+unpacker() { # what can unpack the package. A minimal RHEL has no tar, but its package manager needs Python
+	if command -v tar >/dev/null && command -v gzip >/dev/null; then
+		echo tar
+	else
+		command -v python3 || command -v /usr/libexec/platform-python || true
+	fi
+}
+
 extract() { # DIRECTORY [FILE]: existing directories and links to them stay as they are
-	tar -xz --no-overwrite-dir --keep-directory-symlink -C "$@"
+	if [ "$(unpacker)" = tar ]; then
+		tar -xz --no-overwrite-dir --keep-directory-symlink -C "$@"
+		return
+	fi
+	"$(unpacker)" -I -c '
+import os, sys, tarfile
+directory, only = sys.argv[1], sys.argv[2:]
+unfiltered = {"filter": "fully_trusted"} if hasattr(tarfile, "data_filter") else {}
+with tarfile.open(fileobj=sys.stdin.buffer, mode="r|gz") as archive:
+    for member in archive:
+        path = os.path.join(directory, member.name)
+        if only and not (member.name + "/").startswith(only[0] + "/"):
+            continue
+        if member.isdir() and os.path.isdir(path):
+            continue
+        if os.path.lexists(path):
+            os.unlink(path)  # a program that runs cannot be overwritten
+        archive.extract(member, directory, **unfiltered)
+' "$@"
 }
 
 files() { # the archive of files in a package, which follows its version and the scripts
@@ -83,6 +110,14 @@ remove_package() { # with settings and state
 		dpkg --purge tulle >/dev/null 2>&1
 	elif [ -e $metadata/uninstall ]; then
 		sh $metadata/uninstall --purge >/dev/null
+	fi
+}
+
+remove_program() { # settings and state stay
+	if has_dpkg; then
+		dpkg --remove tulle >/dev/null 2>&1
+	elif [ -e $metadata/uninstall ]; then
+		sh $metadata/uninstall >/dev/null
 	fi
 }
 

@@ -26,6 +26,8 @@ class Survey:
     caller: str
     """The address from which the SSH connection comes."""
     report: dict[str, Any] | None
+    can_unpack: bool = True
+    """Whether it has tar or Python."""
 
     @property
     def name(self) -> str:
@@ -47,6 +49,7 @@ def survey(shell: Shell) -> Survey:
         has_daemon=bool(lines["daemon"]),
         caller=lines["caller"],
         report=json.loads(report) if report.startswith("{") else None,
+        can_unpack=bool(lines["unpacker"]),
     )
 
 
@@ -69,6 +72,8 @@ def check(seen: Survey, package: Package) -> None:
             "it does not use systemd: install the package there, and let its supervisor run `tulle launch"
             " --foreground`"
         )
+    if not seen.can_unpack:
+        raise UserError("it has neither tar nor Python to unpack the package: install tar and gzip there")
     if seen.program not in ("", PROGRAM):
         raise UserError(f"it has another installation, {seen.program}: upgrade or remove that first")
 

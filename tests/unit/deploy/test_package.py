@@ -3,11 +3,13 @@
 import os
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from tulle.deploy import package
+from tulle.deploy.ssh import FUNCTIONS
 from tulle.errors import UserError
 
 CONTROL = """\
@@ -76,3 +78,25 @@ def test_other_files_are_refused(content: bytes, tmp_path: Path) -> None:
 def test_a_missing_package_is_named(tmp_path: Path) -> None:
     with pytest.raises(UserError, match="no such file"):
         package.read(tmp_path / "missing.deb")
+
+
+@pytest.mark.parametrize("unpacker", ["tar", sys.executable], ids=["tar", "python"])
+def test_a_host_without_dpkg_unpacks_it_with_tar_or_python(
+    unpacker: str, installed: Path, tmp_path: Path
+) -> None:
+    """Twice, as in an upgrade. The directories of the host keep their modes."""
+    file, root = tmp_path / "made.deb", tmp_path / "host"
+    package.make(file, installed)
+    (root / "usr").mkdir(parents=True, mode=0o750)
+
+    def extract(only: str = "") -> None:
+        script = f"{FUNCTIONS}\nunpacker() {{ echo {unpacker}; }}\nfiles {file} | extract {root} {only}"
+        subprocess.run(["sh", "-c", script], check=True)
+
+    extract("./usr/lib/tulle/package")
+    assert [path.name for path in (root / "usr/lib/tulle").iterdir()] == ["package"]
+    extract()
+    extract()
+    subprocess.run(["diff", "-r", "--no-dereference", installed, root], check=True)
+    assert (root / "usr").stat().st_mode & 0o777 == 0o750
+    assert os.access(root / "usr/lib/tulle/package/postinst", os.X_OK)

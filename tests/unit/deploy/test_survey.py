@@ -24,6 +24,7 @@ def test_a_good_host_is_accepted() -> None:
         (replace(GOOD, machine="aarch64"), "another processor"),
         (replace(GOOD, libc=""), "no GNU C library"),
         (replace(GOOD, libc="2.9"), "2.9 is too old"),
+        (replace(GOOD, can_unpack=False), "install tar"),
         (replace(GOOD, has_systemd=False), "systemd"),
         (replace(GOOD, program="/usr/local/bin/tulle"), "another installation, /usr/local/bin/tulle"),
     ],
