@@ -90,7 +90,7 @@ def test_wrong_settings_and_a_second_installation(debian_packages: tuple[Path, P
         machine.sh("sed -i 's/ --port 0//' /etc/default/tulle; tulle enable")
         ping = attach_two(machine)
         machine.sh("apt-get remove -y tulle")
-        assert "next, on the first host: tulle enable" in machine.sh(f"apt-get install -y {second}").stdout
+        assert "To start it again: tulle up" in machine.sh(f"apt-get install -y {second}").stdout
         machine.sh("tulle enable")
         assert "(web1)" in machine.sh("tulle status").stdout
         assert len(machine.sh("tulle ps").stdout.splitlines()) == 2
