@@ -7,7 +7,7 @@ MINUTES ?= 5
 INSTALL ?= tests/install
 KERNELS ?=
 
-.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-docker test-install test-kernels test-faults unit lint format docs screenshot bench \
+.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-docker test-install test-lowest test-kernels test-faults unit lint format docs screenshot bench \
   deb wheel image plugin fuzz lock clean
 
 help: ## this text
@@ -46,6 +46,10 @@ test-docker: ## the Docker tests with the installed engine and those of newer De
 test-install: ## the Debian package, the Python package and the image on fresh Debian systems (as root)
 	@scripts/setup systems
 	@$(PYTHON) -m pytest -q $(INSTALL)
+
+test-lowest: ## the commands and a small cluster with the oldest Python packages that pyproject.toml allows (as root)
+	@scripts/setup test
+	@scripts/test-lowest-versions
 
 test-kernels: ## the data path under the kernels 5.10, 6.1, 6.12 and the newest, and the table of docs/kernels.md
 	@scripts/setup systems
