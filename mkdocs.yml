@@ -44,6 +44,7 @@ nav:
   - Who may connect: rules.md
   - Ports on every host: published-ports.md
   - Gateways: gateways.md
+  - Failover and draining: failover.md
   - Laptops and phones: laptops.md
   - Operation:
       - Operations: operations.md

@@ -205,6 +205,7 @@ SECTIONS: Mapping[str, Mapping[str, Entry | Noun]] = {
         "up": Entry("service:up", "Start the service, now and at boot.", "", _BOTH),
         "down": Entry("service:disable", "Stop the service; containers stay connected.", "", _BOTH),
         "set": Entry("set_options:set_options", "Change or show the service's options.", "--mtu 1400", _BOTH),
+        "drain": Entry("drain:drain", "Take a host out as backend and gateway, for maintenance.", "h2"),
         "daemon": Noun("Run and stop the daemon without systemd.", _DAEMON),
         "proxy": Noun("Use the Docker API proxy.", _PROXY),
     },
@@ -260,6 +261,7 @@ SUPERSEDED = {
 """Released commands with a grammar of their own."""
 
 FOR_SYSTEMD = {
+    "drain-at-shutdown": Entry("drain:drain_at_shutdown", "Drain this host if the machine shuts down."),
     "docker-responder": Entry("docker_responder:docker_responder", "Answer Docker while no daemon runs."),
 }
 """Started by systemd units only."""

@@ -1,5 +1,8 @@
 """The command ``gateway``."""
 
+from collections.abc import Mapping
+from typing import Any
+
 import click
 
 from tulle.cli.completion import complete_networks
@@ -35,7 +38,7 @@ def gateway(
     words: tuple[str, ...],
     as_json: bool,
 ) -> None:
-    """Lead the containers of all hosts to a SUBNET outside, through the first HOST that works.
+    """Route the containers of all hosts to an external SUBNET, through the first HOST that works.
 
     Without arguments, list the gateways.
     """
@@ -47,11 +50,18 @@ def gateway(
     subnet, *hosts = ("internet", *words) if internet else words
     outside = checked(parse_outside, subnet)
     if bool(hosts) == remove:
-        raise click.UsageError("name the hosts that lead there, or --remove without hosts")
+        raise click.UsageError("name the gateway hosts, or --remove without hosts")
     if check:
         checked(lambda text: parse_check(text, outside), check)
     body = {"subnet": subnet, "hosts": hosts, "network": network, "check": check}
     session.client.post("gateways", body=body)
+    if as_json:
+        _list(session, as_json)
+
+
+def _problems(route: Mapping[str, Any]) -> str:
+    of_hosts = [f"{host}: {problem}" for host, problem in route["problems"].items()]
+    return "; ".join(filter(None, [*of_hosts, route.get("problem")]))
 
 
 @click.command()
@@ -83,7 +93,7 @@ def _list(session: Session, as_json: bool) -> None:
             route["network"] or "-",
             route["through"] or "nobody",
             ", ".join(route["hosts"]),
-            "; ".join(f"{host}: {problem}" for host, problem in route["problems"].items()),
+            _problems(route),
         )
         for route in answer["gateways"]
     ]

@@ -30,6 +30,7 @@ _UNIT = "tulle.service"
 _FOR_DOCKER = "tulle-docker.socket"
 """Answers Docker while the daemon does not run."""
 _PROGRAM = re.compile(r"^ExecStart=(/usr/bin/env tulle|\S+)", re.MULTILINE)
+_STOP_PROGRAM = f"ExecStop=-{PACKAGED}"
 _PATIENCE, _PAUSE = 30.0, 0.2
 """Seconds for other hosts to admit this one, and between two looks."""
 _SETTING = r"""^[ \t]*{}[ \t]*=[ \t]*(?:(["'])[^=]*?\1|(?:.*\\\n)*).*$"""
@@ -197,7 +198,9 @@ def is_active() -> bool:
 def units_for(program: str) -> dict[str, str]:
     """The systemd units for this program, by name."""
     return {
-        unit.name: _PROGRAM.sub(lambda _: f"ExecStart={program}", unit.read_text())
+        unit.name: _PROGRAM.sub(lambda _: f"ExecStart={program}", unit.read_text()).replace(
+            _STOP_PROGRAM, f"ExecStop=-{program}"
+        )
         for unit in (files("tulle") / "systemd").iterdir()
     }
 

@@ -35,7 +35,8 @@ class Directory:
         """Receives the keys that are added and removed, if somebody has set it and takes them out."""
         self.failed: frozenset[PeerName] = frozenset()
         """The hosts that frames do not reach."""
-        self._drained: frozenset[PeerName] = frozenset()
+        self.drained: frozenset[PeerName] = frozenset()
+        """The hosts that are in maintenance."""
         self._addresses: dict[bytes, tuple[IPv4Address, ...]] = {}
 
     def set_failed(self, hosts: frozenset[PeerName]) -> None:
@@ -45,18 +46,18 @@ class Directory:
             self._preference_changed()
 
     def set_drained(self, hosts: frozenset[PeerName]) -> None:
-        """Avoid the containers of these hosts, which are in maintenance: see ``preferred``."""
-        if hosts != self._drained:
-            self._drained = hosts
+        """Avoid the containers of these hosts: see ``preferred``."""
+        if hosts != self.drained:
+            self.drained = hosts
             self._preference_changed()
 
     def preferred(self, keys: Collection[Key]) -> Collection[Key]:
         """The entries that get new connections. Those of drained hosts, and then those of failed hosts, are
         used only if there are no others."""
-        if not self.failed and not self._drained:
+        if not self.failed and not self.drained:
             return keys
         working = [key for key in keys if key.origin not in self.failed]
-        return [key for key in working if key.origin not in self._drained] or working or keys
+        return [key for key in working if key.origin not in self.drained] or working or keys
 
     def _preference_changed(self) -> None:
         self._addresses.clear()

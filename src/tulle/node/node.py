@@ -232,6 +232,11 @@ class Node:
         """The known hosts that frames do not reach. A change causes ``ServicesChanged``."""
         return self._state.names.directory.failed
 
+    @property
+    def drained(self) -> frozenset[PeerName]:
+        """The hosts that get no new connections while others can take them."""
+        return self._state.names.directory.drained
+
     def forwards_to(self, short_id: ShortId) -> bool:
         """Whether frames reach the host with this short id, which may be known only from the kernel."""
         return self._routing.forwards_to(short_id)

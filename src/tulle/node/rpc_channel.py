@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from tulle.errors import UserError
+from tulle.errors import Kind, UserError
 from tulle.instant import Instant
 from tulle.ipam.allocator_events import Done, Failed
 from tulle.mesh.channel import OnlyUnicasts, Unicast
@@ -129,7 +129,7 @@ class RpcChannel(OnlyUnicasts):
         if message.kind == _ANSWER:
             self._events.append(Done(ticket, message.body))
         else:
-            self._fail(ticket, request, f"does not answer: {shown(message.text, _MAX_TEXT)}")
+            self._fail(ticket, request, f"does not answer: {shown(message.text, _MAX_TEXT)}", Kind.REFUSED)
 
     def tick(self, now: Instant) -> None:
         """Fail the requests that were not answered in time."""
@@ -161,5 +161,5 @@ class RpcChannel(OnlyUnicasts):
             return f"runs version {version}, which cannot answer"
         return ""
 
-    def _fail(self, ticket: int, request: _Request, reason: str) -> None:
-        self._events.append(Failed(ticket, UserError(f"{request.label} {reason}", 503)))
+    def _fail(self, ticket: int, request: _Request, reason: str, kind: Kind = Kind.OTHER) -> None:
+        self._events.append(Failed(ticket, UserError(f"{request.label} {reason}", 503, kind)))

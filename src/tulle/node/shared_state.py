@@ -19,6 +19,7 @@ from tulle.node.node_events import (
 )
 from tulle.node.parts import Parts
 from tulle.node.write_ahead import Write, WriteAhead
+from tulle.resources.channel import Drain
 
 
 class SharedState:
@@ -80,6 +81,9 @@ class SharedState:
             self._events.append(NetworksChanged())
             if self._ipam is not None:
                 self._ipam.set_isolated(self._networks.subnets)
+        if self._settings.generation != self._services_seen[0]:
+            drained = frozenset(PeerName(drain.host) for drain in self._settings.of_kind(Drain))
+            self.names.directory.set_drained(drained)
         if (services := (self._settings.generation, self.names.generation)) != self._services_seen:
             self._services_seen = services
             self._events.append(ServicesChanged())

@@ -1,4 +1,4 @@
-"""The gossip channel for what users set on all hosts at once: published ports, gateways and clients.
+"""The gossip channel for what users set on all hosts at once: published ports, gateways, clients, drains.
 
 An entry never changes, and has an id that nobody else gives. Removing it leaves only the id, so a host that
 was away cannot bring it back. If both sides of a partition set the same, there are two entries. Whoever
@@ -71,7 +71,7 @@ class Gateway(msgspec.Struct, frozen=True, tag="gateway", array_like=True, order
         return parse_outside(self.prefix)
 
     @property
-    def way(self) -> str:
+    def traffic(self) -> str:
         """For sentences about packets."""
         return f"from {self.network or 'the shared network'} to {shown(self.subnet)}"
 
@@ -80,7 +80,18 @@ class Gateway(msgspec.Struct, frozen=True, tag="gateway", array_like=True, order
         return f"gateway {host} {self.prefix} {self.network}"
 
 
-Setting = PublishedPort | Gateway | Client
+class Drain(msgspec.Struct, frozen=True, tag="drain", array_like=True, order=True):
+    """The host with this peer name gets no new connections as backend or gateway.
+
+    ``nickname`` names it while it is off. ``for_shutdown``: it ends when that host is off, or starts again.
+    """
+
+    host: int
+    nickname: str
+    for_shutdown: bool = False
+
+
+Setting = PublishedPort | Gateway | Client | Drain
 S = TypeVar("S", bound=Setting)
 
 
@@ -275,7 +286,7 @@ def _decode(body: bytes) -> Setting | None:
         return None
     try:
         kind, *_ = msgspec.msgpack.decode(body, type=list[object])
-        if kind not in ("port", "gateway", "client"):
+        if kind not in ("port", "gateway", "client", "drain"):
             return None
         setting: Setting = msgspec.msgpack.decode(body, type=Setting)
         check(setting)
@@ -286,6 +297,10 @@ def _decode(body: bytes) -> Setting | None:
 
 def check(setting: Setting) -> None:
     """Raise UserError if a setting is not valid."""
+    if isinstance(setting, Drain):
+        if not is_peer(setting.host) or not setting.nickname.isprintable():
+            raise UserError("a drain needs the peer name and the nickname of a host")
+        return
     if isinstance(setting, Client):
         _check_hosts(setting.hosts)
         setting.check()

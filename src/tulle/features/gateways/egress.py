@@ -1,8 +1,8 @@
-"""Leads containers of this host to addresses outside through other hosts: ``tulle gateway``.
+"""Routes containers of this host to external subnets through gateway hosts: ``tulle gateway``.
 
-What users set holds on all hosts (``SettingsChannel``). Each host chooses among the gateways that it reaches,
-and tells the kernel (``host/maps/egress.py``). The chosen host treats these packets like those of its own
-containers.
+Gateways are settings of the cluster (``SettingsChannel``). Each host chooses the active host of each gateway
+(``failover``), and writes it to the kernel (``host/maps/egress.py``). That host masquerades the packets like
+those of its own containers. A subnet with a gateway always has a route there, if only one that drops.
 """
 
 import asyncio
@@ -13,9 +13,11 @@ from ipaddress import IPv4Network
 import msgspec
 
 from tulle.core.networks.isolated import IsolatedNetworks
-from tulle.core.node.runner import NodeRunner
+from tulle.core.node.runner import NodeRunner, now
 from tulle.datapath.tables import ShortId
 from tulle.errors import UserError
+from tulle.features.gateways.earlier_routes import EarlierRoutes
+from tulle.features.gateways.failover import Failover, Health
 from tulle.features.gateways.hosts import GatewayHosts, number_of, subnet_of
 from tulle.host.maps.egress import NOBODY, Destination
 from tulle.host.netlink import interfaces
@@ -29,12 +31,16 @@ from tulle.resources.gateway_reports import GatewayReports
 
 MAX_GATEWAYS = 256
 """Subnets with gateways, on all networks together."""
+RECONNECT = 5.0
+"""Seconds that a new daemon has to reach the gateway of the earlier one, if their kernels have no tunnel."""
+_REMEDY = "bring one of its hosts back, or set others with `tulle gateway`"
+_NO_HOST = f"no host is left; {_REMEDY}"
 
 
 class GatewayReport(msgspec.Struct, frozen=True):
-    """A gateway, for the HTTP API. ``through``: the host that leads there now; "" if none is reachable.
+    """A gateway, for the HTTP API. ``through``: the active host; "" if none is reachable.
 
-    ``problems``: what is wrong with the others, by host.
+    ``problems``: what is wrong with each host. ``problem``: why the gateway is not in effect, and the remedy.
     """
 
     subnet: str
@@ -43,13 +49,19 @@ class GatewayReport(msgspec.Struct, frozen=True):
     check: str
     through: str
     problems: dict[str, str]
+    problem: str = ""
 
 
 class EgressGateways:
-    """See the module."""
+    """The commands for gateways, and their routes on this host. ``earlier``: what the kernel has."""
 
     def __init__(
-        self, runner: NodeRunner, hosts: GatewayHosts, reports: GatewayReports, networks: IsolatedNetworks
+        self,
+        runner: NodeRunner,
+        hosts: GatewayHosts,
+        reports: GatewayReports,
+        networks: IsolatedNetworks,
+        earlier: EarlierRoutes,
     ) -> None:
         self._runner = runner
         self._node = runner.node
@@ -58,13 +70,16 @@ class EgressGateways:
         self._networks = networks
         self._attached: Collection[Subnet] = ()
         """The subnets that this host reaches directly."""
-        self._kept: Collection[Gateway] | None = None
-        """Those with the choice of an earlier daemon; None before the first ``update``."""
+        self._failover = Failover()
+        self._earlier = earlier
+        self._inherited: dict[Gateway, ShortId] = {}
+        """The active hosts of an earlier daemon that this one has not reached yet."""
+        self._reconnect_until = now().mono + RECONNECT
 
     # -- settings of all hosts
 
     async def set(self, subnet: str, hosts: Sequence[str], network: str = "", machine: str = "") -> None:
-        """Lead the containers of a network there through the first of these hosts that works.
+        """Route the containers of a network there through the first of these hosts that works.
 
         ``machine``: the address that shows whether one does. Raises UserError and StorageError.
         """
@@ -84,7 +99,10 @@ class EgressGateways:
         check(new)
         former = self._settings_for(new.prefix, new.network)
         if not former and len(self.all()) >= MAX_GATEWAYS:
-            raise UserError(f"{MAX_GATEWAYS} subnets have gateways; remove some, or name larger ones", 409)
+            raise UserError(
+                f"too many subnets with gateways (limit {MAX_GATEWAYS}); remove some, or use larger subnets",
+                409,
+            )
         self._node.settings.add(secrets.token_bytes(ID_SIZE), new)
         for gateway in former:
             if gateway != new:
@@ -95,7 +113,7 @@ class EgressGateways:
         """Let containers leave through their own hosts again. Raises UserError and StorageError."""
         outside = parse_outside(subnet)
         former = self._settings_for(str(outside), network)
-        if not former:
+        if not former and not self._earlier.remove(outside):
             where = f"the network {network[:60]}" if network else "the shared network"
             raise UserError(f"{where} has no gateway to {shown(outside)}; `tulle gateway` lists all", 404)
         for gateway in former:
@@ -129,55 +147,74 @@ class EgressGateways:
         return [gateway for gateway in self.all() if self._hosts.me in gateway.hosts]
 
     def own_networks(self) -> list[Network]:
-        """The networks whose containers this host may lead out."""
+        """The networks whose containers this host may route out."""
         return [network for gateway in self.own() for network in self._networks_of(gateway)]
 
     def own_subnets(self) -> list[IPv4Network]:
         """The addresses of these containers."""
         return list(filter(None, (subnet_of(self._node, own_network) for own_network in self.own_networks())))
 
-    async def update(self, path: KernelPath) -> None:
-        """Tell the kernel which host leads to each subnet. Raises OSError.
+    @property
+    def are_used(self) -> bool:
+        """Whether there is a gateway, or a route of one."""
+        return bool(self.all() or self._earlier.remote())
 
-        The choice of an earlier daemon stays until this one has heard of that host, it is gone, or a user
-        names others.
-        """
-        self._attached = await asyncio.to_thread(_attached) if self.all() else ()
-        here, kept = path.tables.self_id, set[Gateway]()
+    async def update(self, path: KernelPath) -> None:
+        """Tell the kernel the active host for each subnet. Raises OSError."""
+        self._attached = await asyncio.to_thread(_attached) if self.are_used else ()
+        self._hosts.update()  # after the wait, in which hosts may have connected
+        here = NOBODY if path.tables.self_id is None else path.tables.self_id
+        gateways = self.all()
+        self._failover.keep_only(set(gateways))
+        self._inherited = {gateway: self._inherited[gateway] for gateway in self._inherited.keys() & gateways}
         chosen: dict[Destination, ShortId] = {}
         direct: dict[Destination, ShortId] = {}
-        for gateway in self.all():
+        for gateway in gateways:
             near = [subnet for subnet in self._attached if contains(gateway.subnet, subnet)]
             for number in (number_of(self._node, network) for network in self._networks_of(gateway)):
-                to = Destination(number, gateway.subnet)
-                before = path.ways.gateways.written.get(to, NOBODY)
-                is_old = self._kept is None or gateway in self._kept
-                if is_old and before in path.tables.routes and self._hosts.is_unknown(before):
-                    kept.add(gateway)
-                chosen[to] = before if gateway in kept else self._id_for(gateway)
-                direct |= {Destination(number, subnet): NOBODY if here is None else here for subnet in near}
-        self._kept = kept
-        path.ways.gateways.apply(direct | chosen)
+                destination = Destination(number, gateway.subnet)
+                if (earlier := self._earlier.claim(destination)) not in (None, NOBODY):
+                    self._inherited[gateway] = earlier
+                chosen[destination] = self._active_id(gateway)
+                direct |= {Destination(number, subnet): here for subnet in near}
+        if self._hosts.has_synced or not self._earlier.remote():
+            self._earlier.clear()
+        direct |= dict.fromkeys(self._earlier.local(self._attached), here)
+        path.ways.gateways.apply(self._earlier.remote() | direct | chosen)
 
-    def _id_for(self, gateway: Gateway) -> ShortId:
-        host = self._choose(gateway)
+    def _active_id(self, gateway: Gateway) -> ShortId:
+        if (inherited := self._inherited.get(gateway)) is not None:
+            owner = self._node.mesh.short_ids.get(inherited)
+            if self._is_awaited(inherited, owner):
+                return inherited
+            del self._inherited[gateway]
+            if owner is not None:
+                self._failover.resume(gateway, owner, now().mono)
+        host = self._active_host(gateway)
         found = None if host is None else self._hosts.id_of(host)
         return NOBODY if found is None else found
 
-    def _choose(self, gateway: Gateway) -> PeerName | None:
-        """The first reachable host whose way out works. If none does, the check itself may be at fault.
+    def _is_awaited(self, short_id: ShortId, owner: PeerName | None) -> bool:
+        """Whether this daemon cannot judge a host yet, although it may work."""
+        if owner is not None and (self._hosts.is_reachable(owner) or self._hosts.is_able(owner) is False):
+            return False
+        return self._node.forwards_to(short_id) or now().mono < self._reconnect_until
 
-        A host that is attached to the subnet comes first for its own containers.
-        """
+    def _active_host(self, gateway: Gateway) -> PeerName | None:
+        """A host that is attached to the subnet comes first for its own containers."""
         own = [self._hosts.me] if gateway.subnet in self._attached else []
-        reachable = filter(self._hosts.is_reachable, [*own, *map(PeerName, gateway.hosts)])
-        return min(reachable, key=lambda host: bool(self._problem(gateway, host)), default=None)
+        health = {host: self._health(gateway, host) for host in (*own, *map(PeerName, gateway.hosts))}
+        return self._failover.choose(gateway, health, now().mono)
 
-    def _problem(self, gateway: Gateway, host: PeerName) -> str:
-        if self._hosts.is_able(host) is False:
-            return "it needs version 0.6 and eBPF"
+    def _health(self, gateway: Gateway, host: PeerName) -> Health:
         if not self._hosts.is_reachable(host):
-            return "it cannot be reached"
+            return Health.UNREACHABLE
+        if self._failed_check(gateway, host):
+            return Health.CHECK_FAILS
+        is_direct = host == self._hosts.me and gateway.subnet in self._attached
+        return Health.DRAINED if host in self._node.drained and not is_direct else Health.WORKS
+
+    def _failed_check(self, gateway: Gateway, host: PeerName) -> str:
         report = self._reports.about(gateway.subject(host))
         return report.problem if report is not None else ""
 
@@ -192,38 +229,83 @@ class EgressGateways:
 
     def reports(self) -> list[GatewayReport]:
         """All gateways, for the HTTP API."""
-        name = self._hosts.name
-        return [
-            GatewayReport(
-                subnet="internet" if gateway.subnet == INTERNET else gateway.prefix,
-                network=gateway.network,
-                hosts=[name(PeerName(host)) for host in gateway.hosts],
-                check=gateway.check,
-                through=self._through(gateway),
-                problems={
-                    name(host): problem
-                    for host in map(PeerName, gateway.hosts)
-                    if (problem := self._problem(gateway, host))
-                },
-            )
-            for gateway in self.all()
-        ]
+        self._hosts.update()
+        return list(map(self._report, self.all()))
+
+    def _report(self, gateway: Gateway) -> GatewayReport:
+        name, hosts = self._hosts.name, list(map(PeerName, gateway.hosts))
+        through = self._through(gateway)
+        return GatewayReport(
+            subnet="internet" if gateway.subnet == INTERNET else gateway.prefix,
+            network=gateway.network,
+            hosts=list(map(name, hosts)),
+            check=gateway.check,
+            through=through,
+            problems={
+                name(host): problem for host in hosts if (problem := self._host_problem(gateway, host))
+            },
+            problem=self._network_problem(gateway) or ("" if through else _NO_HOST),
+        )
 
     def _through(self, gateway: Gateway) -> str:
-        if gateway in (self._kept or ()):
+        if gateway in self._inherited:
             return "the same host as before"
-        return "" if (chosen := self._choose(gateway)) is None else self._hosts.name(chosen)
+        host = self._active_host(gateway)
+        return self._hosts.name(host) if host is not None and self._hosts.is_reachable(host) else ""
+
+    def _host_problem(self, gateway: Gateway, host: PeerName) -> str:
+        if self._hosts.is_able(host) is False:
+            return "it needs version 0.6 and eBPF"
+        return {
+            Health.WORKS: "",
+            Health.DRAINED: "it is drained",
+            Health.CHECK_FAILS: self._failed_check(gateway, host),
+            Health.UNREACHABLE: "it cannot be reached",
+        }[self._health(gateway, host)]
+
+    def _network_problem(self, gateway: Gateway) -> str:
+        if self._networks_of(gateway):
+            return ""
+        return (
+            f"there is no network {gateway.network}, or it is internal or has a router of its own; create it,"
+            f" or run `tulle gateway --remove {_arguments(gateway.subnet)} --network {gateway.network}`"
+        )
 
     def problems(self) -> list[str]:
-        """The gateways that do not work, a line for each subnet."""
+        """The gateways that are not in effect, or use a standby host: a line for each."""
         found = []
         for gateway, report in zip(self.all(), self.reports(), strict=True):
             reasons = "; ".join(f"{host}: {problem}" for host, problem in report.problems.items())
-            if not report.through:
-                found.append(f"packets {gateway.way} are dropped, as no gateway is left ({reasons})")
+            if problem := self._network_problem(gateway):
+                found.append(f"the gateway to {shown(gateway.subnet)} has no effect: {problem}")
+            elif not report.through:
+                found.append(
+                    f"packets {gateway.traffic} are dropped, as no gateway is left ({reasons}); {_REMEDY}"
+                )
             elif reasons:
-                found.append(f"packets {gateway.way} leave through {report.through} ({reasons})")
-        return found
+                found.append(f"packets {gateway.traffic} leave through {report.through} ({reasons})")
+        return [*found, *self._conflicts(), *self._routes_without_setting()]
+
+    def _conflicts(self) -> list[str]:
+        in_effect = set(self.all())
+        return [
+            f"the gateway for packets {gateway.traffic} was set twice during a partition, and"
+            f" {', '.join(self._hosts.name(PeerName(host)) for host in gateway.hosts)} lost; set it again"
+            for gateway in self._node.settings.of_kind(Gateway)
+            if gateway not in in_effect
+        ]
+
+    def _routes_without_setting(self) -> list[str]:
+        return [
+            f"packets to {shown(subnet)} use a gateway that this host's database lacks, until another host"
+            f" sends the settings; set it again, or run `tulle gateway --remove {_arguments(subnet)}`"
+            for subnet in dict.fromkeys(destination.prefix for destination in self._earlier.remote())
+        ]
+
+
+def _arguments(subnet: Subnet) -> str:
+    """How the command line names a subnet."""
+    return "--internet" if subnet == INTERNET else str(subnet)
 
 
 def _attached() -> set[Subnet]:

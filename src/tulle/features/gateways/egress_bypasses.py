@@ -1,4 +1,4 @@
-"""Finds containers of this host that should use a gateway, but whose routes lead past tulle."""
+"""Finds containers of this host that should use a gateway, but whose routes bypass tulle."""
 
 from collections.abc import Sequence
 
@@ -17,7 +17,7 @@ PAUSE, PAUSE_FOR_EACH = 2.0, 0.1
 
 
 class EgressBypasses:
-    """See the module."""
+    """Looks into the containers of this host from time to time, and reports those that bypass a gateway."""
 
     def __init__(self, endpoints: Endpoints, names: Nameserver | None) -> None:
         self._endpoints = endpoints
@@ -50,8 +50,8 @@ class EgressBypasses:
     def problems(self) -> list[str]:
         """A line for each gateway that containers do not use."""
         return [
-            f"packets {gateway.way} do not use the gateway if they come from {self._listed(found)}: the route"
-            " there leads through another network, as for attached containers and those with -p. Start them"
+            f"packets {gateway.traffic} do not use the gateway if they come from {self._listed(found)}:"
+            " their route uses another network, as for attached containers and those with -p. Start them"
             " only on networks of tulle, and publish their ports with `tulle publish`"
             for gateway, found in self._found.items()
         ]

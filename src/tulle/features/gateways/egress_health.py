@@ -1,4 +1,4 @@
-"""Checks the ways out for which this host is a gateway, and tells the other hosts."""
+"""Checks the uplinks for which this host is a gateway, and tells the other hosts."""
 
 import asyncio
 from collections import deque
@@ -14,11 +14,11 @@ from tulle.resources.gateway_reports import GatewayReports
 PATIENCE = 1.0
 """Seconds for the answer to a ping."""
 AGREEING = 3
-"""Results in a row that change the report. Each change of the gateway ends the connections through it."""
+"""Results in a row that change the report. A failover ends the connections through this host."""
 
 
 class EgressHealth:
-    """See the module. ``obstacle``: why this host leads no containers out at all; "" if it does."""
+    """Health checks of this host's gateways. ``obstacle``: why it cannot be a gateway at all, or ""."""
 
     def __init__(self, me: PeerName, reports: GatewayReports, obstacle: str) -> None:
         self._obstacle = obstacle

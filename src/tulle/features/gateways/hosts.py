@@ -1,6 +1,7 @@
-"""What this host knows of the hosts that are gateways, also while they have no daemon."""
+"""What this host knows of the hosts that are gateways, even while they have no daemon."""
 
-from collections.abc import Collection, Mapping
+import math
+from collections.abc import Mapping
 from ipaddress import IPv4Network
 
 from tulle.core.node.runner import now
@@ -9,10 +10,10 @@ from tulle.mesh.peername import PeerName, format_name
 from tulle.networks.network import Network
 from tulle.node.node import Node
 
-GRACE = 3.0
-"""Seconds for the kernel of a host to show that only its daemon has ended."""
 INTRODUCTION = 10.0
 """Seconds in which a new host announces its version, unless it is too old for that."""
+SYNC = 5.0
+"""Seconds after a host's version in which the rest of its state arrives."""
 
 
 def number_of(node: Node, network: Network) -> int:
@@ -28,7 +29,7 @@ def subnet_of(node: Node, network: Network) -> IPv4Network | None:
 
 
 class GatewayHosts:
-    """See the module. ``update`` looks at the mesh."""
+    """Names, short ids and abilities of hosts. ``update`` reads them from the mesh."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -36,12 +37,12 @@ class GatewayHosts:
         self._ids: dict[PeerName, ShortId] = {}
         """Of the hosts that can be gateways."""
         self._names: dict[PeerName, str] = {}
-        self._reached: Collection[PeerName] = ()
+        self._synced_at = math.inf
         self._without_version: Mapping[PeerName, float] = {}
         """Since when."""
 
     def update(self) -> None:
-        """Remember which hosts can be gateways, and find out which are reachable now."""
+        """Remember which hosts can be gateways."""
         node, mono = self._node, now().mono
         owners = node.mesh.short_ids
         self._ids = {
@@ -52,11 +53,16 @@ class GatewayHosts:
                 self._ids.pop(host, None)
             elif is_able:
                 self._ids[host], self._names[host] = ShortId(short_id), node.mesh.nickname(host)
-        just_left = [host for host, left in node.last_reached().items() if mono < left + GRACE]
         connected = {self.me, *node.mesh.routes.unicast_all}
-        self._reached = {*connected, *node.without_daemon(mono), *just_left}
+        if self._synced_at == math.inf and any(self.is_able(host) for host in connected - {self.me}):
+            self._synced_at = mono + SYNC
         silent = [host for host in connected if self.is_able(host) is None]
         self._without_version = {host: self._without_version.get(host, mono) for host in silent}
+
+    @property
+    def has_synced(self) -> bool:
+        """Whether another host has had the time to send the settings and networks of the cluster."""
+        return now().mono >= self._synced_at
 
     def id_of(self, host: PeerName) -> ShortId | None:
         """The short id of a host that can be a gateway; None if it cannot, or was not heard of yet."""
@@ -64,12 +70,7 @@ class GatewayHosts:
 
     def is_reachable(self, host: PeerName) -> bool:
         """Whether packets reach this host, and it can be a gateway."""
-        return host in self._ids and host in self._reached
-
-    def is_unknown(self, short_id: ShortId) -> bool:
-        """Whether no host with this id has said if it can be a gateway."""
-        host = self._node.mesh.short_ids.get(short_id)
-        return host is None or self.is_able(host) is None
+        return host in self._ids and (host == self.me or host in self._node.reachable)
 
     def is_able(self, host: PeerName) -> bool | None:
         """See ``PeerVersions.shares_gateways``."""

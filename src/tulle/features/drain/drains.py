@@ -1,0 +1,149 @@
+"""Adds, removes and lists the drains of the cluster."""
+
+import asyncio
+import secrets
+from contextlib import suppress
+
+import msgspec
+
+from tulle.core.node.rpc import Rpc
+from tulle.core.node.runner import NodeRunner
+from tulle.errors import Kind, UserError
+from tulle.mesh.peername import PeerName, format_name
+from tulle.resources.channel import ID_SIZE, Drain
+
+SUBJECT = "drained"
+GOSSIP_WAIT = 2.0
+"""Seconds that a host waits for a change which it is asked to confirm."""
+_LONGEST_NICKNAME = 64
+
+
+class DrainReport(msgspec.Struct, frozen=True):
+    """A drained host, for the HTTP API."""
+
+    host: str
+    for_shutdown: bool
+
+
+class DrainResult(msgspec.Struct, frozen=True):
+    """The result of a command, for the HTTP API. ``unconfirmed``: why each of these hosts ignores it."""
+
+    host: str
+    drained: bool
+    unconfirmed: dict[str, str]
+
+
+class Drains:
+    """The drains of all hosts, as this host knows them."""
+
+    def __init__(self, runner: NodeRunner, rpc: Rpc) -> None:
+        self._runner = runner
+        self._node = runner.node
+        self._rpc = rpc
+        self._is_shutting_down = False
+        self._changed = asyncio.Event()
+        rpc.serve(SUBJECT, self._confirm)
+
+    async def drain(self, name: str, for_shutdown: bool = False) -> DrainResult:
+        """Drain the host with this name; "": this host. Raises UserError and StorageError."""
+        host = self._find(name)
+        if for_shutdown and host != self._node.mesh.self_name:
+            raise UserError("only a host itself can announce its shutdown")
+        self._is_shutting_down |= for_shutdown
+        nickname = "".join(filter(str.isprintable, self._name(host)))[:_LONGEST_NICKNAME]
+        self._node.settings.add(secrets.token_bytes(ID_SIZE), Drain(host, nickname, for_shutdown))
+        await self._runner.saved()
+        return DrainResult(nickname, True, await self._unconfirmed(host, drained=True))
+
+    async def undo(self, name: str) -> DrainResult:
+        """End the drain of a host, if it has one. Raises UserError and StorageError."""
+        host = self._find(name)
+        nickname = self._name(host)
+        await self._remove([drain for drain in self._all() if drain.host == host])
+        return DrainResult(nickname, False, await self._unconfirmed(host, drained=False))
+
+    async def remove_ended(self) -> None:
+        """Remove the drains of finished shutdowns, and of hosts that have left. Raises StorageError."""
+        await self._remove(list(filter(self._has_ended, self._all())))
+
+    def _has_ended(self, drain: Drain) -> bool:
+        if drain.host == self._node.mesh.self_name:
+            return drain.for_shutdown and not self._is_shutting_down
+        return drain.host in self._node.departed or (drain.for_shutdown and drain.host in self._node.failed)
+
+    async def _remove(self, drains: list[Drain]) -> None:
+        for drain in drains:
+            self._node.settings.remove(drain)
+        if drains:
+            await self._runner.saved()
+
+    def _all(self) -> list[Drain]:
+        return self._node.settings.of_kind(Drain)
+
+    def _find(self, name: str) -> PeerName:
+        """A drained host has its name even while it is off."""
+        if not name:
+            return self._node.mesh.self_name
+        try:
+            return self._node.mesh.find_peer(name)
+        except UserError:
+            drained = {PeerName(drain.host): drain.nickname for drain in self._all()}
+            found = [host for host, nickname in drained.items() if name in (nickname, format_name(host))]
+            if len(found) != 1:
+                raise
+            return found[0]
+
+    def _name(self, host: PeerName) -> str:
+        stored = (drain.nickname for drain in self._all() if drain.host == host)
+        return self._node.mesh.nickname(host) or next(stored, "") or format_name(host)
+
+    # -- confirmation by the other hosts
+
+    def changed(self) -> None:
+        """The settings may have changed."""
+        self._changed.set()
+
+    async def _unconfirmed(self, host: PeerName, drained: bool) -> dict[str, str]:
+        """Hosts before 0.7 never honour a drain, so they need not hear of its end."""
+        node = self._node
+        others = sorted({*node.mesh.peers(), *node.reachable, *node.failed} - {node.mesh.self_name})
+
+        async def reason(other: PeerName) -> str:
+            try:
+                is_drained = await self._rpc.call_for(other, SUBJECT, [host, drained], bool)
+            except UserError as error:
+                if error.kind is Kind.REFUSED:
+                    return "its version does not support drains; upgrade it" if drained else ""
+                return str(error)
+            return "" if is_drained == drained else "the change has not arrived there yet"
+
+        reasons = await asyncio.gather(*map(reason, others))
+        return {self._name(other): why for other, why in zip(others, reasons, strict=True) if why}
+
+    async def _confirm(self, body: object) -> bool:
+        """Whether a host is drained here. The request may have overtaken the gossip."""
+        host, expected = msgspec.convert(body, tuple[int, bool])
+        with suppress(TimeoutError):  # the response says so
+            async with asyncio.timeout(GOSSIP_WAIT):
+                while (host in self._node.drained) != expected:
+                    self._changed.clear()
+                    await self._changed.wait()
+        return host in self._node.drained
+
+    # -- for people
+
+    def reports(self) -> list[DrainReport]:
+        """Each drained host once. A user's drain outlasts that of a shutdown."""
+        by_user = {drain.host for drain in self._all() if not drain.for_shutdown}
+        hosts = dict.fromkeys(PeerName(drain.host) for drain in self._all())
+        return [DrainReport(self._name(host), host not in by_user) for host in hosts]
+
+    def problems(self) -> list[str]:
+        """A line for each drained host, so that none is forgotten."""
+        return [
+            f"{report.host} is drained until it has restarted, because it is shutting down"
+            if report.for_shutdown
+            else f"{report.host} is drained: it gets new connections only where no other backend or gateway"
+            f" is left; `tulle drain --undo {report.host}` ends that"
+            for report in self.reports()
+        ]

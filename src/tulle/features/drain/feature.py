@@ -1,0 +1,29 @@
+"""Plugs drains into the daemon."""
+
+from tulle.core.core import Core
+from tulle.core.feature import Feature, Routes
+from tulle.features.drain.drains import Drains
+from tulle.features.drain.routes import DrainRoutes
+from tulle.host.checks import Check
+
+
+class Draining(Feature):
+    def __init__(self, core: Core) -> None:
+        self._runner = core.runner
+        self._drains = Drains(core.runner, core.rpc)
+        self._cleanup = Check("the list of drained hosts", self._drains.remove_ended)
+
+    def routes(self) -> Routes:
+        return DrainRoutes(self._drains).routes()
+
+    def runtimes_started(self) -> None:
+        """Only now does the drain of the last shutdown end: this host can serve again."""
+        self._runner.spawn(self._cleanup.run())
+
+    def shared_state_changed(self) -> None:
+        self._drains.changed()
+        if self._runner.node.drained:
+            self._cleanup.request()
+
+    def problems(self) -> list[str]:
+        return self._drains.problems()

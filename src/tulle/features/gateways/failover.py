@@ -1,0 +1,73 @@
+"""Chooses the active host of each egress gateway. No I/O: times are monotonic seconds.
+
+The first of the healthiest hosts is active. Failover is immediate. Failback to a host that was unreachable
+waits, because a host that has just returned may fail again, and each change moves all UDP flows.
+"""
+
+import math
+from collections.abc import Container, Mapping
+from enum import IntEnum
+
+import msgspec
+
+from tulle.mesh.peername import PeerName
+from tulle.resources.channel import Gateway
+
+FAILBACK_DELAY = 30.0
+"""Seconds for which a host must be reachable again before it replaces one that works."""
+
+
+class Health(IntEnum):
+    """The state of a gateway's host, best first. If all checks fail, the check itself may be wrong."""
+
+    WORKS = 0
+    DRAINED = 1
+    CHECK_FAILS = 2
+    UNREACHABLE = 3
+
+
+class _State(msgspec.Struct):
+    """``ready_at``: from when each host that was ever reachable may replace the ``active`` one."""
+
+    active: PeerName | None = None
+    ready_at: dict[PeerName, float] = msgspec.field(default_factory=dict)
+
+
+class Failover:
+    """The active hosts of all gateways. A gateway that a user changes starts anew, without any delay."""
+
+    def __init__(self) -> None:
+        self._states: dict[Gateway, _State] = {}
+
+    def resume(self, gateway: Gateway, active: PeerName, now: float) -> None:
+        """Continue with the choice of an earlier daemon, whose reasons may not have arrived here yet."""
+        ready_at = dict.fromkeys(map(PeerName, gateway.hosts), now + FAILBACK_DELAY)
+        self._states[gateway] = _State(active, ready_at)
+
+    def choose(self, gateway: Gateway, hosts: Mapping[PeerName, Health], now: float) -> PeerName | None:
+        """The active one of these hosts, which are in order of preference. Call this after each change.
+
+        While all are unreachable, the last active host stays; None if there was none.
+        """
+        state = self._states.setdefault(gateway, _State())
+        for host, health in hosts.items():
+            ready_at = state.ready_at.get(host)
+            if health is Health.UNREACHABLE:
+                if ready_at is not None:
+                    state.ready_at[host] = math.inf
+            elif ready_at is None:
+                state.ready_at[host] = now
+            elif ready_at == math.inf:
+                state.ready_at[host] = now + FAILBACK_DELAY
+        best = min(hosts.values())
+        if best is not Health.UNREACHABLE:
+            healthiest = [host for host, health in hosts.items() if health is best]
+            ready = (host for host in healthiest if host == state.active or state.ready_at[host] <= now)
+            state.active = next(ready, healthiest[0])
+        elif state.active not in hosts:
+            state.active = None
+        return state.active
+
+    def keep_only(self, gateways: Container[Gateway]) -> None:
+        """Forget the gateways that were removed."""
+        self._states = {gateway: state for gateway, state in self._states.items() if gateway in gateways}

@@ -1,0 +1,155 @@
+"""Hosts that fail or are drained get no new connections, and egress never takes another route."""
+
+import json
+import os
+import socket
+from contextlib import ExitStack
+
+import pytest
+
+from e2e.test_ports_of_all_hosts import Answering, ask
+from e2e.test_released_version import released_host
+from e2e.test_sites_and_exits import FAR, gateways, leaves, routed, site_behind, warnings
+from lab import Container, Host, Lab, wait_until
+from lab.host import tulle_program
+from lab.reach import Echo
+from tulle.host.store import STATE_FILE
+
+
+def stop_service(host: Host, system_state: str) -> None:
+    """What systemd does with the unit. Only its answer about the machine is made up."""
+    systemctl = host.directory / "systemctl"
+    systemctl.write_text(f'#!/bin/sh\n[ "$1" = is-system-running ] && echo {system_state}\n')
+    systemctl.chmod(0o755)
+    environment = host.environment() | {"PATH": f"{host.directory}:{os.environ['PATH']}"}
+    host.run(*tulle_program(), "drain-at-shutdown", env=environment)
+    host.stop()
+
+
+def drained(host: Host) -> list[str]:
+    return [drain["host"] for drain in json.loads(host.http("GET", "/drains")[1])["drains"]]
+
+
+def echoes(connection: socket.socket) -> bool:
+    connection.settimeout(60)
+    connection.sendall(b"?")
+    return connection.recv(1) == b"?"
+
+
+def count_packets(site: Container) -> None:
+    site.nft(
+        f"table ip seen {{ chain in {{ type filter hook input priority 0; ip daddr {FAR} counter; }}; }}"
+    )
+
+
+@pytest.mark.slow
+def test_drained_and_failed_hosts_get_no_new_connections(lab: Lab) -> None:
+    observer, first, second = hosts = lab.network(3)
+    outside, client = lab.host(), routed(observer, "client")
+    with ExitStack() as stack:
+        sites = {host: site_behind(host, stack) for host in (first, second)}
+        backends = {host: routed(host, "web") for host in (first, second)}
+        for host, backend in backends.items():
+            stack.callback(Answering(backend, host.short, 80).close)
+        stack.enter_context(Echo(backends[first], 81))
+        stack.enter_context(Echo(sites[first], 81))
+        observer.tulle("publish", "80", "web")
+        (gateway,) = observer.json("gateway", "--internet", "h2", "h3")["gateways"]
+        assert gateway["hosts"] == ["h2", "h3"]
+
+        def served_by(*serving: Host) -> None:
+            addresses = {backends[host].addresses()[0].ip for host in serving}
+            wait_until(lambda: set(client.resolve("web.tulle.internal.")) == addresses, 60)
+            names = {host.short for host in serving}
+            wait_until(
+                lambda: {ask(outside, observer.address, 80).partition(" ")[0] for _ in range(16)} == names, 60
+            )
+
+        served_by(first, second)
+        leaves(client, FAR, first)
+
+        assert first.json("drain") == {"host": "h2", "drained": True, "unconfirmed": {}}
+        assert all("h2 is drained" in host.view("status") for host in hosts)
+        served_by(second)
+        leaves(client, FAR, second)
+        stop_service(first, "running")
+        first.relaunch()
+        assert drained(first) == ["h2"]
+        served_by(second)
+        assert observer.tulle("drain", "--undo", "h2") == "h2 is in service"
+        served_by(first, second)
+        leaves(client, FAR, first)
+
+        stop_service(first, "running")
+        assert drained(observer) == []
+        first.relaunch()
+        lab.wait_connected(hosts)
+        stop_service(first, "stopping")
+        served_by(second)
+        leaves(client, FAR, second)
+        first.relaunch()
+        wait_until(lambda: not any(map(drained, hosts)), 60, "the host is back after its start")
+        served_by(first, second)
+        leaves(client, FAR, first)
+
+        lab.switch.rules(*(f"ip {end} {first.address} ip protocol udp drop" for end in ("saddr", "daddr")))
+        served_by(second)
+        leaves(client, FAR, second)
+        assert gateways(observer)["internet"]["problems"] == {"h2": "it cannot be reached"}
+        lab.switch.rules()
+        served_by(first, second)
+
+
+@pytest.mark.slow
+def test_a_drain_names_the_hosts_that_ignore_it(lab: Lab) -> None:
+    new, old = lab.host(), released_host(lab, "f3a613d3")
+    new.begin_launch()
+    old.launch(new)
+    new.wait_ready()
+    lab.wait_connected([new, old])
+    assert "there is no peer h9" in new.refuses("drain", "h9").stderr
+    wait_until(lambda: "does not support drains" in new.json("drain")["unconfirmed"]["h2"], 60)
+    new.tulle("gateway", "--internet", "h1")
+    wait_until(lambda: gateways(old)["internet"]["through"] == "h1", 60, "it still understands the settings")
+    assert gateways(new)["internet"]["through"] == "h1", "the last gateway stays"
+
+
+@pytest.mark.slow
+def test_egress_keeps_its_gateway_through_a_restart_and_a_damaged_database(lab: Lab) -> None:
+    own, gateway = lab.make_hosts(2)
+    gateway.begin_launch()
+    own.launch(gateway)
+    gateway.wait_ready()
+    lab.wait_connected([own, gateway])
+    with ExitStack() as stack:
+        own_site, _ = (site_behind(host, stack) for host in (own, gateway))
+        box = routed(own, "box")
+        own.tulle("gateway", "--internet", "h2", "h1")
+        leaves(box, FAR, gateway)
+        count_packets(own_site)
+        pinging = box.start("ping", "-q", "-i", "0.01", FAR)
+        stack.callback(pinging.wait)
+        stack.callback(pinging.kill)
+        own.stop()
+        own.relaunch()
+        wait_until(lambda: gateways(own)["internet"]["through"] == "h2", 60)
+
+        for host in (own, gateway):
+            host.kill()
+        for file in own.state.glob(f"{STATE_FILE}*"):
+            file.write_bytes(b"damaged" * 1000)
+        own.relaunch()
+        wait_until(lambda: "use a gateway that this host's database lacks" in warnings(own), 60)
+        gateway.relaunch()
+        wait_until(lambda: gateways(own)["internet"]["through"] == "h2", 60)
+        leaves(box, FAR, gateway)
+        assert "database lacks" not in warnings(own)
+        assert "counter packets 0 " in own_site.run("nft", "list", "ruleset").stdout
+
+    own.tulle("network", "create", "shop")
+    own.tulle("gateway", "192.168.9.0/24", "h2", "--network", "shop")
+    own.tulle("network", "rm", "shop")
+    assert (
+        "`tulle gateway --remove 192.168.9.0/24 --network shop`" in gateways(own)["192.168.9.0/24"]["problem"]
+    )
+    assert "the gateway to 192.168.9.0/24 has no effect" in warnings(own)
