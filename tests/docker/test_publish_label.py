@@ -1,6 +1,7 @@
 """Containers of Docker publish ports on all hosts by their label."""
 
 import http.client
+import socket
 from collections.abc import Generator
 
 import pytest
@@ -114,3 +115,23 @@ def test_the_port_of_an_attached_container_follows_its_health_and_name(pair: lis
     one.docker("exec", "new", "rm", "/ill")
     wait_until(lambda: listed in two.host.tulle("publish") and "old" not in two.host.view("dns"))
     wait_until(lambda: read(two.host, two.host, 8400) == "mine")
+
+
+def test_an_unhealthy_container_keeps_its_connections_through_each_host(pair: list[Engine]) -> None:
+    """On an isolated network, and as the last container behind its port."""
+    one, two = pair
+    check = ("--health-cmd", "test ! -e /ill", "--health-interval", "1s", "--health-retries", "1")
+    one.docker("network", "create", "-d", "tulle", "chat")
+    options = ("--name", "chat", "--network", "chat", "--label", f"{LABEL}=8500:80", *check)
+    one.docker("run", "-d", *options, IMAGE, "nc", "-ll", "-p", "80", "-e", "cat")
+    ends = [two.host.socket(kind=socket.SOCK_STREAM) for _ in pair]
+    for end, engine in zip(ends, pair, strict=True):
+        wait_until(lambda end=end, host=engine.host: end.connect_ex((str(host.address), 8500)) == 0)
+    one.docker("exec", "chat", "touch", "/ill")
+    for engine in pair:
+        wait_until(lambda host=engine.host: "dport 8500" not in host.run("nft", "list", "ruleset").stdout)
+    for end in ends:
+        with end:
+            end.settimeout(20)
+            end.sendall(b"?")
+            assert end.recv(1) == b"?"

@@ -13,6 +13,7 @@ from ipaddress import IPv4Network, IPv6Network
 from tulle.datapath.tables import Tables, TransportKind
 from tulle.datapath.wireguard import WireguardPeer, is_inside
 from tulle.errors import UserError
+from tulle.host.bpf.layout import Counter
 from tulle.host.bpf.libbpf import BpfUnavailable
 from tulle.host.checks import Check
 from tulle.host.containers.bridge import Bridge, BridgeConfig, ensure_bridge, remove_bridge
@@ -361,7 +362,8 @@ class Kernel:
                 self._wireguard_missing = missing
                 self.on_wireguard_device(missing)
         self._expire_senders()
-        self.full_tables.check(asyncio.get_running_loop().time())
+        refused = self.path.counters()[Counter.DROP_CONNECTIONS_FULL]
+        self.full_tables.check(asyncio.get_running_loop().time(), refused)
         await self.ports.set_gso_size(SLEEVE_GSO_SIZE if self._uses_sleeve else MAX_GSO_SIZE)
         self.path.refresh()  # last, because the kernel may reject it
 

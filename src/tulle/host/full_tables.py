@@ -1,4 +1,4 @@
-"""Detects full kernel tables, which cause packet loss: neighbours (ARP) and connection tracking.
+"""Detects full kernel tables, which cause packet loss: neighbours (ARP), conntrack, and tulle's connections.
 
 The neighbour tables are shared by all containers of a machine, so many containers can fill them.
 """
@@ -7,6 +7,8 @@ import logging
 from pathlib import Path
 
 import msgspec
+
+from tulle.host.maps.connections import MAX_CONNECTIONS
 
 log = logging.getLogger(__name__)
 
@@ -28,6 +30,10 @@ _TABLES = (
     _Table("neighbour table of IPv6", "ndisc_cache", "table_fulls", "net.ipv6.neigh.default.gc_thresh3"),
     _Table("connection tracking table", "nf_conntrack", "drop", "net.netfilter.nf_conntrack_max"),
 )
+_CONNECTIONS_FULL = (
+    f"tulle's connection table is full ({MAX_CONNECTIONS} open connections), so containers here refuse new"
+    " connections through other hosts; run replicas on more hosts"
+)
 
 
 class FullTables:
@@ -36,21 +42,26 @@ class FullTables:
     def __init__(self, directory: Path = Path("/proc/net/stat")) -> None:
         self._directory = directory
         self._counts = {table: self._count(table) for table in _TABLES}
-        self._full_until: dict[_Table, float] = {}
+        self._full_until: dict[str, float] = {}
+        self._refused: int | None = None
 
-    def check(self, now: float) -> None:
-        """Call this every few seconds."""
+    def check(self, now: float, refused: int = 0) -> None:
+        """Call this every few seconds. ``refused``: how often the table of ``bpf/connections.h`` was full."""
+        full = [_CONNECTIONS_FULL] if self._refused is not None and refused > self._refused else []
+        self._refused = refused
         for table, before in self._counts.items():
             count = self._counts[table] = self._count(table)
             if count > before:
-                if table not in self._full_until:
-                    log.error("%s", _described(table))
-                self._full_until[table] = now + SHOWN_FOR
-        self._full_until = {table: until for table, until in self._full_until.items() if until > now}
+                full.append(_described(table))
+        for problem in full:
+            if problem not in self._full_until:
+                log.error("%s", problem)
+            self._full_until[problem] = now + SHOWN_FOR
+        self._full_until = {problem: until for problem, until in self._full_until.items() if until > now}
 
     def problems(self) -> list[str]:
-        """One line for each table that was full within the last minute, with the limit to raise."""
-        return [_described(table) for table in self._full_until]
+        """One line for each table that was full within the last minute, with the remedy."""
+        return list(self._full_until)
 
     def _count(self, table: _Table) -> int:
         """The sum over all processors; 0 if this kernel or namespace has no such statistics."""

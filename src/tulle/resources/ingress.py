@@ -10,7 +10,7 @@ different names, the first in the alphabet comes first, on all hosts.
 """
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
 from ipaddress import IPv4Address
@@ -168,8 +168,7 @@ def services(
 
     def choose(queue: Sequence[tuple[_Claim, str]]) -> Service:
         first, *others = dict.fromkeys(claim.name for claim, _ in sorted(queue))
-        _, dot, last = first.rpartition(".")
-        zone = last if dot and last in zones else ""
+        zone = _zone_in(first, zones)
         ports: dict[IPv4Address, int] = {}
         for claim, name in queue:
             for address in healthy(name) if claim.name == first and not zones.get(zone) else ():
@@ -178,3 +177,33 @@ def services(
         return Service(first, frozenset(targets), tuple(others))
 
     return {port: choose(queue) for port, queue in claims.items()}
+
+
+def running_backends(
+    directory: Directory, domain: str, zones: Container[str], settings: Iterable[PublishedPort]
+) -> dict[Port, set[Target]]:
+    """All containers that may have open connections through each port, even if they get no new ones: they
+    are unhealthy, stopping, or on a drained host."""
+    domain = domain.lower().rstrip(".")
+    claims = [(claim, claim.name) for claim in map(_claim_of_user, settings)]
+    labelled = {name.removeprefix(f"{UNHEALTHY}.") for name in directory.services}
+    claims += [
+        (claim, full.removesuffix(f".{domain}")) for full in labelled if (claim := _claim(full, domain))
+    ]
+
+    @cache
+    def addresses(name: str) -> list[IPv4Address]:
+        forms = (wire_form(f"{state}{name}.{domain}.") for state in ("", f"{UNHEALTHY}."))
+        return [key.ip for form in forms for key in directory.named(form)]
+
+    found: dict[Port, set[Target]] = {}
+    for claim, name in claims:
+        zone = _zone_in(claim.name, zones)
+        for address in addresses(name):
+            found.setdefault(claim.port, set()).add(Target(address, claim.target, zone))
+    return found
+
+
+def _zone_in(name: str, zones: Container[str]) -> str:
+    _, dot, last = name.rpartition(".")
+    return last if dot and last in zones else ""

@@ -19,7 +19,7 @@ from tulle.errors import UserError
 from tulle.features.gateways.earlier_routes import EarlierRoutes
 from tulle.features.gateways.failover import Failover, Health
 from tulle.features.gateways.hosts import GatewayHosts, number_of, subnet_of
-from tulle.host.maps.egress import NOBODY, Destination
+from tulle.host.maps.egress import NOBODY, Destination, Standby
 from tulle.host.netlink import interfaces
 from tulle.host.probes.ways_out import attached_subnets
 from tulle.host.vxlan.device import KernelPath
@@ -169,6 +169,7 @@ class EgressGateways:
         self._inherited = {gateway: self._inherited[gateway] for gateway in self._inherited.keys() & gateways}
         chosen: dict[Destination, ShortId] = {}
         direct: dict[Destination, ShortId] = {}
+        standby: dict[Standby, bool] = {}
         for gateway in gateways:
             near = [subnet for subnet in self._attached if contains(gateway.subnet, subnet)]
             for number in (number_of(self._node, network) for network in self._networks_of(gateway)):
@@ -177,10 +178,19 @@ class EgressGateways:
                     self._inherited[gateway] = earlier
                 chosen[destination] = self._active_id(gateway)
                 direct |= {Destination(number, subnet): here for subnet in near}
+                standby |= {Standby(destination, host): True for host in self._working_ids(gateway)}
+        if not self._inherited:  # else this daemon cannot judge the hosts yet
+            path.ways.standby.apply(standby)
         if self._hosts.has_synced or not self._earlier.remote():
             self._earlier.clear()
         direct |= dict.fromkeys(self._earlier.local(self._attached), here)
         path.ways.gateways.apply(self._earlier.remote() | direct | chosen)
+
+    def _working_ids(self, gateway: Gateway) -> list[ShortId]:
+        """The hosts that keep their open TCP connections, even if they are drained."""
+        hosts = map(PeerName, gateway.hosts)
+        working = (host for host in hosts if self._health(gateway, host) <= Health.DRAINED)
+        return [short_id for short_id in map(self._hosts.id_of, working) if short_id is not None]
 
     def _active_id(self, gateway: Gateway) -> ShortId:
         if (inherited := self._inherited.get(gateway)) is not None:

@@ -32,7 +32,7 @@ from tulle.networks.ipv6 import with_prefix
 from tulle.networks.network import Network
 from tulle.networks.zones import zone_of
 from tulle.resources.channel import ID_SIZE, PublishedPort, check
-from tulle.resources.ingress import LABEL, Port, Service, Target, name_of, services
+from tulle.resources.ingress import LABEL, Port, Service, Target, name_of, running_backends, services
 
 PAUSE = 0.05
 """Seconds in which further changes are awaited."""
@@ -174,6 +174,12 @@ class IngressController:
             return {}
         return services(names.directory, names.domain, self._zones(), ports, cache(self._takes_part))
 
+    def _running_backends(self) -> dict[Port, set[Target]]:
+        names, ports = self._node.names, self._ports()
+        if names is None or not (ports or names.directory.services):
+            return {}
+        return running_backends(names.directory, names.domain, self._zones(), ports)
+
     def _isolated(self) -> dict[str, Network]:
         """The isolated networks, by their label in DNS."""
         networks = self._node.networks
@@ -252,7 +258,7 @@ class IngressController:
 
     async def _look(self) -> float | None:
         await self.update()
-        return CHECK if self.status or self._published.adopted else None
+        return CHECK if self.status or self._published.ports or self._published.adopted else None
 
     async def update(self) -> None:
         """Publish what should be. Raises OSError and UserError."""
@@ -266,18 +272,30 @@ class IngressController:
             status.append(PortStatus(port, service, problem))
             if not problem:
                 wanted[port] = service.targets
-        self.status, neighbours = status, self._neighbours(wanted)
+        running = self._running_backends()
+        too_many = {port_status.port for port_status in status if port_status.problem == _TOO_MANY}
+        draining = {
+            port: frozenset(backends - wanted.get(port, frozenset()))
+            for port, backends in running.items()
+            if self._open.has(port.number)
+            and port not in taken
+            and port not in too_many
+            and backends != wanted.get(port)
+        }
+        wanted = dict.fromkeys(draining, frozenset[Target]()) | wanted
+        self.status, neighbours = status, self._neighbours(draining) | self._neighbours(wanted)
         if self._waits():
             return
-        if (wanted, neighbours) != (published.ports, published.neighbours) or published.adopted:
+        in_kernel = published.ports, published.neighbours, published.draining
+        if (wanted, neighbours, draining) != in_kernel or published.adopted:
             try:
-                await published.publish(wanted, neighbours)
+                await published.publish(wanted, neighbours, draining)
             except (OSError, UserError) as error:
                 self.status = [
                     replace(port_status, problem=port_status.problem or str(error)) for port_status in status
                 ]
                 raise
-            self._served.update(target.address for targets in wanted.values() for target in targets)
+            self._served.update(target.address for backends in running.values() for target in backends)
         await self._forget_ended()
 
     def _waits(self) -> bool:

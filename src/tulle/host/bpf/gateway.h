@@ -1,40 +1,36 @@
 /* Containers use the IP layer of a host as their gateway: mostly that of their own host, sometimes that of another one.
  *
- * A container sends all packets for addresses outside to its gateway. Three maps say which host gets them:
+ * Which packets need which path:
  *
- * clients      at which host a laptop or phone is: set by the daemon, and learned from its packets
- * connections  through which host the other end of a connection reaches the container, learned from its packets: the answers
- *              must leave there
- * gateways     which host leads to an address, set by the daemon. Without an entry, it is the container's own host
+ * - Every unicast packet from the IP layer of a host to a container must pass track_inbound() on the container's host, once. It
+ *   has the source `gateway_mac` if it comes from another host, and the MAC address of the bridge if it comes from this one.
+ * - Every packet of a container for its gateway, that is for the MAC address of the bridge, must pass gateway_of(), once.
+ * - Both may rewrite a port, so pointers into the packet are invalid afterwards.
+ * - Packets between containers need neither. On the host through which a connection enters or leaves, its packets pass the IP layer,
+ *   where conntrack translates their addresses.
  *
- * On the way from and to the IP layer of another host, packets have the MAC address `gateway_mac`, the same for all hosts. It
- * is on the container's network, and no container may use it.
+ * Three maps say which host gets a container's packet for an address outside:
+ *
+ * clients   at which host a VPN client is: set by the daemon, and learned from its packets
+ * tracked   through which host an inbound connection came, so that the replies leave there (connections.h)
+ * gateways  the egress gateway for an address, set by the daemon. Without an entry, it is the container's own host
+ *
+ * `gateway_mac` is the same for all hosts. It is on the container's network, and no container may use it.
  */
 #ifndef TULLE_GATEWAY_H
 #define TULLE_GATEWAY_H
 
+#include "connections.h"
 #include "send.h"
 
-#define MAX_CONNECTIONS 65536
 #define MAX_GATEWAYS 65536
 #define MAX_CLIENTS 4096
-#define FRAGMENT 0x3fff     /* the bits of an IPv4 header that are 0 unless the packet is a fragment */
-#define ECHO_REQUEST 8
 #define WHOLE_ADDRESS (32 + 128)    /* bits: network and address */
 
-struct connection {
-	struct in6_addr outside;    /* IPv4 addresses are mapped */
-	mac_t container;
-	__be16 ports[2];            /* outside, and of the container. 0, like the protocol, for packets without ports */
-	__u32 protocol;
-};
-
-struct {
-	__uint(type, BPF_MAP_TYPE_LRU_HASH);
-	__uint(max_entries, MAX_CONNECTIONS);
-	__type(key, struct connection);
-	__type(value, __u32);
-} connections SEC(".maps");
+/* A client port that is in use through another host is translated to one of these, which Linux does not choose for clients. */
+#define FIRST_SPARE_PORT 1024
+#define SPARE_PORTS (32768 - FIRST_SPARE_PORT)
+#define PORT_ATTEMPTS 16
 
 struct destination {
 	__u32 length;               /* of what follows, in bits */
@@ -49,6 +45,15 @@ struct {
 	__type(key, struct destination);
 	__type(value, __u32);
 } gateways SEC(".maps");
+
+/* All egress gateways that work, not only the first choice. The upper half of `network` is the short id of the host. */
+struct {
+	__uint(type, BPF_MAP_TYPE_LPM_TRIE);
+	__uint(max_entries, MAX_GATEWAYS);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, struct destination);
+	__type(value, __u32);
+} standby SEC(".maps");
 
 struct client {
 	__u32 network;
@@ -74,59 +79,12 @@ static __always_inline bool is_gateway_mac(mac_t mac)
 	return mac == gateway_mac(network_of(mac));
 }
 
-static __always_inline void map_ipv4(struct in6_addr *address, __be32 ipv4)
-{
-	address->s6_addr32[2] = bpf_htonl(0xffff);
-	address->s6_addr32[3] = ipv4;
-}
-
-/* The IPv4 address that is mapped into this one; 0 if it is one of IPv6. */
-static __always_inline __be32 mapped_ipv4(const struct in6_addr *address)
-{
-	const __be32 *words = address->s6_addr32;
-
-	return words[0] || words[1] || words[2] != bpf_htonl(0xffff) ? 0 : words[3];
-}
-
 /* The host of the client with this address on the network of a container; NULL if there is no such client. */
 static __always_inline __u32 *gateway_of_client(mac_t container, __be32 address)
 {
 	struct client client = { .network = network_of(container), .address = address };
 
 	return bpf_map_lookup_elem(&clients, &client);
-}
-
-/* The connection of a packet from the container to an address outside, or (`inward`) back. False: it has no IP addresses. */
-static __noinline bool find_connection(struct __sk_buff *skb, mac_t container, bool inward, struct connection *found)
-{
-	__u32 at = ETH_HLEN + sizeof(struct ipv6hdr);
-	__u8 protocol;
-
-	if (skb->protocol == bpf_htons(ETH_P_IP)) {
-		struct iphdr ip;
-
-		if (bpf_skb_load_bytes(skb, ETH_HLEN, &ip, sizeof(ip)))
-			return false;
-		map_ipv4(&found->outside, inward ? ip.saddr : ip.daddr);
-		protocol = ip.frag_off & bpf_htons(FRAGMENT) ? 0 : ip.protocol;
-		at = ETH_HLEN + ip.ihl * 4;
-	} else if (skb->protocol == bpf_htons(ETH_P_IPV6)) {
-		struct ipv6hdr ip;
-
-		if (bpf_skb_load_bytes(skb, ETH_HLEN, &ip, sizeof(ip)))
-			return false;
-		found->outside = inward ? ip.saddr : ip.daddr;
-		protocol = ip.nexthdr;
-	} else {
-		return false;
-	}
-	found->container = container;
-	if ((protocol == IPPROTO_TCP || protocol == IPPROTO_UDP) && !bpf_skb_load_bytes(skb, at, found->ports, 4)) {
-		found->protocol = protocol;
-		if (!inward)
-			*(__u32 *)found->ports = *(__u32 *)found->ports << 16 | *(__u32 *)found->ports >> 16;
-	}
-	return true;
 }
 
 /* Whether an address means something else on each host: link-local ones, which the DNS server and the metadata of clouds have, and
@@ -142,82 +100,231 @@ static __always_inline bool is_of_each_host(const struct in6_addr *address)
 	       (!words[1] && (words[0] == bpf_htonl(0xfd000ec2) || words[0] == bpf_htonl(0xfd2000ce)));
 }
 
-/* The host that leads to the other end of a connection that is not remembered. */
-static __always_inline __u32 gateway_to(const struct config *cfg, const struct connection *connection)
+/* The egress gateway for the other end of a connection. */
+static __noinline __u32 gateway_to(const struct config *cfg, const struct connection *key)
 {
-	struct destination to = {
-		.length = WHOLE_ADDRESS,
-		.network = network_of(connection->container),
-		.prefix = connection->outside,
-	};
+	struct destination to = { .length = WHOLE_ADDRESS, .network = network_of(key->container), .prefix = key->outside };
 	const __u32 *peer = bpf_map_lookup_elem(&gateways, &to);
 
 	return !peer || is_of_each_host(&to.prefix) ? cfg->self : *peer;
 }
 
-/* Whether a packet is a ping, which answers nothing. */
-static __noinline bool is_echo_request(struct __sk_buff *skb)
+static __noinline bool is_standby(const struct connection *key, __u32 peer)
 {
-	struct {
-		struct iphdr ip;
-		__u8 type;
-	} start;
+	struct destination to = {
+		.length = WHOLE_ADDRESS, .network = network_of(key->container) | peer << 16, .prefix = key->outside,
+	};
 
-	if (skb->protocol == bpf_htons(ETH_P_IPV6))
-		return (icmp6_message(skb) & 0xff) == ICMPV6_ECHO_REQUEST;
-	return !bpf_skb_load_bytes(skb, ETH_HLEN, &start, sizeof(start)) && start.ip.ihl == sizeof(start.ip) / 4 &&
-	       start.ip.protocol == IPPROTO_ICMP && !(start.ip.frag_off & bpf_htons(FRAGMENT)) && start.type == ECHO_REQUEST;
+	return bpf_map_lookup_elem(&standby, &to);
 }
 
-/* The host that gets a container's packet for its gateway. Answers that were on their way when the gateway changed have left a
- * connection through the former one: that ends with its host.
- */
-static __noinline __u32 gateway_of(struct __sk_buff *skb, const struct config *cfg, mac_t container)
+/* An outbound flow follows the current egress gateway. A TCP connection would not survive that, so it stays while its own works. */
+static __always_inline void follow_gateway(const struct config *cfg, const struct connection *key, struct tracked *entry)
 {
-	struct connection connection = {};
-	const __u32 *known;
-	__u32 peer, next;
+	__u32 current = gateway_to(cfg, key);
 
-	if (!find_connection(skb, container, false, &connection))
+	if (current != entry->peer && !(key->protocol == IPPROTO_TCP && is_standby(key, entry->peer)))
+		move_to(entry, current);
+}
+
+/* Turn the key of a packet into that of all fragments of its datagram. */
+static __always_inline void use_fragment_key(struct packet *packet)
+{
+	packet->key.protocol = IPPROTO_FRAGMENT;
+	packet->key.outside_port = packet->fragment_id;
+	packet->key.container_port = packet->fragment_id >> 16;
+}
+
+/* The host for a container's packet that has ports, or quotes them. Outbound connections are tracked too, so that their replies
+ * are not taken for inbound ones; they work without an entry.
+ */
+static __always_inline __u32 route_connection(struct __sk_buff *skb, const struct config *cfg, struct packet *packet, __u32 now)
+{
+	const struct connection *key = &packet->key;
+	struct tracked *entry = opens_connection(packet) ? NULL : find_tracked(key, now);
+
+	if (!entry) {
+		__u32 peer = gateway_to(cfg, key);
+
+		if (packet->role != OF_CONNECTION || key->protocol == IPPROTO_ICMP || packet->flags & RST)
+			return peer;
+		entry = start_tracking(key, peer, now);
+		if (!entry)
+			return peer;
+		entry->is_outbound = true;
+	} else if (entry->is_outbound) {
+		follow_gateway(cfg, key, entry);
+	}
+	if (packet->role == OF_CONNECTION)
+		note_packet(entry, packet, false, now);
+	if (entry->client_port != key->outside_port && rewrite_outside_port(skb, packet, key->outside_port, entry->client_port))
+		return NO_HOST;
+	return entry->peer;
+}
+
+/* The host that gets a container's packet for its gateway. Not static, so that the kernel verifies it once. */
+__noinline int gateway_of(struct __sk_buff *skb, mac_t container)
+{
+	const struct config *cfg = our_config();
+	struct packet packet;
+	const __u32 *client_host;
+	__u32 peer, now = ticks();
+
+	if (!cfg)
+		return NO_HOST;
+	__builtin_memset(&packet, 0, sizeof(packet));
+	packet.key.container = container;
+	read_connection(skb, false, &packet);
+	if (packet.role == NOT_IP)
 		return cfg->self;
-	known = gateway_of_client(container, mapped_ipv4(&connection.outside));
-	if (known)
-		return *known;
-	known = bpf_map_lookup_elem(&connections, &connection);
-	if (!known || (!connection.protocol && is_echo_request(skb)))
-		return gateway_to(cfg, &connection);
-	peer = *known;
-	if (peer == cfg->self || known_hop(&routes, peer))
-		return peer;
-	next = gateway_to(cfg, &connection);
-	return next == cfg->self ? peer : next;
+	client_host = gateway_of_client(container, mapped_ipv4(&packet.key.outside));
+	if (client_host)
+		return *client_host;
+	if (packet.role == PING_OF_CONTAINER)
+		return gateway_to(cfg, &packet.key);
+	if (packet.role == LATER_FRAGMENT) {
+		const struct tracked *first;
+
+		use_fragment_key(&packet);
+		first = find_tracked(&packet.key, now);
+		return first ? first->peer : gateway_to(cfg, &packet.key);
+	}
+	peer = route_connection(skb, cfg, &packet, now);
+	if (packet.is_fragment) {
+		use_fragment_key(&packet);
+		start_tracking(&packet.key, peer, now);
+	}
+	return peer;
 }
 
-/* Remember through which host a connection reaches a container, unless the answers go there anyway. Packets without ports follow
- * the last connection between the same addresses: fragments, and ICMP errors.
- */
-static __noinline int remember_entry(struct __sk_buff *skb, const struct config *cfg, mac_t container, __u32 peer)
+/* The ports that may stand for a client's port through this host. Each packet finds its translation by trying them. */
+static __always_inline __be16 spare_port(__be16 client_port, __u32 peer, __u32 attempt)
 {
-	struct connection connection = {};
-	__u32 *known;
+	__u32 hash = ((__u32)client_port << 16 | peer << 4 | attempt) * 0x9e3779b1;
 
-	if (!find_connection(skb, container, true, &connection))
-		return 0;
-	known = gateway_of_client(container, mapped_ipv4(&connection.outside));
-	if (known) {
-		if (*known != peer)
-			*known = peer;
+	hash = (hash ^ hash >> 15) * 0x85ebca6b;
+	return bpf_htons(FIRST_SPARE_PORT + (hash >> 8) % SPARE_PORTS);
+}
+
+/* The entry of a connection whose port is translated; then `key` is that of the entry. */
+static __noinline struct tracked *find_translated(struct connection *key, __u32 peer, __u32 now)
+{
+	__be16 client_port = key->outside_port;
+
+#pragma nounroll
+	for (__u32 attempt = 0; attempt < PORT_ATTEMPTS; attempt++) {
+		struct tracked *entry;
+
+		key->outside_port = spare_port(client_port, peer, attempt);
+		entry = bpf_map_lookup_elem(&tracked, key);
+		if (entry && entry->peer == peer && entry->client_port == client_port)
+			return has_expired(key, entry, now) ? NULL : entry;
+	}
+	return NULL;
+}
+
+/* Give `key` a port that no connection has. */
+static __noinline bool choose_spare_port(struct connection *key, __u32 peer, __u32 now)
+{
+	__be16 client_port = key->outside_port;
+
+#pragma nounroll
+	for (__u32 attempt = 0; attempt < PORT_ATTEMPTS; attempt++) {
+		key->outside_port = spare_port(client_port, peer, attempt);
+		if (!find_tracked(key, now))
+			return true;
+	}
+	return false;
+}
+
+/* A packet with the addresses and ports of a connection arrives through another host. Either a floating address has moved, or the
+ * client uses its port for two hosts. TCP tells by its flags. UDP has moved unless both hosts are evidently in use.
+ */
+static __always_inline bool has_moved(const struct config *cfg, const struct packet *packet, const struct tracked *entry, __u32 now)
+{
+	if (!has_ports(&packet->key))
+		return true;
+	if (entry->client_port != packet->key.outside_port)
+		return false;
+	if (packet->key.protocol == IPPROTO_TCP)
+		return !opens_connection(packet) || entry->is_reset;
+	if (entry->is_outbound || (entry->peer != cfg->self && !known_hop(&routes, entry->peer)))
+		return true;
+	return !is_of_each_host(&packet->key.outside) && !entry->has_returned && !(entry->awaits_reply && idle_time(entry, now) <= 1);
+}
+
+/* Replies to an outbound connection may still arrive through its former gateway. */
+static __always_inline bool belongs_to(const struct tracked *entry, __be16 client_port, __u32 peer)
+{
+	return entry->client_port == client_port && (entry->peer == peer || (entry->is_outbound && entry->former_peer == peer));
+}
+
+/* The entry for a packet that has none through this host. `rival` has its addresses and ports, or is NULL. NULL: no room. */
+static __always_inline struct tracked *admit(const struct config *cfg, struct packet *packet, struct tracked *rival, __u32 peer,
+					     __u32 now)
+{
+	if (rival && has_moved(cfg, packet, rival, now)) {
+		rival->has_returned = rival->former_peer == peer;
+		rival->is_outbound = false;
+		move_to(rival, peer);
+		return rival;
+	}
+	if (rival && !choose_spare_port(&packet->key, peer, now))
+		return NULL;
+	return start_tracking(&packet->key, peer, now);
+}
+
+/* Track a packet that the IP layer of the host `peer` sends to a container. Returns 0 if it must be dropped, which is counted: its
+ * replies could not find that host. Not static, so that the kernel verifies it once.
+ */
+__noinline int track_inbound(struct __sk_buff *skb, mac_t container, __u32 peer)
+{
+	const struct config *cfg = our_config();
+	struct tracked *entry, *rival = NULL;
+	struct packet packet;
+	__u32 *client_host, now = ticks();
+	__be16 client_port;
+
+	__builtin_memset(&packet, 0, sizeof(packet));
+	packet.key.container = container;
+	read_connection(skb, true, &packet);
+	if (!cfg || packet.role == NOT_IP)
+		return 1;
+	client_host = gateway_of_client(container, mapped_ipv4(&packet.key.outside));
+	if (client_host) {
+		if (*client_host != peer && packet.role != QUOTES_CONNECTION)
+			*client_host = peer;
+		return 1;
+	}
+	if (packet.role == LATER_FRAGMENT || packet.role == PING_OF_CONTAINER)
+		return 1;
+	client_port = packet.key.outside_port;
+	entry = find_tracked(&packet.key, now);
+	if (!entry || !belongs_to(entry, client_port, peer)) {
+		rival = entry;
+		entry = has_ports(&packet.key) && (rival || !opens_connection(&packet)) ? find_translated(&packet.key, peer, now) : NULL;
+	}
+	if (!entry) {
+		packet.key.outside_port = client_port;
+		if (packet.role == QUOTES_CONNECTION || packet.flags & RST)
+			return 1;
+		entry = admit(cfg, &packet, rival, peer, now);
+	}
+	if (entry && opens_connection(&packet) && (entry->is_reset || (entry->flags_in | entry->flags_out) & FIN))
+		entry = start_tracking(&packet.key, peer, now);
+	if (!entry) {
+		if (!rival && gateway_to(cfg, &packet.key) == peer)
+			return 1;
+		count(DROP_CONNECTIONS_FULL);
 		return 0;
 	}
-	known = bpf_map_lookup_elem(&connections, &connection);
-	if ((known ? *known : gateway_to(cfg, &connection)) == peer)
-		return 0;
-	bpf_map_update_elem(&connections, &connection, &peer, BPF_ANY);
-	if (!connection.protocol)
-		return 0;
-	*(__u32 *)connection.ports = 0;
-	connection.protocol = 0;
-	return bpf_map_update_elem(&connections, &connection, &peer, BPF_ANY);
+	entry->client_port = client_port;
+	if (packet.role == OF_CONNECTION)
+		note_packet(entry, &packet, true, now);
+	if (packet.key.outside_port == client_port || !rewrite_outside_port(skb, &packet, client_port, packet.key.outside_port))
+		return 1;
+	count(DROP_SEND);
+	return 0;
 }
 
 /* Whether a container answers a packet of this host through its gateway, because the source is a client or not on its subnet. */

@@ -57,8 +57,8 @@ class RawMap:
         self.fd = fd
         self._lib = libbpf()
 
-    def set_raw(self, key: bytes, value: bytes) -> None:
-        """Write one value.
+    def set_raw(self, key: bytes | None, value: bytes) -> None:
+        """Write one value. Queues have no keys.
 
         After many quick writes, maps that allocate on demand fail with ENOMEM until the kernel has allocated
         more memory, so the write is repeated.

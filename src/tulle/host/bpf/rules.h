@@ -22,14 +22,6 @@
 #define MAX_REFUSALS 4096
 #define EXCHANGE_TIME 168       /* ticks after which a silent exchange is forgotten: three minutes */
 
-#define TCP_FLAGS_AT 13
-#define SYN 0x02
-#define RST 0x04
-#define ACK 0x10
-
-#define ECHO_REPLY 0
-#define ICMP_ERRORS (1 << 3 | 1 << 11 | 1 << 12)    /* unreachable, time exceeded, parameter problem */
-
 /* Senders that may connect to the container at `port`. Without `protocol` and `service`, to all of it. */
 struct permit {
 	__u32 length;               /* of what follows, in bits */

@@ -9,6 +9,7 @@ Expression = dict[str, Any]
 DROP: Expression = {"drop": None}
 ACCEPT: Expression = {"accept": None}
 MASQUERADE: Expression = {"masquerade": None}
+NOTRACK: Expression = {"notrack": None}
 RETURN: Expression = {"return": None}
 
 

@@ -101,6 +101,8 @@ class IngressTable:
         self._table = OwnedTable(TABLE)
         self._lock = asyncio.Lock()
         self.ports: Behind = {}
+        self.draining: Behind = {}
+        """Containers that get no new connections, but keep their open ones."""
         self.neighbours: Mapping[IPv4Address, str] = {}
         self._index = 0
         """Of the bridge that knows the neighbours."""
@@ -123,18 +125,29 @@ class IngressTable:
         """Whether the earlier daemon published this port."""
         return _comment(port) in self._adopted_rules
 
-    async def publish(self, ports: Behind, neighbours: Mapping[IPv4Address, str]) -> None:
-        """Publish exactly these ports. ``neighbours``: the MAC addresses of containers that do not answer if
-        this host looks for them. Raises OSError and UserError."""
+    async def publish(
+        self, ports: Behind, neighbours: Mapping[IPv4Address, str], draining: Behind | None = None
+    ) -> None:
+        """Publish exactly these ports. One without containers only keeps its open connections.
+
+        ``neighbours``: the MAC addresses of containers that do not answer if this host looks for them. Raises
+        OSError and UserError.
+        """
         async with self._lock:
-            before, adopted = self.ports, self.adopted
+            changed = _changed(self.ports, ports) | _changed(self.draining, draining or {})
+            adopted = self.adopted
             await self._publish(ports, neighbours)
-            await move_udp_clients({port: ports.get(port, ()) for port in _changed(before, ports)}, adopted)
+            self.draining = draining or {}
+            await move_udp_clients(self._keeping_flows(changed), adopted)
+
+    def _keeping_flows(self, ports: Iterable[Port]) -> Behind:
+        nobody = frozenset[Target]()
+        return {port: self.ports.get(port, nobody) | self.draining.get(port, nobody) for port in ports}
 
     async def _restore(self) -> None:
         async with self._lock:  # others may have been published since the comparison
             await self._publish(self.ports, self.neighbours)
-            await move_udp_clients(self.ports)
+            await move_udp_clients(self._keeping_flows(self.ports))
 
     async def _publish(self, ports: Behind, neighbours: Mapping[IPv4Address, str]) -> None:
         if ports:
@@ -205,6 +218,9 @@ async def move_udp_clients(ports: Mapping[Port, Iterable[Target]], also_others: 
                 connection.asked.address in own or connection.asked.address.is_loopback
             ):
                 return connection.answering not in right[connection.asked.port]
+            if connection.mark & marks.MASK == marks.ROUTED and connection.seen_as.port in right:
+                # A container has sent first. Its masqueraded flow takes the peer's packets for this port.
+                return connection.source not in right[connection.seen_as.port]
             return also_others and connection.mark & marks.MASK == marks.PUBLISHED
 
         forget_udp(is_wrong)

@@ -15,7 +15,9 @@ from tulle.host.firewall.default_gateway import NOBODY, Gateway, Routed
 from tulle.host.firewall.expressions import (
     ACCEPT,
     DROP,
+    IS_LOCAL,
     MASQUERADE,
+    NOTRACK,
     TCP_UDP,
     Expression,
     any_of,
@@ -108,6 +110,7 @@ def whole_table(config: FirewallConfig, peers: Collection[str], wanted: Wanted) 
 
 _CHAINS = (
     Chain("spoofed", "prerouting", "filter", -305),
+    Chain("untracked", "output", "filter", -305),
     Chain("marked", "prerouting", "filter", -150),
     Chain("translated", "prerouting", "filter", -99),
     Chain("before_routing", "prerouting", "filter", 300),
@@ -166,7 +169,7 @@ def _bridged(config: FirewallConfig) -> list[Rule]:
     bridged = marks.has(marks.PACKET, marks.BRIDGED)
     return [
         ("spoofed", "bridged packets", [*passing, marks.give(marks.PACKET, marks.BRIDGED)]),
-        ("spoofed", "no tracking of bridged packets", [bridged, tracked, {"notrack": None}, ACCEPT]),
+        ("spoofed", "no tracking of bridged packets", [bridged, tracked, NOTRACK, ACCEPT]),
         ("before_routing", "bridged packets leave as they came", [bridged, marks.give(marks.PACKET, 0)]),
     ]
 
@@ -189,16 +192,24 @@ def _spoofed(config: FirewallConfig) -> list[Rule]:
 
 
 def _tunnels(config: FirewallConfig) -> list[Rule]:
-    """Accept tunnelled packets only from connected peers, because tunnels have no authentication."""
+    """Accept tunnelled packets only from connected peers, because tunnels have no authentication.
+
+    Each inner flow has its own outer source port, so tracking them would fill the conntrack table.
+    """
     tunnel = match(field("udp", "dport"), config.port + 1)
-    return [
-        (
-            "input",
-            f"tunnels only from {name}",
-            [tunnel, match(field(protocol, "saddr"), f"@{name}", "!="), DROP],
-        )
-        for protocol, name in (("ip", PEERS[4]), ("ip6", PEERS[6]))
-    ]
+    rules: list[Rule] = []
+    for protocol, name in (("ip", PEERS[4]), ("ip6", PEERS[6])):
+        source, destination, peers = field(protocol, "saddr"), field(protocol, "daddr"), f"@{name}"
+        rules += [
+            ("input", f"tunnels only from {name}", [tunnel, match(source, peers, "!="), DROP]),
+            (
+                "spoofed",
+                f"no tracking of tunnels from {name}",
+                [tunnel, match(source, peers), IS_LOCAL, NOTRACK],
+            ),
+            ("untracked", f"no tracking of tunnels to {name}", [tunnel, match(destination, peers), NOTRACK]),
+        ]
+    return rules
 
 
 def _closed(config: FirewallConfig, others: OtherHosts) -> list[Rule]:

@@ -50,6 +50,22 @@ def _unpack(raw: bytes) -> Destination:
     return Destination(network, IPv6Network((address, length)))
 
 
+class Standby(NamedTuple):
+    """A gateway that works. It keeps its open TCP connections when another host becomes the first choice."""
+
+    to: Destination
+    host: ShortId
+
+
+def _pack_standby(standby: Standby) -> bytes:
+    raw = _pack(standby.to)
+    return raw[:6] + standby.host.to_bytes(2, "little") + raw[8:]
+
+
+def _unpack_standby(raw: bytes) -> Standby:
+    return Standby(_unpack(raw), ShortId(int.from_bytes(raw[6:8], "little")))
+
+
 class ClientAddress(NamedTuple):
     """The address of a client on the network with this number."""
 
@@ -69,6 +85,7 @@ _NETWORK = Codec(
     4, lambda number: number.to_bytes(2, "big") + bytes(2), lambda raw: int.from_bytes(raw[:2], "big")
 )
 GATEWAYS = Layout("gateways", _DESTINATION, number("I", ShortId))
+STANDBY = Layout("standby", Codec(24, _pack_standby, _unpack_standby), number("I", bool))
 CLIENTS = Layout("clients", _CLIENT, number("I", ShortId))
 SERVED = Layout("served", _DESTINATION, _NETWORK)
 """See ``bpf/neighbours.h``."""
@@ -99,10 +116,11 @@ class Entries(Generic[K, V]):
 
 
 class EgressMaps:
-    """All three, opened with a function that closes them at the end."""
+    """All of these maps, opened with a function that closes them at the end."""
 
     def __init__(self, open_map: Callable[[Layout[Any, Any]], Map[Any, Any]]) -> None:
         self.gateways: Entries[Destination, ShortId] = Entries(open_map(GATEWAYS))
+        self.standby: Entries[Standby, bool] = Entries(open_map(STANDBY))
         self.clients: Entries[ClientAddress, ShortId] = Entries(open_map(CLIENTS))
         self.served: Entries[Destination, int] = Entries(open_map(SERVED))
 

@@ -30,11 +30,14 @@ class Place(NamedTuple):
 
 
 class Connection(NamedTuple):
-    """``asked``: where the client sends its packets. ``answering``: where they arrive."""
+    """A conntrack entry. ``asked`` is the destination before DNAT, ``answering`` the destination after it.
+    ``source`` is the sender before SNAT, ``seen_as`` the sender after it."""
 
     asked: Place
     answering: Place
     mark: int
+    source: Place
+    seen_as: Place
 
 
 def forget_connections(to: Collection[IPv4Address | IPv6Address], mark: int, mask: int) -> None:
@@ -59,7 +62,10 @@ def _forget(selection: bytes, is_wrong: Callable[[Connection], bool]) -> None:
                 found = dict(attributes(body[_HEADER.size :]))
                 asked = _place(found[_ORIGINAL], _DESTINATION, _DESTINATION_PORT)
                 answering = _place(found[_REPLY], _SOURCE, _SOURCE_PORT)
-                if not is_wrong(Connection(asked, answering, int.from_bytes(found.get(_MARK, b"")))):
+                source = _place(found[_ORIGINAL], _SOURCE, _SOURCE_PORT)
+                seen_as = _place(found[_REPLY], _DESTINATION, _DESTINATION_PORT)
+                mark = int.from_bytes(found.get(_MARK, b""))
+                if not is_wrong(Connection(asked, answering, mark, source, seen_as)):
                     continue
                 same = b"".join(
                     attribute(kind | (NESTED if kind == _ORIGINAL else 0), found[kind])

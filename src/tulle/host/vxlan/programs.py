@@ -18,7 +18,7 @@ import msgspec
 from tulle.host.bpf.libbpf import BpfUnavailable, MapInfo, ProgramInfo, TestRun, libbpf
 from tulle.host.bpf.map import K, Layout, Map, PerCpuMap, RawMap, V
 
-_MAX_MAPS = 32
+_MAX_MAPS = 64
 _LAST_LINES = 4
 _NOT_COPIED = frozenset({5, 6, 10, 9})
 """Types of maps that are not copied: per-processor counters, and learned MAC addresses (an LRU hash)."""
@@ -100,6 +100,10 @@ class BpfObject:
     def per_cpu_map(self, layout: Layout[K, V]) -> PerCpuMap[K, V]:
         """The same for a map with one value per processor."""
         return PerCpuMap(self._map_descriptor(layout.name), layout)
+
+    def raw_map(self, name: str) -> RawMap:
+        """A map whose descriptor belongs to this object."""
+        return RawMap(self._lib.call("bpf_map__fd", self._map(name)))
 
     def shape(self, name: str) -> MapShape:
         return self._shape(self._map(name))

@@ -10,6 +10,7 @@ import pytest
 
 from tulle.features.ingress import controller as publishing
 from tulle.features.ingress.controller import MAX_PORTS, IngressController, OpenPorts
+from tulle.host.firewall.ingress import Behind
 from tulle.host.netlink.netlink_socket import KernelRefused
 from tulle.mesh.peername import PeerName
 from tulle.names.directory import Directory
@@ -39,6 +40,7 @@ class Host:
             SimpleNamespace(index=7, ips=[ADDRESS], container=SimpleNamespace(reference="netns:web"))
         ]
         self.ports: Mapping[Port, frozenset[Target]] = {}
+        self.draining: Behind = {}
         self.neighbours: Mapping[IPv4Address, str] = {}
         self.adopted, self.prepared, self.address = False, 0, "first"
         me: Any = self
@@ -47,10 +49,8 @@ class Host:
     def has_adopted(self, port: Port) -> bool:
         return port.number == 8080
 
-    async def publish(
-        self, ports: Mapping[Port, frozenset[Target]], neighbours: Mapping[IPv4Address, str]
-    ) -> None:
-        self.ports, self.neighbours = ports, neighbours
+    async def publish(self, ports: Behind, neighbours: Mapping[IPv4Address, str], draining: Behind) -> None:
+        self.ports, self.neighbours, self.draining = ports, neighbours, draining
 
     async def send_inside(self, *_: object) -> None:
         self.prepared += 1

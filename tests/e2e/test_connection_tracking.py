@@ -1,0 +1,324 @@
+"""Connections through published ports and gateways keep their path, whatever other connections do."""
+
+import socket
+import struct
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import count, islice
+from typing import NamedTuple
+
+import pytest
+
+from e2e.test_released_version import released_host
+from lab import Container, Host, Lab, wait_until
+from lab.reach import SILENT, Echo, attempt, is_let_in
+from tulle.host.bpf.filters import Direction, attached
+from tulle.host.bpf.map import RawMap
+from tulle.host.maps import connections
+from tulle.host.vxlan.programs import maps_of_programs
+
+CLIENT, CLIENT_6, FLOATING = "10.99.0.50", "fd99::50", "10.99.0.60"
+FAR = "198.51.100.1"
+IP_MTU_DISCOVER, MAY_FRAGMENT = 10, 0
+PATIENCE = 20
+FIRST_FILLER = connections.KEY.pack(bytes(16), bytes(8), b"", b"", socket.IPPROTO_TCP)
+
+
+class Site(NamedTuple):
+    """``web`` runs on ``own``, and clients can also enter through the ``others``."""
+
+    own: Host
+    others: list[Host]
+    web: Container
+    client: Container
+
+
+def outside_client(lab: Lab) -> Container:
+    client = lab.container("client")
+    lab.switch.plug(client, "eth0", "pclient")
+    client.ip(f"address add {CLIENT}/24 dev eth0", f"address add {CLIENT_6}/64 dev eth0 nodad")
+    return client
+
+
+def backend(host: Host, name: str, short: str = "") -> Container:
+    """A container with a default route through tulle, as on the networks of Docker."""
+    box = host.container(short or name)
+    for _ in range(2):
+        host.attach(box, "--hostname", name)
+        box.ip("route replace default via 169.254.53.53 dev tulle0 onlink")
+    return box
+
+
+def publish(hosts: list[Host], port: str, name: str) -> None:
+    hosts[0].tulle("publish", port, name)
+    rule = f"port {port if '/' in port else f'{port}/tcp'}"
+    wait_until(lambda: all(rule in host.run("nft", "list", "ruleset").stdout for host in hosts))
+
+
+@pytest.fixture(scope="module")
+def site() -> Iterator[Site]:
+    with Lab() as lab:
+        own, *others = hosts = lab.network(3)
+        for host in hosts:
+            host.ip(f"address add fd99::{host.number}/64 dev eth0 nodad")
+        made = Site(own, others, backend(own, "web"), outside_client(lab))
+        for port in ("4000", "4000/udp"):
+            publish(hosts, port, "web")
+        with Echo(made.web, 4000):
+            for host in hosts:
+                assert is_let_in(made.client, host.address, 4000)
+                assert is_let_in(made.client, f"fd99::{host.number}", 4000)
+        yield made
+
+
+def bound(place: Container | Host, kind: socket.SocketKind, port: int, ipv6: bool = False) -> socket.socket:
+    end = place.socket(socket.AF_INET6 if ipv6 else socket.AF_INET, kind)
+    end.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    end.settimeout(PATIENCE)
+    end.bind(("", port))
+    return end
+
+
+def listening(place: Container, port: int, ipv6: bool = False) -> socket.socket:
+    server = bound(place, socket.SOCK_STREAM, port, ipv6)
+    server.listen()
+    return server
+
+
+def passes(sender: socket.socket, receiver: socket.socket, text: bytes = b"still here") -> bool:
+    sender.sendall(text)
+    receiver.settimeout(PATIENCE)
+    return receiver.recv(100) == text
+
+
+@pytest.mark.parametrize("ipv6", [False, True], ids=["IPv4", "IPv6"])
+def test_one_client_port_connects_through_all_hosts(site: Site, ipv6: bool) -> None:
+    """As a load balancer in front of the hosts does."""
+    with ExitStack() as stack:
+        server, pairs = stack.enter_context(listening(site.web, 4000, ipv6)), []
+        for host in (site.own, *site.others):
+            end = stack.enter_context(bound(site.client, socket.SOCK_STREAM, 5000, ipv6))
+            end.connect((f"fd99::{host.number}" if ipv6 else str(host.address), 4000))
+            inside, sender = server.accept()
+            assert sender[0] == (CLIENT_6 if ipv6 else CLIENT)
+            pairs.append((end, stack.enter_context(inside)))
+        for number, (end, inside) in enumerate(pairs):
+            assert passes(inside, end, b"to %d" % number)
+            assert passes(end, inside, b"from %d" % number)
+
+
+def test_local_clients_of_different_hosts_use_the_same_port(site: Site) -> None:
+    with ExitStack() as stack:
+        server, pairs = stack.enter_context(listening(site.web, 4000)), []
+        for host in (site.own, *site.others):
+            end = stack.enter_context(bound(host, socket.SOCK_STREAM, 5001))
+            end.connect(("127.0.0.1", 4000))
+            pairs.append((end, stack.enter_context(server.accept()[0])))
+        assert all(passes(inside, end) and passes(end, inside) for end, inside in pairs)
+
+
+def test_one_udp_socket_gets_its_replies_from_all_hosts(site: Site) -> None:
+    with bound(site.web, socket.SOCK_DGRAM, 4000) as server, bound(site.client, socket.SOCK_DGRAM, 0) as end:
+        places = [(str(host.address), 4000) for host in site.others]
+        for _ in range(2):
+            for place in places:
+                end.sendto(place[0].encode(), place)
+            for request, sender in [server.recvfrom(100) for _ in places]:
+                server.sendto(request, sender)
+            replies = {end.recvfrom(100) for _ in places}
+            assert replies == {(place[0].encode(), place) for place in places}
+
+
+def test_a_floating_address_moves_with_its_udp_flows(site: Site) -> None:
+    with bound(site.web, socket.SOCK_DGRAM, 4000) as server, bound(site.client, socket.SOCK_DGRAM, 0) as end:
+        end.connect((FLOATING, 4000))
+        for host in (*site.others, site.others[0]):
+            host.ip(f"address add {FLOATING}/32 dev eth0")
+            site.client.ip("neighbour flush dev eth0")
+            end.send(b"?")
+            assert server.recvfrom(100)[1] == end.getsockname()
+            server.sendto(b"!", end.getsockname())
+            assert end.recv(100) == b"!"
+            host.ip(f"address delete {FLOATING}/32 dev eth0")
+
+
+@pytest.mark.parametrize("ipv6", [False, True], ids=["IPv4", "IPv6"])
+def test_fragments_follow_their_flow(site: Site, ipv6: bool) -> None:
+    """Also while the same client has a flow through another host."""
+    with ExitStack() as stack:
+        server, flows = stack.enter_context(bound(site.web, socket.SOCK_DGRAM, 4000, ipv6)), []
+        for host in site.others:
+            end = stack.enter_context(bound(site.client, socket.SOCK_DGRAM, 0, ipv6))
+            end.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, MAY_FRAGMENT)
+            end.connect((f"fd99::{host.number}" if ipv6 else str(host.address), 4000))
+            end.send(b"?" * 1000 if ipv6 else b"?" * 4000)  # over IPv6, the client would learn the MTU first
+            flows.append((end, server.recvfrom(9000)[1]))
+        for end, sender in flows:
+            for size in (10, 4000):
+                server.sendto(b"!" * size, sender)
+                assert len(end.recv(9000)) == size
+
+
+def test_icmp_errors_follow_their_flow(site: Site) -> None:
+    """Nothing listens. The second flow has the port of the first, so the container sees another one."""
+    with ExitStack() as stack:
+        for host in site.others:
+            end = stack.enter_context(bound(site.client, socket.SOCK_DGRAM, 5002))
+            end.connect((str(host.address), 4000))
+            end.send(b"?")
+            with pytest.raises(ConnectionRefusedError):
+                end.recv(100)
+
+
+def test_tunnel_packets_take_no_conntrack_entries(site: Site) -> None:
+    entrance = site.others[0]
+
+    def tunnel_entries() -> set[str]:
+        lines = entrance.run("cat", "/proc/net/nf_conntrack").stdout.splitlines()
+        return {line.partition("src=")[2].partition(" dport=6784")[0] for line in lines if "t=6784 " in line}
+
+    before = tunnel_entries()  # of heartbeats before the hosts were peers
+    with Echo(site.web, 4000):
+        assert all(is_let_in(site.client, entrance.address, 4000) for _ in range(5))
+    assert tunnel_entries() <= before
+
+
+def test_a_udp_peer_leaves_a_replaced_backend_that_has_sent_first(site: Site) -> None:
+    own, old = site.own, backend(site.own, "pbx", "old")
+    publish([own], "5060/udp", "pbx")
+    with bound(site.client, socket.SOCK_DGRAM, 5060) as trunk, bound(old, socket.SOCK_DGRAM, 5060) as first:
+        first.sendto(b"REGISTER", (CLIENT, 5060))
+        assert trunk.recvfrom(100)[1] == (str(own.address), 5060)
+        with Echo(backend(own, "pbx", "new"), 5060) as new:
+            own.tulle("detach", old.reference)
+            wait_until(lambda: trunk.sendto(b"OPTIONS", (str(own.address), 5060)) and new.heard)
+
+
+@contextmanager
+def connection_table(host: Host) -> Iterator[tuple[RawMap, RawMap]]:
+    program = host.inside(lambda: attached(socket.if_nametoindex("tulle-vx"), Direction.INGRESS))
+    assert program is not None
+    with maps_of_programs([program]) as maps:
+        yield RawMap(maps[connections.TRACKED].fd), RawMap(maps[connections.EXPIRY_QUEUE].fd)
+
+
+def flood(client: Container, host: Host, port: int, flows: int) -> None:
+    """Send datagrams of so many flows. The host forgets them soon: all hosts share one conntrack table."""
+    host.run("sysctl", "-qw", "net.netfilter.nf_conntrack_udp_timeout=1")
+    with client.inside(lambda: socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW)) as raw:
+        for number in range(flows):
+            source = socket.inet_aton(f"10.99.0.{100 + number // 50_000}")
+            ip = struct.pack("!BBHIBBH4s4s", 0x45, 0, 28, 0, 64, 17, 0, source, host.address.packed)
+            raw.sendto(ip + struct.pack("!4H", 2000 + number % 50_000, port, 8, 0), (str(host.address), 0))
+
+
+@pytest.mark.slow
+def test_an_idle_connection_survives_others_and_a_full_table(lab: Lab) -> None:
+    entrance, own = lab.network(2)
+    web, client = backend(own, "web"), outside_client(lab)
+    for port in ("4000", "4001", "4002/udp"):
+        publish([entrance, own], port, "web")
+    with (
+        listening(web, 4000) as server,
+        client.socket(kind=socket.SOCK_STREAM) as idle,
+        bound(web, socket.SOCK_DGRAM, 4002),
+        Echo(web, 4001),
+        connection_table(own) as (tracked, queue),
+    ):
+        assert is_let_in(client, entrance.address, 4001)
+        idle.connect((str(entrance.address), 4000))
+        inside = server.accept()[0]
+
+        def entries() -> dict[bytes, bytes]:
+            return dict(tracked.raw_items(connections.KEY.size, connections.VALUE.size))
+
+        def fill(numbers: Iterator[int]) -> None:
+            """Add established connections of other clients until the table is full."""
+            for number in islice(numbers, connections.MAX_CONNECTIONS - len(entries())):
+                key = connections.KEY.pack(number.to_bytes(16), bytes(8), b"", b"", socket.IPPROTO_TCP)
+                connections.add_established(tracked, queue, key, 1)
+
+        def is_refused() -> bool:
+            """Each new connection may still evict one that is not established."""
+            fill(numbers)
+            return attempt(client, entrance.address, 4001) == SILENT
+
+        flood(client, entrance, 4002, 70_000)
+        assert len(entries()) > 65_536, "more than version 0.6 could track"
+        assert passes(inside, idle)
+
+        numbers, others = count(), entries()
+        fill(numbers)
+        assert is_let_in(client, entrance.address, 4001), "unanswered flows make room"
+        established = tracked.get_raw(FIRST_FILLER, connections.VALUE.size)
+        assert established is not None
+        for key in others:
+            if connections.KEY.unpack(key)[-1] == socket.IPPROTO_UDP and tracked.get_raw(
+                key, len(established)
+            ):
+                tracked.set_raw(key, established)
+        wait_until(lambda: is_refused() and "connection table is full" in own.view("status"), 120)
+        assert is_let_in(client, own.address, 4001), "these need no entry"
+        assert passes(inside, idle)
+        inside.close()
+
+
+@pytest.mark.slow
+def test_connections_through_a_host_with_0_6_survive_its_upgrade(lab: Lab) -> None:
+    new, old = hosts = [lab.host(), released_host(lab, "f3a613d3")]
+    new.launch()
+    old.launch(new)
+    lab.wait_connected(hosts)
+    client, pairs = outside_client(lab), []
+    with ExitStack() as stack:
+        for port, own, entrance in ((4000, old, new), (4001, new, old)):
+            server = stack.enter_context(listening(backend(own, f"web{port}"), port))
+            publish(hosts, str(port), f"web{port}")
+            end = stack.enter_context(client.socket(kind=socket.SOCK_STREAM))
+            wait_until(lambda end=end, place=(str(entrance.address), port): end.connect_ex(place) == 0)
+            pairs.append((end, stack.enter_context(server.accept()[0])))
+        assert all(passes(inside, end) for end, inside in pairs)
+        old.stop()
+        old.upgraded = True
+        old.relaunch()
+        lab.wait_connected(hosts)
+        assert all(passes(inside, end) for end, inside in pairs)
+
+
+@pytest.mark.slow
+def test_outbound_flows_when_the_gateway_changes(lab: Lab) -> None:
+    """UDP follows the gateway, even after a late reply. TCP stays with a gateway that works."""
+    own, first, second = hosts = lab.network(3)
+    far = lab.container("far")
+    far.ip(f"address add {FAR}/32 dev lo")
+    for host in hosts:
+        host.ip(
+            f"link add out up type veth peer name to{host.number} netns {far.name}",
+            f"address add 192.168.{host.number}.2/24 dev out",
+            f"route add default via 192.168.{host.number}.1",
+        )
+        far.ip(f"link set to{host.number} up", f"address add 192.168.{host.number}.1/24 dev to{host.number}")
+    box = backend(own, "box")
+    with ExitStack() as stack:
+        server, flow = (stack.enter_context(bound(end, socket.SOCK_DGRAM, 5004)) for end in (far, box))
+        stack.enter_context(Echo(far, 5432))
+        server.settimeout(1)
+
+        def leaves_through(host: Host, end: socket.socket | None = None) -> bool:
+            with box.socket() as new, suppress(TimeoutError):
+                (end or new).sendto(b"?", (FAR, 5004))
+                return bool(server.recvfrom(100)[1][0] == f"192.168.{host.number}.2")
+            return False
+
+        wait_until(lambda: leaves_through(own, flow))
+        own.tulle("gateway", "--internet", second.short)
+        wait_until(lambda: leaves_through(second))
+        server.sendto(b"late", (f"192.168.{own.number}.2", 5004))
+        assert flow.recv(100) == b"late"
+        wait_until(lambda: leaves_through(second, flow))
+
+        tcp = stack.enter_context(box.socket(kind=socket.SOCK_STREAM))
+        tcp.connect((FAR, 5432))
+        own.tulle("gateway", "--internet", first.short, second.short)
+        wait_until(lambda: leaves_through(first, flow))
+        assert passes(tcp, tcp)
