@@ -59,7 +59,7 @@ def test_another_address_will_do_when_somebody_has_taken_the_old_one(engine: Eng
     engine.docker("kill", box)
     wait_until(lambda: nothing_left(engine, ident, box), what="all is free")
     taker = engine.host.container(f"taker-{box}")
-    assert str(engine.host.attach(taker).ip) == address
+    assert str(engine.host.attach(taker, f"{address}/12").ip) == address
     engine.docker("start", box)
     wait_until(lambda: engine.host.knows(box), what="it has a name again")
     [other] = held(engine, ident)

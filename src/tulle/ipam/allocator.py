@@ -3,14 +3,14 @@
 Inside ranges that this peer owns, allocating, claiming and releasing send no message. The other peers are
 asked only when something is missing: the first division, free space, or an address that another peer owns.
 Such requests wait. They are retried whenever the ring changes, and every few seconds. ``pending_requests``
-chooses the address for each request: the lowest free one.
+chooses the address for each request: the lowest free one, and released ones last.
 
 Call ``collect`` after every other call. It returns records, and answers that depend on them. When the records
 are on disk, call ``written``, which puts the messages that depend on them into ``outbox``.
 """
 
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from random import Random
 
@@ -66,7 +66,9 @@ class Allocator:
         self._rng = rng
         journal, directory = Journal(), Directory(config.peer)
         previous = restore(restored, config.peer)
-        owned = OwnedRanges(config.peer, config.allocation_range, previous.allocations, journal)
+        owned = OwnedRanges(
+            config.peer, config.allocation_range, previous.allocations, journal, previous.released
+        )
         election = self.election(config, rng, previous.vote, may_vote=not previous.ring_unreadable)
         messages = MessageHandler(owned, election, directory, journal, rng)
         space_requests = messages.space_requests
@@ -164,6 +166,10 @@ class Allocator:
                     if end - double >= part.start:
                         blocks.append(Range(end - double, end))
         return bool(blocks) and self._space_requests.request(self._rng.choice(blocks), self._owned.ring, now)
+
+    def released_last(self, candidates: Iterable[IPv4Address]) -> Iterator[IPv4Address]:
+        """These addresses in the order in which they should be allocated."""
+        return self._owned.released.last(candidates)
 
     def release(self, ident: str, address: IPv4Address | None, now: Instant) -> list[IPv4Interface]:
         """Release one address, or all of a container. Returns the released ones."""

@@ -7,11 +7,13 @@ requested from the new owner.
 
 from collections.abc import Mapping
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from itertools import chain
 
 from tulle.ipam.allocations import Allocations
 from tulle.ipam.config import network_range
 from tulle.ipam.journal import Journal
 from tulle.ipam.merge import repairing_merge
+from tulle.ipam.released import ReleasedAddresses
 from tulle.ipam.ring import Range, Ring
 from tulle.ipam.space import Space, aligned_blocks, subtract
 from tulle.ipam.startup_grace import StartupGrace
@@ -26,12 +28,20 @@ class OwnedRanges:
     """The ring from the view of one peer, with the addresses in use here."""
 
     def __init__(
-        self, me: PeerName, allocation_range: IPv4Network, allocations: Allocations, journal: Journal
+        self,
+        me: PeerName,
+        allocation_range: IPv4Network,
+        allocations: Allocations,
+        journal: Journal,
+        released: Mapping[int, int] = {},
     ) -> None:
         self.me = me
         self.allocation_range = network_range(allocation_range)
         self.ring = Ring(*self.allocation_range)
         self.space = Space()
+        self.released = ReleasedAddresses(released, journal)
+        self._untouched = Space()
+        """As ``space``, but released addresses count as used, so that a search skips them as quickly."""
         self.allocations = allocations
         self.conflicts: set[int] = set()
         self.isolated: list[Range] = []
@@ -43,6 +53,8 @@ class OwnedRanges:
         for address in allocations:
             if address in self.allocation_range:
                 self.space.use(address)
+        for address in sorted({*allocations, *self.released}):
+            self._untouched.use(address)
 
     @property
     def divided(self) -> bool:
@@ -50,10 +62,19 @@ class OwnedRanges:
         return bool(self.ring.entries)
 
     def first_free(self, within: Range) -> int | None:
-        """The lowest free address of a range; of an isolated network only if the range lies in that."""
+        """The address to allocate in a range: the lowest one that was not released lately, or else the one
+        that was released first. One of an isolated network only if the range lies in that."""
         others = [isolated for isolated in self.isolated if isolated.clip(within) != within]
-        runs = (run for piece in subtract([within], others) for run in self.space.free_runs(piece))
-        return next((run.start for run in runs), None)
+        pieces = subtract([within], others)
+        untouched = (run.start for piece in pieces for run in self._untouched.free_runs(piece))
+        released = (
+            address
+            for address in self.released
+            if any(piece.start <= address < piece.end for piece in pieces)
+            and self.space.owns(address)
+            and not self.space.is_used(address)
+        )
+        return next(chain(untouched, released), None)
 
     def adopt(self, ring: Ring, save: bool = True) -> list[Range]:
         """Replace the ring. Returns the ranges that this peer lost."""
@@ -62,7 +83,9 @@ class OwnedRanges:
         was_divided, self.ring = self.divided, ring
         if save:
             self._journal.save(RING, RING_KEY, ring_record(ring, self.me))
-        gained, lost = self.space.set_owned(ring.owned_ranges(self.me))
+        owned = ring.owned_ranges(self.me)
+        gained, lost = self.space.set_owned(owned)
+        self._untouched.set_owned(owned)
         self.free_counts_changed |= bool(gained or lost)
         if not was_divided:
             self.conflicts = {
@@ -154,6 +177,8 @@ class OwnedRanges:
         address = int(interface)
         self.allocations.add(ident, interface)
         self._journal.save(HELD, str(interface.ip), held_record(ident, interface))
+        self.released.discard(address)
+        self._untouched.use(address)
         if address in self.allocation_range:
             self.space.use(address)
             self.free_counts_changed = True
@@ -165,6 +190,9 @@ class OwnedRanges:
         dropped = self.allocations.drop(ident, address)
         for interface in dropped:
             self._journal.save(HELD, str(interface.ip), None)
+            forgotten = self.released.add(int(interface))
+            if forgotten is not None and self.allocations.holder(forgotten) is None:
+                self._untouched.release(forgotten)
             if int(interface) in self.allocation_range:
                 self.space.release(int(interface))
                 self.conflicts.discard(int(interface))

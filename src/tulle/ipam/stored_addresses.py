@@ -9,6 +9,8 @@ ipam-vote  "vote"            what this host's acceptor promised and accepted in 
 ipam-names "owners"          what the owners of ranges are called, for those that are gone
 ========== ================= =====================================================================
 
+Kind ``ipam-released`` has the sequence number of each address that was released lately.
+
 The ring is one record, so that a crash can never leave half of one change on disk.
 """
 
@@ -24,6 +26,7 @@ from tulle.ipam.ring import Entry, Ring, RingInvalid
 from tulle.mesh.peername import PeerName
 
 HELD = "ipam-held"
+RELEASED = "ipam-released"
 RING = "ipam-ring"
 VOTE = "ipam-vote"
 NAMES = "ipam-names"
@@ -62,6 +65,7 @@ class Restored:
     """The stored state. ``problems`` are for the log: records that could not be used."""
 
     allocations: Allocations = field(default_factory=Allocations)
+    released: dict[int, int] = field(default_factory=dict)
     ring: Ring | None = None
     ring_unreadable: bool = False
     peer: PeerName | None = None
@@ -73,6 +77,11 @@ class Restored:
 def held_record(ident: str, interface: IPv4Interface) -> bytes:
     """Value of an ipam-held record."""
     return msgspec.json.encode(_Held(ident, interface.network.prefixlen))
+
+
+def released_record(sequence: int) -> bytes:
+    """Value of an ipam-released record."""
+    return msgspec.json.encode(sequence)
 
 
 def ring_record(ring: Ring, me: PeerName) -> bytes:
@@ -116,6 +125,10 @@ def _restore_held(restored: Restored, key: str, value: bytes, _me: PeerName) -> 
     restored.allocations.add(held.ident, interface)
 
 
+def _restore_released(restored: Restored, key: str, value: bytes, _me: PeerName) -> None:
+    restored.released[int(IPv4Address(key))] = msgspec.json.decode(value, type=int)
+
+
 def _restore_ring(restored: Restored, _key: str, value: bytes, _me: PeerName) -> None:
     stored = msgspec.json.decode(value, type=_Ring)
     entries = tuple(
@@ -139,7 +152,13 @@ def _restore_nicknames(restored: Restored, _key: str, value: bytes, _me: PeerNam
     restored.nicknames = {PeerName(peer): text for peer, text in stored.items()}
 
 
-_READERS = {HELD: _restore_held, RING: _restore_ring, VOTE: _restore_vote, NAMES: _restore_nicknames}
+_READERS = {
+    HELD: _restore_held,
+    RELEASED: _restore_released,
+    RING: _restore_ring,
+    VOTE: _restore_vote,
+    NAMES: _restore_nicknames,
+}
 
 
 def _flat(proposal: Proposal) -> _Proposal:

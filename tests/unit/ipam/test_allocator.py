@@ -5,12 +5,12 @@ import pytest
 
 from ipam.builders import NOW, A, B, C, Desk, config, span
 from tulle.errors import BadMessage, UserError
-from tulle.ipam import weave
+from tulle.ipam import released, weave
 from tulle.ipam.allocator import Allocator
 from tulle.ipam.config import Consensus, Observer, Seed
 from tulle.ipam.ring import Entry, Range, Ring
 from tulle.ipam.ring_messages import RING_QUERY, STATE
-from tulle.ipam.stored_addresses import HELD, RING, VOTE
+from tulle.ipam.stored_addresses import HELD, RELEASED, RING, VOTE
 from tulle.mesh.channel import NO_KEYS, Broadcast, Gossip, Unicast
 from tulle.mesh.outages import ABSENCE
 from tulle.mesh.peername import PeerName
@@ -57,6 +57,30 @@ def test_the_first_address_of_the_subnet_comes_first_and_the_same_one_again() ->
     }
 
 
+def test_released_addresses_come_last_and_the_oldest_first_even_after_a_restart() -> None:
+    desk, subnet = Desk(), "10.32.0.0/29"
+    for ticket, ident in enumerate("abc"):
+        desk.allocate(ticket, ident, subnet)
+    for ident in "bca":
+        desk.ipam.release(ident, None, NOW)
+    assert desk.allocate(10, "d", subnet).ip == IPv4Address("10.32.0.4")
+    desk = desk.restarted()
+    given = [desk.allocate(ticket, f"new{ticket}", subnet).ip.packed[-1] for ticket in range(11, 16)]
+    assert given == [5, 6, 2, 3, 1]
+    assert not any(kind == RELEASED for kind, _ in desk.disk)
+
+
+def test_only_the_latest_releases_are_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(released, "MAX_RELEASED", 2)
+    desk, given = Desk(), []
+    for ticket in range(7):
+        given.append(desk.allocate(ticket, "a").ip.packed[-1])
+        desk.ipam.release("a", None, NOW)
+    assert given == [1, 2, 3, 1, 2, 3, 1]
+    candidates = [IPv4Address(f"10.32.0.{last}") for last in (1, 2, 3)]
+    assert [address.packed[-1] for address in desk.ipam.released_last(candidates)] == [2, 3, 1]
+
+
 def test_a_29_holds_six() -> None:
     desk = Desk(config("10.32.0.0/29"))
     got = [desk.allocate(number, f"c{number}", "10.32.0.0/29") for number in range(7)]
@@ -95,7 +119,8 @@ def test_a_released_address_is_free_again_and_its_record_gone() -> None:
     assert desk.ipam.release("a", None, NOW) == []
     desk.settle()
     assert not any(kind == HELD for kind, _ in desk.disk)
-    assert desk.allocate(2, "b") == IPv4Interface("10.32.0.1/24")
+    assert desk.allocate(2, "b") == IPv4Interface("10.32.0.2/24")
+    assert desk.claim(3, "c", "10.32.0.1/24") == IPv4Interface("10.32.0.1/24")
 
 
 def test_a_cancelled_request_is_never_answered() -> None:

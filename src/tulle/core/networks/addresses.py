@@ -85,8 +85,15 @@ class NetworkAddresses:
         allocator = self._addresses.allocator
         shares = Shares.of(network, allocator.config.allocation_range)
         reserved = {*network.shared_addresses, *map(IPv4Address, filter(None, [network.gateway]))}
-        for address, piece in shares.of_owner(allocator.ring.owned_ranges(allocator.config.peer)):
-            if address in reserved or allocator.holder(address) or not allocator.has_free(piece):
+        owned = shares.of_owner(allocator.ring.owned_ranges(allocator.config.peer))
+        for address in allocator.released_last(address for address, _ in owned):
+            piece = shares.piece(address)
+            if (
+                piece is None
+                or address in reserved
+                or allocator.holder(address)
+                or not allocator.has_free(piece)
+            ):
                 continue
             if self._networks().hosts.holder(network, address) is not None:
                 continue
