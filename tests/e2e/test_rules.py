@@ -1,8 +1,12 @@
 """Each container says who may connect to it, and its own host enforces that."""
 
+import ctypes
+import errno
 import json
+import os
 import re
 import socket
+import struct
 from collections.abc import Generator
 from ipaddress import IPv4Address
 from itertools import count
@@ -13,8 +17,13 @@ from e2e.test_released_version import released_host
 from lab import Container, Host, Lab, receive_all, wait_until
 from lab.host import tulle_program
 from lab.reach import ANSWERED, RESET, SILENT, Echo, attempt, is_let_in
+from tulle.host.bpf import hook_order
+from tulle.host.bpf.filters import Direction
+from tulle.host.bpf.libbpf import libbpf
+from tulle.host.vxlan.device import EARLY_CHECKS
 from tulle.networks.ipv6 import with_prefix
 
+SCHED_CLS = 3
 _numbers = count(1)
 
 
@@ -268,6 +277,49 @@ def test_rules_outlast_the_daemon_its_devices_and_its_state(lab: Lab) -> None:
         one.tulle("detach", db.reference)
         again = one.attach(db).ip
         assert is_let_in(web, again, 5432), "its rules have ended with it"
+
+
+def attach_passing_program(host: Host, veth: str, direction: Direction) -> None:
+    """As a monitoring tool could: a TCX program in front of all others that accepts every packet."""
+    code = ctypes.create_string_buffer(struct.pack("=B7xB7x", 0xB7, 0x95))  # r0 = 0; exit
+    program = libbpf().call("bpf_prog_load", SCHED_CLS, b"other_tool", b"Apache-2.0", code, 2, None)
+    try:
+        host.inside(lambda: hook_order.attach_first(socket.if_nametoindex(veth), direction, program))
+    except OSError as error:
+        if error.errno == errno.EINVAL:
+            pytest.skip("this kernel has no TCX")
+        raise
+    finally:
+        os.close(program)
+
+
+@pytest.mark.slow
+def test_programs_of_other_tools_do_not_skip_the_policy(hosts: list[Host]) -> None:
+    one, _ = hosts
+    place = Place(hosts)
+    db, address = place.start(one, "db", "--allow", "web")
+    (web, web_address), (other, _) = place.start(one, "web"), place.start(one, "other")
+    veth = port_of(one, db)
+
+    def first_program(direction: Direction) -> str:
+        programs = one.inside(lambda: hook_order.tcx_programs(socket.if_nametoindex(veth), direction))
+        return hook_order.name_of(programs[0]) if programs else ""
+
+    def check(*directions: Direction) -> None:
+        for direction in directions:
+            wait_until(lambda direction=direction: first_program(direction) == EARLY_CHECKS[direction])
+        assert is_reset(other, address, 5432)
+        assert is_let_in(web, address, 5432)
+        assert is_let_in(db, web_address, 53, udp=True)
+
+    with Echo(db, 5432), Echo(web, 53):
+        accept_all = ("egress", "prio", "1", "bpf", "bytecode", "1,6 0 0 4294967295")
+        one.run("tc", "filter", "add", "dev", veth, *accept_all)
+        check(Direction.EGRESS)
+        for direction in Direction:
+            attach_passing_program(one, veth, direction)
+        check(*Direction)
+    assert "no problems" in one.view("status")
 
 
 def port_of(host: Host, box: Container) -> str:

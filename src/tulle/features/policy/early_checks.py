@@ -1,0 +1,123 @@
+"""Keeps policy and isolation in force when another tool attaches programs to a container's host-side veth.
+
+A TCX program, or a tc filter with a lower priority number, skips tulle's filter if it accepts a packet. On
+exactly the veths that have one, tulle attaches its checks in front (``host/bpf/early_checks.h``). The other
+tool still sees every packet that the checks accept.
+"""
+
+import asyncio
+import errno
+import os
+import socket
+import time
+from collections.abc import Callable, Mapping, Sequence
+from functools import cache, partial
+from typing import NamedTuple
+
+from tulle.errors import UserError
+from tulle.host.bpf import hook_order
+from tulle.host.bpf.filters import PRIORITY, Direction
+from tulle.host.netlink.netlink_socket import NetlinkSocket
+from tulle.host.reconcile.reconciler import Difference
+from tulle.host.userspace.path import DataPath
+from tulle.host.vxlan.device import EARLY_CHECKS, KernelPath
+from tulle.networks.endpoints import Endpoints
+
+_PAUSE_PER_CONTAINER = 0.005
+"""Seconds between two scans. Each container that starts requests one, so they must get rarer with many."""
+
+
+class _Hook(NamedTuple):
+    ifindex: int
+    direction: Direction
+
+
+class _Change(NamedTuple):
+    """``detach``: ids of tulle's programs that are outdated, not first, or no longer needed."""
+
+    attach: bool
+    detach: Sequence[int]
+
+
+class EarlyChecks:
+    """A ``reconciler.Part``. ``path`` returns the current data path."""
+
+    def __init__(self, endpoints: Endpoints, path: Callable[[], DataPath]) -> None:
+        self._endpoints, self._path = endpoints, path
+        self._changes: dict[_Hook, _Change] = {}
+        self._behind_filter: set[_Hook] = set()
+        self._filters_changed = True
+        """The kernel announces tc filters, so they are only read then. It does not announce TCX programs."""
+        self._next_scan = 0.0
+        self._has_tcx = True
+
+    async def differences(self, complete: bool) -> list[Difference]:
+        """See ``reconciler.Part``."""
+        path = self._path()
+        veths = {endpoint.index: endpoint.port for endpoint in self._endpoints if endpoint.index}
+        if not isinstance(path, KernelPath) or not veths:
+            return []
+        self._filters_changed |= complete
+        if time.monotonic() >= self._next_scan:
+            self._next_scan = time.monotonic() + len(veths) * _PAUSE_PER_CONTAINER
+            current = {direction: hook_order.id_of(fd) for direction, fd in path.early_checks.items()}
+            self._changes = await asyncio.to_thread(self._scan, list(veths), current)
+        return [
+            Difference(
+                "program",
+                f"the {hook.direction.name.lower()} checks on {veths[hook.ifindex]}",
+                "could be skipped by another tool's program" if change.attach else "were outdated",
+                partial(self._restore, hook, change),
+            )
+            for hook, change in self._changes.items()
+            # Without TCX, there is only a report. Most filters are harmless, so it is limited to policies.
+            if hook.ifindex in veths and (self._has_tcx or path.guard.rules_at(hook.ifindex))
+        ]
+
+    def _scan(self, ifindexes: Sequence[int], current: Mapping[Direction, int]) -> dict[_Hook, _Change]:
+        hooks = [_Hook(ifindex, direction) for ifindex in ifindexes for direction in Direction]
+        if self._filters_changed:
+            with NetlinkSocket(socket.NETLINK_ROUTE) as rtnl:
+                self._behind_filter = {hook for hook in hooks if hook_order.has_earlier_filter(rtnl, *hook)}
+            self._filters_changed = False
+        changes, name_of = {}, cache(hook_order.name_of)
+        for hook in hooks:
+            attached = hook_order.tcx_programs(*hook)
+            ours = [program for program in attached if name_of(program) == EARLY_CHECKS[hook.direction]]
+            is_needed = len(ours) < len(attached) or hook in self._behind_filter
+            is_first = attached[:1] == [current[hook.direction]]
+            attach = is_needed and not is_first
+            detach = ours[1:] if is_needed and is_first else ours
+            if attach or detach:
+                changes[hook] = _Change(attach, detach)
+        return changes
+
+    async def _restore(self, hook: _Hook, change: _Change) -> None:
+        path = self._path()
+        if not isinstance(path, KernelPath):
+            return
+        try:
+            await asyncio.to_thread(_apply, hook, change, os.dup(path.early_checks[hook.direction]))
+        except OSError as error:
+            if error.errno == errno.EINVAL:
+                self._has_tcx = False
+                raise UserError(
+                    f"that needs Linux 6.6; give its tc filter a priority above {PRIORITY}"
+                ) from None
+            if error.errno != errno.ENODEV:  # otherwise the container has just exited
+                raise
+        self._changes.pop(hook, None)
+
+
+def _apply(hook: _Hook, change: _Change, program: int) -> None:
+    """Closes ``program``. The checks of an earlier daemon stay until the new ones are attached."""
+    try:
+        current = hook_order.id_of(program)
+        if current in change.detach:  # the kernel attaches a program only once
+            hook_order.detach(*hook, current)
+        if change.attach:
+            hook_order.attach_first(*hook, program)
+        for outdated in set(change.detach) - {current}:
+            hook_order.detach(*hook, outdated)
+    finally:
+        os.close(program)

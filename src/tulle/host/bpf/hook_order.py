@@ -1,0 +1,82 @@
+"""Finds what runs before tulle's tc filter on a device, and attaches programs in front of it.
+
+Since Linux 6.6, TCX programs run first, in the order of their list. Then come the tc filters, by priority.
+Like a filter, a TCX program stays in the kernel without the process that attached it. All functions block,
+and raise OSError.
+"""
+
+import ctypes
+import errno
+import os
+import struct
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from tulle.host.bpf.filters import PRIORITY, Direction
+from tulle.host.bpf.libbpf import ProgramInfo, libbpf
+from tulle.host.netlink.netlink_socket import DUMP, NetlinkSocket
+
+_TCX = {Direction.INGRESS: 46, Direction.EGRESS: 47}
+_BEFORE = 1 << 3
+_MAX_PROGRAMS = 64
+_GET_FILTERS = 46
+_FILTER = struct.Struct("=B3xiIII")
+"""``struct tcmsg``: family, ifindex, handle, parent, and the priority in the upper half of the last field."""
+_PARENTS = {Direction.INGRESS: 0xFFFFFFF2, Direction.EGRESS: 0xFFFFFFF3}
+
+
+def has_earlier_filter(rtnl: NetlinkSocket, ifindex: int, direction: Direction) -> bool:
+    """Whether a tc filter runs before tulle's."""
+    filters = rtnl.request(_GET_FILTERS, DUMP, _FILTER.pack(0, ifindex, 0, _PARENTS[direction], 0))
+    return any(_FILTER.unpack_from(body)[4] >> 16 < PRIORITY for _, body in filters)
+
+
+def tcx_programs(ifindex: int, direction: Direction) -> list[int]:
+    """The ids of the TCX programs, in their order. Empty if the device is gone, or the kernel has no TCX."""
+    ids, count = (ctypes.c_uint32 * _MAX_PROGRAMS)(), ctypes.c_uint32(_MAX_PROGRAMS)
+    try:
+        libbpf().call("bpf_prog_query", ifindex, _TCX[direction], 0, None, ids, ctypes.byref(count))
+    except OSError as error:
+        if error.errno in (errno.EINVAL, errno.ENODEV, errno.ENOENT):
+            return []
+        raise
+    return list(ids[: count.value])
+
+
+def attach_first(ifindex: int, direction: Direction, program: int) -> None:
+    """Attach the program with this descriptor in front of all others. EINVAL: the kernel has no TCX."""
+    libbpf().call("bpf_prog_attach", program, ifindex, _TCX[direction], _BEFORE)
+
+
+def detach(ifindex: int, direction: Direction, program_id: int) -> None:
+    with _opened(program_id) as program:
+        libbpf().call("bpf_prog_detach2", program, ifindex, _TCX[direction])
+
+
+def id_of(program: int) -> int:
+    """The id of the program with this descriptor."""
+    return int(_info(program).id)
+
+
+def name_of(program_id: int) -> str:
+    """Empty if the program has just been unloaded."""
+    try:
+        with _opened(program_id) as program:
+            return str(_info(program).name.decode(errors="replace"))
+    except FileNotFoundError:
+        return ""
+
+
+def _info(program: int) -> ProgramInfo:
+    info, size = ProgramInfo(), ctypes.c_uint32(ctypes.sizeof(ProgramInfo))
+    libbpf().call("bpf_obj_get_info_by_fd", program, ctypes.byref(info), ctypes.byref(size))
+    return info
+
+
+@contextmanager
+def _opened(program_id: int) -> Iterator[int]:
+    program = libbpf().call("bpf_prog_get_fd_by_id", program_id)
+    try:
+        yield program
+    finally:
+        os.close(program)
