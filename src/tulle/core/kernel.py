@@ -102,7 +102,7 @@ class Kernel:
         self.wireguard = wireguard
         """The WireGuard device; None if it is not used, for the reason in ``wireguard_use``."""
         self.wireguard_use = wireguard_use
-        self.on_wireguard_device: Callable[[str], None] = lambda missing: None
+        self.wireguard_listeners: list[Callable[[str], None]] = []
         """Called with the reason why the WireGuard device is missing, and with "" when it exists again."""
         self._wireguard_missing = ""
         self.ephemeral = not bridge.adopted
@@ -360,7 +360,8 @@ class Kernel:
             missing = "" if is_there else await asyncio.to_thread(self.wireguard.missing)
             if missing != self._wireguard_missing:
                 self._wireguard_missing = missing
-                self.on_wireguard_device(missing)
+                for listener in self.wireguard_listeners:
+                    listener(missing)
         self._expire_senders()
         refused = self.path.counters()[Counter.DROP_CONNECTIONS_FULL]
         self.full_tables.check(asyncio.get_running_loop().time(), refused)

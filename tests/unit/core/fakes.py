@@ -37,7 +37,7 @@ class FakeAddresses:
         self.holding: dict[str, list[IPv4Interface]] = defaultdict(list)
         self.claimed: list[tuple[str, IPv4Interface]] = []
         self.told: list[str] = []
-        self.on_changed = self.told.append
+        self.notify_changed = self.told.append
         self.refusal: UserError | None = None
         self.wait: asyncio.Event | None = None
         self.default_subnet = DEFAULT

@@ -77,7 +77,7 @@ class Exposures:
             raise
         del self._waiting[ticket]
         self._unconfirmed.difference_update(interfaces)
-        self._addresses.on_changed(EXPOSED_HOST)
+        self._addresses.notify_changed(EXPOSED_HOST)
         return interfaces
 
     async def _add(

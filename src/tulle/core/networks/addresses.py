@@ -125,7 +125,7 @@ class NetworkAddresses:
         else:
             await self._check_free(network, address)
             await self._addresses.claim(ident, found)
-        self._addresses.on_changed(ident)
+        self._addresses.notify_changed(ident)
         return found
 
     def adopt(self, network: Network, ident: str, interface: IPv4Interface) -> None:

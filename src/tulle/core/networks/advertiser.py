@@ -27,7 +27,7 @@ class Advertiser:
         self._runner = runner
         self._addresses = addresses
         self._on_networks = on_networks
-        addresses.on_changed = self.held_changed
+        addresses.listeners.append(self.held_changed)
 
     def start(self) -> None:
         """Tell what is held for stopped containers and the host."""

@@ -23,6 +23,7 @@ from tulle.networks.mac_address import isolated_mac, mac_bytes, network_of
 from tulle.networks.network import SHARED, Network, check_size
 from tulle.networks.subnets import check_apart
 from tulle.networks.zones import zone_of
+from tulle.node.node_events import NetworksChanged
 
 log = logging.getLogger(__name__)
 
@@ -53,7 +54,7 @@ class IsolatedNetworks:
         """Called when networks were created or removed, and when one is no longer ``used``."""
         self.addresses = NetworkAddresses(addresses, lambda: self.channel, runner.node.mesh.label)
         self.guard = AntiSpoofing(path, endpoints)
-        runner.on_networks = self._changed
+        runner.subscribe(NetworksChanged, lambda _: self._changed())
         runner.on_addresses.append(self.guard.set_owned)
 
     @property

@@ -17,7 +17,7 @@ CHECK_INTERVAL = 5.0
 
 
 class DiskWriter:
-    """Writes batches of records in the order of the calls. ``on_written`` is called after each batch."""
+    """Writes batches of records in the order of the calls. The ``listeners`` are called after each batch."""
 
     def __init__(self, store: Store) -> None:
         self.store = store
@@ -25,7 +25,7 @@ class DiskWriter:
         self._written = asyncio.Event()
         self.problem = ""
         """Why the state cannot be written now; "" if it can."""
-        self.on_written: Callable[[], None] = lambda: None
+        self.listeners: list[Callable[[], None]] = []
         self.check = Check("the state directory", self._check_files, CHECK_INTERVAL)
 
     def write(self, records: Sequence[Change], written: Written) -> None:
@@ -36,7 +36,8 @@ class DiskWriter:
             written(_error_of(done))
             self._written.set()
             self._written = asyncio.Event()
-            self.on_written()
+            for listener in self.listeners:
+                listener()
 
         writing.add_done_callback(finished)
 

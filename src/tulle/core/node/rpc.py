@@ -34,7 +34,7 @@ class Rpc:
     def __init__(self, runner: NodeRunner) -> None:
         self._runner = runner
         self._handlers: dict[str, Handler] = {}
-        runner.on_rpc_request = lambda request: runner.spawn(self._respond(request))
+        runner.subscribe(RpcRequest, lambda request: runner.spawn(self._respond(request)))
 
     def serve(self, subject: str, handler: Handler) -> None:
         """Handle requests with this subject, including this host's own."""

@@ -11,7 +11,7 @@ import logging
 import socket
 import time
 from collections.abc import Callable, Coroutine, Iterable, Mapping
-from typing import Any
+from typing import Any, TypeVar
 
 from tulle.core.kernel import Kernel
 from tulle.core.node.connections import Links
@@ -50,6 +50,8 @@ from tulle.node.reach import Interface, Reach
 from tulle.node.rpc_channel import RpcRequest
 
 log = logging.getLogger("tulle")
+Announced = TypeVar("Announced", NetworksChanged, NewPassword, ServicesChanged, RpcRequest)
+"""The events to which other parts of the daemon can subscribe."""
 LEVELS = {name: getattr(logging, name.upper()) for name in ("debug", "info", "warning", "error")}
 PAUSE_AFTER_ERROR = 1.0
 """Seconds until the next tick after an internal error."""
@@ -73,19 +75,12 @@ class NodeRunner:
         self._kernel = kernel
         self._disk = disk
         if disk is not None:
-            disk.on_written = self.pump
+            disk.listeners.append(self.pump)
         self.links = Links(self)
         self.tickets = Tickets(self._withdraw, self.pump)
-        self.on_networks: Callable[[], None] = lambda: None
-        """Called when the isolated networks have changed."""
-        self.on_password: Callable[[], None] = lambda: None
-        """Called when the password has changed."""
-        self.on_services: Callable[[], None] = lambda: None
-        """Called when names, or the settings of all hosts, have changed."""
+        self._subscribers: dict[type, list[Callable[[Any], object]]] = {}
         self.on_addresses: list[Callable[[Mapping[int, AddressBlock]], None]] = []
         """Called with blocks of the shared network in which containers have other addresses than before."""
-        self.on_rpc_request: Callable[[RpcRequest], object] = lambda question: None
-        """Called when another host asks something."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_set_at = 0.0
         self.overload = Overload()
@@ -108,15 +103,23 @@ class NodeRunner:
             UseWireguard: lambda event: kernel.use_wireguard(event.peers, event.members),
             ForgetPathMtus: lambda _: kernel.forget_path_mtus(),
             HostsBack: lambda event: kernel.reannouncer.hosts_are_back(event.since),
-            NetworksChanged: lambda _: self.on_networks(),
-            NewPassword: lambda _: self.on_password(),
-            ServicesChanged: lambda _: self.on_services(),
+            NetworksChanged: self._notify,
+            NewPassword: self._notify,
+            ServicesChanged: self._notify,
             AddressesGiven: lambda event: [tell(event.blocks) for tell in self.on_addresses],
-            RpcRequest: lambda event: self.on_rpc_request(event),
+            RpcRequest: self._notify,
             Done: lambda answer: self.tickets.done(answer.ticket, answer.result),
             Failed: lambda answer: self.tickets.failed(answer.ticket, answer.error),
             Log: lambda event: log.log(LEVELS[event.level], "%s", event.text),
         }
+
+    def subscribe(self, kind: type[Announced], handler: Callable[[Announced], object]) -> None:
+        """Call ``handler`` for each event of this kind, after those that have subscribed before."""
+        self._subscribers.setdefault(kind, []).append(handler)
+
+    def _notify(self, event: NodeEvent) -> None:
+        for handler in self._subscribers.get(type(event), ()):
+            handler(event)
 
     def pump(self) -> None:
         """Execute the node's events until there are no more. Any part of the node may have been called."""

@@ -20,6 +20,7 @@ from tulle.host_keys.lookup import find_host
 from tulle.host_keys.owner_key import parse_owner_key
 from tulle.host_keys.password_manager import new_password
 from tulle.mesh.peername import PeerName, format_name
+from tulle.node.node_events import NewPassword
 
 log = logging.getLogger(__name__)
 
@@ -42,8 +43,8 @@ class Members:
         self._runner = runner
         self._file = Path(state_dir, FILE)
         self._writing = asyncio.Lock()
-        runner.on_password = lambda: runner.spawn(self.write_file())
-        runner.on_password()
+        runner.subscribe(NewPassword, lambda _: runner.spawn(self.write_file()))
+        runner.spawn(self.write_file())
 
     @property
     def channel(self) -> MembersChannel:
