@@ -1,4 +1,4 @@
-"""Creates, updates and removes everything that the daemon needs in the kernel."""
+"""Creates and updates everything that the daemon needs in the kernel. ``daemon/cleanup.py`` removes it."""
 
 import asyncio
 import errno
@@ -22,12 +22,11 @@ from tulle.host.containers.expose import Exposure
 from tulle.host.containers.ports import Ports
 from tulle.host.containers.reannounce import Reannouncer
 from tulle.host.containers.veth import MAX_GSO_SIZE, SLEEVE_GSO_SIZE, VethConfig
-from tulle.host.firewall import host_access, nft
 from tulle.host.firewall import ingress as published_ports
+from tulle.host.firewall import nft
 from tulle.host.firewall.default_gateway import Routed
-from tulle.host.firewall.forwarding import Forwarding, NoRouter, turn_off
+from tulle.host.firewall.forwarding import Forwarding, NoRouter
 from tulle.host.firewall.ingress import IngressTable
-from tulle.host.firewall.resolver_port import ResolverPort
 from tulle.host.firewall.ruleset import FirewallConfig, OtherHosts
 from tulle.host.firewall.table import Firewall
 from tulle.host.full_tables import FullTables
@@ -42,7 +41,7 @@ from tulle.host.userspace.path import DataPath, UserSpacePath
 from tulle.host.vxlan.device import KernelPath, mark_device, mark_of_device, remove_device
 from tulle.host.vxlan.multicast_snooping import GroupWatch, Joined
 from tulle.host.wireguard.device import Wireguard, remove_wireguard
-from tulle.host.wireguard.vpn import ClientTunnels, remove_client_rules
+from tulle.host.wireguard.vpn import ClientTunnels
 from tulle.mesh.config import is_within
 
 log = logging.getLogger(__name__)
@@ -106,8 +105,8 @@ class Kernel:
         """Called with the reason why the WireGuard device is missing, and with "" when it exists again."""
         self._wireguard_missing = ""
         self.ephemeral = not bridge.adopted
-        """Whether ``end`` removes everything. While the daemon starts, unless an earlier one left a
-        bridge."""
+        """Whether everything is removed after ``close``: after a reset, and while the daemon starts unless an
+        earlier one left a bridge."""
         self.was_gateway = bool(firewall.routed.networks)
         """Whether an earlier daemon had made this host the gateway of containers."""
         self.reannouncer = Reannouncer(bridge.name)
@@ -316,10 +315,6 @@ class Kernel:
         for error in await self.ports.rejoin():
             log.warning("a container could not be connected to the bridge again: %s", error)
 
-    async def end(self) -> None:
-        """Leave everything to the next daemon, or remove it if it is ``ephemeral``."""
-        await (self.remove() if self.ephemeral else self.close())
-
     async def close(self) -> None:
         """Stop, and leave everything in place: containers stay connected."""
         await self._stop_tasks()
@@ -328,19 +323,6 @@ class Kernel:
         self.sleeve.close()
         await self._firewall.stop()
         self.path.close()
-
-    async def remove(self) -> None:
-        """Remove everything."""
-        await self._stop_tasks()
-        await self.ports.remove_all()
-        self.ports.stop()
-        self.exposure.stop()
-        self.sleeve.close()
-        await self.path.remove()
-        await asyncio.to_thread(remove_wireguard, self.bridge.name)
-        await remove_bridge(self.bridge.name)
-        await self._firewall.remove()
-        await remove_ways()
 
     async def _set_peers(self) -> None:
         """Update the firewall and WireGuard to the newest peers."""
@@ -460,12 +442,3 @@ def _explained(port: int) -> Iterator[None]:
             text = f"UDP port {port} is in use; stop what uses it, or choose another with --port (one less)"
             raise UserError(text, 409) from error
         raise UserError(f"the kernel rejects the data path: {error.strerror}", 503) from error
-
-
-async def remove_ways() -> None:
-    """Remove what lets clients, laptops and programs of this host in, and what forwards their packets."""
-    await published_ports.remove()
-    await asyncio.to_thread(host_access.remove)
-    await ResolverPort().remove()
-    await remove_client_rules()
-    await asyncio.to_thread(turn_off)

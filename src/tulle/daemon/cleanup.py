@@ -1,28 +1,34 @@
-"""Removes what a daemon left on this machine, while none is running."""
+"""Removes what a daemon left on this machine.
+
+``remove_from_kernel`` is the only list of tulle's kernel objects for removal: a reset uses it with and without
+a daemon, and so does a first start that fails. A new device, table or rule gets a line there.
+"""
 
 import asyncio
 import logging
 import shutil
 import socket
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 from tulle.config.options import LaunchOptions
-from tulle.core.containers import port_mappings as published_ports
+from tulle.core.containers import port_mappings
 from tulle.core.containers.files import ContainerFiles
-from tulle.core.kernel import remove_ways
 from tulle.features.membership.members import FILE as PASSWORD_FILE
 from tulle.host.containers.bridge import remove_bridge
 from tulle.host.containers.existing_ports import list_endpoints
 from tulle.host.containers.ports import Ports
 from tulle.host.containers.veth import VethConfig
 from tulle.host.dns import redirects
+from tulle.host.firewall import forwarding, host_access, ingress
+from tulle.host.firewall.resolver_port import ResolverPort
 from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.host.firewall.table import Firewall
 from tulle.host.host_key_file import FILE as HOST_KEY_FILE
 from tulle.host.store import STATE_FILE, Store
 from tulle.host.vxlan.device import remove_device
 from tulle.host.wireguard.device import remove_wireguard
+from tulle.host.wireguard.vpn import remove_client_rules
 from tulle.runtimes.plugins import installed_files
 
 log = logging.getLogger(__name__)
@@ -59,23 +65,29 @@ async def remove_unused(options: LaunchOptions) -> int:
 
 
 async def _remove_network(options: LaunchOptions) -> None:
-    store = Store(Path(options.state_dir) / STATE_FILE)
-    try:
-        ports = Ports(VethConfig(options.bridge, options.interface))
-        if _has_bridge(options.bridge):
-            files = ContainerFiles(None, options.resolv_conf)
-            for endpoint in await list_endpoints(options.bridge):
-                files.remove(endpoint.container.id)
-            await redirects.remove_all(options.bridge)
-            await ports.remove_all()
-        await remove_device(options.bridge)
-        await asyncio.to_thread(remove_wireguard, options.bridge)
-        await remove_bridge(options.bridge)
-        await Firewall(FirewallConfig(options.bridge)).remove()
-        await published_ports.remove_tables()
-        await remove_ways()
-    finally:
-        store.close()
+    with closing(Store(Path(options.state_dir) / STATE_FILE)):  # its lock keeps a daemon from starting
+        await remove_from_kernel(options)
+
+
+async def remove_from_kernel(options: LaunchOptions) -> None:
+    """Remove all of tulle's kernel objects. Each step does nothing if its object does not exist."""
+    bridge = options.bridge
+    if _has_bridge(bridge):
+        files = ContainerFiles(None, options.resolv_conf)
+        for endpoint in await list_endpoints(bridge):
+            files.remove(endpoint.container.id)
+        await redirects.remove_all(bridge)
+        await Ports(VethConfig(bridge, options.interface)).remove_all()
+    await remove_device(bridge)
+    await asyncio.to_thread(remove_wireguard, bridge)
+    await remove_bridge(bridge)
+    await Firewall(FirewallConfig(bridge)).remove()
+    await port_mappings.remove_tables()
+    await ingress.remove()
+    await asyncio.to_thread(host_access.remove)
+    await ResolverPort().remove()
+    await remove_client_rules()
+    await asyncio.to_thread(forwarding.turn_off)
 
 
 def _has_bridge(name: str) -> bool:
