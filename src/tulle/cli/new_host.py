@@ -9,7 +9,7 @@ from tulle.api.unix_http import DEFAULT_SOCKET
 from tulle.cli import service
 from tulle.cli.session import Session, inform
 from tulle.errors import UserError
-from tulle.host.private_file import write_private
+from tulle.host.atomic_files import write_private
 
 
 def uses_service(session: Session) -> bool:

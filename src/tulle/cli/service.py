@@ -20,7 +20,7 @@ from tulle.cli.service_options import changed_variables
 from tulle.cli.session import Session, inform, note, pass_session
 from tulle.cli.settings_file import PASSWORD, PEERS, SETTINGS, is_set, read_settings
 from tulle.errors import UserError
-from tulle.host.private_file import write_private
+from tulle.host.atomic_files import write_private
 
 SYSTEMD = Path("/run/systemd/system")
 """Exists if systemd runs."""

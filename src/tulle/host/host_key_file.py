@@ -10,7 +10,7 @@ from pathlib import Path
 from random import Random
 
 from tulle.errors import StorageError
-from tulle.host.private_file import write_private
+from tulle.host.atomic_files import write_private
 from tulle.host.store import Record
 from tulle.host_keys.host_key import SEED_SIZE, HostKey
 

@@ -8,6 +8,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
+from tulle.host.atomic_files import replace_file
 from tulle.networks.channel import MAX_NETWORKS
 from tulle.networks.network import Network
 
@@ -39,14 +40,13 @@ class EngineFiles:
                 path.unlink(missing_ok=True)
             elif not _has(path, data):
                 path.parent.mkdir(parents=True, exist_ok=True)
-                unfinished = path.with_name(f".{path.name}.new")
                 if isinstance(data, Path):
+                    unfinished = path.with_name(f".{path.name}.new")
                     unfinished.unlink(missing_ok=True)
                     unfinished.symlink_to(data)
+                    unfinished.replace(path)
                 else:
-                    unfinished.write_bytes(data)
-                    unfinished.chmod(mode)
-                unfinished.replace(path)
+                    replace_file(path, data, mode)
         except OSError as error:
             if path not in self._failed:
                 log.info("%s could not be changed: %s", path, error.strerror)

@@ -13,7 +13,7 @@ from msgspec import structs
 from tulle.core.node.runner import NodeRunner
 from tulle.core.requests import PasswordChange, RevokeTerms
 from tulle.errors import UserError
-from tulle.host.private_file import write_private
+from tulle.host.atomic_files import write_private
 from tulle.host_keys.channel import NOT_JOINED, MembersChannel
 from tulle.host_keys.host_key import PUBLIC_SIZE
 from tulle.host_keys.lookup import find_host

@@ -8,7 +8,6 @@ import logging
 import os
 import re
 import socket
-import tempfile
 from collections.abc import Iterable, Iterator
 from ipaddress import IPv6Address
 from pathlib import Path
@@ -16,6 +15,7 @@ from pathlib import Path
 import msgspec
 
 from tulle.errors import UserError
+from tulle.host.atomic_files import replace_file
 
 log = logging.getLogger(__name__)
 
@@ -173,15 +173,7 @@ def write_for_namespace(name: str, text: str, directory: Path = NETNS_DIRECTORY)
     if path.exists() and read_text(path) == text:
         return True
     path.parent.mkdir(parents=True, exist_ok=True)
-    descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=".resolv.conf-")
-    try:
-        with open(descriptor, "w", encoding="utf-8") as file:
-            file.write(text)
-            os.fchmod(descriptor, 0o644)
-        os.replace(temporary, path)
-    except BaseException:
-        os.unlink(temporary)
-        raise
+    replace_file(path, text.encode(), 0o644)
     return True
 
 

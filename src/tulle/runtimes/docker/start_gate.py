@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 
 from tulle.api.sockets import accept_connections
 from tulle.errors import StorageError, UserError
+from tulle.host.atomic_files import replace_file
 from tulle.host.checks import Check
 from tulle.host.programs import compiled
 from tulle.host.tasks import Tasks
@@ -240,10 +241,7 @@ def _install(directory: Path) -> None:
     with contextlib.suppress(FileNotFoundError):
         if path.read_bytes() == program:
             return
-    new = directory / f".{HELPER}"
-    new.write_bytes(program)
-    new.chmod(0o755)
-    new.replace(path)
+    replace_file(path, program, 0o755)
 
 
 def _listen(path: Path) -> socket.socket:

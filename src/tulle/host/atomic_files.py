@@ -1,0 +1,26 @@
+"""Replaces files in one step: readers, and the next boot after a power failure, see the old or the new one."""
+
+import os
+import tempfile
+from pathlib import Path
+
+
+def replace_file(path: Path, data: bytes, mode: int) -> None:
+    """Create or replace the file. Raises OSError, and leaves the old one then."""
+    # Hidden and with a random ending, so that programs that scan the directory ignore it. Mode 0600 at first.
+    handle, temporary = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}-")
+    try:
+        with os.fdopen(handle, "wb") as file:
+            file.write(data)
+            file.flush()
+            os.fchmod(handle, mode)
+            os.fsync(handle)
+        os.replace(temporary, path)
+    except BaseException:
+        Path(temporary).unlink(missing_ok=True)
+        raise
+
+
+def write_private(path: Path, data: bytes) -> None:
+    """The same for a secret, which only its owner can read."""
+    replace_file(path, data, 0o600)
