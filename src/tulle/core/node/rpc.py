@@ -5,7 +5,7 @@ be lost or repeated without harm. A handler may take ``MAX_SECONDS``.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, TypeVar
 
 import msgspec
@@ -59,6 +59,27 @@ class Rpc:
             return msgspec.convert(response, kind)
         except msgspec.ValidationError as error:
             raise UserError(f"the answer of another host cannot be read: {error}", 503) from None
+
+    async def call_each(
+        self, peers: Iterable[PeerName], subject: str, body: object, kind: type[T], timeout: float = TIMEOUT
+    ) -> dict[PeerName, T | UserError]:
+        """Call these peers concurrently. Returns the response of each, or why there is none."""
+
+        async def attempt(peer: PeerName) -> tuple[PeerName, T | UserError]:
+            try:
+                return peer, await self.call_for(peer, subject, body, kind, timeout)
+            except UserError as error:
+                return peer, error
+
+        return dict(await asyncio.gather(*map(attempt, peers)))
+
+    async def call_others(
+        self, subject: str, body: object, kind: type[T], timeout: float = TIMEOUT
+    ) -> dict[PeerName, T | UserError]:
+        """The same for all reachable hosts except this one, in the order of their peer IDs."""
+        mesh = self._runner.node.mesh
+        others = sorted(mesh.routes.unicast_all.keys() - {mesh.self_name})
+        return await self.call_each(others, subject, body, kind, timeout)
 
     async def _respond(self, request: RpcRequest) -> None:
         channel = self._runner.node.rpc

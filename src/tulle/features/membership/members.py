@@ -14,6 +14,7 @@ from tulle.core.node.runner import NodeRunner
 from tulle.core.requests import PasswordChange, RevokeTerms
 from tulle.errors import UserError
 from tulle.host.atomic_files import write_private
+from tulle.host.waiting import wait_until
 from tulle.host_keys.channel import NOT_JOINED, MembersChannel
 from tulle.host_keys.host_key import PUBLIC_SIZE
 from tulle.host_keys.lookup import find_host
@@ -162,10 +163,7 @@ class Members:
         self._runner.pump()
         await self._runner.saved()
         await self.write_file()
-        for _ in range(int(MAX_WAIT / _PAUSE)):
-            if not self._is_pending(members):
-                break
-            await asyncio.sleep(_PAUSE)
+        await wait_until(lambda: not self._is_pending(members), MAX_WAIT, _PAUSE)
         outdated = self._names(members.view.outdated())
         return PasswordChange(password_file=str(self._file), outdated=outdated, disconnected=disconnected)
 

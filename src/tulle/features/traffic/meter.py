@@ -68,9 +68,9 @@ class TrafficMeter:
             return TrafficReport(hosts=[await self._here()])
         async with self._asking:
             if monotonic() - self._asked >= SHORTEST:
-                mesh = self._runner.node.mesh
-                others = sorted(set(mesh.routes.unicast_all) - {mesh.self_name})
-                hosts = await asyncio.gather(self._here(), *map(self._there, others))
+                asking = self._rpc.call_others("traffic", None, HostTraffic)
+                here, others = await asyncio.gather(self._here(), asking)
+                hosts = [here, *(self._named(peer, response) for peer, response in others.items())]
                 self._everywhere, self._asked = TrafficReport(hosts=hosts), monotonic()
             return self._everywhere
 
@@ -87,14 +87,12 @@ class TrafficMeter:
     async def _answer(self, _body: object) -> object:
         return msgspec.to_builtins(await self._here())
 
-    async def _there(self, peer: PeerName) -> HostTraffic:
+    def _named(self, peer: PeerName, response: HostTraffic | UserError) -> HostTraffic:
         """The traffic of another host, under the name that it has here."""
         name, nickname = format_name(peer), self._runner.node.mesh.nickname(peer)
-        try:
-            answer = await self._rpc.call_for(peer, "traffic", None, HostTraffic)
-        except UserError as error:
-            return HostTraffic(name=name, nickname=nickname, problem=str(error))
-        return msgspec.structs.replace(answer, name=name, nickname=nickname)
+        if isinstance(response, UserError):
+            return HostTraffic(name=name, nickname=nickname, problem=str(response))
+        return msgspec.structs.replace(response, name=name, nickname=nickname)
 
     async def _here(self) -> HostTraffic:
         async with self._lock:

@@ -5,7 +5,6 @@ interfaces are removed until Docker has added its own. Docker also ignores other
 name, so another name is proposed to it.
 """
 
-import asyncio
 import logging
 import os
 import re
@@ -23,8 +22,9 @@ from tulle.host.netlink import sysctl
 from tulle.host.netlink.interfaces import has_ipv6
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.threads import run_in_new_thread
+from tulle.host.waiting import wait_until
 
-PAUSE, TRIES = 0.02, 500
+PATIENCE, PAUSE = 15.0, 0.02
 """Seconds between two checks whether Docker has added its routes, and the maximum number of checks."""
 
 Result = TypeVar("Result")
@@ -48,10 +48,7 @@ class RemovedRoutes(msgspec.Struct, frozen=True):
 
     async def restore(self) -> None:
         """Wait for the routes of Docker, and add the removed ones behind them."""
-        for _ in range(TRIES):
-            if await _inside(self.sandbox, lambda rtnl: self._is_replaced(rtnl), otherwise=True):
-                break
-            await asyncio.sleep(PAUSE)
+        await wait_until(lambda: _inside(self.sandbox, self._is_replaced, otherwise=True), PATIENCE, PAUSE)
         requests = [netlink.append_route(route) for route in self.routes]
         await _inside(self.sandbox, lambda rtnl: rtnl.send(requests), otherwise=None)
 

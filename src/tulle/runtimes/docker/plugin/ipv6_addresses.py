@@ -5,12 +5,12 @@ the other one, without saying that they belong together. It creates one endpoint
 several networks can have the same pool.
 """
 
-import asyncio
 from collections import defaultdict
 from ipaddress import IPv4Address, IPv4Interface
 from typing import Any
 
 from tulle.errors import UserError
+from tulle.host.waiting import wait_until
 from tulle.networks.ipv6 import interface_with_prefix, subnet_with_prefix, with_prefix
 from tulle.runtimes.docker.plugin import plugin_messages
 from tulle.runtimes.docker.plugin.plugin_messages import AddressRequest
@@ -21,7 +21,7 @@ Answer = dict[str, Any]
 _POOL = "ipv6 "
 """The beginning of a pool's id; that of the pool with the IPv4 addresses follows."""
 
-CHECKS, PAUSE = 50, 0.02
+PATIENCE, PAUSE = 1.5, 0.02
 """How often, and after how many seconds, to check whether only one address can be meant."""
 
 
@@ -58,10 +58,7 @@ class Ipv6Addresses:
         if (request.options or {}).get(plugin_messages.ADDRESS_KIND) == plugin_messages.GATEWAY:
             return {"Address": str(subnet_with_prefix(pool.subnet)), "Data": {}}
         starting = self._starting[pool.ident]
-        for _ in range(CHECKS):
-            if len(starting) == 1:
-                break
-            await asyncio.sleep(PAUSE)
+        await wait_until(lambda: len(starting) == 1, PATIENCE, PAUSE)
         if not starting:
             raise UserError("Docker requested no IPv4 address for this container; start it again", 503)
         return {"Address": str(interface_with_prefix(IPv4Interface((starting[-1], pool.subnet.prefixlen))))}

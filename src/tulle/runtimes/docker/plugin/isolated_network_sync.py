@@ -26,6 +26,7 @@ import msgspec
 from tulle.core.networks.isolated import IsolatedNetworks
 from tulle.errors import UserError
 from tulle.host.netlink.interfaces import uses_ipv6
+from tulle.host.waiting import wait_until
 from tulle.networks import options
 from tulle.networks.network import SHARED, SWARM_ENGINE, Network
 from tulle.networks.subnets import check_apart
@@ -39,7 +40,7 @@ log = logging.getLogger(__name__)
 TIMEOUT = 10.0
 """Seconds until the engine must return the name of a new network."""
 
-ATTEMPTS, PAUSE = 400, 0.02
+PATIENCE, PAUSE = 15.0, 0.02
 """Number of requests for a network that the engine is still creating, and the seconds between them."""
 
 WITH_IPV6 = {"com.docker.network.tulle.ipv6": "true"}
@@ -199,11 +200,9 @@ class IsolatedNetworkSync:
 
     async def _find(self, ident: str) -> ListedNetwork:
         """The engine's description of a network that it is still creating."""
-        for _ in range(ATTEMPTS):
-            found = await inspect_network(self._engine, ident)
-            if found is not None:
-                return found
-            await asyncio.sleep(PAUSE)
+        found = await wait_until(lambda: inspect_network(self._engine, ident), PATIENCE, PAUSE)
+        if found is not None:
+            return found
         raise UserError(f"Docker does not know the network {ident[:12]} that it has just created", 503)
 
     async def removed(self, record: NetworkRecord) -> None:

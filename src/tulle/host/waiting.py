@@ -1,0 +1,24 @@
+"""Polls for something that sends no notification."""
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+T = TypeVar("T")
+
+
+async def wait_until(look: Callable[[], Awaitable[T]] | Callable[[], T], seconds: float, pause: float) -> T:
+    """Call ``look`` until its result is true, or ``seconds`` have passed. Returns the last result.
+
+    The last call is made after the deadline, so a process that was stalled does not give up without looking.
+    """
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + seconds
+    while True:
+        is_last = loop.time() >= deadline
+        seen = look()
+        result: T = await seen if inspect.isawaitable(seen) else seen
+        if result or is_last:
+            return result
+        await asyncio.sleep(pause)
