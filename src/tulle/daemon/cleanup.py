@@ -1,7 +1,7 @@
 """Removes what a daemon left on this machine.
 
-``remove_from_kernel`` is the only list of tulle's kernel objects for removal: a reset uses it with and without
-a daemon, and so does a first start that fails. A new device, table or rule gets a line there.
+``remove_from_kernel`` is the only list of tulle's kernel objects for removal: a reset uses it with and
+without a daemon, and so does a first start that fails. A new device, table or rule gets a line there.
 """
 
 import asyncio

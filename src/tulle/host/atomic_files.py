@@ -1,12 +1,15 @@
-"""Replaces files in one step: readers, and the next boot after a power failure, see the old or the new one."""
+"""Replaces files in one step, so that neither readers nor a power failure see a part of one."""
 
 import os
 import tempfile
 from pathlib import Path
 
 
-def replace_file(path: Path, data: bytes, mode: int) -> None:
-    """Create or replace the file. Raises OSError, and leaves the old one then."""
+def replace_file(path: Path, data: bytes, mode: int, *, sync: bool = True) -> None:
+    """Create or replace the file. Raises OSError, and leaves the old one then.
+
+    Without ``sync``, it does not wait for the disk, and a power failure may leave an empty file.
+    """
     # Hidden and with a random ending, so that programs that scan the directory ignore it. Mode 0600 at first.
     handle, temporary = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}-")
     try:
@@ -14,7 +17,8 @@ def replace_file(path: Path, data: bytes, mode: int) -> None:
             file.write(data)
             file.flush()
             os.fchmod(handle, mode)
-            os.fsync(handle)
+            if sync:
+                os.fsync(handle)
         os.replace(temporary, path)
     except BaseException:
         Path(temporary).unlink(missing_ok=True)

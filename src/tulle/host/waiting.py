@@ -3,12 +3,16 @@
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from typing import TypeVar, overload
 
 T = TypeVar("T")
 
 
-async def wait_until(look: Callable[[], Awaitable[T]] | Callable[[], T], seconds: float, pause: float) -> T:
+@overload
+async def wait_until(look: Callable[[], Awaitable[T]], seconds: float, pause: float) -> T: ...
+@overload
+async def wait_until(look: Callable[[], T], seconds: float, pause: float) -> T: ...
+async def wait_until(look: Callable[[], object], seconds: float, pause: float) -> object:
     """Call ``look`` until its result is true, or ``seconds`` have passed. Returns the last result.
 
     The last call is made after the deadline, so a process that was stalled does not give up without looking.
@@ -18,7 +22,7 @@ async def wait_until(look: Callable[[], Awaitable[T]] | Callable[[], T], seconds
     while True:
         is_last = loop.time() >= deadline
         seen = look()
-        result: T = await seen if inspect.isawaitable(seen) else seen
+        result = await seen if inspect.isawaitable(seen) else seen
         if result or is_last:
             return result
         await asyncio.sleep(pause)

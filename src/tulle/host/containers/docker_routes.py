@@ -25,7 +25,7 @@ from tulle.host.threads import run_in_new_thread
 from tulle.host.waiting import wait_until
 
 PATIENCE, PAUSE = 15.0, 0.02
-"""Seconds between two checks whether Docker has added its routes, and the maximum number of checks."""
+"""Seconds to wait until Docker has added its routes, and between two checks."""
 
 Result = TypeVar("Result")
 log = logging.getLogger(__name__)

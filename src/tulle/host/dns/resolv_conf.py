@@ -173,7 +173,7 @@ def write_for_namespace(name: str, text: str, directory: Path = NETNS_DIRECTORY)
     if path.exists() and read_text(path) == text:
         return True
     path.parent.mkdir(parents=True, exist_ok=True)
-    replace_file(path, text.encode(), 0o644)
+    replace_file(path, text.encode(), 0o644, sync=False)  # a container waits for this
     return True
 
 
@@ -205,9 +205,10 @@ def _path(name: str, directory: Path) -> Path:
 
 def _absent_or_ours(path: Path) -> bool:
     try:
-        return read_text(path).startswith(_MARK)
+        text = read_text(path)
     except FileNotFoundError:
         return not path.is_symlink()
+    return text.startswith(_MARK) or (not text and not path.is_symlink())  # a power failure leaves it empty
 
 
 def _entries(directory: Path) -> Iterable[Path]:

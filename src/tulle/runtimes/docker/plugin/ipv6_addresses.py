@@ -22,7 +22,7 @@ _POOL = "ipv6 "
 """The beginning of a pool's id; that of the pool with the IPv4 addresses follows."""
 
 PATIENCE, PAUSE = 1.5, 0.02
-"""How often, and after how many seconds, to check whether only one address can be meant."""
+"""Seconds to wait until only one address can be meant, and between two checks."""
 
 
 class Ipv6Addresses:

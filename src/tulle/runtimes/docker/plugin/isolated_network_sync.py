@@ -41,7 +41,7 @@ TIMEOUT = 10.0
 """Seconds until the engine must return the name of a new network."""
 
 PATIENCE, PAUSE = 15.0, 0.02
-"""Number of requests for a network that the engine is still creating, and the seconds between them."""
+"""Seconds to wait for a network that the engine is still creating, and between two requests."""
 
 WITH_IPV6 = {"com.docker.network.tulle.ipv6": "true"}
 """The label of networks that were created with ``--ipv6``. Compose ignores labels that begin like this."""
