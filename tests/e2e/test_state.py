@@ -3,7 +3,8 @@
 import os
 import resource
 import socket
-from contextlib import ExitStack
+import sqlite3
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -159,6 +160,25 @@ def test_the_host_keeps_its_name_without_its_database(lab: Lab, damaged: bytes, 
     assert said in one.view("status")
     wait_until(lambda: str(address) in one.view("ps"), what="the running container was found")
     assert one.attach(one.container("new")).ip != address
+
+
+def test_the_daemon_starts_although_every_record_is_damaged(lab: Lab) -> None:
+    host = lab.host()
+    host.launch()
+    server, client = host.container("server"), host.container("client")
+    address = host.attach(server).ip
+    host.tulle("allow", server.reference, host.attach(client).ip)
+    host.tulle("publish", "8080", "server")
+    name = host.report()["Router"]["Name"]
+    wait_until(lambda: client.pings(address), what="the client is allowed")
+    host.stop()
+    with closing(sqlite3.connect(database(host))) as state, state:
+        state.execute("UPDATE records SET value = 'garbage'")
+    host.relaunch()
+    assert host.report()["Router"]["Name"] == name
+    assert "is damaged" in host.view("status")
+    assert str(address) in host.view("ps")
+    wait_until(lambda: not client.pings(address, wait=1), what="the policy fails closed")
 
 
 @pytest.mark.slow

@@ -95,7 +95,9 @@ class Store:
     def load(self) -> list[Record]:
         """Every record, ordered by kind and key."""
         try:
-            rows = self._connection.execute("SELECT kind, key, value FROM records ORDER BY kind, key")
+            rows = self._connection.execute(  # the cast is for values that somebody has edited as text
+                "SELECT kind, key, CAST(value AS BLOB) FROM records ORDER BY kind, key"
+            )
             return [Record(*row) for row in rows]
         except sqlite3.Error as error:
             raise StorageError(f"{self.path} could not be read: {error}") from error

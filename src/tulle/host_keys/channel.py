@@ -22,6 +22,7 @@ from tulle.host_keys.open_invitations import MAX_NUMBER as MAX_INVITATIONS
 from tulle.host_keys.open_invitations import OpenInvitations
 from tulle.host_keys.password_manager import PasswordManager
 from tulle.host_keys.password_requests import decode as decode_request
+from tulle.host_keys.records import stored_revocations
 from tulle.host_keys.revoking import Revoking
 from tulle.host_keys.statement import ADMISSION, HOST, INVITATION, REMOVAL, REVOCATION, Slot, decode, encode
 from tulle.host_keys.statement_contents import (
@@ -94,6 +95,7 @@ class MembersChannel:
         self._passwords = PasswordManager(self._store, me.name, me.password, saved)
         self._invitations = OpenInvitations(self._store, saved)
         self._learning = LearnSeniority(self._store)
+        self._damaged_revocations = set(stored_revocations(saved)) - self._store.statements.all.keys()
         self._values: dict[str, bytes] = {}
         self._left = False
         self._interval = MIN_INTERVAL
@@ -164,6 +166,11 @@ class MembersChannel:
         view = self.view
         if key in view.sets.revoked:
             return f"{self._store.label(key)} was revoked by {self._revoker(key)}: {READMIT}"
+        self._damaged_revocations = {
+            place for place in self._damaged_revocations if place not in self._store.statements.all
+        }
+        if any(place.slot == key for place in self._damaged_revocations):
+            return f"{self._store.label(key)} was revoked, according to a damaged record: {READMIT}"
         host = view.descriptions.get(key)
         if host is not None and host.name != name and host.name in self._passwords.peers:
             return (

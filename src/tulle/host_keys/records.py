@@ -1,5 +1,6 @@
 """The stored records of the members' channel."""
 
+import re
 from collections.abc import Iterable, Iterator
 
 import msgspec
@@ -7,12 +8,13 @@ import msgspec
 from tulle.events import Save
 from tulle.host_keys.host_key import PUBLIC_SIZE
 from tulle.host_keys.sealing import KEY_SIZE
-from tulle.host_keys.statement import PASSWORD, Slot, Statement
+from tulle.host_keys.statement import PASSWORD, REVOCATION, Slot, Statement
 from tulle.host_keys.statement_contents import IDENT_SIZE, MARK_SIZE
 
 STATEMENT, PASSWORD_KEY = "host-keys", "password-key"
 RECEIVED = "invitation"
 JOINED = "joined"
+_REVOCATION_KEY = re.compile(rf"{REVOCATION}/([0-9a-f]{{64}})/([0-9a-f]{{64}})")
 
 
 FOLLOWING = Save(JOINED, "following", b"")
@@ -68,7 +70,15 @@ def is_closed(records: Iterable[tuple[str, str, bytes]]) -> bool:
     """Whether this host was in a closed network in an earlier run, and needs no password at launch."""
     saved = list(records)
     followed = any((kind, key) == (FOLLOWING.kind, FOLLOWING.key) for kind, key, _ in saved)
-    return followed or any(statement.kind == PASSWORD for statement in restored_statements(saved))
+    # By the keys, so that a damaged record cannot turn encryption off.
+    return followed or any(kind == STATEMENT and key.startswith(f"{PASSWORD}/") for kind, key, _ in saved)
+
+
+def stored_revocations(records: Iterable[tuple[str, str, bytes]]) -> Iterator[Slot]:
+    """Who has revoked whom, by the keys of the records, so including those whose values are damaged."""
+    for kind, key, _ in records:
+        if kind == STATEMENT and (found := _REVOCATION_KEY.fullmatch(key)):
+            yield Slot(REVOCATION, bytes.fromhex(found[1]), bytes.fromhex(found[2]))
 
 
 def restored_received(records: Iterable[tuple[str, str, bytes]]) -> Iterator[tuple[bytes, float]]:

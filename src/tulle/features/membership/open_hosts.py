@@ -135,6 +135,13 @@ class OpenHosts:
         return session.is_known
 
 
+def is_key_record(record: Record) -> bool:
+    """Whether a record of the kind ``KEYS`` can be read. May raise what its parsers do."""
+    parse_name(record.key)
+    _address(record.value[PUBLIC_SIZE:])
+    return len(record.value) >= PUBLIC_SIZE
+
+
 def _address(saved: bytes) -> Address | None:
     address: Address | None = msgspec.msgpack.decode(saved, type=Address | None) if saved else None
     return address

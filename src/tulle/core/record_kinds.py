@@ -1,0 +1,135 @@
+"""Describes the kinds of records in the state file: how to check one, and whether it belongs to the cluster.
+
+``daemon/state/records.py`` checks all records at the start, so the parts that read them meet no damaged ones.
+Kinds that are not described are passed on unchecked: a later version may have written them.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+
+from tulle.core.containers import port_mappings
+from tulle.core.containers.attachments import Attachments
+from tulle.core.requests import Published
+from tulle.errors import UserError
+from tulle.host.store import Record
+from tulle.host_keys import records as member_records
+from tulle.ipam import stored_addresses
+from tulle.mesh.peername import UNKNOWN_PEER
+from tulle.names import stored_names
+from tulle.networks import stored_networks
+from tulle.node.records import restored_short_id
+from tulle.resources import channel as settings
+
+
+@dataclass(frozen=True, slots=True)
+class RecordKind:
+    """The records with this kind, and with ``key`` if it is given."""
+
+    kind: str
+    is_valid: Callable[[Record], object]
+    """Returns a false value for a damaged record, or raises what a parser does."""
+    consequence: str = "it is ignored"
+    """What the loss of a record means to the user, and the remedy."""
+    key: str | None = None
+    of_cluster: bool = False
+    """Whether a host leaves it behind when it joins another cluster."""
+    substitute: Callable[[Record], bytes] | None = None
+    """What replaces a damaged record, if going without it would be unsafe."""
+
+    def describes(self, record: Record) -> bool:
+        return record.kind == self.kind and self.key in (None, record.key)
+
+    def is_damaged(self, record: Record) -> bool:
+        try:
+            return not self.is_valid(record)
+        except (msgspec.MsgspecError, ValueError, RecursionError, UserError):
+            return True
+
+
+def json_of(kind: Any) -> Callable[[Record], bool]:
+    """The check for values that are JSON of this type."""
+    return lambda record: msgspec.json.decode(record.value, type=kind) is not None
+
+
+def is_text(record: Record) -> bool:
+    return record.value.decode().isprintable()
+
+
+def unchanged(record: Record) -> bytes:
+    """The substitute for records whose reader must see the damage, in order to fail closed."""
+    return record.value
+
+
+def _is_ipam_state(record: Record) -> bool:
+    return not stored_addresses.restore([record], UNKNOWN_PEER).problems
+
+
+def _is_statement(record: Record) -> bool:
+    return any(statement.is_genuine() for statement in member_records.restored_statements([record]))
+
+
+def _is_seniority(record: Record) -> bool:
+    is_time = len(record.key) > len("following")  # the other keys are words
+    return not is_time or any(member_records.restored_joined([(record.key, record.value)]))
+
+
+FROM_OTHERS = "other hosts send it again"
+
+CORE_KINDS = (
+    RecordKind("node", lambda record: restored_short_id([record]) is not None, key="short-id"),
+    RecordKind(
+        "node",
+        json_of(list[tuple[str, str]]),
+        "if this host stays alone, run `tulle connect HOST`",
+        key="peers",
+        of_cluster=True,
+    ),
+    RecordKind(stored_addresses.HELD, _is_ipam_state, "running containers keep their addresses"),
+    RecordKind(stored_addresses.RING, _is_ipam_state, FROM_OTHERS, of_cluster=True, substitute=unchanged),
+    RecordKind(stored_addresses.VOTE, _is_ipam_state, of_cluster=True),
+    RecordKind(stored_addresses.NAMES, _is_ipam_state, FROM_OTHERS, of_cluster=True),
+    RecordKind(member_records.STATEMENT, _is_statement, FROM_OTHERS, of_cluster=True, substitute=unchanged),
+    RecordKind(
+        member_records.PASSWORD_KEY,
+        lambda record: any(member_records.restored_password_keys([record])),
+        FROM_OTHERS,
+        of_cluster=True,
+    ),
+    RecordKind(
+        member_records.RECEIVED,
+        lambda record: any(member_records.restored_received([record])),
+        of_cluster=True,
+    ),
+    RecordKind(member_records.JOINED, _is_seniority, of_cluster=True),
+    RecordKind(
+        stored_names.KIND,
+        lambda record: stored_names.restore(record.key, record.value, UNKNOWN_PEER),
+        "if the DNS name is missing, add it again",
+    ),
+    RecordKind(stored_names.DOMAIN_KIND, lambda record: stored_names.restore_domain(record.value)),
+    RecordKind(
+        stored_names.OTHERS_KIND,
+        lambda record: stored_names.restore_others(record.value),
+        FROM_OTHERS,
+        of_cluster=True,
+    ),
+    RecordKind(
+        stored_networks.KIND,
+        lambda record: list(stored_networks.restored_networks([record])),
+        f"{FROM_OTHERS}; without any, create the network again",
+    ),
+    RecordKind(
+        settings.KIND,
+        lambda record: settings.SettingsChannel([record]).generation,
+        f"{FROM_OTHERS}; without any, check the published ports, gateways and VPN clients",
+        of_cluster=True,
+    ),
+    RecordKind(
+        "attachment", lambda record: list(Attachments([record])), "a running container stays connected"
+    ),
+    RecordKind(port_mappings.FORMER, json_of(list[Published]), "restart the container to publish its ports"),
+    RecordKind("applied-settings", is_text),
+)

@@ -1,0 +1,104 @@
+"""Loads the state file, and handles every damaged record in the same way.
+
+The daemon starts anyway, and ``status`` reports the record. A copy is kept under the kind ``damaged:KIND``.
+The record itself is dropped, or, if it guards security, replaced by one that allows nothing.
+"""
+
+import logging
+from collections.abc import Iterable, Sequence
+
+import msgspec
+
+from tulle.core.record_kinds import CORE_KINDS, RecordKind, is_text, json_of, unchanged
+from tulle.daemon.state.identity import saved_name
+from tulle.daemon.state.password_mark import saved_salt
+from tulle.errors import StorageError
+from tulle.events import Save
+from tulle.features.membership.joining import MEMBERSHIP_KINDS, is_stranded, return_to_former
+from tulle.features.policy.store import StoredPolicy
+from tulle.host.store import Record, Store
+from tulle.networks.container_reference import is_engine_id
+from tulle.resources.policy import NOBODY
+from tulle.runtimes.docker.plugin import network_records
+
+log = logging.getLogger(__name__)
+
+DAMAGED = "damaged:"
+MAX_REPORTED = 5
+
+
+def _deny_all(record: Record) -> bytes:
+    return msgspec.json.encode(StoredPolicy(command=NOBODY, in_docker=is_engine_id(record.key)))
+
+
+KINDS = (
+    *CORE_KINDS,
+    *MEMBERSHIP_KINDS,
+    RecordKind(
+        "daemon",
+        lambda record: saved_name([record]),
+        "the peer ID is taken from the bridge, if any",
+        key="name",
+    ),
+    RecordKind("daemon", is_text, key="bridge"),
+    RecordKind("daemon", lambda record: saved_salt([record]), key="salt"),
+    RecordKind(  # its presence shows that this is not the first start
+        "daemon",
+        json_of(list[str]),
+        "if this host stays alone, run `tulle connect HOST`",
+        key="targets",
+        substitute=unchanged,
+    ),
+    RecordKind("docker", is_text, key="socket"),
+    RecordKind(
+        network_records.KIND,
+        json_of(network_records.NetworkRecord),
+        "remove that Docker network and create it again",
+    ),
+    RecordKind(
+        "rules",
+        json_of(StoredPolicy),
+        "that container accepts no connections until its policy is set again, or `tulle policy reset` is run",
+        substitute=_deny_all,
+    ),
+)
+
+
+def load_records(store: Store) -> list[Record]:
+    """All records that can be used. Damaged ones are reported in ``store.notes``. Raises StorageError."""
+    records = store.load()
+    changes, notes = _repairs(records)
+    if is_stranded(repaired := _changed(records, changes)):
+        changes += return_to_former(repaired)
+    if len(notes) > MAX_REPORTED:
+        notes[MAX_REPORTED:] = [
+            f"{len(notes) - MAX_REPORTED} more stored records are damaged; check the disk"
+        ]
+    store.notes += notes
+    try:
+        store.commit({(change.kind, change.key): change for change in changes}.values())
+    except StorageError as error:
+        log.error("the damaged records stay in the state file for now: %s", error)
+    return _changed(records, changes) if changes else records
+
+
+def _repairs(records: Iterable[Record]) -> tuple[list[Save], list[str]]:
+    """The changes that set the damaged records aside, and a line for each record."""
+    changes, notes = [], []
+    for record in records:
+        kind = next((kind for kind in KINDS if kind.describes(record)), None)
+        if kind is not None and kind.is_damaged(record):
+            changes.append(Save(DAMAGED + record.kind, record.key, record.value))
+            changes.append(
+                Save(record.kind, record.key, kind.substitute(record) if kind.substitute else None)
+            )
+            notes.append(
+                f"the stored record {record.kind} {record.key[:80]!r} is damaged: {kind.consequence}"
+            )
+    return changes, notes
+
+
+def _changed(records: Iterable[Record], changes: Sequence[Save]) -> list[Record]:
+    values: dict[tuple[str, str], bytes | None] = {(kind, key): value for kind, key, value in records}
+    values |= {(change.kind, change.key): change.value for change in changes}
+    return sorted(Record(kind, key, value) for (kind, key), value in values.items() if value is not None)
