@@ -102,3 +102,5 @@ def _list(session: Session, as_json: bool) -> None:
         for port in answer["ports"]
     ]
     say_table(rows)
+    for item in answer.get("unapplied", ()):  # an older daemon has none
+        note(f"{item['subject']} {item['reason']}; {item['remedy']}")

@@ -9,6 +9,9 @@ from tulle.networks.ipv6 import without_prefix
 MAX_LENGTH = 253
 """Characters of a name without its final dot; the limit of DNS."""
 
+ONE_OFF = "_oneoff"
+"""The first label of the name by which a one-off container counts as its service for policy."""
+
 _OF_PORT = re.compile(r"_\d+-[\d-]+\._(tcp|udp)\.")
 _LABEL = re.compile(r"[A-Za-z0-9_-]{1,63}\Z")
 _REVERSE, _REVERSE_6 = b"\x07in-addr\x04arpa\0", b"\x03ip6\x04arpa\0"
@@ -69,9 +72,14 @@ def is_of_port(name: str) -> bool:
     return _OF_PORT.search(name) is not None
 
 
+def is_internal(name: str) -> bool:
+    """Whether tulle registers this name for its own purposes: nobody calls a container so."""
+    return is_of_port(name) or f".{ONE_OFF}." in f".{name}"
+
+
 def own_first(name: str) -> tuple[bool, str]:
-    """Sorts the names of a container. Those with which it publishes ports come last: nobody calls it so."""
-    return is_of_port(name), name
+    """Sorts the names of a container, internal ones last."""
+    return is_internal(name), name
 
 
 def wire_form(full: str) -> bytes:

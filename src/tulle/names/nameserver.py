@@ -387,7 +387,16 @@ class Nameserver:
             if entry.live:
                 self._events += self._migration.domain_record()
             self._events.append(stored_names.save(entry))
-            self._unsaved.add(entry)
+            if not self._changes_only_readiness(entry):
+                self._unsaved.add(entry)
+
+    def _changes_only_readiness(self, entry: Entry) -> bool:
+        """Whether the other form of this name is announced. Health must reach others even with a full disk.
+
+        If a crash loses the change, ``_correction`` withdraws it.
+        """
+        other = marked(entry.key) if plain(entry.key) == entry.key else plain(entry.key)
+        return entry.live and self._is_live(other) and other not in self._unsaved
 
     def _saved(self, entries: Iterable[Entry]) -> Iterable[Entry]:
         """Those of these entries that may be announced."""

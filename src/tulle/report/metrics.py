@@ -59,6 +59,7 @@ def metrics(report: Report) -> Iterator[Metric]:
     attached = [container for container in report.containers if container.container != EXPOSED_HOST]
     yield _gauge("tulle_containers", "Containers attached on this host.", len(attached))
     yield _gauge("tulle_warnings", "Problems that the daemon itself knows of.", len(report.warnings))
+    yield _gauge("tulle_unapplied", "Labels and settings that are not in effect.", len(report.unapplied))
     repairs = CounterMetricFamily(
         "tulle_repairs", "Times that something others had changed on this host was restored.", labels=["kind"]
     )

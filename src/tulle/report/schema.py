@@ -387,6 +387,14 @@ MAX_COUNTED = 100
 """So that the number of metrics stays bounded."""
 
 
+class UnappliedReport(_Shape, frozen=True, kw_only=True):
+    """A label or setting that is not in effect."""
+
+    subject: str
+    reason: str
+    remedy: str
+
+
 class Report(_Shape, frozen=True, kw_only=True):
     """The complete report. ``ipam``, ``dns`` and ``docker`` are None if turned off.
 
@@ -395,7 +403,8 @@ class Report(_Shape, frozen=True, kw_only=True):
     changed on this host was restored, by kind; ``plugins``: those installed for other engines than Docker;
     ``plugin_advice``: what to do for engines that cannot use tulle, by engine; ``network_traffic``;
     ``bridge_mac``: that of this host; ``container_traffic``: that of the MAX_COUNTED containers that have
-    been attached longest; ``rule_notes``: which containers have rules, and where these end.
+    been attached longest; ``rule_notes``: which containers have rules, and where these end;
+    ``unapplied``: the labels and settings that are not in effect, which are among the warnings, too.
     """
 
     ready: bool
@@ -417,6 +426,7 @@ class Report(_Shape, frozen=True, kw_only=True):
     network_traffic: list[NetworkTotals] = field(default_factory=list)
     container_traffic: list[ContainerTotals] = field(default_factory=list)
     rule_notes: list[str] = field(default_factory=list)
+    unapplied: list[UnappliedReport] = field(default_factory=list)
 
 
 def nicknames(report: Report) -> dict[str, str]:

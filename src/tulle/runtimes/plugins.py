@@ -43,6 +43,7 @@ class Plugins:
         self._podman_names = PodmanNames()
         self._netavark = Netavark(connecting, name, create).call
         self.identify = connecting.identify
+        self.podman = connecting.podman
         self._handled: object = None
         self._seen: object = None
         """The state of the engines' files at the last ``update``, and at the last look."""
@@ -63,9 +64,8 @@ class Plugins:
 
     @property
     def problems(self) -> list[str]:
-        """Which networks have another name in an engine, and whether labels cannot be read."""
-        renamed = self._files.problems if self._files is not None else []
-        return [*renamed, *self._connecting.allow_label.problems()]
+        """Which networks have another name in an engine."""
+        return list(self._files.problems) if self._files is not None else []
 
     async def netavark(self, arguments: Sequence[str], text: bytes) -> tuple[bool, bytes]:
         """Answer a call of Podman's plugin: see ``Netavark.call``."""

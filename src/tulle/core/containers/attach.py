@@ -104,7 +104,7 @@ class Containers(AttachmentReconciler):
             others = self.endpoints if request.mac else ()
             given = [endpoint.mac for endpoint in others if mac_bytes(endpoint.mac).startswith(SHARED_PREFIX)]
             wanted = structs.replace(wanted, mac=chosen_mac(request.mac, network, [following, *given]) or "")
-        self.attachments.put(wanted)
+        self.attachments.put(structs.replace(wanted, allow=request.allow))
         if not request.without_dns:
             self.register_names(wanted, network, request.hostname, addresses)
         return addresses

@@ -10,6 +10,7 @@ from typing import TypeVar
 
 import msgspec
 
+from tulle.core.containers.inventory import runtime_id
 from tulle.core.requests import AttachRequest, Published
 from tulle.events import Save
 from tulle.host.containers.veth import Wiring
@@ -31,7 +32,8 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     for the shared one. ``chosen`` are those of the ``addresses`` that a user chose; others can be replaced.
     ``interface`` and ``mac`` are those that a user or an engine chose. ``hostname`` is the
     name that a user chose, ``names`` are those that it has otherwise. ``engine_network``: see ``Endpoint``.
-    ``aliases`` are all that it had when it ended, with their addresses. The rest: see ``AttachRequest``.
+    ``aliases`` are all that it had when it ended, with their addresses. ``allow`` holds the rules of a
+    request until that has succeeded, and the policy has stored them. The rest: see ``AttachRequest``.
     """
 
     container: Container
@@ -51,6 +53,7 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     published: tuple[Published, ...] = ()
     rewrite_hosts: bool = False
     extra_hosts: tuple[tuple[str, IPv4Address], ...] = ()
+    allow: str | None = None
 
     @classmethod
     def of(cls, endpoint: Endpoint) -> "Attachment":
@@ -106,6 +109,11 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def kind(self) -> Engine:
         """Its engine."""
         return ENGINES.get(self.engine, NAMESPACE)
+
+    @property
+    def runtime_id(self) -> str:
+        """The id of the container in the inventory."""
+        return runtime_id(self.container.id, self.engine_network)
 
     @property
     def key(self) -> str:

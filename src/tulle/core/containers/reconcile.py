@@ -19,6 +19,7 @@ from msgspec import structs
 
 from tulle.core.containers.attachments import Attachment, Attachments, network_key
 from tulle.core.containers.files import ContainerFiles
+from tulle.core.containers.inventory import Inventory
 from tulle.core.containers.port_mappings import PortMappings
 from tulle.core.dns.names import Names
 from tulle.core.ipam.addresses import Addresses
@@ -55,6 +56,7 @@ class AttachmentReconciler:
         attachments: Attachments | None = None,
         published: PortMappings | None = None,
         add_default_route: Callable[[Endpoint], Awaitable[None]] = _stay_inside,
+        inventory: Inventory | None = None,
     ) -> None:
         """``add_default_route``: see ``DefaultGateway.present``."""
         self._add_default_route = add_default_route
@@ -65,6 +67,7 @@ class AttachmentReconciler:
         self.files = files
         self.ports = ports
         self.attachments = attachments or Attachments()
+        self.inventory = inventory or Inventory(ports.endpoints)
         self.published = published or PortMappings(ports)
         self.unreconciled: set[str] = set()
         """Containers that could not be reconciled yet."""
@@ -126,6 +129,17 @@ class AttachmentReconciler:
         """The endpoint of a container on a network; None if it has no interface there."""
         there = self.endpoints.of(container_id, network) if container_id else ()
         return next((endpoint for endpoint in there if not endpoint.lacks_interface), None)
+
+    def name_holder(self, endpoint: Endpoint) -> str:
+        """The ident under which the names of an endpoint are registered; "" if it can have none now."""
+        if not endpoint.index or not endpoint.container.reference or endpoint.lacks_network:
+            return ""
+        return endpoint.container.id or self.addresses.holder(endpoint.addresses[0].ip) or ""
+
+    def full_name(self, name: str, endpoint: Endpoint) -> str:
+        """The complete DNS name for a name on the network of an endpoint."""
+        zone = self.networks.zone(endpoint.network) or f".{self.names.domain}"
+        return f"{name}{zone.rstrip('.')}."
 
     def register_names(
         self, record: Attachment, network: Network, hostname: str | None, addresses: Iterable[IPv4Interface]

@@ -1,14 +1,18 @@
-"""Registers and removes the DNS names of containers."""
+"""Registers and removes the DNS names of containers.
+
+Callers use plain names. While a container is not ready, its names are stored and gossiped in the form that
+``names.visible`` describes.
+"""
 
 import logging
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from ipaddress import IPv4Address
 
 from tulle.core.node.runner import NodeRunner, now
 from tulle.core.requests import NameRequest
 from tulle.errors import StorageError, UserError
 from tulle.host.store import Record
-from tulle.names.hostname import is_of_port, of_container
+from tulle.names.hostname import complete_inside, is_hostname, is_of_port, of_container
 from tulle.names.nameserver import Nameserver
 from tulle.names.short_names import short_name
 from tulle.names.visible import UNHEALTHY
@@ -53,6 +57,8 @@ class Names:
         self._runner = runner
         self.unnamed: dict[str, str] = {}
         """Containers that could not have their own name in DNS, with the reason."""
+        self.is_ready: Callable[[str, IPv4Address], bool] = lambda container, address: True
+        """Whether new clients may be sent to a container. Call ``refresh`` when that changes."""
 
     @property
     def nameserver(self) -> Nameserver:
@@ -73,7 +79,7 @@ class Names:
             await self._runner.saved()
         except StorageError:
             for address in new:
-                self.nameserver.remove(container, hostname, address, now())
+                self._remove(container, hostname, address)
             self._runner.pump()
             raise
 
@@ -84,12 +90,32 @@ class Names:
         new = []
         for address in addresses:
             before = nameserver.generation
-            nameserver.add(container, hostname, address, now())
+            nameserver.add(container, self._registered_form(container, hostname, address), address, now())
             if nameserver.generation != before:
                 new.append(address)
         self.unnamed.pop(container, None)
         self._runner.pump()
         return new
+
+    def _registered_form(self, container: str, hostname: str, address: IPv4Address) -> str:
+        if hostname.startswith(f"{UNHEALTHY}.") or self.is_ready(container, address):
+            return hostname
+        marked = f"{UNHEALTHY}.{complete_inside(hostname, self.domain)}"
+        return marked if is_hostname(marked) else hostname
+
+    def refresh(self, container: str) -> None:
+        """Let the names of a container follow ``is_ready``. Does not wait for the disk, which may be full."""
+        for name, address in self.records_of(container):
+            self.put(container, name, [address])
+
+    def _remove(self, container: str | None, hostname: str | None, address: IPv4Address | None) -> int:
+        """Remove names, whether their container is ready or not. Returns their number."""
+        removed = 0
+        if hostname is not None:
+            marked = f"{UNHEALTHY}.{of_container(hostname, self.domain)}"
+            if is_hostname(marked):
+                removed = self.nameserver.remove(container, marked, address, now())
+        return removed + self.nameserver.remove(container, hostname, address, now())
 
     def queued(self, name: str) -> str:
         """A complete name that publishes a port, behind others that have it: see ``published_ports``."""
@@ -107,9 +133,7 @@ class Names:
         if nameserver is None:
             return 0
         wanted: Sequence[IPv4Address | None] = request.addresses or (None,)
-        removed = sum(
-            nameserver.remove(request.container, request.hostname, address, now()) for address in wanted
-        )
+        removed = sum(self._remove(request.container, request.hostname, address) for address in wanted)
         await self._runner.saved()
         return removed
 
@@ -151,7 +175,7 @@ class Names:
     def remove_derived(self, container: str, hostname: str) -> None:
         """Remove the default name of a container."""
         if self._runner.node.names is not None:
-            self._runner.node.names.remove(container, hostname, None, now())
+            self._remove(container, hostname, None)
             self._runner.pump()
 
     def rename(self, container: str, former: str, hostname: str) -> None:
@@ -167,14 +191,12 @@ class Names:
         """Remove the names of a container, except these at these addresses."""
         for name, address in self.records_of(container):
             if (name, address) not in records:
-                self.nameserver.remove(container, name, address, now())
+                self._remove(container, name, address)
         self._runner.pump()
 
-    def publish(
-        self, container: str, names: Iterable[str], addresses: Sequence[IPv4Address], ready: bool = True
-    ) -> None:
+    def publish(self, container: str, names: Iterable[str], addresses: Sequence[IPv4Address]) -> None:
         """Let a container publish ports with these complete names, and with no others. Raises UserError."""
-        wanted = [("" if ready else f"{UNHEALTHY}.") + self.queued(name).lower() for name in names]
+        wanted = [self.queued(name).lower() for name in names]
         for name in wanted:
             self.put(container, name, addresses)
         there = self.records_of(container)
@@ -204,9 +226,10 @@ class Names:
         return names.containers() if names is not None else ()
 
     def records_of(self, container: str) -> list[tuple[str, IPv4Address]]:
-        """Each name of a container, at each of its addresses."""
+        """Each plain name of a container, at each of its addresses."""
         names = self._runner.node.names
-        return names.records_of(container) if names is not None else []
+        records = names.records_of(container) if names is not None else []
+        return list(dict.fromkeys((name.removeprefix(f"{UNHEALTHY}."), at) for name, at in records))
 
     def of(self, container: str) -> list[str]:
         """The names of a container, for ``ps`` and the report."""

@@ -1,21 +1,25 @@
 """Enforces who may connect to the containers of this host. No rule reaches another host.
 
-``_apply`` compares the rules of one endpoint with the kernel. It runs when the endpoint, its rules, or the
+The rules of an endpoint are a function of the inventory, the stored commands and its network (``decision``).
+``_apply`` writes them into the eBPF maps. It runs when the endpoint, its container, its rules, or the
 addresses of a name in them have changed. A new endpoint that may get rules accepts nothing until then
-(``hold``), and one whose rules are not known stays as it is in the kernel.
+(``hold``), and an endpoint whose rules are not known stays as it is in the kernel.
 """
 
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence, Set
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Iterable, Iterator, Set
+from contextlib import contextmanager
 from functools import partial
 
 from msgspec import structs
 
+from tulle.core.containers import Containers
+from tulle.core.containers.inventory import ContainerInfo, Runtime, runtime_id
 from tulle.core.node.runner import NodeRunner
 from tulle.core.requests import AttachRequest
 from tulle.errors import UserError
+from tulle.features.policy.decision import NETWORK_DENIES, OPEN, UNDECIDED, Access, Decision, Fault, decide
 from tulle.features.policy.senders import Senders
 from tulle.features.policy.store import NOTHING, PolicyStore, StoredPolicy
 from tulle.host.checks import Check
@@ -23,7 +27,8 @@ from tulle.host.maps.anti_spoofing import RuleState
 from tulle.host.userspace.path import DataPath
 from tulle.host.vxlan.device import KernelPath
 from tulle.networks.container_reference import is_engine_id
-from tulle.networks.endpoints import Change, Container, Endpoint, Endpoints, id_in
+from tulle.networks.endpoints import Change, Endpoint
+from tulle.resources.labels import Labels
 from tulle.resources.policy import LABEL, MAX_PERMITS, Permit, Rules, format_rules, parse_rules, permits
 
 CHECK = 0.5
@@ -35,26 +40,22 @@ MAX_KEPT = 1000
 
 
 class PolicyEnforcer:
-    """See the module. ``path`` returns the current data path."""
+    """``path`` returns the current data path."""
 
     def __init__(
-        self, runner: NodeRunner, endpoints: Endpoints, path: Callable[[], DataPath], stored: PolicyStore
+        self, runner: NodeRunner, containers: Containers, path: Callable[[], DataPath], stored: PolicyStore
     ) -> None:
         self._runner = runner
-        self._endpoints = endpoints
+        self._endpoints, self._inventory = containers.endpoints, containers.inventory
+        self._attachments = containers.attachments
         self._path = path
         self.stored = stored
         self.senders = Senders(runner.node)
-        self.unread: set[str] = set()
-        """Containers of Docker whose label is being read."""
-        self.without_effect: dict[str, str] = {}
-        """Why the label of a container of Docker has no effect, and what to do, by its id."""
         self.holds_for_docker = True
         """Whether Docker names the container of each new endpoint."""
-        self._owners: dict[str, str] = {}
-        """The containers that Docker has named since the start, by port."""
-        self._starting: list[str] = []
-        """The containers whose request has brought rules, and that may have no endpoint yet."""
+        self._labelled_in_docker = {container.id for container in self._inventory if _may_be_held(container)}
+        self._knows_removed = False
+        """Whether the rules were forgotten of containers that Docker has removed while no daemon ran."""
         self._seen: set[str] = set()
         """Ports whose rules were known since the start."""
         self._ruled: dict[str, Rules] = {}
@@ -63,16 +64,28 @@ class PolicyEnforcer:
         self._again: dict[str, float] = {}
         """When to look again at ports that are not as they should be."""
         self.check = Check("the list of rules", self._look, debounce=CHECK)
-        self.faults: dict[str, str] = {}
+        self.faults: dict[str, Fault] = {}
         """What is wrong with the rules at each port, and what to do."""
 
     # -- what is known ---------------------------------------------------------------------------------------
 
     def owner(self, endpoint: Endpoint) -> str:
         """The id under which the rules of an endpoint are stored; "" until Docker has named its container."""
-        if endpoint.engine.moves_interface:
-            return self._owners.get(endpoint.port) or self.stored.owners.get(endpoint.port, "")
-        return _ident(endpoint.container.id, id_in(endpoint.engine_network))
+        return self._inventory.id_of(endpoint)
+
+    def decision(self, endpoint: Endpoint) -> Decision:
+        """The rules that an endpoint should have."""
+        owner = self.owner(endpoint)
+        if not owner:
+            return UNDECIDED
+        container, records = self._inventory.get(owner), self._attachments.of(endpoint.container.id or owner)
+        return decide(
+            self.stored.get(owner),
+            requested=next((record.allow for record in records if record.allow is not None), None),
+            labels=container.labels if container is not None else Labels(),
+            default_deny=endpoint.network.closed,
+            host_uses_labels=self.stored.label_seen,
+        )
 
     def rules_at(self, endpoint: Endpoint) -> Rules | None:
         """The rules of an endpoint; None: it accepts everybody on its network."""
@@ -96,48 +109,48 @@ class PolicyEnforcer:
 
     def awaits_docker(self) -> bool:
         """Whether a new endpoint of Docker may belong to a container with rules."""
-        return self.holds_for_docker and bool(self.unread or self.stored.in_docker)
+        return self.holds_for_docker and bool(self._labelled_in_docker or self.stored.in_docker)
 
     # -- changes of rules ------------------------------------------------------------------------------------
 
     @contextmanager
     def requested(self, request: AttachRequest) -> Iterator[None]:
-        """Give a container the rules of a request, and after an error those from before. Raises UserError."""
-        with ExitStack() as given:
-            if request.allow is not None:
-                self._check_enforced()
-                text = format_rules(parse_rules(request.allow))
-                idents = {_ident(request.container.id, id_in(request.attachment))}
-                if not request.engine.routed:  # what a user attached first has its rules under another id
-                    idents.update(map(self.owner, self._endpoints.of(request.container.id)))
-                for ident in sorted(idents):
-                    given.enter_context(self._set_or_restore(ident, text, request))
-            yield
+        """Refuse a request whose rules cannot be enforced (UserError), and store those of a successful one.
 
-    @contextmanager
-    def _set_or_restore(self, ident: str, text: str, request: AttachRequest) -> Iterator[None]:
-        field, before = "label" if request.engine.routed else "command", self.stored.get(ident)
-        beside = self._endpoints.beside(Container("", request.namespace, ""))
-        of_docker = [endpoint.port for endpoint in beside if endpoint.engine.moves_interface]
-        self._owners.update(dict.fromkeys(of_docker, ident))
-
-        def put(value: str | None) -> None:
-            now, in_docker = self.stored.get(ident), request.engine.keeps_addresses
-            ports = tuple(dict.fromkeys([*now.ports, *of_docker]))
-            given = structs.replace(now, in_docker=in_docker, ports=ports, **{field: value})
-            there = filter(None, map(self._endpoints.at, of_docker))
-            self._set(ident, given, [*self._endpoints.of(request.container.id), *there])
-
-        self._starting.append(ident)
+        Meanwhile they are part of the container's attachment, which is restored after an error.
+        """
+        text = request.allow
+        container = self._inventory.get(runtime_id(request.container.id, request.attachment))
+        if text is None and request.engine.routed and container is not None:
+            text = container.labels.own.get(LABEL)
+        if text is not None:
+            self._check_enforced()
+            parse_rules(text)
         try:
-            put(text)
             yield
-        except BaseException:
-            if getattr(self.stored.get(ident), field) == text:  # otherwise a command has replaced them
-                put(getattr(before, field))
-            raise
         finally:
-            self._starting.remove(ident)
+            if request.allow is not None:
+                self._store_requested(request.container.id, by_runtime=request.engine.routed)
+
+    def _store_requested(self, attachment_id: str, by_runtime: bool) -> None:
+        """Move rules from the attachments of a container to the store, where they outlive these."""
+        endpoints = self._endpoints.of(attachment_id)
+        for record in self._attachments.of(attachment_id):
+            endpoints += self._endpoints.beside(record.container)
+            if record.allow is None:
+                continue
+            idents = {record.runtime_id}
+            if not by_runtime:  # what a user attached first has its rules under another id
+                idents.update(map(self.owner, self._endpoints.of(attachment_id)))
+            text = format_rules(parse_rules(record.allow))
+            for ident in sorted(idents):
+                stored = structs.replace(self.stored.get(ident), in_docker=record.kind.keeps_addresses)
+                self.stored.put(
+                    ident, structs.replace(stored, **{"label" if by_runtime else "command": text})
+                )
+            self._attachments.put(structs.replace(record, allow=None))
+        self._apply_at({endpoint.port for endpoint in endpoints})
+        self._runner.pump()
 
     def command(self, endpoint: Endpoint, in_docker: str, rules: Rules | None) -> None:
         """Replace the rules of a container; None: by those of its label. ``in_docker`` is its id there.
@@ -149,28 +162,14 @@ class PolicyEnforcer:
         there = self._endpoints.beside(endpoint.container) or [endpoint]
         ident = in_docker or self.owner(endpoint)
         if not ident:
-            raise UserError("Docker has not told yet which container that is; try it again", 503)
-        ports = tuple(endpoint.port for endpoint in there if endpoint.engine.moves_interface)
-        self._owners.update(dict.fromkeys(ports, ident))
+            raise UserError("Docker has not reported this container yet; try again", 503)
         self._seen.update(endpoint.port for endpoint in there)
         text = None if rules is None else format_rules(rules)
-        given = structs.replace(self.stored.get(ident), command=text, in_docker=bool(in_docker), ports=ports)
+        given = structs.replace(self.stored.get(ident), command=text, in_docker=bool(in_docker))
         self._set(ident, given, there)
-
-    def named_by_docker(self, ident: str, ports: Sequence[str], label: str | None, of_image: bool) -> None:
-        """Docker has described a container: the ports of its endpoints, and its label."""
-        self.unread.discard(ident)
-        there = list(filter(None, map(self._endpoints.at, ports)))
-        ours = tuple(endpoint.port for endpoint in there)
-        self._owners.update(dict.fromkeys(ours, ident))
-        command = self.stored.get(ident).command
-        given = StoredPolicy(label=label, command=command, of_image=of_image, in_docker=True, ports=ours)
-        self._set(ident, given, [*there, *self._endpoints.of(ident)])
 
     def forget(self, ident: str) -> None:
         """A container was removed."""
-        self.unread.discard(ident)
-        self.without_effect.pop(ident, None)
         self._set(ident, NOTHING, ())
 
     def _set(self, ident: str, given: StoredPolicy, endpoints: Iterable[Endpoint]) -> None:
@@ -189,16 +188,35 @@ class PolicyEnforcer:
 
     def hold(self, endpoint: Endpoint) -> None:
         """Close a new port that may get rules, before it is up. Runs in a thread. Raises OSError."""
-        path, owner = self._path(), self.owner(endpoint)
-        has_rules = owner in self.unread or self.stored.get(owner).text is not None
-        may_have = has_rules if owner else self.awaits_docker()
-        if isinstance(path, KernelPath) and (may_have or endpoint.network.closed):
+        path = self._path()
+        if self.owner(endpoint):
+            may_get_rules = self.decision(endpoint) != OPEN
+        else:
+            may_get_rules = endpoint.network.closed or self.awaits_docker()
+        if isinstance(path, KernelPath) and may_get_rules:
             path.guard.set_rules(endpoint.index, RuleState.AWAITED)
 
-    def is_held(self) -> bool:
-        """Whether an endpoint waits for its rules."""
-        path = self._path()
-        return isinstance(path, KernelPath) and bool(path.guard.awaiting)
+    def container_changed(self, before: ContainerInfo | None, after: ContainerInfo | None) -> None:
+        """A runtime has described a container, or removed it."""
+        if after is None:
+            if before is not None and before.runtime is Runtime.DOCKER:
+                self._labelled_in_docker.discard(before.id)
+                self.forget(before.id)
+            return
+        if _may_be_held(after):
+            self._labelled_in_docker.add(after.id)
+        else:
+            self._labelled_in_docker.discard(after.id)
+        if LABEL in after.labels.own:
+            self.stored.note_label()
+        for endpoint in self._inventory.endpoints_of(after):
+            self._apply(endpoint)
+        is_listed = after.runtime is Runtime.DOCKER and Runtime.DOCKER not in self._inventory.unlisted
+        if is_listed and not self._knows_removed:
+            self._knows_removed = True
+            for ident, stored in self.stored.all().items():
+                if stored.in_docker and self._inventory.get(ident) is None:
+                    self.forget(ident)
 
     def changed(self, change: Change) -> None:
         """A container was connected, disconnected or changed."""
@@ -214,7 +232,6 @@ class PolicyEnforcer:
     def _disconnected(self, endpoint: Endpoint) -> None:
         ident = self.owner(endpoint)
         self._note(endpoint.port, None)
-        self._owners.pop(endpoint.port, None)
         self._seen.discard(endpoint.port)
         self._again.pop(endpoint.port, None)
         self.faults.pop(endpoint.port, None)
@@ -226,7 +243,7 @@ class PolicyEnforcer:
         given = self.stored.get(ident)
         if given.in_docker:
             return
-        running = {*self._starting, *map(self.owner, self._endpoints)}
+        running = set(map(self.owner, self._endpoints))
         if ident in running:  # it was started again before its former interface was gone
             return
         if given.command is None or not is_engine_id(ident):
@@ -240,8 +257,14 @@ class PolicyEnforcer:
         for oldest in kept[:-MAX_KEPT]:
             self.forget(oldest)
 
-    def forget_ended(self, expected: Set[str]) -> None:
-        """Remove the rules of containers that have ended while no daemon ran, and are not ``expected``."""
+    def take_over(self) -> None:
+        """Complete the requests that a crash interrupted, and forget containers that exited meanwhile."""
+        for record in self._attachments:
+            if record.allow is not None:
+                self._store_requested(record.container.id, by_runtime=record.kind.routed)
+        expected = {
+            ident for record in self._attachments for ident in (record.container.id, record.runtime_id)
+        }
         for ident in self.stored.all().keys() - {*expected, *map(self.owner, self._endpoints)}:
             self._ended(ident)
 
@@ -275,29 +298,34 @@ class PolicyEnforcer:
 
     def _apply(self, endpoint: Endpoint) -> None:
         """Make the kernel enforce the rules of an endpoint, as far as they are known."""
-        owner, port, path = self.owner(endpoint), endpoint.port, self._path()
-        if not owner or owner in self.unread or not endpoint.index or endpoint.lacks_network:
+        decision, port, path = self.decision(endpoint), endpoint.port, self._path()
+        if decision.access is Access.NOT_KNOWN_YET or not endpoint.index or endpoint.lacks_network:
             return
-        text = self.stored.get(owner).text
-        if text is None and port not in self._seen and self._has_lost_rules(endpoint):
-            self.faults[port] = "were lost with the state of this host, and follow no names; set them again"
+        if decision in (OPEN, NETWORK_DENIES) and port not in self._seen and self._has_lost_rules(endpoint):
+            self.faults[port] = Fault(
+                "were lost with the state of this host, and follow no names", "set them again"
+            )
             return
         is_new = port not in self._seen
         self._seen.add(port)
         self._again.pop(port, None)
         self.faults.pop(port, None)
-        rules = self._parsed(port, text) if text is not None else () if endpoint.network.closed else None
+        if decision.fault is not None:
+            self.faults[port] = decision.fault
+        rules = decision.rules if decision.access is Access.BY_RULES else None
         is_same = is_new or rules == self._ruled.get(port)
         self._note(port, rules)
         if isinstance(path, KernelPath):
             try:
                 self._enforce(path, endpoint, rules, only_add=is_same and self.senders.are_incomplete)
             except OSError as error:
-                full = f"the kernel says {error.strerror}; let the containers of this host name fewer ports"
-                self.faults[port] = f"are incomplete: {full}"
+                reason = f"are incomplete: the kernel says {error.strerror}"
+                self.faults[port] = Fault(reason, "let the containers of this host name fewer ports")
                 self._again[port] = time.monotonic() + RETRY
         elif rules is not None:
-            self.faults[port] = f"have no effect: {path.reason}"
+            self.faults[port] = Fault(
+                f"have no effect: {path.reason}", "run the container on a host with eBPF"
+            )
 
     def _has_lost_rules(self, endpoint: Endpoint) -> bool:
         """Whether an earlier daemon has set rules that are not stored. Without them, a container is open."""
@@ -305,13 +333,6 @@ class PolicyEnforcer:
         if not isinstance(path, KernelPath) or path.guard.rules_at(endpoint.index) is not RuleState.SET:
             return False
         return bool(path.rules.permits(endpoint.index)) or not endpoint.network.closed
-
-    def _parsed(self, port: str, text: str) -> Rules:
-        try:
-            return parse_rules(text)
-        except UserError as error:
-            self.faults[port] = f"allow nobody, because its label {LABEL} is wrong: {error}"
-            return ()
 
     def _note(self, port: str, rules: Rules | None) -> None:
         if self._ruled.get(port) == rules:
@@ -339,10 +360,13 @@ class PolicyEnforcer:
         self.senders.follow(path.rules)
         wanted, left_out = permits(rules, endpoint, partial(self.senders.addresses, endpoint.network))
         if left_out:
-            too_many = f"more than {MAX_PERMITS} pairs of a sender and a port; name fewer ports, or none"
-            self.faults[endpoint.port] = f"lack {format_rules(left_out[:3])}, which would make {too_many}"
+            too_many = f"more than {MAX_PERMITS} pairs of a sender and a port"
+            reason = f"lack {format_rules(left_out[:3])}, which would make {too_many}"
+            self.faults[endpoint.port] = Fault(reason, "name fewer ports, or none")
         elif self._runner.node.names is None and self._names_in(rules):
-            self.faults[endpoint.port] = "have names, but this host runs with --no-dns; name addresses"
+            self.faults[endpoint.port] = Fault(
+                "have names, but this host runs with --no-dns", "name addresses"
+            )
         if only_add:
             wanted |= path.rules.permits(index)
             self._again[endpoint.port] = 0.0
@@ -354,6 +378,6 @@ class PolicyEnforcer:
             path.set_rule_state(index, state)
 
 
-def _ident(container_id: str, in_engine: str) -> str:
-    """Podman's id of a container stays when it starts again. Other runtimes give names again."""
-    return in_engine if is_engine_id(in_engine) else container_id
+def _may_be_held(container: ContainerInfo) -> bool:
+    """Whether a new endpoint of Docker must wait, because it may belong to this container."""
+    return container.runtime is Runtime.DOCKER and container.labels.may_restrict

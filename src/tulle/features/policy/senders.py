@@ -6,7 +6,7 @@ from itertools import islice
 
 from tulle.host.maps.policy import PolicyMaps
 from tulle.mesh.peername import bridge_mac
-from tulle.names.hostname import is_hostname, wire_form
+from tulle.names.hostname import ONE_OFF, is_hostname, wire_form
 from tulle.names.short_names import short_name
 from tulle.names.visible import UNHEALTHY
 from tulle.networks.mac_address import mac_bytes
@@ -18,6 +18,8 @@ DEBOUNCE = 1.0
 """Seconds after the last new name of an address until all count as known: they arrive one by one."""
 _AT_ONCE = 5000
 """Addresses that are written to the kernel in one step."""
+_PREFIXES = ("", f"{UNHEALTHY}.", f"{ONE_OFF}.", f"{UNHEALTHY}.{ONE_OFF}.")
+"""A name in a rule also stands for containers that are not ready, and for one-off containers."""
 
 
 class Senders:
@@ -34,8 +36,9 @@ class Senders:
         return self._node.names is not None and self._node.names.is_learning
 
     def short(self, name: str) -> str:
-        """A name without the domain."""
-        return short_name(name, self._node.names.domain if self._node.names is not None else "").lower()
+        """A name without the domain. That of a one-off container is the name of its service."""
+        domain = self._node.names.domain if self._node.names is not None else ""
+        return short_name(name, domain).lower().removeprefix(f"{ONE_OFF}.")
 
     def addresses(self, network: Network, name: str) -> set[int]:
         """The addresses of all containers with this name on a network, healthy or not."""
@@ -43,7 +46,7 @@ class Senders:
         if names is None:
             return set()
         zones = ("", f".{zone_of(network.name)}") if network.isolated else ("",)
-        forms = [f"{ill}{short}{zone}.{names.domain}" for ill in ("", f"{UNHEALTHY}.") for zone in zones]
+        forms = [f"{prefix}{short}{zone}.{names.domain}" for prefix in _PREFIXES for zone in zones]
         keys = [key for form in filter(is_hostname, forms) for key in names.directory.named(wire_form(form))]
         if networks is None or not network.isolated:
             return {key.address for key in keys}

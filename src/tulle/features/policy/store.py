@@ -11,21 +11,21 @@ from tulle.host.store import Record
 log = logging.getLogger(__name__)
 
 _KIND = "rules"
+_LABEL_SEEN = "daemon", "allow-label-seen"
 
 
 class StoredPolicy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The rules of one container, as texts.
 
-    ``label`` comes from its engine. ``command`` was set by a user afterwards, and replaces the label.
-    ``of_image``: it has a label that does not count. ``in_docker``: Docker tells when it is removed.
-    ``ports``: those that Docker has connected for it, without naming the container.
+    ``label`` came with the request of a runtime; version 0.6 also stored container labels here. ``command``
+    was set by a user afterwards, and replaces the label. ``of_image``: version 0.6 has found that the
+    container's label is inherited. ``in_docker``: Docker tells when the container is removed.
     """
 
     label: str | None = None
     command: str | None = None
     of_image: bool = False
     in_docker: bool = False
-    ports: tuple[str, ...] = ()
 
     @property
     def text(self) -> str | None:
@@ -42,11 +42,12 @@ class PolicyStore:
     def __init__(self, records: Iterable[Record], keep: Callable[[Save], None]) -> None:
         self._keep = keep
         self._known: dict[str, StoredPolicy] = {}
-        self.owners: dict[str, str] = {}
-        """The container at each of the ``Given.ports``."""
         self.in_docker: set[str] = set()
         """The containers of Docker with rules."""
+        self.label_seen = False
+        """Whether a container on this host has ever had the label."""
         for kind, key, value in records:
+            self.label_seen |= (kind, key) == _LABEL_SEEN
             if kind == _KIND:
                 try:
                     self._remember(key, msgspec.json.decode(value, type=StoredPolicy))
@@ -61,6 +62,12 @@ class PolicyStore:
         """All records, the latest last."""
         return dict(self._known)
 
+    def note_label(self) -> None:
+        """A container has the label."""
+        if not self.label_seen:
+            self.label_seen = True
+            self._keep(Save(*_LABEL_SEEN, b"1"))
+
     def put(self, ident: str, given: StoredPolicy) -> None:
         """Replace the rules of a container."""
         if given.text is None and not given.of_image:
@@ -70,11 +77,9 @@ class PolicyStore:
             self._keep(Save(_KIND, ident, None if given == NOTHING else msgspec.json.encode(given)))
 
     def _remember(self, ident: str, given: StoredPolicy) -> None:
-        for port in self._known.pop(ident, NOTHING).ports:
-            self.owners.pop(port, None)
+        self._known.pop(ident, None)
         if given != NOTHING:
             self._known[ident] = given
-            self.owners.update(dict.fromkeys(given.ports, ident))
         if given.in_docker and given.text is not None:
             self.in_docker.add(ident)
         else:

@@ -3,23 +3,17 @@
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
+from tulle.core.containers.inventory import ContainerInfo, Inventory
 from tulle.core.node.rpc import Rpc
 from tulle.errors import UserError
+from tulle.features.traefik.sites import RulesAt, Site, desired_site
 from tulle.mesh.peer_addresses import parse_ip_address
 from tulle.mesh.peername import PeerName
 from tulle.names.visible import UNHEALTHY
-from tulle.networks.container_reference import is_engine_id
-from tulle.networks.mac_address import SHARED, network_of
 from tulle.node.node import Node
-from tulle.report.schema import ContainerReport
-from tulle.resources.traefik import PREFIX, Labelled, Options, configuration, parse_labels
-from tulle.runtimes.docker import labels as docker_labels
-from tulle.runtimes.docker.client import DockerClient, EngineUnreachable
-from tulle.runtimes.labels import Labels
-from tulle.runtimes.podman import labels as podman_labels
+from tulle.resources.traefik import Labelled, Options, configuration
 
 log = logging.getLogger(__name__)
 
@@ -31,18 +25,12 @@ FRESH = 1.0
 
 
 class Traefik:
-    """Asks the others, and answers them. ``containers`` returns those of this host."""
+    """Asks the other hosts, and answers them from the inventory."""
 
-    def __init__(
-        self,
-        node: Node,
-        rpc: Rpc,
-        containers: Callable[[], Awaitable[Sequence[ContainerReport]]],
-        docker: DockerClient | None,
-    ) -> None:
-        self._node, self._rpc, self._containers, self._docker = node, rpc, containers, docker
-        self._labels: dict[str, Labels] = {}
-        """Of the containers here, by their id in the engine. They never change."""
+    def __init__(self, node: Node, rpc: Rpc, inventory: Inventory, rules_at: RulesAt) -> None:
+        self._node, self._rpc, self._inventory, self._rules_at = node, rpc, inventory, rules_at
+        self.was_asked = False
+        """Whether a Traefik on any host has asked since this daemon started."""
         self._told: dict[PeerName, list[Labelled]] = {}
         """The last answer of each host. Its containers continue to serve while it has no daemon."""
         self._asking = asyncio.Lock()
@@ -77,42 +65,13 @@ class Traefik:
         except UserError as error:
             log.debug("no new labels for Traefik: %s", error)
 
-    async def _tell(self, _: Any) -> list[Labelled]:
-        """The containers here that have such labels, and that hosts reach. Raises UserError."""
-        shared = (
-            container
-            for container in await self._containers()
-            if container.addresses and network_of(container.mac) == SHARED
-        )
-        rows = {container.engine_id or container.container: container for container in shared}
-        self._labels = {ident: labels for ident, labels in self._labels.items() if ident in rows}
-        found = []
-        for ident, row in rows.items():
-            labels = self._labels.get(ident) or await self._read(ident, row)
-            if labels.own:
-                address = row.addresses[0].partition("/")[0]
-                service = labels.service and "-".join(filter(None, (labels.service, labels.project)))
-                found.append(Labelled(service or row.name or ident[:12], address, dict(labels.own)))
-        return found
+    def site(self, container: ContainerInfo) -> Site:
+        return desired_site(container, self._inventory.endpoints_of(container), self._rules_at)
 
-    async def _read(self, ident: str, row: ContainerReport) -> Labels:
-        labels = Labels()
-        try:
-            if row.engine_id:
-                labels = await asyncio.to_thread(podman_labels.read_labels, ident, PREFIX)
-            elif self._docker is not None and is_engine_id(ident):
-                labels = await docker_labels.read_labels(
-                    self._docker, await self._docker.inspect(ident), PREFIX
-                )
-        except EngineUnreachable:
-            raise  # the others keep the last answer
-        except UserError as error:
-            log.debug("the labels of %s are not known: %s", ident[:12], error)
-            return labels
-        try:
-            parse_labels(labels.own)
-        except UserError as error:
-            log.warning("Traefik gets none of the labels of %s: %s", row.name or ident[:12], error)
-            labels = Labels()
-        self._labels[ident] = labels
-        return labels
+    async def _tell(self, _: Any) -> list[Labelled]:
+        """The sites of this host. Raises UserError while they are not known: the last answer then stays."""
+        self.was_asked = True
+        containers = self._inventory.active()
+        if any(container.labels.pending for container in containers) or self._inventory.is_incomplete:
+            raise UserError("Docker has not described its containers yet", 503)
+        return [site.labelled for site in map(self.site, containers) if site.labelled is not None]

@@ -79,6 +79,9 @@ class Config(msgspec.Struct, frozen=True, rename="pascal"):
     labels: dict[str, str] | None = None
     env: list[str] | None = None
     entrypoint: list[str] | None = None
+    image: str = ""
+    stop_signal: str = ""
+    stop_timeout: int | None = None
 
 
 class Image(msgspec.Struct, frozen=True, rename="pascal"):
@@ -128,6 +131,14 @@ class NetworkSettings(msgspec.Struct, frozen=True, rename="pascal"):
     networks: dict[str, EndpointSettings] | None = None
 
 
+class Mount(msgspec.Struct, frozen=True, rename="pascal"):
+    """A volume or directory in a container. Only volumes have a ``name``."""
+
+    type: str = ""
+    name: str = ""
+    writable: bool = msgspec.field(name="RW", default=True)
+
+
 class Inspected(msgspec.Struct, frozen=True, rename="pascal"):
     """A container. ``hosts_path`` is the path of its hosts file on the host."""
 
@@ -139,6 +150,7 @@ class Inspected(msgspec.Struct, frozen=True, rename="pascal"):
     hosts_path: str = ""
     network_settings: NetworkSettings = NetworkSettings()
     image: str = ""
+    mounts: list[Mount] | None = None
 
     @property
     def ready(self) -> bool:

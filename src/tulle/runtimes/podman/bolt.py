@@ -7,7 +7,8 @@ import fcntl
 import mmap
 import struct
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 _PAGE = struct.Struct("=8xHH4x")
@@ -25,11 +26,30 @@ _PAUSE = 0.005
 
 def read_value(file: Path, keys: Sequence[bytes], timeout: float) -> bytes | None:
     """The value of the last key, in the buckets of the others. Blocking. Raises OSError and ValueError."""
+    with _opened(file, timeout) as data:
+        size, root = _root(data)
+        return _value(data, size, root, keys)
+
+
+def read_buckets(file: Path, bucket: bytes, keys: Sequence[bytes], timeout: float) -> list[tuple[bytes, ...]]:
+    """The values of these keys in each bucket inside ``bucket``. Blocking. Raises OSError and ValueError."""
+    with _opened(file, timeout) as data:
+        size, root = _root(data)
+        if (outer := _find(data, size, root, bucket)) is None:
+            return []
+        pages = [
+            _page_of(data, size, start) for start in _values(data, size, _page_of(data, size, outer.start))
+        ]
+        return [tuple(_value(data, size, page, [key]) or b"{}" for key in keys) for page in pages]
+
+
+@contextmanager
+def _opened(file: Path, timeout: float) -> Iterator[mmap.mmap]:
     with file.open("rb") as opened:
         _wait_for_writer(opened.fileno(), timeout)
         with mmap.mmap(opened.fileno(), 0, prot=mmap.PROT_READ) as data:
             try:
-                return _value(data, keys)
+                yield data
             except struct.error as error:
                 raise ValueError(f"{file} is damaged") from error
 
@@ -45,16 +65,40 @@ def _wait_for_writer(descriptor: int, timeout: float) -> None:
             time.sleep(_PAUSE)
 
 
-def _value(data: mmap.mmap, keys: Sequence[bytes]) -> bytes | None:
+def _root(data: mmap.mmap) -> tuple[int, int]:
+    """The size of pages, and the offset of the outermost tree."""
     size = _META.unpack_from(data, _PAGE.size)[0]
     metas = (_META.unpack_from(data, start + _PAGE.size) for start in (0, size))
-    page = size * max(metas, key=lambda meta: meta[2])[1]
+    return size, size * max(metas, key=lambda meta: meta[2])[1]
+
+
+def _page_of(data: mmap.mmap, size: int, bucket: int) -> int:
+    """The offset of the tree of the bucket at this offset."""
+    root: int = _BUCKET.unpack_from(data, bucket)[0]
+    return size * root or bucket + _BUCKET.size
+
+
+def _value(data: mmap.mmap, size: int, page: int, keys: Sequence[bytes]) -> bytes | None:
     for key in keys[:-1]:
         if (bucket := _find(data, size, page, key)) is None:
             return None
-        page = size * _BUCKET.unpack_from(data, bucket.start)[0] or bucket.start + _BUCKET.size
+        page = _page_of(data, size, bucket.start)
     found = _find(data, size, page, keys[-1])
     return None if found is None else data[found]
+
+
+def _values(data: mmap.mmap, size: int, page: int, depth: int = 0) -> Iterator[int]:
+    """The offsets of all values in the tree that begins at the offset ``page``."""
+    if depth == _DEEPEST:
+        raise ValueError("the database is damaged")
+    flags, count = _PAGE.unpack_from(data, page)
+    element = _BRANCH if flags & _IS_BRANCH else _LEAF
+    for at in range(page + _PAGE.size, page + _PAGE.size + count * element.size, element.size):
+        distance, length, last = element.unpack_from(data, at)
+        if element is _LEAF:
+            yield at + distance + length
+        else:
+            yield from _values(data, size, size * last, depth + 1)
 
 
 def _find(data: mmap.mmap, size: int, page: int, key: bytes) -> slice | None:

@@ -1,21 +1,11 @@
 """Finds containers that were renamed in Podman, which does not tell plugins of ``podman rename``."""
 
-import re
 from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
-_SETTINGS = "etc/containers/storage.conf"
-_USUAL_PLACE = "/var/lib/containers/storage"
-_PLACE = re.compile(r"""^\s*graphroot\s*=\s*["']([^"']+)["']""", re.MULTILINE)
-
-
-def storage_of(root: Path) -> Path:
-    """The directory in which Podman keeps images and containers. Raises OSError."""
-    settings = root / _SETTINGS
-    found = _PLACE.search(settings.read_text(errors="replace")) if settings.exists() else None
-    return root / (found[1] if found else _USUAL_PLACE).lstrip("/")
+from tulle.runtimes.podman import storage
 
 
 class _Stored(msgspec.Struct):
@@ -41,8 +31,8 @@ class PodmanNames:
 
     def read(self) -> dict[str, str]:
         """Read the files of Podman if they have changed."""
-        with suppress(OSError, msgspec.MsgspecError):  # being written, or gone: next time
-            files = storage_of(self._root).glob("*-containers/containers.json")
+        with suppress(OSError, ValueError, msgspec.MsgspecError):  # being written, or gone: next time
+            files = storage.configured(self._root).graph_root.glob("*-containers/containers.json")
             there = {path: path.stat().st_mtime_ns for path in files}
             if there != self._changed:
                 stored = [

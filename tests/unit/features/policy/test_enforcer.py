@@ -16,7 +16,7 @@ from tulle.features.policy.store import PolicyStore
 from tulle.host.containers import naming
 from tulle.host.containers.veth import Wiring
 from tulle.networks.address_arguments import AutoAddress
-from tulle.networks.endpoints import PODMAN, Container, Endpoint
+from tulle.networks.endpoints import PODMAN, Change, Container, Endpoint
 from tulle.networks.network import SHARED, Network
 from tulle.resources.policy import format_rules, parse_rules
 
@@ -57,7 +57,7 @@ class Rig(test_containers.Rig):
         self.ports = Ports()
         self.alive.add(FORMER)
         self.start_daemon()
-        self.rules = PolicyEnforcer(Mock(), self.ports.endpoints, Mock, PolicyStore((), lambda record: None))
+        self.rules = PolicyEnforcer(Mock(), self.containers, Mock, PolicyStore((), lambda record: None))
         self.rules.senders = Mock(short=str)
         self.ports.listeners.append(self.rules.changed)
         self.containers.with_rules = self.rules.requested
@@ -122,12 +122,14 @@ async def test_a_cancelled_attach_takes_back_only_its_own_rules(
     rig: Rig, command: str | None, expected: str
 ) -> None:
     await rig.attach()
-    rig.addresses.wait = asyncio.Event()
+    rig.containers.attachments.saved = asyncio.Event().wait  # type: ignore[assignment]
     second = asyncio.ensure_future(rig.attach(AutoAddress(IPv4Network("10.41.0.0/24")), allow="web"))
-    while rig.accepted() != ["web"]:  # noqa: ASYNC110
+    while rig.rules.decision(rig.endpoint(BOX)).rules != parse_rules("web"):  # noqa: ASYNC110
         await asyncio.sleep(0)
     if command is not None:
         rig.rules.command(rig.endpoint(BOX), "", parse_rules(command))
+    rig.rules.changed(Change(rig.endpoint(BOX), rig.endpoint(BOX)))
+    assert rig.accepted() == [command or "web"]
     second.cancel()
     await asyncio.wait({second})
     assert rig.accepted() == [expected]

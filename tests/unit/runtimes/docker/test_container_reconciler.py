@@ -28,7 +28,6 @@ from tulle.runtimes.docker.client import (
     EngineUnreachable,
     Event,
     HostConfig,
-    Image,
     Inspected,
     NetworkSettings,
     State,
@@ -48,10 +47,6 @@ class FakeEngine:
         self.state: State | Exception | None = RUNS
         self.asked = 0
         self.networks = NetworkSettings()
-        self.labels: dict[str, str] = {}
-
-    async def get(self, _path: str, kind: type[Image]) -> Image:
-        return kind()
 
     async def inspect(self, container: str) -> Inspected:
         self.asked += 1
@@ -63,7 +58,7 @@ class FakeEngine:
             ID,
             "/web",
             self.state,
-            config=Config(hostname=ID[:12], labels=self.labels),
+            config=Config(hostname=ID[:12]),
             host_config=HostConfig("default"),
             network_settings=self.networks,
         )
@@ -155,26 +150,6 @@ def rig(monkeypatch: pytest.MonkeyPatch) -> Rig:
     monkeypatch.setattr("tulle.host.containers.naming.expect_container", made.expect)
     monkeypatch.setattr("tulle.runtimes.docker.container_reconciler.GRACE_PERIOD", 0.0)
     return made
-
-
-async def test_a_label_publishes_a_port_of_an_attached_container(rig: Rig) -> None:
-    rig.engine.labels = {"tulle.publish": "443:8443"}
-    await rig.attach()
-    published = ("_443-8443._tcp.web.tulle.internal.", ADDRESS.ip)
-    assert rig.names.known[ID] == {("web.tulle.internal.", ADDRESS.ip), published}
-
-
-async def test_a_container_that_ends_while_its_label_is_read_publishes_nothing(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def get(_path: str, kind: type[Image]) -> Image:
-        await rig.containers.pause(ID)
-        return kind()
-
-    monkeypatch.setattr(rig.engine, "get", get)
-    rig.engine.labels = {"tulle.publish": "443:8443"}
-    await rig.attach()
-    assert rig.names.holders() == []
 
 
 async def test_what_ends_keeps_its_addresses_for_a_moment_but_not_its_name(

@@ -1,189 +1,133 @@
-"""Registers the DNS names of containers on Docker networks.
+"""Registers the DNS names of containers on Docker networks, as the inventory describes them.
 
-Docker does not pass names to drivers, so the engine is queried after each event. Names are stored under the
-ident of their address and removed when it is freed.
-
-The engine answers when it has connected the container, so its MAC address is corrected then, too.
+Docker does not pass names to drivers. Names are stored under the ident of their address, and removed when the
+address is freed. The inventory has a container's interface once Docker has connected it, so its MAC address
+is corrected then, too.
 """
 
-import asyncio
 import logging
-import re
 from collections.abc import Callable, Iterable, Sequence
 from ipaddress import IPv4Address
 
 from tulle.core.containers import Containers
+from tulle.core.containers.inventory import ContainerInfo, Interface, RunState
 from tulle.core.containers.renumbering import renumber
 from tulle.core.requests import NameRequest
 from tulle.errors import UserError
-from tulle.names.hostname import complete, is_under
-from tulle.names.visible import UNHEALTHY
-from tulle.networks.endpoints import Endpoint
-from tulle.runtimes.docker.client import (
-    DockerClient,
-    EndpointSettings,
-    EngineRefused,
-    EngineUnreachable,
-    Event,
-    Inspected,
-    Summary,
-)
+from tulle.names.hostname import complete, is_internal, is_under
+from tulle.runtimes.docker.client import DockerClient, EngineUnreachable
 from tulle.runtimes.docker.plugin.ipam_driver import HOLDER, Ipam
-from tulle.runtimes.docker.plugin.network_driver import port_of
-from tulle.runtimes.docker.published_names import published_names
 from tulle.runtimes.docker.rechecks import Rechecks
 
 log = logging.getLogger(__name__)
 
-_SHORT_ID = re.compile(r"[0-9a-f]{12}\Z")
-
-PARALLEL = 8
-"""Requests at the same time: the engine does not answer for a container while it starts that one."""
-
 
 class EndpointNames:
-    """Registers the names of containers as long as they have an address of ours. Listens to Docker's
-    events."""
+    """Keeps the names of containers as long as they have an address of ours."""
 
     def __init__(
         self,
         engine: DockerClient,
         containers: Containers,
         ipam: Ipam,
+        refresh: Callable[[str], None],
         zone_of: Callable[[str], str] = lambda _: "",
     ) -> None:
-        """``zone_of`` returns the subdomain for the names of a network, by its id; empty: none."""
+        """``refresh`` has a container written to the inventory again. ``zone_of`` returns the subdomain for
+        the names of a network, by its id; empty: none."""
         self._containers, self._ports, self._names = containers, containers.ports, containers.names
-        self._zone_of = zone_of
-        self._engine = engine
-        self._ipam = ipam
-        self._limit = asyncio.Semaphore(PARALLEL)
-        self._rechecks = Rechecks("the list of names of")
-        self.containers: dict[str, str] = {}
-        """Container ids by the ident of their address, also for idents without an address."""
-
-    def on_event(self, event: Event) -> None:
-        """A container was started, connected to a network or renamed, or its health changed.
-
-        Its connection is reported before it runs, perhaps while nobody listened.
-        """
-        if event.kind == "network" and event.action == "connect":
-            self._update([event.actor.attributes.get("container", "")])
-        elif event.kind == "container" and event.action.startswith(("start", "rename", "health_status")):
-            self._update([event.actor.id])
-
-    def on_resync(self, containers: Sequence[Summary]) -> None:
-        """All containers may have changed."""
-        self._update(summary.id for summary in containers if summary.alive)
+        self._inventory = containers.inventory
+        self._engine, self._ipam = engine, ipam
+        self._refresh, self._zone_of = refresh, zone_of
+        self._rechecks = Rechecks("the MAC address of")
+        self._inventory.listeners.append(self._container_changed)
 
     async def repair(self, used: Iterable[IPv4Address]) -> None:
         """Register the names of containers that use these addresses and have none, after a missed event.
 
-        Remove names without an address: a container may end while its names are registered.
+        Remove names without an address: a container may exit while its names are registered.
         """
         if not self._names.domain:
             return
         named = set(self._names.holders())
-        users = set(filter(None, map(self._ipam.holder, used)))  # also those that wait for their address
-        nameless = users - named
-        held = users.union(self._ipam.held().values())
-        for ident in named - held:
+        users = {self._ipam.holder(address): address for address in used}  # also while they wait for it
+        for ident in named.difference(users, self._ipam.held().values()):
             if ident.startswith(HOLDER):
                 await self._names.remove(NameRequest(ident, None))
-        self.containers = {
-            ident: endpoint_id for ident, endpoint_id in self.containers.items() if ident in held
-        }
-        known = nameless & self.containers.keys()
-        self._update(self.containers[ident] for ident in known)
-        if known != nameless:
+        nameless = [address for ident, address in users.items() if ident is not None and ident not in named]
+        known = list(filter(None, map(self._inventory.with_address, nameless)))
+        stale = [container.id for container in known]
+        if len(known) < len(nameless):
             try:
-                self.on_resync(await self._engine.containers())
+                stale = [summary.id for summary in await self._engine.containers() if summary.alive]
             except EngineUnreachable as error:
                 log.debug("%d names are missing: %s", len(nameless), error)
+        for container_id in stale:
+            self._refresh(container_id)
 
     async def stop(self) -> None:
-        """Stop all requests."""
+        """Stop all checks."""
         await self._rechecks.stop()
 
-    def _update(self, containers: Iterable[str]) -> None:
-        for container in filter(None, containers):
-            self._rechecks.request(self._register, container)
-
-    async def _register(self, container: str) -> None:
-        try:
-            async with self._limit:
-                found = await self._engine.inspect(container)
-                published = await published_names(self._engine, found)
-        except EngineRefused as error:
-            log.debug("names of %s: %s", container[:12], error)
+    def _container_changed(self, _before: ContainerInfo | None, container: ContainerInfo | None) -> None:
+        if container is None or container.state is RunState.UNKNOWN:
             return
-        for place in (found.network_settings.networks or {}).values():
-            await renumber(self._containers, filter(None, [self._endpoint(place)]))
-            known = self._endpoint(place)
-            await self._correct_mac(place, known)
-            address = IPv4Address(place.address) if place.address else None
-            ident = self._ipam.holder(address) if address is not None else None
-            if ident is not None and address is not None:
-                self.containers[ident] = container
-                entrance = [] if known is not None and known.network.internal else published
-                if self._names.domain:
-                    await self._set(ident, address, self._names_in_zone(found, place, entrance))
-                if entrance:  # one way into each container is enough
-                    published = []
+        for interface in container.interfaces:
+            if interface.address and self._names.domain:
+                self._register(container, interface)
+        if container.interfaces:
+            self._rechecks.request(self._correct_macs, container.id)
 
-    def _endpoint(self, place: EndpointSettings) -> Endpoint | None:
-        return self._ports.endpoints.at(port_of(place.endpoint)) if place.endpoint else None
-
-    async def _correct_mac(self, place: EndpointSettings, known: Endpoint | None) -> None:
-        """Replace the MAC address that Docker has set in a container because a former one had it."""
-        if known is None or place.mac in ("", known.mac):
-            return
-        async with self._ports.locked(known.port) as endpoint:
-            try:
-                if endpoint is not None:
-                    await self._ports.change_mac(endpoint, endpoint.mac)
-            except OSError as error:
-                log.debug("the container at %s has ended: %s", known.port, error)
-
-    def _names_in_zone(
-        self, found: Inspected, place: EndpointSettings, published: Sequence[str]
-    ) -> list[str]:
-        """The names of a container on one network, in the subdomain of that network."""
-        domain = self._names.domain
-        zone = self._zone_of(place.network_id)
-        inside = f"{zone}.{domain}" if zone else domain
-        names = [
-            *names_of(found, place, inside),
-            *(self._names.queued(f"{name}.{inside}") for name in published),
-        ]
-        if zone or not found.ready:
-            names = [name if "." in name else f"{name}.{inside}" for name in names]
-        return names if found.ready else [f"{UNHEALTHY}.{name}" for name in names]
-
-    async def _set(self, ident: str, address: IPv4Address, names: Sequence[str]) -> None:
+    def _register(self, container: ContainerInfo, interface: Interface) -> None:
         """Replace the names of an address. Those that stay are never removed."""
+        address = IPv4Address(interface.address)
+        ident = self._ipam.holder(address)
+        if ident is None or not self._ipam.is_used(address, ident):
+            return
         wanted = set[str]()
-        for name in names:
-            if not self._ipam.is_used(address, ident):  # the container can end while a name is saved
-                return
+        for name in self._names_in_zone(container, interface):
             try:
                 wanted.add(complete(name, self._names.domain).lower())
-                await self._names.add(ident, name, [address])
+                self._names.put(ident, name, [address])
             except UserError as error:
-                log.info("the container %s does not get the DNS name %s: %s", names[0], name, error)
-        for name, there in self._names.records_of(ident):
-            if there == address and name.lower() not in wanted:
-                await self._names.remove(NameRequest(ident, name, (address,)))
+                log.info("the container %s does not get the DNS name %s: %s", container.shown, name, error)
+        kept = [
+            (name, at)
+            for name, at in self._names.records_of(ident)
+            if at != address or name.lower() in wanted or is_internal(name)
+        ]
+        self._names.keep_only(ident, kept)
+
+    def _names_in_zone(self, container: ContainerInfo, interface: Interface) -> Sequence[str]:
+        """The names of a container on one network, in the subdomain of that network."""
+        domain, zone = self._names.domain, self._zone_of(interface.network_id)
+        if not zone:
+            return names_of(container, interface, domain)
+        inside = f"{zone}.{domain}"
+        names = names_of(container, interface, inside)
+        return [name if "." in name else f"{name}.{inside}" for name in names]
+
+    async def _correct_macs(self, container_id: str) -> None:
+        """Replace the MAC address that Docker has set in a container because a former one had it."""
+        container = self._inventory.get(container_id)
+        for interface in container.interfaces if container is not None else ():
+            await renumber(self._containers, filter(None, [self._ports.endpoints.at(interface.port)]))
+            known = self._ports.endpoints.at(interface.port)
+            if known is None or interface.mac in ("", known.mac):
+                continue
+            async with self._ports.locked(known.port) as endpoint:
+                try:
+                    if endpoint is not None:
+                        await self._ports.change_mac(endpoint, endpoint.mac)
+                except OSError as error:
+                    log.debug("the container at %s has exited: %s", known.port, error)
 
 
-def names_of(found: Inspected, place: EndpointSettings, domain: str) -> list[str]:
+def names_of(container: ContainerInfo, interface: Interface, domain: str) -> list[str]:
     """The names of a container: its name, its aliases on the network, and its host name if a user chose one.
 
-    Names and aliases are in our ``domain``, also with dots.
+    Names and aliases are in our ``domain``, even if they have dots.
     """
-    names = [found.name.lstrip("/")]
-    names += [alias for alias in place.aliases or () if not _SHORT_ID.match(alias)]
+    names = [container.name, *interface.aliases]
     names = [f"{name}.{domain}" if "." in name and not is_under(name, domain) else name for name in names]
-    if found.config.hostname and not _SHORT_ID.match(found.config.hostname):
-        names.append(".".join(filter(None, [found.config.hostname, found.config.domainname])))
-    return list(dict.fromkeys(names))
+    return list(dict.fromkeys(filter(None, [*names, container.hostname])))

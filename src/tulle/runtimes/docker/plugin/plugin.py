@@ -74,8 +74,10 @@ class Plugin:
         route: Callable[[Routed], Awaitable[None]],
         containers: Containers,
         is_leaving: Callable[[], bool],
+        refresh: Callable[[str], None],
     ) -> None:
-        """``is_leaving``: whether a reset removes everything from this host."""
+        """``is_leaving``: whether a reset removes everything from this host. ``refresh``: see
+        ``EndpointNames``."""
         self._engine = engine
         self._is_leaving = is_leaving
         self._options = options
@@ -93,7 +95,7 @@ class Plugin:
             self._networks, self._ipam, options.wire, containers, route=route, isolated=self._isolated
         )
         self._server = DriverServer(self._driver)
-        self._names = EndpointNames(engine, containers, self._ipam, self._zone_of)
+        self._names = EndpointNames(engine, containers, self._ipam, refresh, self._zone_of)
         self.release_if_unused = self._ipam.release_if_unused
         self._repair = ContainerRepair(engine, options.name, containers.endpoints)
         self._leftovers = Leftovers(self._driver)
@@ -138,7 +140,6 @@ class Plugin:
 
     def on_event(self, event: Event) -> None:
         """See Listener. Our default network is created again if it was deleted."""
-        self._names.on_event(event)
         if event.kind == "network" and event.action in ("create", "destroy"):
             self._rechecks.request(self._reconcile)
         elif event.action == "destroy":
@@ -147,19 +148,18 @@ class Plugin:
     def on_resync(self, containers: Sequence[Summary]) -> None:
         """See Listener. Docker does not report networks that were deleted in a gap."""
         self._former = self._known()
-        self._names.on_resync(containers)
         self._rechecks.request(self._reconcile)
 
     async def container_ids(self) -> Mapping[str, str]:
         """The ids of Docker's containers on our networks, by port; those of their addresses if unknown."""
         holders = self._ipam.held()
         there = await self._containers.ports.in_containers()
-        found = {
-            endpoint.port: holders.get(endpoint.addresses[0].ip, endpoint.port)
+        return {
+            endpoint.port: self._containers.inventory.id_of(endpoint)
+            or holders.get(endpoint.addresses[0].ip, endpoint.port)
             for endpoint in self._driver.endpoints()
             if endpoint.port in there or not endpoint.container.reference
         }
-        return {port: self._names.containers.get(ident, ident) for port, ident in found.items()}
 
     async def _listen(self) -> None:
         """Open the socket, unless it is open. Raises UserError."""

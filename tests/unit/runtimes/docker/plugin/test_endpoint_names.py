@@ -1,18 +1,22 @@
-"""Names of containers on the plugin's networks: asked of Docker after each event, until it answers."""
+"""Names of containers on the plugin's networks: the inventory asks Docker after each event, until it
+answers."""
 
 import asyncio
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from ipaddress import IPv4Address
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, NamedTuple
 from unittest.mock import AsyncMock
 
 import pytest
 
+from tulle.core.containers.inventory import Inventory
 from tulle.core.requests import NameRequest
 from tulle.host import checks
 from tulle.names.hostname import complete
+from tulle.networks.endpoints import Endpoints
+from tulle.resources.labels import Labels
 from tulle.runtimes.docker.client import (
     Actor,
     Config,
@@ -23,9 +27,11 @@ from tulle.runtimes.docker.client import (
     Event,
     HealthCheck,
     Inspected,
+    NetworkSettings,
     State,
     Summary,
 )
+from tulle.runtimes.docker.inventory import DockerInventory, describe
 from tulle.runtimes.docker.plugin import endpoint_names as names
 from tulle.runtimes.docker.plugin.endpoint_names import EndpointNames
 
@@ -53,7 +59,7 @@ class FakeEngine(DockerClient):
         if container in self.gates:
             await self.gates[container].wait()
         networks = {"tulle": {"IPAddress": ADDRESSES[container], "Aliases": ["a1b2c3d4e5f6", "alias"]}}
-        state = {"Health": {"Status": self.health}} if self.health else {}
+        state = {"Pid": 7, "Health": {"Status": self.health}}
         settings = {"Networks": networks}
         said = {"Id": container, "Name": f"/{called}", "State": state, "NetworkSettings": settings}
         return json.dumps(said).encode()
@@ -70,11 +76,11 @@ class FakeNames:
 
     def __init__(self) -> None:
         self.known: dict[str, set[str]] = {}
-        self.ends_after: str | None = None
-        """The name during whose write Docker releases the address."""
+        self.released = False
+        """Whether Docker has released the addresses."""
 
     def is_used(self, address: IPv4Address, ident: str) -> bool:
-        return self.ends_after not in self.known.get(ident, ())
+        return not self.released
 
     def holder(self, address: IPv4Address) -> str | None:
         return self.held().get(address)
@@ -83,10 +89,6 @@ class FakeNames:
         return {IPv4Address(address): container for container, address in ADDRESSES.items()}
 
     async def remove(self, request: NameRequest) -> int:
-        if request.hostname is not None:
-            there = self.known[str(request.container)]
-            there -= {one for one in there if complete(one, self.domain) == request.hostname}
-            return 1
         return len(self.known.pop(str(request.container), ()))
 
     def records_of(self, container: str) -> list[tuple[str, IPv4Address]]:
@@ -96,7 +98,13 @@ class FakeNames:
     def holders(self) -> set[str]:
         return set(self.known)
 
-    async def add(self, container: str, hostname: str, addresses: Sequence[IPv4Address]) -> None:
+    def keep_only(self, container: str, records: Collection[tuple[str, IPv4Address]]) -> None:
+        kept = {name for name, _ in records}
+        self.known[container] = {
+            name for name in self.known[container] if complete(name, self.domain) in kept
+        }
+
+    def put(self, container: str, hostname: str, addresses: Sequence[IPv4Address]) -> None:
         self.known.setdefault(container, set()).add(hostname)
 
 
@@ -110,19 +118,36 @@ def daemon() -> FakeNames:
     return FakeNames()
 
 
+class Watched(NamedTuple):
+    inventory: Inventory
+    writer: DockerInventory
+    names: EndpointNames
+
+
+def watch(engine: Any, daemon: Any, zone: str = "") -> Watched:
+    inventory = Inventory(Endpoints())
+    containers: Any = SimpleNamespace(
+        names=daemon, ports=AsyncMock(endpoints=Endpoints()), inventory=inventory
+    )
+    writer = DockerInventory(engine, inventory)
+    return Watched(
+        inventory, writer, EndpointNames(engine, containers, daemon, writer.refresh, lambda _: zone)
+    )
+
+
 @pytest.fixture
-def watched(engine: Any, daemon: Any, monkeypatch: pytest.MonkeyPatch) -> EndpointNames:
+def watched(engine: Any, daemon: Any, monkeypatch: pytest.MonkeyPatch) -> Watched:
     monkeypatch.setattr(checks, "SOON", 0)
-    containers: Any = SimpleNamespace(names=daemon, ports=AsyncMock())
-    return EndpointNames(engine, containers, daemon)
+    return watch(engine, daemon)
 
 
-def look_at(watched: EndpointNames, *containers: str) -> None:
-    watched.on_resync([Summary(id=one, state="running") for one in containers])
+def look_at(watched: Watched, *containers: str) -> None:
+    for container in containers:
+        watched.writer.refresh(container)
 
 
-async def reconciled(watched: EndpointNames) -> None:
-    await until(lambda: not watched._rechecks._tasks)
+async def reconciled(watched: Watched) -> None:
+    await until(lambda: not watched.writer._rechecks._tasks and not watched.names._rechecks._tasks)
 
 
 async def until(holds: Callable[[], object]) -> None:
@@ -135,7 +160,7 @@ async def until(holds: Callable[[], object]) -> None:
 
 
 async def test_no_answer_in_time_is_asked_for_again(
-    watched: EndpointNames, engine: FakeEngine, daemon: FakeNames
+    watched: Watched, engine: FakeEngine, daemon: FakeNames
 ) -> None:
     engine.errors = [EngineUnreachable("/docker.sock", "busy"), EngineUnreachable("/docker.sock", "busy")]
     look_at(watched, "first")
@@ -145,7 +170,7 @@ async def test_no_answer_in_time_is_asked_for_again(
 
 
 async def test_what_is_not_there_is_not_asked_for_again(
-    watched: EndpointNames, engine: FakeEngine, daemon: FakeNames
+    watched: Watched, engine: FakeEngine, daemon: FakeNames
 ) -> None:
     engine.errors = [EngineRefused("no such container", 404)]
     look_at(watched, "first")
@@ -154,7 +179,7 @@ async def test_what_is_not_there_is_not_asked_for_again(
 
 
 async def test_one_that_is_being_started_holds_up_no_other(
-    watched: EndpointNames, engine: FakeEngine, daemon: FakeNames
+    watched: Watched, engine: FakeEngine, daemon: FakeNames
 ) -> None:
     engine.gates["first"] = asyncio.Event()
     look_at(watched, "first", "second")
@@ -166,7 +191,7 @@ async def test_one_that_is_being_started_holds_up_no_other(
 
 
 async def test_a_container_is_looked_at_again_only_when_the_first_look_is_over(
-    watched: EndpointNames, engine: FakeEngine, daemon: FakeNames
+    watched: Watched, engine: FakeEngine, daemon: FakeNames
 ) -> None:
     gate = engine.gates["first"] = asyncio.Event()
     look_at(watched, "first")
@@ -182,55 +207,56 @@ async def test_a_container_is_looked_at_again_only_when_the_first_look_is_over(
     assert daemon.known == {"first": {"renamed", "alias"}}
 
 
-async def test_stopping_does_not_wait_for_the_engine(watched: EndpointNames, engine: FakeEngine) -> None:
+async def test_stopping_does_not_wait_for_the_engine(watched: Watched, engine: FakeEngine) -> None:
     engine.gates["first"] = asyncio.Event()
     look_at(watched, "first")
     await until(lambda: engine.asked)
-    await watched.stop()
+    await watched.writer.stop()
     await reconciled(watched)
 
 
 async def test_a_name_that_was_lost_comes_again(
-    watched: EndpointNames, engine: FakeEngine, daemon: FakeNames
+    watched: Watched, engine: FakeEngine, daemon: FakeNames
 ) -> None:
     look_at(watched, "first", "second")
     await reconciled(watched)
     del daemon.known["first"]
-    await watched.repair([IPv4Address(address) for address in ADDRESSES.values()])
+    await watched.names.repair([IPv4Address(address) for address in ADDRESSES.values()])
     await reconciled(watched)
     assert (sorted(engine.asked), engine.lists) == (["first", "first", "second"], 0)
     assert daemon.known == {"first": {"web", "alias"}, "second": {"db", "alias"}}
 
 
 async def test_a_container_that_was_never_heard_of_gets_its_name(
-    watched: EndpointNames, engine: FakeEngine, daemon: FakeNames
+    watched: Watched, engine: FakeEngine, daemon: FakeNames
 ) -> None:
-    await watched.repair([IPv4Address(ADDRESSES["first"])])
+    await watched.names.repair([IPv4Address(ADDRESSES["first"])])
     await reconciled(watched)
     assert engine.lists == 1
     assert daemon.known["first"] == {"web", "alias"}
 
 
-async def test_names_without_an_address_are_removed(watched: EndpointNames, daemon: FakeNames) -> None:
+async def test_names_without_an_address_are_removed(watched: Watched, daemon: FakeNames) -> None:
     daemon.known = {"docker:ended": {"web"}, "netns:web": {"web"}, "first": {"web"}, "second": {"db"}}
-    await watched.repair([])
+    await watched.names.repair([])
     assert daemon.known.keys() == {"netns:web", "first", "second"}
 
 
 async def test_nothing_is_asked_where_all_have_names(
-    watched: EndpointNames, engine: FakeEngine, daemon: FakeNames
+    watched: Watched, engine: FakeEngine, daemon: FakeNames
 ) -> None:
     look_at(watched, "first")
     await reconciled(watched)
-    await watched.repair([IPv4Address(ADDRESSES["first"]), IPv4Address("10.32.9.9")])
+    await watched.names.repair([IPv4Address(ADDRESSES["first"]), IPv4Address("10.32.9.9")])
     await reconciled(watched)
     assert (engine.asked, engine.lists) == (["first"], 0)
 
 
 def test_names_with_dots_belong_to_the_domain() -> None:
-    found = Inspected("0" * 64, "/web.1", State(), Config(hostname="db.example.org"))
     place = EndpointSettings(address="10.32.0.1", aliases=["v1.web", "b.tulle.internal"])
-    assert names.names_of(found, place, "tulle.internal.") == [
+    config, networks = Config(hostname="db.example.org"), NetworkSettings({"tulle": place})
+    container = describe(Inspected("0" * 64, "/web.1", State(), config, network_settings=networks), Labels())
+    assert names.names_of(container, container.interfaces[0], "tulle.internal.") == [
         "web.1.tulle.internal.",
         "v1.web.tulle.internal.",
         "b.tulle.internal",
@@ -238,19 +264,34 @@ def test_names_with_dots_belong_to_the_domain() -> None:
     ]
 
 
-async def test_who_is_unhealthy_is_called_otherwise(
-    watched: EndpointNames, engine: FakeEngine, daemon: FakeNames
-) -> None:
-    for health, known in (
-        ("starting", {"_unhealthy.web.tulle.internal.", "_unhealthy.alias.tulle.internal."}),
-        ("healthy", {"web", "alias"}),
-        ("unhealthy", {"_unhealthy.web.tulle.internal.", "_unhealthy.alias.tulle.internal."}),
-        ("healthy", {"web", "alias"}),
-    ):
+async def test_only_a_healthy_container_is_ready(watched: Watched, engine: FakeEngine) -> None:
+    for health in ("starting", "healthy", "unhealthy", "healthy"):
         engine.health = health
-        watched.on_event(Event("container", f"health_status: {health}", Actor("first")))
+        watched.writer.on_event(Event("container", f"health_status: {health}", Actor("first")))
         await reconciled(watched)
-        assert daemon.known == {"first": known}
+        assert [container.ready for container in watched.inventory] == [health == "healthy"]
+
+
+@pytest.mark.parametrize(("signal", "is_ready"), [("15", False), ("1", True), ("10", True)])
+async def test_only_a_stop_signal_ends_readiness(watched: Watched, signal: str, is_ready: bool) -> None:
+    watched.writer.on_event(Event("container", "kill", Actor("first", {"signal": signal})))
+    await until(lambda: watched.inventory.get("first"))
+    assert [container.ready for container in watched.inventory] == [is_ready]
+    watched.writer.on_event(Event("container", "start", Actor("first")))
+    await reconciled(watched)
+    assert [container.ready for container in watched.inventory] == [True]
+
+
+async def test_name_and_image_follow_the_list_and_the_events(watched: Watched, engine: FakeEngine) -> None:
+    watched.writer.on_resync([Summary(id="first", names=["/old"], image="nginx")])
+    assert [(container.name, container.image) for container in watched.inventory] == [("old", "nginx")]
+    watched.writer.on_event(Event("container", "rename", Actor("first")))
+    await reconciled(watched)
+    assert [container.name for container in watched.inventory] == ["web"]
+    engine.errors = [EngineRefused("no such container", 404)]
+    watched.writer.on_event(Event("container", "destroy", Actor("first")))
+    await reconciled(watched)
+    assert list(watched.inventory) == []
 
 
 @pytest.mark.parametrize(
@@ -261,8 +302,8 @@ async def test_who_is_unhealthy_is_called_otherwise(
         Event("network", "connect", Actor("net", {"container": "first"})),
     ],
 )
-async def test_each_event_alone_is_enough(watched: EndpointNames, daemon: FakeNames, event: Event) -> None:
-    watched.on_event(event)
+async def test_each_event_alone_is_enough(watched: Watched, daemon: FakeNames, event: Event) -> None:
+    watched.writer.on_event(event)
     await reconciled(watched)
     assert daemon.known == {"first": {"web", "alias"}}
 
@@ -274,17 +315,16 @@ def test_a_container_with_a_health_check_is_not_ready_before_it_has_begun() -> N
 
 
 async def test_names_on_an_isolated_network_are_under_its_label(engine: Any, daemon: Any) -> None:
-    containers: Any = SimpleNamespace(names=daemon, ports=AsyncMock())
-    watched = EndpointNames(engine, containers, daemon, lambda network: "shop")
+    watched = watch(engine, daemon, "shop")
     look_at(watched, "first")
     await reconciled(watched)
     assert daemon.known == {"first": {"web.shop.tulle.internal.", "alias.shop.tulle.internal."}}
 
 
 async def test_a_container_that_ends_meanwhile_gets_no_more_names(
-    watched: EndpointNames, daemon: FakeNames
+    watched: Watched, daemon: FakeNames
 ) -> None:
-    daemon.ends_after = "web"
+    daemon.released = True
     look_at(watched, "first")
     await reconciled(watched)
-    assert "alias" not in daemon.known["first"]
+    assert daemon.known == {}

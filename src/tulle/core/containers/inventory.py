@@ -1,0 +1,232 @@
+"""What the runtimes say about the containers of this host: one immutable value for each.
+
+Each runtime has one writer (``runtimes/docker/inventory.py``, ``runtimes/podman/inventory.py``). Policy,
+published ports, DNS names and Traefik only read, and hear of each write through
+``Feature.container_changed``. A container that is missing here is not known yet, or has no such runtime.
+
+On disk (kind ``container``) are the containers with labels or with an endpoint, without their run state. So
+which labels are a container's own is decided only once, although its image may be deleted later, and policy
+works while the runtime does not answer.
+"""
+
+import logging
+from collections.abc import Callable, Iterable, Iterator
+from enum import StrEnum
+from ipaddress import IPv4Address
+
+import msgspec
+
+from tulle.events import Save
+from tulle.host.store import Record
+from tulle.networks.container_reference import is_engine_id
+from tulle.networks.endpoints import DOCKER, DOCKER_NETWORK, Endpoint, Endpoints, id_in
+from tulle.resources.labels import Labels
+
+log = logging.getLogger(__name__)
+
+_KIND = "container"
+
+
+class Runtime(StrEnum):
+    DOCKER = "docker"
+    PODMAN = "podman"
+
+
+class RunState(StrEnum):
+    UNKNOWN = "unknown"
+    """The runtime has not described the container since the daemon started."""
+    STOPPED = "stopped"
+    RUNNING = "running"
+    STOPPING = "stopping"
+    """It has got its stop signal, and has not exited yet."""
+
+
+class Interface(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A container on a Docker network. ``port`` is the host-side veth, if the network is one of tulle's."""
+
+    port: str = ""
+    network_id: str = ""
+    address: str = ""
+    mac: str = ""
+    aliases: tuple[str, ...] = ()
+
+
+class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A container, by its full ``id`` in its runtime.
+
+    ``namespace`` identifies the attachments of a Podman container. ``hostname``: the one that a user chose.
+    ``healthy``: its health check has passed, or it has none. ``shares_network``: it uses the network
+    namespace of another container. ``volumes``: the named ones that it writes to. ``has_service_name``: it
+    has the name of its Compose service as an alias.
+    """
+
+    id: str
+    runtime: Runtime
+    name: str = ""
+    image: str = ""
+    labels: Labels = Labels()
+    state: RunState = RunState.UNKNOWN
+    healthy: bool = True
+    interfaces: tuple[Interface, ...] = ()
+    namespace: str = ""
+    hostname: str = ""
+    shares_network: bool = False
+    volumes: tuple[str, ...] = ()
+    has_service_name: bool = False
+
+    @property
+    def attachment_id(self) -> str:
+        """The ``Container.id`` of the endpoints that tulle itself has put into the container."""
+        return self.namespace or self.id
+
+    @property
+    def shown(self) -> str:
+        """The name for messages."""
+        return self.name or self.id[:12]
+
+    @property
+    def runs(self) -> bool:
+        return self.state in (RunState.RUNNING, RunState.STOPPING)
+
+    @property
+    def ready(self) -> bool:
+        """Whether new clients may be sent to it. A one-off container gets none of its service's clients."""
+        if self.labels.one_off and self.has_service_name:
+            return False
+        return self.healthy and self.state is not RunState.STOPPING
+
+
+Listener = Callable[[ContainerInfo | None, ContainerInfo | None], None]
+
+
+class Inventory:
+    """All containers. Every look-up takes the same time, however many there are."""
+
+    def __init__(
+        self,
+        endpoints: Endpoints,
+        records: Iterable[Record] = (),
+        keep: Callable[[Save], None] = lambda record: None,
+    ) -> None:
+        """``keep`` saves a record soon."""
+        self._endpoints, self._keep = endpoints, keep
+        self._by_id: dict[str, ContainerInfo] = {}
+        self._ids: dict[tuple[str, str], str] = {}
+        """The container with a property, by its kind and value."""
+        self._stored: dict[str, ContainerInfo] = {}
+        self.listeners: list[Listener] = []
+        self.unlisted: set[Runtime] = set()
+        """The runtimes that are in use, and have not listed their containers since the daemon started."""
+        for kind, key, value in records:
+            if kind != _KIND:
+                continue
+            try:
+                self._stored[key] = msgspec.json.decode(value, type=ContainerInfo)
+            except msgspec.MsgspecError as error:
+                log.warning("the stored container %s is damaged, and is read again: %s", key[:12], error)
+                keep(Save(_KIND, key, None))
+            else:
+                self._index(self._stored[key])
+
+    # -- for features ----------------------------------------------------------------------------------------
+
+    def __iter__(self) -> Iterator[ContainerInfo]:
+        return iter(list(self._by_id.values()))
+
+    @property
+    def is_incomplete(self) -> bool:
+        """Whether connected containers of Docker are missing, because it has not answered yet."""
+        of_docker = (endpoint for endpoint in self._endpoints if endpoint.engine in (DOCKER, DOCKER_NETWORK))
+        return Runtime.DOCKER in self.unlisted and not all(map(self.of, of_docker))
+
+    def active(self) -> list[ContainerInfo]:
+        """The containers that run, or are connected and not described yet. Sorted by name."""
+        found = (
+            container
+            for container in self._by_id.values()
+            if container.runs or (container.state is RunState.UNKNOWN and self.endpoints_of(container))
+        )
+        return sorted(found, key=lambda container: container.name)
+
+    def get(self, container_id: str) -> ContainerInfo | None:
+        """A container by its full id; None if it is not known."""
+        return self._by_id.get(container_id)
+
+    def id_of(self, endpoint: Endpoint) -> str:
+        """The id of an endpoint's container, in its runtime if it has one; "" until Docker has named it."""
+        if endpoint.engine.moves_interface:
+            return self._ids.get(("port", endpoint.port), "")
+        return runtime_id(endpoint.container.id, endpoint.engine_network)
+
+    def of(self, endpoint: Endpoint) -> ContainerInfo | None:
+        """The container behind an endpoint; None if it is not known."""
+        return self.get(self.id_of(endpoint))
+
+    def attached_as(self, attachment_id: str) -> ContainerInfo | None:
+        """The container with this ``attachment_id``."""
+        return self.get(self._ids.get(("attachment", attachment_id), ""))
+
+    def with_address(self, address: IPv4Address) -> ContainerInfo | None:
+        """The container that has this address on a Docker network."""
+        return self.get(self._ids.get(("address", str(address)), ""))
+
+    def endpoints_of(self, container: ContainerInfo) -> list[Endpoint]:
+        """The endpoints of a container, in an order that is the same for its replicas on all hosts."""
+        by_docker = filter(None, (self._endpoints.at(interface.port) for interface in container.interfaces))
+        attached = self._endpoints.of(container.attachment_id)
+        return [*by_docker, *sorted(attached, key=lambda endpoint: endpoint.network.name)]
+
+    # -- for the writers -------------------------------------------------------------------------------------
+
+    def put(self, container: ContainerInfo) -> None:
+        """Add or replace a container. Listeners also hear of an equal value, so that they can repair."""
+        before = self._unindex(container.id)
+        self._index(container)
+        labels = container.labels
+        if labels.own or labels.inherited or labels.undecided or self.endpoints_of(container):
+            self._store(container.id, msgspec.structs.replace(container, state=RunState.UNKNOWN))
+        else:
+            self._store(container.id, None)
+        for listener in self.listeners:
+            listener(before, container)
+
+    def remove(self, container_id: str) -> None:
+        """A container no longer exists."""
+        if (before := self._unindex(container_id)) is not None:
+            self._store(container_id, None)
+            for listener in self.listeners:
+                listener(before, None)
+
+    def _store(self, container_id: str, container: ContainerInfo | None) -> None:
+        if self._stored.get(container_id) == container:
+            return
+        if container is None:
+            del self._stored[container_id]
+            self._keep(Save(_KIND, container_id, None))
+        else:
+            self._stored[container_id] = container
+            self._keep(Save(_KIND, container_id, msgspec.json.encode(container)))
+
+    def _index(self, container: ContainerInfo) -> None:
+        self._by_id[container.id] = container
+        self._ids.update(dict.fromkeys(_keys(container), container.id))
+
+    def _unindex(self, container_id: str) -> ContainerInfo | None:
+        before = self._by_id.pop(container_id, None)
+        for key in _keys(before) if before is not None else ():
+            if self._ids.get(key) == container_id:  # another container may have its address by now
+                del self._ids[key]
+        return before
+
+
+def runtime_id(attachment_id: str, engine_network: str) -> str:
+    """Podman's id of a container stays when it starts again. Other runtimes may reuse their names."""
+    in_runtime = id_in(engine_network)
+    return in_runtime if is_engine_id(in_runtime) else attachment_id
+
+
+def _keys(container: ContainerInfo) -> set[tuple[str, str]]:
+    keys = {("attachment", container.attachment_id)}
+    for interface in container.interfaces:
+        keys |= {("port", interface.port), ("address", interface.address)}
+    return {(kind, value) for kind, value in keys if value}

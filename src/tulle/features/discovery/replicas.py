@@ -1,0 +1,48 @@
+"""Finds Compose services that are meant to exist once, and run on several hosts.
+
+A plain ``compose up`` on a second host starts all services again, also a database, with an empty volume. Its
+name then resolves to both. Compose names the container alike on each host, which tells the same project from
+another one with the same service name.
+"""
+
+import re
+from collections.abc import Callable, Sequence
+
+from tulle.core.containers.inventory import ContainerInfo
+from tulle.names.short_names import some_of
+from tulle.networks.endpoints import Endpoint
+from tulle.resources.labels import REPLICATED
+from tulle.resources.unapplied import RECREATE, Unapplied, label_of
+
+_YES, _NO = ("true", "yes", "on", "1", ""), ("false", "no", "off", "0")
+
+
+def unintended_replicas(
+    container: ContainerInfo, endpoints: Sequence[Endpoint], elsewhere: Callable[[str, Endpoint], set[str]]
+) -> list[Unapplied]:
+    """``elsewhere`` returns the other hosts that have a container name on the network of an endpoint."""
+    labels = container.labels
+    replicated = labels.own.get(REPLICATED, "false").strip().lower()
+    if replicated not in (*_YES, *_NO):
+        subject, reason = label_of(REPLICATED, container.shown), f"has the invalid value {replicated[:40]!r}"
+        return [Unapplied(subject, reason, f"write true or false, and {RECREATE}")]
+    if replicated in _YES or not labels.project or labels.one_off:
+        return []
+    parts = (re.escape(labels.project), re.escape(labels.service), r"\d+\Z")
+    if not re.search("[-_]".join(parts), container.name, re.IGNORECASE):
+        evidence, names = "a container_name", [container.name]
+    elif container.volumes:
+        evidence = f"the volume {container.volumes[0]}, of which each host has its own"
+        names = [separator.join((labels.project, labels.service, "1")) for separator in "-_"]
+    else:
+        return []
+    hosts = {host for name in names for endpoint in endpoints for host in elsewhere(name, endpoint)}
+    if not hosts:
+        return []
+    return [
+        Unapplied(
+            f"the service {labels.service} of {labels.project}",
+            f"also runs on {some_of(sorted(hosts))} and shares its clients, although it has {evidence}",
+            f"remove it where it does not belong, or give it the label {REPLICATED}=true",
+        )
+    ]

@@ -1,0 +1,121 @@
+"""The label ``tulle.publish``: turns it into the DNS names that make a container a backend on all hosts.
+
+It writes only this host's names (see ``resources.ingress``). They follow the container's readiness like all
+its names, and are removed with its address.
+"""
+
+import logging
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from tulle.core.containers import Containers
+from tulle.core.containers.inventory import ContainerInfo
+from tulle.errors import UserError
+from tulle.features.ingress.controller import OpenPorts
+from tulle.names.directory import Directory
+from tulle.names.hostname import is_hostname, wire_form
+from tulle.names.short_names import some_of
+from tulle.names.visible import UNHEALTHY
+from tulle.networks.endpoints import Endpoint
+from tulle.resources.channel import PublishedPort
+from tulle.resources.ingress import LABEL, name_of, names_for, parse_ports
+from tulle.resources.unapplied import RECREATE, Unapplied, label_of
+
+log = logging.getLogger(__name__)
+
+
+class Backend(NamedTuple):
+    """The ``names``, without a domain, that a container has at its ``endpoint``; and what was left out."""
+
+    endpoint: Endpoint | None = None
+    names: Sequence[str] = ()
+    unapplied: Sequence[Unapplied] = ()
+
+
+def desired_backend(
+    container: ContainerInfo, endpoints: Sequence[Endpoint], open_ports: OpenPorts
+) -> Backend:
+    """What the label of a container asks for. Its first network that is not internal gets the clients."""
+    labels, subject = container.labels, label_of(LABEL, container.shown)
+    if labels.one_off or not endpoints:  # `compose run` gives a container no ports, either
+        return Backend()
+    if labels.inherited.get(LABEL, "").strip():
+        reason = "is ignored: it is that of the image, which does not count"
+        remedy = "set another value on the container (an empty one for no port), or use `tulle publish`"
+        return Backend(unapplied=[Unapplied(subject, reason, remedy)])
+    if not (text := labels.own.get(LABEL, "").strip()):
+        return Backend()
+    try:
+        names = names_for(text, labels.service or container.name)
+    except UserError as error:
+        return Backend(unapplied=[Unapplied(subject, f"publishes no port: {error}", f"then {RECREATE}")])
+    endpoint = next((endpoint for endpoint in endpoints if not endpoint.network.internal), None)
+    if endpoint is None:
+        reason = "publishes no port, because all its networks are internal"
+        return Backend(unapplied=[Unapplied(subject, reason, "connect it to a network that is not")])
+    closed = [str(port) for port, _ in parse_ports(text) if not open_ports.has(port.number)]
+    if closed and open_ports.allowed:  # a host that opens no port at all only runs backends
+        reason = f"names {some_of(closed)}, which this host does not open"
+        remedy = "choose another port, or add it to --published-ports unless tulle itself uses it"
+        return Backend(endpoint, names, [Unapplied(subject, reason, remedy)])
+    return Backend(endpoint, names)
+
+
+def without_containers(
+    settings: Iterable[PublishedPort], directory: Directory, domain: str
+) -> list[Unapplied]:
+    """The ports that `tulle publish` has given to a name that no container has, healthy or not."""
+    found = []
+    for setting in settings:
+        name, port = name_of(setting), f"{setting.port}/{setting.protocol}"
+        forms = filter(is_hostname, (f"{name}.{domain}", f"{UNHEALTHY}.{name}.{domain}"))
+        if not any(directory.named(wire_form(form)) for form in forms):
+            reason = f"has no backend, because no running container is called {name}"
+            found.append(
+                Unapplied(f"port {port}", reason, f"start one, or run `tulle publish --remove {port}`")
+            )
+    return found
+
+
+class PublishLabels:
+    """Reconciles these names for the containers of this host."""
+
+    def __init__(self, containers: Containers, open_ports: OpenPorts) -> None:
+        self._containers, self._inventory, self._names = containers, containers.inventory, containers.names
+        self._open_ports = open_ports
+        self._logged: dict[str, Sequence[Unapplied]] = {}
+
+    def reconcile(self, container: ContainerInfo) -> None:
+        """A container or one of its endpoints has changed. While its label is not known, its names stay."""
+        labels = container.labels
+        if not container.runs or not self._names.domain or LABEL not in {*labels.own, *labels.inherited}:
+            return
+        endpoints = self._inventory.endpoints_of(container)
+        backend = desired_backend(container, endpoints, self._open_ports)
+        if self._logged.get(container.id, ()) != backend.unapplied:
+            self._logged[container.id] = backend.unapplied
+            for item in backend.unapplied:
+                log.warning("%s", item)
+        chosen = self._containers.name_holder(backend.endpoint) if backend.endpoint is not None else ""
+        for holder in set(map(self._containers.name_holder, endpoints)) - {"", chosen}:
+            self._names.publish(holder, (), ())
+        if backend.endpoint is not None and chosen:
+            names = [self._containers.full_name(name, backend.endpoint) for name in backend.names]
+            try:
+                self._names.publish(chosen, names, [address.ip for address in backend.endpoint.addresses])
+            except UserError as error:
+                log.warning("the container %s publishes no port: %s", container.shown, error)
+
+    def forget(self, container_id: str) -> None:
+        """A container was removed."""
+        self._logged.pop(container_id, None)
+
+    def unapplied(self) -> list[Unapplied]:
+        found: list[Unapplied] = []
+        for container in self._inventory.active():
+            backend = desired_backend(container, self._inventory.endpoints_of(container), self._open_ports)
+            found += backend.unapplied
+            if backend.names and not self._names.domain:
+                reason = "publishes no port, because this host runs with --no-dns"
+                found.append(Unapplied(label_of(LABEL, container.shown), reason, "turn DNS on"))
+        return found

@@ -1,0 +1,49 @@
+"""Checks the labels of the running containers in the inventory."""
+
+from tulle.core.containers.inventory import ContainerInfo, Inventory
+from tulle.core.feature import Feature
+from tulle.networks import options
+from tulle.resources.ingress import LABEL as PUBLISH
+from tulle.resources.labels import KNOWN, is_for_tulle, nearest
+from tulle.resources.unapplied import RECREATE, Unapplied, label_of
+
+_NETWORK_OPTIONS = (*options.MTU, *options.MULTICAST, options.CLOSED)
+
+
+class LabelCheck(Feature):
+    def __init__(self, inventory: Inventory) -> None:
+        self._inventory = inventory
+
+    def unapplied(self) -> list[Unapplied]:
+        return [
+            item
+            for container in self._inventory.active()
+            for item in check_labels(container, is_connected=bool(self._inventory.endpoints_of(container)))
+        ]
+
+
+def check_labels(container: ContainerInfo, is_connected: bool) -> list[Unapplied]:
+    """``is_connected``: whether the container is on a tulle network."""
+    labels, name = container.labels, container.shown
+    if labels.error and (is_connected or any(map(is_for_tulle, labels.undecided))):
+        remedy = "check Podman's storage, and restart the container" if labels.unreadable else RECREATE
+        return [Unapplied(f"the labels of {name}", f"cannot be applied, because {labels.error}", remedy)]
+    found = []
+    for key, value in labels.own.items():
+        subject = label_of(key, name)
+        if not is_for_tulle(key):
+            continue
+        if key in _NETWORK_OPTIONS:
+            found.append(Unapplied(subject, "is a network option", "set it in the network's driver options"))
+        elif key not in KNOWN:
+            found.append(Unapplied(subject, "is unknown", f"write {nearest(key)}, and {RECREATE}"))
+        elif not is_connected and (value or key != PUBLISH):
+            found.append(_not_connected(subject, container))
+    return found
+
+
+def _not_connected(subject: str, container: ContainerInfo) -> Unapplied:
+    if container.shares_network:
+        reason = "has no effect, because it uses the network of another container"
+        return Unapplied(subject, reason, "give the label to that container, or to the pod")
+    return Unapplied(subject, "has no effect, because it is on no tulle network", "connect it to one")

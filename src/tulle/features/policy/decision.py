@@ -1,0 +1,87 @@
+"""Decides which rules a container has. The first source that says something wins:
+
+a command, the request that connects it, its label, and last its network's default. What cannot be read or
+understood allows nobody.
+"""
+
+from enum import Enum, auto
+from typing import NamedTuple
+
+from tulle.errors import UserError
+from tulle.features.policy.store import StoredPolicy
+from tulle.resources.labels import Labels
+from tulle.resources.policy import LABEL, Rules, parse_rules
+
+RECREATE = "correct that and create the container again, or set rules with `tulle allow`"
+
+
+class Fault(NamedTuple):
+    """Why rules do not work as they were given. ``reason`` continues "the rules of db"."""
+
+    reason: str
+    remedy: str
+
+    def __str__(self) -> str:
+        return f"{self.reason}; {self.remedy}"
+
+
+class Access(Enum):
+    NOT_KNOWN_YET = auto()
+    """The kernel stays as it is."""
+    EVERYBODY = auto()
+    BY_RULES = auto()
+    """Without any rule, nobody."""
+
+
+class Decision(NamedTuple):
+    """``origin`` is "command", "label" or "network"; "" without rules."""
+
+    access: Access
+    rules: Rules = ()
+    origin: str = ""
+    fault: Fault | None = None
+
+
+UNDECIDED = Decision(Access.NOT_KNOWN_YET)
+OPEN = Decision(Access.EVERYBODY)
+NETWORK_DENIES = Decision(Access.BY_RULES, origin="network")
+
+
+def decide(
+    stored: StoredPolicy, requested: str | None, labels: Labels, default_deny: bool, host_uses_labels: bool
+) -> Decision:
+    """``requested``: the rules of a request that is in progress. ``default_deny``: that of the network.
+
+    ``host_uses_labels``: whether a container here has ever had the label. Otherwise a container whose labels
+    cannot be read stays open, so that a change in Podman's files does not cut off users without a policy.
+    """
+    if stored.command is not None:
+        return _parsed(stored.command, "command")
+    if requested is not None:
+        return _parsed(requested, "command")
+    if stored.label is not None:
+        return _parsed(stored.label, "label")
+    if labels.misspelt_allow:
+        return _nobody(f"its label {labels.misspelt_allow[:80]!r} resembles {LABEL}")
+    if LABEL in labels.own:
+        return _parsed(labels.own[LABEL], "label")
+    if labels.may_restrict and not stored.of_image:
+        if labels.pending:
+            return UNDECIDED
+        return _nobody(f"its label {LABEL} may be that of the image, and {labels.error}")
+    if labels.unreadable and host_uses_labels:
+        return _nobody(f"it may have the label {LABEL}, and {labels.error}")
+    if default_deny:
+        return NETWORK_DENIES
+    return OPEN
+
+
+def _parsed(text: str, origin: str) -> Decision:
+    try:
+        return Decision(Access.BY_RULES, parse_rules(text), origin)
+    except UserError as error:
+        return _nobody(f"its label {LABEL} is wrong: {error}")
+
+
+def _nobody(because: str) -> Decision:
+    return Decision(Access.BY_RULES, (), "label", Fault(f"allow nobody, because {because}", RECREATE))

@@ -1,0 +1,147 @@
+"""The container labels that tulle acts on, in any runtime.
+
+Runtimes merge the labels of the image into those of the container. Inherited labels are ignored: pulling an
+image must not publish a port or open a container. A label with the image's value is treated as inherited.
+"""
+
+import re
+from collections.abc import Iterable, Mapping
+from difflib import SequenceMatcher
+from functools import lru_cache
+
+import msgspec
+
+from tulle.resources.ingress import LABEL as PUBLISH
+from tulle.resources.policy import LABEL as ALLOW
+from tulle.resources.traefik import PREFIX as TRAEFIK
+
+REPLICATED = "tulle.replicated"
+"""Says that a service with ``container_name`` or a named volume is meant to run on several hosts."""
+KNOWN = (ALLOW, PUBLISH, REPLICATED)
+
+_COMPOSE, _SWARM = "com.docker.compose.", "com.docker.swarm."
+_PREFIX = "tulle"
+_TYPO, _RESEMBLES = 0.88, 0.6
+"""The similarity from which a whole key is a typo of a known label, and its last part resembles "allow"."""
+
+
+class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The labels of one container for tulle and Traefik, by origin.
+
+    ``own`` were set by the user and apply. ``inherited`` come from the image. ``undecided`` may be either:
+    the image was not read yet (``pending``), or ``error`` says why it cannot be. An error without any
+    undecided label means that the container's labels could not be read at all.
+
+    ``service`` is the name that all replicas share, ``project`` its Compose project; "" without one.
+    ``one_off``: the container was made by ``compose run``.
+    """
+
+    own: Mapping[str, str] = {}
+    inherited: Mapping[str, str] = {}
+    undecided: Mapping[str, str] = {}
+    pending: bool = False
+    error: str = ""
+    service: str = ""
+    project: str = ""
+    one_off: bool = False
+
+    @classmethod
+    def unread(cls, merged: Mapping[str, str]) -> "Labels":
+        """Before the image is read. Most containers have no label for which that is necessary."""
+        declared = _declarations(merged)
+        if not declared and not any(key.startswith((_COMPOSE, _SWARM)) for key in merged):
+            return cls()
+        return cls(undecided=declared, pending=True)
+
+    @classmethod
+    def without_image(cls, merged: Mapping[str, str], error: str) -> "Labels":
+        """The image cannot be read, so no label applies. That is an error only if one was meant to."""
+        declared = _declarations(merged)
+        return cls(undecided=declared, error=error if declared else "")
+
+    @classmethod
+    def of(cls, merged: Mapping[str, str], of_image: Iterable[tuple[str, str]]) -> "Labels":
+        """Separate the labels that a runtime shows from those of the image.
+
+        Compose also writes the service into the images that it builds. So the service applies if any label of
+        Compose is the container's own.
+        """
+        image = set(map(_comparable, of_image))
+        own = {key: value for key, value in merged.items() if _comparable((key, value)) not in image}
+        inherited = {key: value for key, value in merged.items() if key not in own}
+        labels = cls(own=_declarations(own), inherited=_declarations(inherited))
+        if f"{_COMPOSE}service" in merged and any(key.startswith(_COMPOSE) for key in own):
+            return msgspec.structs.replace(
+                labels,
+                service=merged[f"{_COMPOSE}service"],
+                project=merged.get(f"{_COMPOSE}project", ""),
+                one_off=merged.get(f"{_COMPOSE}oneoff", "").lower() == "true",
+            )
+        if any(key.startswith(_SWARM) for key in own):
+            return msgspec.structs.replace(labels, service=merged.get(f"{_SWARM}service.name", ""))
+        return labels
+
+    @property
+    def decided(self) -> bool:
+        """Whether the origin of all labels is known. It never changes afterwards."""
+        return not self.pending and not self.error
+
+    @property
+    def unreadable(self) -> bool:
+        """Whether it is not even known which labels the container has."""
+        return bool(self.error) and not self.undecided
+
+    @property
+    def misspelt_allow(self) -> str:
+        """An own label that was probably meant as ``tulle.allow``; "" if there is none."""
+        return next((key for key in self.own if key != ALLOW and resembles_allow(key)), "")
+
+    @property
+    def may_restrict(self) -> bool:
+        """Whether a label restricts who may connect, or will if it turns out to be the container's own."""
+        return any(map(resembles_allow, [*self.own, *self.undecided]))
+
+
+@lru_cache(maxsize=1024)
+def is_for_tulle(key: str) -> bool:
+    """Whether a label is addressed to tulle: it begins with "tulle" in any case, or is a typo of ours."""
+    word = _first_word(key)
+    return word.startswith(_PREFIX) or any(_similarity(word, known) >= _TYPO for known in KNOWN)
+
+
+def nearest(key: str) -> str:
+    """The known label that is most like this one."""
+    return max(KNOWN, key=lambda known: _similarity(_last_part(key), _last_part(known)))
+
+
+def resembles_allow(key: str) -> bool:
+    """Whether a label is ``tulle.allow``, or was probably meant to be."""
+    if not is_for_tulle(key):
+        return False
+    part = _last_part(key)
+    return "allow" in part or (nearest(key) == ALLOW and _similarity(part, "allow") >= _RESEMBLES)
+
+
+def _declarations(labels: Mapping[str, str]) -> dict[str, str]:
+    return {key: value for key, value in labels.items() if is_for_tulle(key) or key.startswith(TRAEFIK)}
+
+
+def _first_word(key: str) -> str:
+    """In a Compose list, ``- "tulle.allow: web"`` and ``- tulle.allow = web`` make keys with more text."""
+    return re.split(r"[:=]", key[:80].lower(), maxsplit=1)[0].strip(" \t\"'-")
+
+
+def _last_part(key: str) -> str:
+    word = _first_word(key)
+    if word.startswith(_PREFIX):
+        return word.removeprefix(_PREFIX).lstrip("._-/ ")
+    return word.rpartition(".")[2]
+
+
+def _similarity(first: str, second: str) -> float:
+    return SequenceMatcher(None, first, second).ratio()
+
+
+def _comparable(label: tuple[str, str]) -> tuple[bytes, ...]:
+    """Only ASCII: runtimes replace invalid characters in their own ways."""
+    return tuple(text.encode("ascii", "ignore") for text in label)

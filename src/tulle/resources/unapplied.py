@@ -1,0 +1,38 @@
+"""What a user has declared, and tulle could not put into effect.
+
+The function that computes a desired state returns these values beside it. ``Feature.unapplied`` takes them to
+``status``, the map and the metrics.
+"""
+
+from collections.abc import Sequence
+
+import msgspec
+
+MAX_LINES = 20
+RECREATE = "create the container again"
+"""The end of most remedies: the labels of a container never change."""
+
+
+class Unapplied(msgspec.Struct, frozen=True, order=True):
+    """``subject`` and ``reason`` form a sentence: "the label tulle.alow of db" "is unknown"."""
+
+    subject: str
+    reason: str
+    remedy: str
+
+    def __str__(self) -> str:
+        return f"{self.subject} {self.reason}; {self.remedy}"
+
+
+def as_lines(unapplied: Sequence[Unapplied]) -> list[str]:
+    """For ``status`` and the map, which have to stay readable."""
+    lines = [str(item) for item in unapplied[:MAX_LINES]]
+    if (more := len(unapplied) - MAX_LINES) > 0:
+        lines.append(f"{more} more labels and settings are not in effect; `tulle report` lists all")
+    return lines
+
+
+def label_of(key: str, container: str) -> str:
+    """The subject for a container label. Keys are user text, so odd ones are quoted and cut."""
+    is_plain = key.isascii() and key.isprintable() and " " not in key and len(key) <= 80
+    return f"the label {key if is_plain else repr(key[:80])} of {container}"

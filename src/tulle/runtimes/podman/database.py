@@ -1,0 +1,147 @@
+"""Reads containers from Podman's files: `podman inspect` would wait for a container that is being connected.
+
+Podman has a SQLite database since 4.8, and a Bolt database before. Everything here is blocking, only reads,
+and raises one of ``READ_ERRORS``.
+"""
+
+import json
+import sqlite3
+from base64 import b64encode
+from contextlib import closing
+from pathlib import Path
+
+import msgspec
+
+from tulle.runtimes.podman import bolt
+from tulle.runtimes.podman.storage import Storage
+
+READ_ERRORS = (OSError, ValueError, RecursionError, sqlite3.Error, msgspec.MsgspecError)
+RUNNING, STOPPING = 3, 8
+"""Values of ``State.state``."""
+_TIMEOUT = 5.0
+"""Seconds to wait while Podman writes."""
+_SQLITE, _BOLT = "db.sql", "bolt_state.db"
+
+
+class HealthCheck(msgspec.Struct, frozen=True, rename="pascal"):
+    """``interval`` is 0 if the check only runs on demand."""
+
+    test: list[str] | None = None
+    interval: int = 0
+
+
+class Volume(msgspec.Struct, frozen=True):
+    name: str = msgspec.field(name="volumeName", default="")
+    options: list[str] | None = None
+
+
+class Config(msgspec.Struct, frozen=True):
+    """What never changes of a container. The infra container of a ``pod`` has the pod's network."""
+
+    id: str = ""
+    name: str = ""
+    labels: dict[str, str] | None = None
+    image_id: str = msgspec.field(name="rootfsImageID", default="")
+    image: str = msgspec.field(name="rootfsImageName", default="")
+    pod: str = ""
+    is_infra: bool = msgspec.field(name="pause", default=False)
+    network_of: str = msgspec.field(name="netNsCtr", default="")
+    volumes: list[Volume] | None = msgspec.field(name="namedVolumes", default=None)
+    healthcheck: HealthCheck | None = None
+    health_log: str | None = msgspec.field(name="healthLogDestination", default=None)
+
+
+class State(msgspec.Struct, frozen=True):
+    state: int = 0
+    run_directory: str = msgspec.field(name="runDir", default="")
+
+
+class _Pod(msgspec.Struct):
+    labels: dict[str, str] | None = None
+
+
+class _HealthLog(msgspec.Struct, rename="pascal"):
+    status: str = ""
+
+
+class Database:
+    """The containers in one storage."""
+
+    def __init__(self, storage: Storage) -> None:
+        self.storage = storage
+
+    def version(self) -> list[tuple[Path, int]]:
+        """Changes whenever Podman writes."""
+        files = self._files(_SQLITE) + self._files(f"{_SQLITE}-wal") + self._files(_BOLT)
+        return [(file, file.stat().st_mtime_ns) for file in files]
+
+    def config(self, container_id: str) -> Config | None:
+        """None if there is no such container."""
+        text = self._value("ContainerConfig", container_id, b"ctr", b"config")
+        return None if text is None else msgspec.json.decode(text, type=Config)
+
+    def pod_labels(self, pod_id: str) -> dict[str, str]:
+        text = self._value("PodConfig", pod_id, b"pod", b"config")
+        if text is None:
+            raise FileNotFoundError(f"the pod {pod_id[:12]} is not in {self.storage.graph_root}")
+        return msgspec.json.decode(text, type=_Pod).labels or {}
+
+    def running(self) -> list[tuple[Config, State]]:
+        """All containers that run or are stopping."""
+        query = (
+            "SELECT ContainerConfig.JSON, ContainerState.JSON FROM ContainerConfig"
+            " JOIN ContainerState USING (ID)"
+        )
+        rows = self._query(query)
+        for file in self._files(_BOLT):
+            rows += bolt.read_buckets(file, b"ctr", (b"config", b"state"), _TIMEOUT)
+        states = ((config, msgspec.json.decode(state, type=State)) for config, state in rows)
+        return [
+            (msgspec.json.decode(config, type=Config), state)
+            for config, state in states
+            if state.state in (RUNNING, STOPPING)
+        ]
+
+    def image_labels(self, image_id: str) -> list[tuple[str, str]]:
+        """All keys with a text in the configuration of an image, whose author chooses its form. Podman also
+        finds labels under "labels", and under keys that are there twice."""
+        found: list[tuple[str, str]] = []
+
+        def note(pairs: list[tuple[str, object]]) -> None:
+            found.extend((key, value or "") for key, value in pairs if isinstance(value, str | None))
+
+        name = b64encode(f"sha256:{image_id}".encode()).decode()
+        for store in self.storage.images:
+            for file in store.glob(f"*-images/{image_id}/={name}"):
+                json.loads(file.read_bytes().decode(errors="replace"), object_pairs_hook=note)
+                return found
+        raise FileNotFoundError(f"the image {image_id[:12]} is not in {self.storage.graph_root}")
+
+    def _files(self, name: str) -> list[Path]:
+        return [file for directory in self.storage.databases if (file := directory / name).exists()]
+
+    def _query(self, query: str, *parameters: str) -> list[tuple[bytes, ...]]:
+        rows = []
+        for file in self._files(_SQLITE):
+            with closing(sqlite3.connect(f"{file.as_uri()}?mode=ro", _TIMEOUT, uri=True)) as database:
+                database.text_factory = bytes
+                rows += database.execute(query, parameters).fetchall()
+        return rows
+
+    def _value(self, table: str, key: str, bucket: bytes, field: bytes) -> bytes | None:
+        for (text,) in self._query(f"SELECT JSON FROM {table} WHERE ID = ?", key):
+            return text
+        values = (
+            bolt.read_value(file, (bucket, key.encode(), field), _TIMEOUT) for file in self._files(_BOLT)
+        )
+        return next(filter(None, values), None)
+
+
+def health_status(config: Config, state: State) -> str:
+    """The last result of a container's health check: "healthy", "unhealthy" or "starting"."""
+    file = Path(state.run_directory).parent / "healthcheck.log"
+    if config.health_log and config.health_log.startswith("/"):
+        file = Path(config.health_log, f"{config.id}-healthcheck.log")
+    if not state.run_directory or not file.exists():
+        return "starting"
+    return msgspec.json.decode(file.read_bytes(), type=_HealthLog).status or "starting"

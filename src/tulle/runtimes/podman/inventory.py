@@ -1,0 +1,232 @@
+"""Writes Podman's containers into the inventory.
+
+A container is read before it is connected, so it is never open without its policy. Podman reports nothing
+afterwards, so its database and its health logs are polled while it has containers. A pod is one entry, under
+the id of its infra container: it has the pod's labels, and is ready if all its containers are.
+"""
+
+import asyncio
+import logging
+import os
+import re
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+from msgspec import structs
+
+from tulle.core.containers import Containers
+from tulle.core.containers.inventory import ContainerInfo, RunState, Runtime
+from tulle.host.checks import Check
+from tulle.networks.container_reference import is_engine_id
+from tulle.networks.endpoints import PODMAN, Change, Engine
+from tulle.resources.labels import Labels, is_for_tulle
+from tulle.runtimes.podman import storage
+from tulle.runtimes.podman.database import READ_ERRORS, STOPPING, Config, Database, State, health_status
+
+log = logging.getLogger(__name__)
+
+POLL, IDLE_POLL = 0.5, 5.0
+"""Seconds between two looks at Podman's files: with containers on tulle networks, and without."""
+_ONE_OFF = re.compile(r"_tmp\d+\Z")
+"""podman-compose marks the containers of `run` only by their name."""
+_SYSTEMD = "/run/systemd/system"
+
+Running = Sequence[tuple[Config, State]]
+
+
+class PodmanInventory:
+    """``root`` is the directory below which Podman's files are."""
+
+    def __init__(self, containers: Containers, root: Path = Path("/")) -> None:
+        self._containers, self._inventory, self._root = containers, containers.inventory, root
+        self._databases: dict[str, Database] = {}
+        """Where each connected container was found."""
+        self._running: dict[storage.Storage, tuple[object, Running]] = {}
+        """The last read of each database, with its version."""
+        self._connecting: list[str] = []
+        self.check = Check(
+            "the state of Podman's containers", self._poll, debounce=POLL, expected=READ_ERRORS
+        )
+        containers.ports.listeners.append(self._endpoint_changed)
+
+    async def take_over(self) -> None:
+        """Read the containers that were connected before the daemon started, also by an earlier version."""
+        records = {record.runtime_id: record for record in self._containers.attachments if record.kind.routed}
+        for container_id, record in records.items():
+            await self._enter(container_id, record.container.id, record.kind, record.names)
+        for container in self._inventory:
+            if container.runtime is Runtime.PODMAN and container.id not in records:
+                self._inventory.remove(container.id)
+
+    @asynccontextmanager
+    async def connecting(
+        self, container_id: str, namespace: str, engine: Engine, names: Sequence[str]
+    ) -> AsyncIterator[None]:
+        """Enter a container that a plugin is about to connect, if it is Podman's."""
+        self._connecting.append(container_id)
+        try:
+            await self._enter(container_id, namespace, engine, names)
+            yield
+        finally:
+            self._connecting.remove(container_id)
+            self._remove_if_disconnected(container_id)
+
+    async def _enter(self, container_id: str, namespace: str, engine: Engine, names: Sequence[str]) -> None:
+        if not is_engine_id(container_id):
+            return
+        known = self._inventory.get(container_id)
+        container = ContainerInfo(id=container_id, runtime=Runtime.PODMAN, state=RunState.RUNNING)
+        try:
+            found = await asyncio.to_thread(self._read, container)
+            if found is None and engine != PODMAN:  # other runtimes call the CNI plugin, too
+                return
+            if found is None:
+                raise FileNotFoundError("the container is in no storage that tulle knows")
+            self._databases[container_id], container = found
+        except READ_ERRORS as error:
+            container = structs.replace(container, labels=Labels(error=_unreadable(error)))
+        if known is not None and known.labels.decided:
+            container = structs.replace(container, labels=known.labels)
+        if known is not None and known.namespace == namespace:  # it runs already
+            container = structs.replace(container, healthy=known.healthy)
+        name, has_service_name = next(iter(names), container.name), container.labels.service in names
+        self._inventory.put(
+            structs.replace(container, name=name, namespace=namespace, has_service_name=has_service_name)
+        )
+        self.check.request()
+
+    def _read(self, container: ContainerInfo) -> tuple[Database, ContainerInfo] | None:
+        """Blocking. Raises READ_ERRORS."""
+        for database in map(Database, self._storages()):
+            if (config := database.config(container.id)) is not None:
+                healthy = _is_healthy(config, State())
+                return database, structs.replace(_describe(database, config), healthy=healthy)
+        return None
+
+    def _storages(self) -> Iterator[storage.Storage]:
+        yield storage.configured(self._root)
+        yield from storage.in_use()
+
+    def _endpoint_changed(self, change: Change) -> None:
+        if change.after is None and change.before is not None:
+            self._remove_if_disconnected(self._inventory.id_of(change.before))
+        elif change.after is not None and change.after.engine.routed:
+            container, name = self._inventory.of(change.after), change.after.container.name
+            if container is not None and name not in ("", container.name):  # `podman rename`
+                self._inventory.put(structs.replace(container, name=name))
+
+    def _remove_if_disconnected(self, container_id: str) -> None:
+        container = self._inventory.get(container_id)
+        if container is None or container.runtime is not Runtime.PODMAN or container_id in self._connecting:
+            return
+        if not self._inventory.endpoints_of(container):
+            self._databases.pop(container_id, None)
+            self._inventory.remove(container_id)
+
+    async def _poll(self) -> float:
+        """Follow health and `podman stop`, and list the labelled containers that tulle has not connected."""
+        storages = {database.storage for database in self._databases.values()}
+        storages.add(storage.configured(self._root))
+        before = {container.id: container for container in self._inventory}
+        found = await asyncio.to_thread(self._look, storages, before)
+        for container_id in before.keys() | found.keys():
+            known, container = self._inventory.get(container_id), found.get(container_id)
+            if known is not before.get(container_id):  # it was connected or disconnected meanwhile
+                continue
+            if container is not None and container != known:
+                self._inventory.put(container)
+            elif container is None and known is not None and not known.namespace:
+                self._remove_if_disconnected(container_id)
+        return POLL if self._databases else IDLE_POLL
+
+    def _look(
+        self, storages: Iterable[storage.Storage], known: dict[str, ContainerInfo]
+    ) -> dict[str, ContainerInfo]:
+        """The running containers that belong into the inventory. Blocking. Raises READ_ERRORS."""
+        found = {}
+        for database in map(Database, storages):
+            running = self._running_in(database)
+            in_pod: dict[str, list[tuple[Config, State]]] = {}
+            for config, state in running:
+                in_pod.setdefault(config.pod, []).append((config, state))
+            for config, state in running:
+                container = known.get(config.id)
+                if container is None and any(map(is_for_tulle, config.labels or {})):
+                    container = _describe(database, config)
+                if container is None:
+                    continue
+                if container.labels.error:  # try again
+                    container = structs.replace(container, labels=_describe(database, config).labels)
+                members = in_pod[config.pod] if config.is_infra else [(config, state)]
+                is_stopping = any(member_state.state == STOPPING for _, member_state in members)
+                found[config.id] = structs.replace(
+                    container,
+                    state=RunState.STOPPING if is_stopping else RunState.RUNNING,
+                    healthy=all(_is_healthy(*member) for member in members),
+                )
+        return found
+
+    def _running_in(self, database: Database) -> Running:
+        version = database.version()
+        if database.storage not in self._running or self._running[database.storage][0] != version:
+            self._running[database.storage] = version, database.running()
+        return self._running[database.storage][1]
+
+
+def _describe(database: Database, config: Config) -> ContainerInfo:
+    """Blocking."""
+    volumes = [volume.name for volume in config.volumes or () if "ro" not in (volume.options or ())]
+    return ContainerInfo(
+        id=config.id,
+        runtime=Runtime.PODMAN,
+        name=config.name,
+        image="" if config.is_infra else config.image,
+        labels=read_labels(database, config),
+        state=RunState.RUNNING,
+        shares_network=bool(config.network_of),
+        volumes=tuple(sorted(name for name in volumes if not is_engine_id(name))),  # anonymous ones have ids
+    )
+
+
+def read_labels(database: Database, config: Config) -> Labels:
+    """The labels of a container, or of its pod if it is the infra container. Blocking.
+
+    `podman kube play` gives a pod's labels to all its containers except the infra container. On those, they
+    mean nothing of their own.
+    """
+    merged = config.labels or {}
+    try:
+        of_pod = database.pod_labels(config.pod) if config.pod else {}
+    except READ_ERRORS as error:
+        return Labels(error=_unreadable(error))
+    if config.is_infra:
+        merged = merged | of_pod
+    else:
+        merged = {key: value for key, value in merged.items() if of_pod.get(key) != value}
+    if (labels := Labels.unread(merged)).decided:
+        return labels
+    try:
+        of_image = database.image_labels(config.image_id) if config.image_id else []
+    except READ_ERRORS as error:
+        return Labels.without_image(merged, f"its image cannot be read ({error})")
+    labels = Labels.of(merged, of_image)
+    if labels.service and _ONE_OFF.search(config.name):
+        return structs.replace(labels, one_off=True)
+    return labels
+
+
+def _is_healthy(config: Config, state: State) -> bool:
+    """Blocking."""
+    check = config.healthcheck
+    if check is None or not check.test or check.test[0].upper() == "NONE":
+        return True
+    status = health_status(config, state)
+    if status in ("healthy", "unhealthy"):
+        return status == "healthy"
+    # Podman runs checks from systemd timers. Without those, the first result would never come.
+    return not (check.interval and os.path.isdir(_SYSTEMD))
+
+
+def _unreadable(error: Exception) -> str:
+    return f"Podman's files cannot be read ({error})"

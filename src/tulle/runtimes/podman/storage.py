@@ -1,0 +1,108 @@
+"""Finds the directories in which Podman keeps its database and its images. Podman tells plugins nothing.
+
+They follow from its configuration files, and from the flags and variables of the Podman command that starts a
+container. ``conmon``, which runs beside each container, repeats those as flags.
+"""
+
+import logging
+import os
+import tomllib
+from collections.abc import Iterator, Mapping, Sequence
+from functools import lru_cache
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+log = logging.getLogger(__name__)
+
+_STORAGE_FILES = ("etc/containers/storage.conf", "usr/share/containers/storage.conf")
+"""Podman reads the first one that exists."""
+_ENGINE_FILES = ("usr/share/containers/containers.conf", "etc/containers/containers.conf")
+_ENGINE_DIRECTORY = "etc/containers/containers.conf.d"
+_GRAPH_ROOT, _RUN_ROOT = "/var/lib/containers/storage", "/run/containers/storage"
+_PROGRAMS = ("podman", "conmon")
+
+
+class Storage(msgspec.Struct, frozen=True):
+    """``databases``: the directories that may have Podman's database. ``images``: its image stores."""
+
+    graph_root: Path
+    databases: tuple[Path, ...]
+    images: tuple[Path, ...]
+
+
+def configured(
+    root: Path = Path("/"), arguments: Sequence[str] = (), environment: Mapping[str, str] | None = None
+) -> Storage:
+    """The storage of a Podman with these arguments and variables. Raises OSError and ValueError."""
+    environment = environment or {}
+
+    def below_root(path: object) -> Path:
+        return root / str(path).lstrip("/")
+
+    files = map(below_root, filter(None, [environment.get("CONTAINERS_STORAGE_CONF"), *_STORAGE_FILES]))
+    storage = next((_section(file, "storage") for file in files if file.exists()), {})
+    named = filter(None, map(environment.get, ("CONTAINERS_CONF", "CONTAINERS_CONF_OVERRIDE")))
+    drop_ins = sorted(below_root(_ENGINE_DIRECTORY).glob("*.conf"))
+    engine_files = [*map(below_root, _ENGINE_FILES), *drop_ins, *map(below_root, named)]
+    static = [_section(file, "engine").get("static_dir") for file in engine_files if file.exists()]
+
+    graph_root = below_root(_flag(arguments, "--root") or storage.get("graphroot") or _GRAPH_ROOT)
+    run_root = below_root(_flag(arguments, "--runroot") or storage.get("runroot") or _RUN_ROOT)
+    images = [_flag(arguments, "--imagestore"), storage.get("imagestore")]
+    images += storage.get("options", {}).get("additionalimagestores", [])
+    return Storage(
+        graph_root,
+        databases=(*map(below_root, filter(None, static)), graph_root, graph_root / "libpod", run_root),
+        images=(graph_root, *map(below_root, filter(None, images))),
+    )
+
+
+def in_use() -> Iterator[Storage]:
+    """The storages of the Podman commands and containers that run now. Blocking.
+
+    Only root's processes outside of containers are believed: the storage says what a container may publish.
+    """
+    own_namespace, seen = os.readlink("/proc/self/ns/pid"), set[Storage]()
+    for process in Path("/proc").iterdir():
+        try:
+            if not process.name.isdecimal() or (process / "comm").read_text().strip() not in _PROGRAMS:
+                continue
+            user_ids = (process / "status").read_text().partition("\nUid:")[2].split()
+            if user_ids[:1] != ["0"] or os.readlink(process / "ns/pid") != own_namespace:
+                continue
+            arguments = [word for word in _words(process / "cmdline") if word != "--exit-command-arg"]
+            variables = (word.partition("=") for word in _words(process / "environ"))
+            environment = {name: value for name, _, value in variables if name.startswith("CONTAINERS_")}
+            storage = configured(Path("/"), arguments, environment)
+        except (OSError, ValueError) as error:  # mostly because it has exited
+            log.debug("the storage of process %s is not known: %s", process.name, error)
+            continue
+        if storage not in seen:
+            seen.add(storage)
+            yield storage
+
+
+def _words(file: Path) -> list[str]:
+    return os.fsdecode(file.read_bytes()).split("\0")
+
+
+def _flag(arguments: Sequence[str], flag: str) -> str:
+    for argument, following in zip(arguments, [*arguments[1:], ""], strict=False):
+        if argument == flag:
+            return following
+        if argument.startswith(f"{flag}="):
+            return argument.partition("=")[2]
+    return ""
+
+
+def _section(file: Path, name: str) -> dict[str, Any]:
+    section: dict[str, Any] = _parsed(file, file.stat().st_mtime_ns).get(name, {})
+    return section
+
+
+@lru_cache(maxsize=32)
+def _parsed(file: Path, _changed: int) -> dict[str, Any]:
+    """Cached, because the files are polled, and those of distributions have hundreds of lines."""
+    return tomllib.loads(file.read_text(errors="replace"))
