@@ -7,7 +7,7 @@ MINUTES ?= 5
 INSTALL ?= tests/install
 KERNELS ?=
 
-.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-docker test-install test-lowest test-kernels test-faults unit lint format docs screenshot bench \
+.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-docker test-compose test-install test-lowest test-kernels test-faults unit lint format docs screenshot bench \
   deb wheel image plugin fuzz lock clean
 
 help: ## this text
@@ -42,6 +42,11 @@ test-slow: ## the Docker tests, and others that take long (as root)
 test-docker: ## the Docker tests with the installed engine and those of newer Debian releases (as root)
 	@scripts/setup test
 	@scripts/test-docker installed trixie sid
+
+test-compose: ## a project on two hosts with the current Docker Compose and engine; needs Compose 5 or micromamba (as root)
+	@scripts/setup test
+	@scripts/docker-compose >/dev/null
+	@TESTS=tests/compose scripts/test-docker sid
 
 test-install: ## the Debian package, the Python package and the image on fresh Debian systems (as root)
 	@scripts/setup systems

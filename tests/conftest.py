@@ -17,7 +17,7 @@ import pytest
 from lab import Lab, machine, probe
 
 _CI = os.environ.get("CI") == "true"
-_KERNEL_DIRECTORIES = {"netns", "e2e", "docker"}
+_KERNEL_DIRECTORIES = {"netns", "e2e", "docker", "compose"}
 
 hypothesis.settings.register_profile("default", deadline=None)
 hypothesis.settings.register_profile("ci", deadline=None, derandomize=True, print_blob=True)

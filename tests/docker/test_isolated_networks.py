@@ -238,7 +238,9 @@ def test_a_network_in_use_elsewhere_is_removed_here_until_it_is_created_again(jo
     one.docker("network", "rm", "kept")
     one.docker(*create, "other")
     wait_until(lambda: "other" in networks(two))
-    assert networks(one).keys() == {"other"}
+    wait_until(
+        lambda: networks(one) == {"other": networks(two)["other"]}, what="only the new network is here"
+    )
     one.docker(*create, "kept")
     wait_networks(joined, "kept", "other")
     start(one, "client", network="kept")

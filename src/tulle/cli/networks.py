@@ -48,6 +48,7 @@ def list_networks(session: Session, as_json: bool) -> None:
     is_flag=True,
     help="Its containers accept only what their allow rules permit; see `policy`.",
 )
+@click.option("--ipv4-only", is_flag=True, help="Its containers get no IPv6 addresses.")
 @click.option(
     "--shared-address",
     "shared_addresses",

@@ -177,7 +177,8 @@ class NetworkChannel:
         if self._live is None:
             self._live = {ident: parse_body(self._entries[ident].body) for ident in sorted(self._entries)}
             self._by_subnet = {}
-            self._by_name = {network.name: network for network in reversed(self._live.values())}
+            best_first = sorted(self._live.values(), key=lambda network: -network.generation)
+            self._by_name = {network.name: network for network in reversed(best_first)}
             for network in self._live.values():
                 self._by_subnet.setdefault(network.range, []).append(network)
             self._subnets = frozenset(self._by_subnet)
@@ -215,8 +216,14 @@ class NetworkChannel:
         return {number_of(network.id, attempt) for attempt in attempts}
 
     def find(self, name: str) -> Network | None:
-        """The network with this name or id. If several have the name, all hosts return the same one."""
+        """The network with this name or id. If several have the name, all hosts return the same one:
+        that of the latest generation with the lowest id."""
         return self.live.get(name) or self._by_name.get(name)
+
+    def is_superseded(self, network: Network) -> bool:
+        """Whether a user has changed the definition of a network, so that a newer one has its name."""
+        latest = self.find(network.name)
+        return latest is not None and latest.generation > network.generation
 
     def strangers(self, network: Network) -> Set[PeerName]:
         """The hosts without containers on this network, but with containers on another one with the same

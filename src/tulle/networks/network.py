@@ -25,6 +25,12 @@ LONGEST_NAME = 255
 SWARM_ENGINE = "swarm"
 """The ``engine`` of networks whose addresses a Docker swarm allocates."""
 
+OWN_LABELS = "com.docker.network.tulle."
+"""The prefix of labels that tulle gives a network. Compose ignores labels that begin like this."""
+
+HOST_ADDRESS = f"{OWN_LABELS}host-address"
+"""The label with ``Network.host_address``."""
+
 _ID_SIZE = 8
 
 
@@ -33,8 +39,9 @@ class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
     ``SWARM_ENGINE``: a swarm allocates all of them.
 
     ``gateway`` is a container or machine that leads to other networks; "": the host of each container.
-    ``shared`` are addresses that all containers of the network may use. ``attempt`` is always 0; it is
-    only part of the id.
+    ``shared`` are addresses that all containers of the network may use. ``generation`` counts changes of
+    the definition: a changed network is a new one with the same name, and takes precedence over the earlier
+    one.
     """
 
     name: str
@@ -45,7 +52,7 @@ class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
     shared: tuple[str, ...] = ()
     options: dict[str, str] = {}
     labels: dict[str, str] = {}
-    attempt: int = 0
+    generation: int = msgspec.field(name="attempt", default=0)  # always 0 up to version 0.6
 
     @cached_property
     def body(self) -> bytes:
@@ -84,6 +91,23 @@ class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
             return chosen_options.closed(self.options)
         except UserError:
             return True
+
+    @cached_property
+    def ipv6(self) -> bool:
+        """Whether its containers get IPv6 addresses; also if the option is not valid."""
+        try:
+            return chosen_options.ipv6(self.options)
+        except UserError:
+            return True
+
+    @cached_property
+    def host_address(self) -> IPv4Address | None:
+        """The address in the subnet at which each container reaches its own host; None if there is none."""
+        try:
+            address = IPv4Address(self.labels[HOST_ADDRESS])
+        except (KeyError, ValueError):
+            return None
+        return address if self.routed and address in self.range else None
 
     @property
     def routed(self) -> bool:

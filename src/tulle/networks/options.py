@@ -1,12 +1,15 @@
 """The options of networks that have an effect, each under all its names."""
 
 from collections.abc import Mapping, Sequence
+from difflib import get_close_matches
 
 from tulle.errors import UserError
 
 MTU = ("tulle.mtu", "com.docker.network.driver.mtu", "com.docker.network.mtu")
 MULTICAST = ("tulle.multicast", "works.weave.multicast")
+IPV6 = ("tulle.ipv6", "com.docker.network.enable_ipv6")
 CLOSED = "tulle.closed"
+ALL = (*MTU, *MULTICAST, *IPV6, CLOSED)
 
 _SMALLEST_MTU, _LARGEST_MTU = 576, 65_535
 _DOCKERS_MTU = (MTU[1], "1500")
@@ -32,6 +35,27 @@ def multicast(options: Mapping[str, str], default: bool = True) -> bool:
 def closed(options: Mapping[str, str]) -> bool:
     """Whether containers accept only what their rules allow. Raises UserError if that is not valid."""
     return _switch(options, (CLOSED,), False)
+
+
+def ipv6(options: Mapping[str, str]) -> bool:
+    """Whether containers get IPv6 addresses. Raises UserError if that is not valid."""
+    return _switch(options, IPV6, True)
+
+
+def check(options: Mapping[str, str]) -> None:
+    """Raise UserError if the value of an option is not valid."""
+    for read in (mtu, multicast, closed, ipv6):
+        read(options)
+
+
+def suggestion(unknown: str) -> str:
+    """What to write instead of an unknown option."""
+    known = [MTU[0], MULTICAST[0], IPV6[0], CLOSED]
+    by_word = {name.removeprefix("tulle."): name for name in known}
+    nearest = get_close_matches(unknown[-60:].lower().rpartition(".")[2], by_word, n=1)
+    if nearest:
+        return f"did you mean {by_word[nearest[0]]}?"
+    return f"it has {', '.join(known[:-1])} and {known[-1]}"
 
 
 def _switch(options: Mapping[str, str], names: Sequence[str], default: bool) -> bool:

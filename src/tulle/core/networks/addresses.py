@@ -114,6 +114,8 @@ class NetworkAddresses:
             raise UserError(f"{address} is not inside {network.range}, the subnet of {network.name}")
         if address in (network.range.network_address, network.range.broadcast_address):
             raise UserError(f"no container can have {address}, the first or last address of {network.range}")
+        if address == network.host_address:
+            raise UserError(f"no container can have {address}, the gateway address of {network.name}")
         window = self._window(network)
         if window.deals(address):
             held, had = window.in_ring(address), self._addresses.held_by(ident)

@@ -6,7 +6,7 @@ chooses none of them.
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import closing
 from functools import partial
 from ipaddress import IPv4Network
@@ -29,9 +29,12 @@ INTERVAL, PAUSE = 30.0, 1.0
 
 
 class HostRoutes:
-    """See the module."""
+    """Watches the routes of this host. The subnets in ``reusable`` are not reserved while they are in it."""
 
-    def __init__(self, node: Node, bridge: str, advertiser: Advertiser) -> None:
+    def __init__(
+        self, node: Node, bridge: str, advertiser: Advertiser, reusable: Collection[IPv4Network] = ()
+    ) -> None:
+        self._reusable = reusable
         self._node = node
         self._bridge = bridge
         self._advertiser = advertiser
@@ -44,8 +47,9 @@ class HostRoutes:
         """Reserve the subnets that are used on other hosts."""
         if self._node.networks is None:
             return
+        taken = self._node.networks.taken() - set(self._reusable)
         try:
-            reserve(bridge_index(self._bridge), self._node.networks.taken(), self._routes)
+            reserve(bridge_index(self._bridge), taken, self._routes)
         except (UserError, KernelRefused) as error:
             log.warning("Docker may choose subnets that other hosts use: %s", error)
 

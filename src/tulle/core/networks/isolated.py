@@ -31,6 +31,10 @@ RESTART_TIME = 5.0
 """Seconds for which a network still counts as used here after its last container has ended. A container that
 restarts would not start if its network were created again in the engine meanwhile."""
 
+REUSE_TIME = 10.0
+"""Seconds for which Docker may choose the subnet of a network again, after a user removed that from
+Docker."""
+
 
 class IsolatedNetworks:
     """The isolated networks, for the HTTP API, Docker and attached containers."""
@@ -50,6 +54,8 @@ class IsolatedNetworks:
         self._endpoints = endpoints
         self._just_ended: dict[str, asyncio.TimerHandle] = {}
         """Networks whose last container here ended less than ``RESTART_TIME`` ago, by id."""
+        self.reusable: dict[IPv4Network, asyncio.TimerHandle] = {}
+        """Subnets of networks that are not reserved on this host at the moment: see ``allow_reuse``."""
         self.listeners: list[Callable[[], None]] = []
         """Called when networks were created or removed, and when one is no longer ``used``."""
         self.addresses = NetworkAddresses(addresses, lambda: self.channel, runner.node.mesh.label)
@@ -109,6 +115,19 @@ class IsolatedNetworks:
         """Create a network again that another host has pruned, but is needed here."""
         self.channel.restore(ident)
         self._runner.pump()
+
+    def allow_reuse(self, subnet: IPv4Network) -> None:
+        """Let Docker choose the subnet of an existing network for ``REUSE_TIME``."""
+        if subnet in self.reusable:
+            self.reusable[subnet].cancel()
+        self.reusable[subnet] = asyncio.get_running_loop().call_later(REUSE_TIME, self.end_reuse, subnet)
+        self._tell_listeners()
+
+    def end_reuse(self, subnet: IPv4Network) -> None:
+        """Reserve a subnet again."""
+        if subnet in self.reusable:
+            self.reusable.pop(subnet).cancel()
+            self._tell_listeners()
 
     async def check_subnet(self, subnet: IPv4Network) -> None:
         """Raise UserError if a network cannot have this subnet, or this host uses it itself."""
@@ -229,6 +248,7 @@ class IsolatedNetworks:
         return [
             *self._used_twice(),
             *self._created_twice(),
+            *self._changed_on_some_hosts(),
             *(
                 f"the networks {network.name} ({network.subnet}) and {other.name} ({other.subnet}) overlap,"
                 " so a host"
@@ -255,7 +275,11 @@ class IsolatedNetworks:
 
     def _created_twice(self) -> list[str]:
         """A line if containers here are on other networks than those of other hosts, with the same names."""
-        joined = {network.id: network.name for network in self._endpoints.networks()}
+        joined = {
+            network.id: network.name
+            for network in self._endpoints.networks()
+            if not self.channel.is_superseded(network)
+        }
         apart = []
         for name in sorted(set(joined.values())):
             preferred = self.channel.find(name)
@@ -267,6 +291,19 @@ class IsolatedNetworks:
             f"containers here do not reach those of other hosts on the network {', '.join(apart)}, which was"
             " created twice, for example during a partition. Stop all its containers on this host for 10"
             " seconds, and start them again"
+        ]
+
+    def _changed_on_some_hosts(self) -> list[str]:
+        """A line for each changed network whose earlier definition still has containers, on any host."""
+        label = self._runner.node.mesh.label
+        return [
+            f"the network {network.name} was changed, but containers on {', '.join(map(label, users))}"
+            " still use"
+            " its earlier definition and do not reach the others; run `docker compose up -d"
+            " --force-recreate` with the changed"
+            " file there"
+            for network in self.all()
+            if self.channel.is_superseded(network) and (users := self.channel.hosts.users(network))
         ]
 
     def _changed(self) -> None:

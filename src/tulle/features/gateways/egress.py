@@ -21,6 +21,7 @@ from tulle.features.gateways.failover import Failover, Health
 from tulle.features.gateways.hosts import GatewayHosts, number_of, subnet_of
 from tulle.host.maps.egress import NOBODY, Destination, Standby
 from tulle.host.netlink import interfaces
+from tulle.host.netlink.reserved_subnets import local_addresses
 from tulle.host.probes.ways_out import attached_subnets
 from tulle.host.vxlan.device import KernelPath
 from tulle.mesh.peername import PeerName
@@ -320,4 +321,5 @@ def _arguments(subnet: Subnet) -> str:
 
 def _attached() -> set[Subnet]:
     """A link that is down keeps its addresses, but the default route gets its packets. Blocking."""
-    return {subnet for subnet, link in attached_subnets().items() if interfaces.is_up(link)}
+    connected = {subnet for subnet, link in attached_subnets().items() if interfaces.is_up(link)}
+    return connected | local_addresses()

@@ -33,10 +33,12 @@ log = logging.getLogger(__name__)
 
 class Sandbox(msgspec.Struct, frozen=True):
     """The network namespace of a container that Docker starts. ``namespace``: its id; empty if it cannot be
-    entered."""
+    entered. ``default_gateways``: those of its default routes, "" for a route without one. ``destinations``:
+    those of all its routes."""
 
     namespace: str
-    has_default_route: bool
+    default_gateways: frozenset[str] = frozenset()
+    destinations: frozenset[IPv4Network | IPv6Network] = frozenset()
 
 
 class RemovedRoutes(msgspec.Struct, frozen=True):
@@ -62,9 +64,11 @@ async def look(sandbox: str) -> Sandbox:
 
     def work(rtnl: Rtnl) -> Sandbox:
         routes = rtnl.dump(netlink.list_routes(netlink.MAIN_TABLE))
-        return Sandbox(identity_here(), any(route["dst_len"] == 0 for route in routes))
+        gateways = frozenset(route.get_attr("RTA_GATEWAY") or "" for route in routes if not route["dst_len"])
+        destinations = frozenset(_network(route) for route in routes if route["dst_len"])
+        return Sandbox(identity_here(), gateways, destinations)
 
-    return await _inside(sandbox, work, otherwise=Sandbox("", False))
+    return await _inside(sandbox, work, otherwise=Sandbox(""))
 
 
 async def remove_conflicting_routes(

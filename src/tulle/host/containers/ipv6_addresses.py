@@ -50,6 +50,13 @@ def turn_on(interface: str, engine: Engine) -> bool:
     return sysctl.read(setting) == "0"
 
 
+def turn_off(interface: str) -> None:
+    """Turn IPv6 off for an interface in the calling thread's container, which removes its IPv6 addresses."""
+    setting = f"ipv6/conf/{interface}/disable_ipv6"
+    if sysctl.read(setting) == "0":
+        sysctl.write({setting: "1"})
+
+
 def added(
     index: int, addresses: Iterable[IPv4Interface], gateway_mac: str | None = None, answers: bool = True
 ) -> list[Request]:

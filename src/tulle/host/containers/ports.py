@@ -330,6 +330,21 @@ class Ports:
             for listener in self.listeners:
                 listener(change)
 
+    async def turn_off_ipv6(self, port: str) -> None:
+        """Keep IPv6 off at a port, because the user of its container wants that. Raises OSError, UserError.
+
+        Docker turns IPv6 off by itself, so only the container's configuration tells.
+        """
+        async with self.locked(port) as endpoint:
+            if endpoint is None or port in self._config.without_ipv6:
+                return
+            kept = filter(self.endpoints.at, self._config.without_ipv6)
+            self._config = replace(self._config, without_ipv6=frozenset((*kept, port)))
+            if endpoint.engine.moves_interface:
+                await self.complete(port)
+            else:
+                await self._connect_again(endpoint)
+
     async def check_ipv6(self, port: str = "") -> None:
         """Find out whether containers have their IPv6 addresses: all, or the one at this port.
 
@@ -362,7 +377,10 @@ class Ports:
                 if index is None or endpoint is None or not endpoint.container.reference:
                     return
                 if index:
-                    completed = await veth.complete(endpoint, index, self._config)
+                    config = self._config
+                    completed = await veth.complete(endpoint, index, config)
+                    if port in self._config.without_ipv6 - config.without_ipv6:
+                        continue  # this may have turned IPv6 on after ``turn_off_ipv6``
                     if self.endpoints.at(port) == endpoint:
                         self.put(completed)
                         asyncio.get_running_loop().call_later(

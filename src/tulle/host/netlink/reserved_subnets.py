@@ -2,7 +2,8 @@
 
 Docker takes the first of its subnets that overlaps no route of the host. So a route to the last address of a
 subnet that is used elsewhere keeps Docker from taking it. No host has this address, so no packet is affected.
-The routes lead to the bridge, and are removed with it.
+Local routes of the same kind give the host the gateway addresses of networks. All routes lead to the bridge,
+and are removed with it.
 """
 
 import errno
@@ -21,6 +22,7 @@ DOCKER = tuple(
 
 METRIC = 6783
 """Identifies our routes."""
+_SCOPE_HOST = 254
 
 
 def markers(taken: Iterable[IPv4Network], own: Iterable[IPv4Network]) -> set[IPv4Address]:
@@ -39,20 +41,38 @@ def markers(taken: Iterable[IPv4Network], own: Iterable[IPv4Network]) -> set[IPv
 
 def reserve(bridge: int, taken: Iterable[IPv4Network], own: Iterable[IPv4Network]) -> None:
     """Reserve exactly these subnets. Raises KernelRefused."""
-    wanted = markers(taken, own)
+    _set_routes(bridge, netlink.MAIN_TABLE, markers(taken, own))
+
+
+def set_local_addresses(bridge: int, addresses: set[IPv4Address]) -> None:
+    """Let the host answer at exactly these addresses of container networks. Raises KernelRefused."""
+    _set_routes(bridge, netlink.LOCAL_TABLE, addresses)
+
+
+def local_addresses() -> set[IPv4Network]:
+    """The addresses of ``set_local_addresses``. Blocking. Raises OSError."""
+    with Rtnl() as rtnl:
+        routes = rtnl.dump(netlink.list_routes(netlink.LOCAL_TABLE))
+    return {
+        IPv4Network(route.get_attr("RTA_DST")) for route in routes if route.get_attr("RTA_PRIORITY") == METRIC
+    }
+
+
+def _set_routes(bridge: int, table: int, wanted: set[IPv4Address]) -> None:
     with Rtnl() as rtnl:
         present = {
             IPv4Address(route.get_attr("RTA_DST"))
-            for route in rtnl.dump(netlink.list_routes())
+            for route in rtnl.dump(netlink.list_routes(table))
             if route.get_attr("RTA_OIF") == bridge and route.get_attr("RTA_PRIORITY") == METRIC
         }
-        added = [_marker(netlink.NEWROUTE, bridge, address) for address in sorted(wanted - present)]
-        gone = [_marker(netlink.DELROUTE, bridge, address) for address in sorted(present - wanted)]
+        added = [_marker(netlink.NEWROUTE, bridge, table, address) for address in sorted(wanted - present)]
+        gone = [_marker(netlink.DELROUTE, bridge, table, address) for address in sorted(present - wanted)]
         rtnl.send([*added, *gone])
 
 
-def _marker(kind: int, bridge: int, address: IPv4Address) -> Request:
-    route = netlink.on_link_route(bridge, IPv4Network(address))
+def _marker(kind: int, bridge: int, table: int, address: IPv4Address) -> Request:
+    route = netlink.on_link_route(bridge, IPv4Network(address), table=table)
     attributes: list[tuple[str, Any]] = [*route.attributes, ("RTA_PRIORITY", METRIC)]
     flags = route.flags if kind == netlink.NEWROUTE else 0
-    return Request(kind, flags, route.fields, attributes, frozenset({errno.ESRCH, errno.EEXIST}))
+    fields = {**route.fields, "scope": _SCOPE_HOST} if table == netlink.LOCAL_TABLE else route.fields
+    return Request(kind, flags, fields, attributes, frozenset({errno.ESRCH, errno.EEXIST}))

@@ -10,7 +10,7 @@ from tulle.errors import UserError
 from tulle.networks import options
 from tulle.networks.address_arguments import parse_ip, parse_subnet
 from tulle.networks.network import Network
-from tulle.networks.options import CLOSED, MTU, MULTICAST
+from tulle.networks.options import MTU
 
 _MTU = "mtu"
 """Podman's name of the option."""
@@ -51,24 +51,26 @@ def network_request(asked: CreatedNetwork) -> NetworkRequest:
     gateway = parse_ip(subnets[0].gateway) if subnets and subnets[0].gateway else None
     if subnet is not None and gateway == subnet.network_address + 1:
         gateway = None  # the usual one, which stands for the host
+    chosen = dict(_options(asked.options or {}))
+    options.check(chosen)
     return NetworkRequest(
         asked.name,
         subnet,
         asked.internal,
         gateway="" if gateway is None else str(gateway),
-        options=dict(_options(asked.options or {})),
+        options=chosen,
         labels=asked.labels or {},
     )
 
 
 def is_same(wanted: NetworkRequest, there: Network) -> bool:
     """Whether an existing network has everything that a user asks for."""
-    chosen = options.mtu(wanted.options), options.multicast(wanted.options), options.closed(wanted.options)
+    chosen = [read(wanted.options) for read in (options.mtu, options.multicast, options.closed, options.ipv6)]
     return (
         wanted.internal == there.internal
         and wanted.subnet in (None, there.range)
         and wanted.gateway in ("", there.gateway)
-        and (not wanted.options or chosen == (there.mtu, there.multicast, there.closed))
+        and (not wanted.options or chosen == [there.mtu, there.multicast, there.closed, there.ipv6])
     )
 
 
@@ -91,8 +93,8 @@ def _without_effect(asked: CreatedNetwork) -> Iterator[tuple[str, str]]:
 
 def _options(given: dict[str, str]) -> Iterator[tuple[str, str]]:
     for name, value in given.items():
-        if name in (_MTU, *MTU, *MULTICAST, CLOSED):
+        if name in (_MTU, *options.ALL):
             yield (MTU[1] if name == _MTU else name), value
         elif name != _ISOLATE[0] or value not in _ISOLATE[1]:
-            known = f"it has {_MTU}, {MULTICAST[0]} and {CLOSED}"
+            known = options.suggestion(name)
             raise UserError(f"a tulle network cannot have the option {name[:80]}={value[:60]}; {known}")

@@ -42,6 +42,11 @@ class ListedNetwork(msgspec.Struct, frozen=True, rename="pascal"):
         """Its IPv4 subnets."""
         return [config for config in self.ipam.config or () if config.subnet and ":" not in config.subnet]
 
+    @property
+    def subnet_is_chosen(self) -> bool:
+        """Whether a user is known to have chosen its subnet: Docker lists its own choice with a gateway."""
+        return any(not config.gateway or config.ip_range or config.auxiliary for config in self._subnets())
+
     def ip_ranges(self) -> Sequence[IPv4Network]:
         """The parts of its subnets from which Docker chooses addresses, if a user has limited them."""
         given = (config.ip_range for config in self._subnets())

@@ -37,6 +37,9 @@ TIMEOUT = 15.0
 FREE_TIMEOUT = 1.0
 """Seconds for the search for a free address that an error message recommends."""
 
+HOW_TO_FREE = "; `docker rm` frees it, even if that container is stopped"
+"""The end of the error for an address that is in use."""
+
 MAX_OFFERS = 100
 """How often in a row Docker gets the default subnet without creating a network. If the host has a route into
 a subnet, as after ``tulle expose``, Docker asks for another one for ever."""
@@ -174,12 +177,10 @@ class Ipam:
             )
             holder = self._names.last_holder(address, zone)
             if holder is None and not here:
-                raise UserError(f"{error}; if that is stopped, `docker rm` frees the address", 409) from None
+                raise UserError(f"{error}{HOW_TO_FREE}", 409) from None
             name, host = holder or ("another container", "")
             where = "this host" if here else host
-            raise UserError(
-                f"{address} belongs to {name} on {where}; `docker rm` frees it, also if that is stopped", 409
-            ) from None
+            raise UserError(f"{address} belongs to {name} on {where}{HOW_TO_FREE}", 409) from None
 
     def adopt(self, endpoint: Endpoint) -> None:
         """Allocate the address of a running container again after our state was lost."""

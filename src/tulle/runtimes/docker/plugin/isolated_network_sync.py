@@ -10,7 +10,11 @@ container there uses it. Then tulle allocates everywhere.
 
 `docker network rm` removes a network on all hosts. Docker does not know whether containers of other hosts use
 it. If they do, only this engine loses it, until a user creates a network of this name here. `docker network
-prune` removes it only as long as no host has stopped containers that need it.
+prune` removes it only as long as no host has stopped containers that need it. After `docker compose down`,
+the network returns at once, so that the next `up` does not have to create it.
+
+A network that a user creates with the name of an existing one is that network, if its settings agree. If a
+Compose file has changed, it becomes the next generation of the network; other differences are refused.
 
 An engine can have a network of its own with the name of one that all hosts share. There the shared one has
 another name (``name_here``), so containers can join either.
@@ -18,21 +22,28 @@ another name (``name_here``), so containers can join either.
 
 import asyncio
 import logging
+import time
 from collections.abc import Mapping, Sequence
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Network
 
 import msgspec
 
-from tulle.core.networks.isolated import IsolatedNetworks
+from tulle.core.networks.isolated import RESTART_TIME, IsolatedNetworks
 from tulle.errors import UserError
 from tulle.host.netlink.interfaces import uses_ipv6
 from tulle.host.waiting import wait_until
-from tulle.networks import options
-from tulle.networks.network import SHARED, SWARM_ENGINE, Network
+from tulle.networks.network import HOST_ADDRESS, SHARED, SWARM_ENGINE, Network
 from tulle.networks.subnets import check_apart
 from tulle.runtimes.docker.client import DockerClient, EngineRefused
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork, inspect_network, list_networks
 from tulle.runtimes.docker.plugin.ipam_driver import Ipam
+from tulle.runtimes.docker.plugin.network_definitions import (
+    IPV6_LABEL,
+    compose_project,
+    definition,
+    differences,
+    is_redefinition,
+)
 from tulle.runtimes.docker.plugin.network_records import NetworkRecord, NetworkRecords
 
 log = logging.getLogger(__name__)
@@ -42,9 +53,6 @@ TIMEOUT = 10.0
 
 PATIENCE, PAUSE = 15.0, 0.02
 """Seconds to wait for a network that the engine is still creating, and between two requests."""
-
-WITH_IPV6 = {"com.docker.network.tulle.ipv6": "true"}
-"""The label of networks that were created with ``--ipv6``. Compose ignores labels that begin like this."""
 
 
 class IsolatedNetworkSync:
@@ -72,6 +80,9 @@ class IsolatedNetworkSync:
         """Networks of the engine that it has pruned, and that are not isolated."""
         self._listed: Mapping[str, ListedNetwork] = {}
         """The networks of the engine when it was last synchronized."""
+        self._unused_since: dict[str, float] = {}
+        """Earlier definitions of changed networks that no host uses, by id."""
+        self._synchronizing = asyncio.Lock()
 
     async def of(self, record: NetworkRecord) -> Network:
         """The network behind one of the engine."""
@@ -168,35 +179,55 @@ class IsolatedNetworkSync:
     async def _announce(self, ident: str) -> Network:
         listed = await self._find(ident)
         record = self._known.get(ident)
-        if record.gateway is not None and _is_first(IPv4Address(record.gateway), listed.ip_ranges()):
-            # It is Docker's default gateway, which stands for the host.
-            record = msgspec.structs.replace(record, gateway=None)
-        there = self.networks.channel.find(listed.name)
-        if there is not None and not there.closed and options.closed(listed.options or {}):
-            raise UserError(
-                f"the network {there.name} is open on other hosts, and cannot become closed; remove it with"
-                " its containers on all hosts and create it again, or choose another name",
-                409,
-            )
-        if there is not None:
-            self._known.set_removed_here(there.id, removed=False)
-            self._known.add(msgspec.structs.replace(record, isolated=there.id))
-            return there
-        network = self.networks.create(
-            Network(
-                name=listed.name,
-                subnet=record.subnet_text,
-                engine=self.networks.own_name,
-                internal=record.internal,
-                gateway=record.gateway or "",
-                shared=record.reserved,
-                options=listed.options or {},
-                labels={**(listed.labels or {}), **(WITH_IPV6 if listed.enable_ipv6 else {})},
-            )
-        )
-        self._known.add(msgspec.structs.replace(record, isolated=network.id))
+        wanted = definition(listed, record, self.networks.own_name, self._ipam.covers(record.subnet))
+        existing = self.networks.channel.find(listed.name)
+        if existing is None:
+            network = self._create_new(wanted, listed)
+        else:
+            network = self._join_or_change(wanted, listed, existing)
+        self._known.set_removed_here(network.id, removed=False)
+        self._known.add(msgspec.structs.replace(record, isolated=network.id, gateway=wanted.gateway or None))
+        self.networks.end_reuse(record.subnet)
+        return network
+
+    def _create_new(self, wanted: Network, listed: ListedNetwork) -> Network:
+        if wanted.range in self.networks.reusable and not listed.subnet_is_chosen:
+            # Docker has taken the subnet that was left for another network, so tulle chooses one.
+            labels = {name: value for name, value in wanted.labels.items() if name != HOST_ADDRESS}
+            wanted = msgspec.structs.replace(wanted, subnet="", gateway="", labels=labels)
+        network = self.networks.create(wanted)
         log.info("Docker's network %s (%s) is available on all hosts", network.name, network.subnet)
         return network
+
+    def _join_or_change(self, wanted: Network, listed: ListedNetwork, existing: Network) -> Network:
+        """The network for a definition whose name exists already. Raises UserError."""
+        changed = differences(wanted, existing, listed.subnet_is_chosen)
+        if not changed:
+            return existing
+        if is_redefinition(wanted, existing):
+            log.info("the network %s was changed: %s", wanted.name, ", ".join(changed))
+            return self.networks.create(msgspec.structs.replace(wanted, generation=existing.generation + 1))
+        conflict = f"exists on other hosts with other settings ({', '.join(changed)})"
+        if wanted.closed and not existing.closed:
+            conflict = "is open on other hosts, and cannot become closed"
+        raise UserError(
+            f"the network {existing.name} {conflict}; remove it with its containers on all hosts and create"
+            " it again, or choose another name",
+            409,
+        )
+
+    async def replace_if_outdated(self, ident: str) -> None:
+        """Call this when a user's network is published: its first container starts a moment later, and must
+        not get an address from Docker's IPAM driver if that could belong to a container on another host."""
+        record = self._known.find(ident)
+        if record is not None and self.is_being_replaced(record):
+            await self.synchronize()
+
+    def is_being_replaced(self, record: NetworkRecord) -> bool:
+        """Whether the engine is about to get this network again, with addresses from tulle."""
+        if not record.isolated:
+            return False
+        return self._is_outdated(record.isolated, record, ())
 
     async def _find(self, ident: str) -> ListedNetwork:
         """The engine's description of a network that it is still creating."""
@@ -226,8 +257,22 @@ class IsolatedNetworkSync:
             self.networks.remove(network, pruned)
         except UserError as error:
             log.info("Docker here has removed the network %s, other hosts keep it: %s", network.name, error)
-            if not pruned:
+            if not pruned and not await self._is_compose_down(record, network):
                 self._known.set_removed_here(network.id)
+                if network.engine == self.networks.own_name:
+                    # If a script creates it again and Docker chooses the same subnet, it need not be
+                    # replaced.
+                    self.networks.allow_reuse(network.range)
+
+    async def _is_compose_down(self, record: NetworkRecord, network: Network) -> bool:
+        """Whether a project has removed its containers, and now its network.
+
+        When ``up`` replaces a changed network, the containers still exist, or this network never had any.
+        """
+        project = compose_project(network.labels)
+        if not project or record.ident not in self._known.joined:
+            return False
+        return all(compose_project(summary.labels) != project for summary in await self._engine.containers())
 
     async def restore_needed(self) -> None:
         """Restore networks that have stopped containers here, but were pruned on any host."""
@@ -256,6 +301,10 @@ class IsolatedNetworkSync:
         Returns whether to call it again soon: a network that was removed on another host stays until then,
         because somebody may be replacing it.
         """
+        async with self._synchronizing:
+            return await self._synchronize()
+
+    async def _synchronize(self) -> bool:
         self._listed = there = {network.id: network for network in await list_networks(self._engine)}
         await self._link(there)
         linked = {
@@ -296,7 +345,7 @@ class IsolatedNetworkSync:
         for name in dict.fromkeys(network.name for network in self.networks.all()):
             await self._create_missing(name, complete)
         self._remove_replaced()
-        return remain
+        return self._remove_superseded() or remain
 
     async def _staying(self, current: Mapping[str, Network], there: Mapping[str, ListedNetwork]) -> set[str]:
         """Which of the engine's networks stay: one for each that all hosts share, and those with containers.
@@ -353,23 +402,40 @@ class IsolatedNetworkSync:
         channel = self.networks.channel
         for network in self.networks.all():
             ours = network.engine == self.networks.own_name and network.id not in here
-            if ours and channel.find(network.name) is not network and not channel.hosts.users(network):
+            is_second = channel.find(network.name) is not network and not channel.is_superseded(network)
+            if ours and is_second and not channel.hosts.users(network):
                 self.networks.remove(network)
+
+    def _remove_superseded(self) -> bool:
+        """Remove unused earlier definitions of changed networks. Returns whether one has to wait, because
+        its last container may be restarting."""
+        channel, now = self.networks.channel, time.monotonic()
+        unused = [
+            network
+            for network in self.networks.all()
+            if channel.is_superseded(network) and not channel.hosts.users(network)
+        ]
+        self._unused_since = {network.id: self._unused_since.get(network.id, now) for network in unused}
+        for network in unused:
+            if now - self._unused_since[network.id] >= RESTART_TIME:
+                self.networks.remove(network)
+                del self._unused_since[network.id]
+        return bool(self._unused_since)
 
     def _is_outdated(self, ident: str, record: NetworkRecord, ip_ranges: Sequence[IPv4Network]) -> bool:
         """Whether the engine must remove a network, or create it again."""
         network = self.networks.channel.live.get(ident)
         if network is None or network.range != record.subnet or self._is_second(ident):
             return True
-        return not record.own_ipam and self._is_contested(ident, ip_ranges)
+        if record.own_ipam or (record.ident in self._known.joined and self.networks.used(ident)):
+            return False
+        return self._is_contested(ident, ip_ranges)
 
     def _is_contested(self, ident: str, ip_ranges: Sequence[IPv4Network]) -> bool:
-        """Whether Docker could choose an address of another host, and no container here uses the network.
+        """Whether Docker could choose an address of another host.
 
         It chooses from the ``ip_ranges``, if there are any. Other hosts allocate from the upper half.
         """
-        if self.networks.used(ident):
-            return False
         network = self.networks.channel.live[ident]
         if network.engine != self.networks.own_name:  # the engine of another host chooses from the same range
             return True
@@ -393,7 +459,7 @@ class IsolatedNetworkSync:
             "CheckDuplicate": True,
             "Driver": self._driver,
             "Internal": network.internal,
-            "EnableIPv6": WITH_IPV6.items() <= network.labels.items() and uses_ipv6(),
+            "EnableIPv6": network.labels.get(IPV6_LABEL) == "true" and uses_ipv6(),
             "Attachable": False,
             "Labels": network.labels,
             "Options": network.options,
@@ -415,8 +481,14 @@ class IsolatedNetworkSync:
                 self._refuse(name, error)
             # Otherwise somebody has created that just now, which causes the next call of ``synchronize``.
         else:
-            self._refused.pop(name, None)
+            if name not in self._unpublished():
+                self._refused.pop(name, None)
             log.info("created the network %s in Docker", here)
+
+    def _unpublished(self) -> set[str]:
+        """The names of networks that users created here, and that other hosts do not have."""
+        waiting = (record.ident for record in self._known.all() if record.isolated == "")
+        return {self._listed[ident].name for ident in waiting if ident in self._listed}
 
     def _refuse(self, name: str, error: Exception) -> None:
         """Remember why containers cannot use a network, and log it once."""
@@ -440,8 +512,3 @@ class IsolatedNetworkSync:
             self._removing.discard(record.ident)
         log.info("the network %s was removed", name)
         return False
-
-
-def _is_first(address: IPv4Address, ranges: Sequence[IPv4Network]) -> bool:
-    """Whether this is the first address of a range; some versions of Docker leave out the network address."""
-    return any(address in (subnet.network_address, subnet.network_address + 1) for subnet in ranges)

@@ -26,7 +26,7 @@ from tulle.networks.endpoints import DOCKER_NETWORK, Container, Endpoint
 from tulle.networks.ipv6 import subnet_with_prefix
 from tulle.networks.network import SHARED, Network
 from tulle.runtimes.docker.plugin import ipv6_addresses, plugin_messages
-from tulle.runtimes.docker.plugin.ipam_driver import Ipam
+from tulle.runtimes.docker.plugin.ipam_driver import HOW_TO_FREE, Ipam
 from tulle.runtimes.docker.plugin.isolated_network_sync import IsolatedNetworkSync
 from tulle.runtimes.docker.plugin.network_records import (
     NetworkRecord,
@@ -106,6 +106,7 @@ class Driver:
     async def start(self) -> None:
         """Apply the current settings to the endpoints that an earlier daemon created."""
         for endpoint in self.endpoints():
+            self.networks.joined.add(endpoint.engine_network)
             await self._note_gateway(endpoint.port)
         if not self.containers.ports.up_to_date:
             for endpoint in self.endpoints():
@@ -175,6 +176,7 @@ class Driver:
 
     async def _publish(self, isolated: IsolatedNetworkSync, ident: str) -> None:
         await isolated.publish(ident)
+        await isolated.replace_if_outdated(ident)
         await self.route()  # only the engine's description tells whether the user chose the gateway
 
     async def delete_network(self, request: NetworkRemoval) -> Answer:
@@ -223,6 +225,7 @@ class Driver:
             if not record.own_ipam:
                 await self.ipam.free(address.ip)
             raise
+        self.networks.joined.add(record.ident)
         made = self.containers.endpoints.at(port)
         return {"Interface": {} if given.mac_address or made is None else {"MacAddress": made.mac}}
 
@@ -259,7 +262,7 @@ class Driver:
             await asyncio.shield(self._routing)
         await self._note_gateway(endpoint.port)
         await self.containers.ports.moved(endpoint.port, container)
-        routes = [] if others else self._routes(record)
+        routes = self._routes(record, sandbox, others)
         prefix = self._wire.prefix
         if len(others) < len(there):  # `tulle attach` has connected it, too
             subnet = endpoint.addresses[0].network
@@ -274,7 +277,7 @@ class Driver:
                 prefix = f"{prefix}-"
         return {
             "InterfaceName": {"SrcName": waiting_name(endpoint.port), "DstPrefix": prefix},
-            "Gateway": record.gateway or self._gateway(record, sandbox, others, request),
+            "Gateway": record.gateway or self._gateway(record, sandbox, others, routes, request),
             "StaticRoutes": [_route(str(subnet)) for subnet in routes],
         }
 
@@ -283,36 +286,39 @@ class Driver:
         network: NetworkRecord,
         sandbox: docker_routes.Sandbox,
         others: Sequence[Endpoint],
+        routes: Sequence[IPv4Network],
         request: EndpointReference,
     ) -> str:
         """The host's address, if it is the gateway; empty if Docker is to connect the container to its own
-        bridge.
+        bridge, which bypasses egress gateways.
 
-        Docker needs its bridge to publish ports. An existing default route stays, because connections may use
-        it.
+        Docker needs its bridge to publish ports. A default route through another gateway stays, because
+        connections may use it. Each routed network names the host, because any of them may be the last one.
         """
+        resolver = self._wire.resolver
         published = (request.options or {}).get(plugin_messages.PORTS)
-        if not self._is_gateway or not network.routed or others or published != []:
+        if resolver is None or not self._is_gateway or not network.routed or published != []:
             return ""
-        return "" if sandbox.has_default_route else str(self._wire.resolver)
+        if sandbox.default_gateways - {str(resolver)}:
+            return ""
+        has_route = IPv4Network(resolver) in routes or any(record.routed for record in self._records(others))
+        return str(resolver) if has_route else ""
 
     async def leave(self, request: EndpointReference) -> Answer:
         """Take the interface back from the container."""
         endpoint = self.containers.endpoints.at(port_of(request.endpoint_id))
         if endpoint is not None:
-            await self._keep_multicast(endpoint)
+            await self._keep_routes(endpoint)
             await self.containers.ports.moved(endpoint.port, NOBODY)
         return {}
 
-    async def _keep_multicast(self, leaving: Endpoint) -> None:
-        """Let the container send multicast through another network: only its first one has the route."""
+    async def _keep_routes(self, leaving: Endpoint) -> None:
+        """Give the remaining interfaces their routes: only the first one of the container has them."""
         for other in self.containers.endpoints.beside(leaving.container):
             network = self.networks.find(other.engine_network)
-            if other.port != leaving.port and network is not None and network.multicast:
-                await self.containers.ports.send_inside(
-                    other, lambda index: netlink.on_link_route(index, MULTICAST, yielding=True)
-                )
-                return
+            if other.port != leaving.port and network is not None:
+                subnets = [*([MULTICAST] if network.multicast else []), *self._route_to_host(network)]
+                await self.containers.ports.send_inside(other, *(partial(_spare_route, to) for to in subnets))
 
     async def endpoint_info(self, request: EndpointReference) -> Answer:
         """Information about an endpoint, for ``docker network inspect --verbose``."""
@@ -323,13 +329,30 @@ class Driver:
         """Ignore a notification."""
         return {}
 
-    def _routes(self, network: NetworkRecord) -> list[IPv4Network]:
-        """Routes for multicast and the resolver, for the first interface only: Docker refuses duplicates."""
-        resolver = self._wire.resolver
-        routes = [MULTICAST] if network.multicast else []
-        if resolver is not None:
-            routes.append(IPv4Network(resolver))
-        return routes
+    def _routes(
+        self, network: NetworkRecord, sandbox: docker_routes.Sandbox, others: Sequence[Endpoint]
+    ) -> list[IPv4Network]:
+        """Routes for multicast and to the host, unless the container has them: Docker refuses duplicates."""
+        if not others:
+            return [*([MULTICAST] if network.multicast else []), *self._route_to_host(network)]
+        if not network.routed or any(record.routed for record in self._records(others)):
+            return []
+        return [subnet for subnet in self._route_to_host(network) if subnet not in sandbox.destinations]
+
+    def _route_to_host(self, network: NetworkRecord) -> list[IPv4Network]:
+        """The route to the resolver, which is also the default gateway.
+
+        Docker adds the default route at the interface with the best route to the gateway. That must be a
+        routed network, in whichever order they are connected, so the others get a less specific route.
+        """
+        if self._wire.resolver is None:
+            return []
+        exact = IPv4Network(self._wire.resolver)
+        return [exact if network.routed else exact.supernet()]
+
+    def _records(self, endpoints: Sequence[Endpoint]) -> list[NetworkRecord]:
+        found = (self.networks.find(endpoint.engine_network) for endpoint in endpoints)
+        return [record for record in found if record is not None]
 
     async def _claim(self, address: IPv4Address, record: NetworkRecord, network: Network) -> None:
         """Allocate an address that Docker chose, if it is in our range. Raises UserError if it is in use."""
@@ -339,6 +362,13 @@ class Driver:
             elif self.ipam.covers(record.subnet):
                 await self.ipam.claim(address, record.subnet)
         except UserError as error:
+            if isinstance(self.isolated, IsolatedNetworkSync) and self.isolated.is_being_replaced(record):
+                raise UserError(
+                    f"Docker chose {address}, which is in use on another host. tulle is taking over the"
+                    f" addresses of the network {network.name} here; try again",
+                    503,
+                ) from None
+            conflict = str(error).removesuffix(HOW_TO_FREE)  # of a container that the user may need
             advice = "create the network with --ipam-driver tulle"
             if network.isolated:
                 free = await self.ipam.free_address(network)
@@ -349,7 +379,8 @@ class Driver:
                     else "remove containers that are not needed, because tulle has no other free address here"
                 )
             raise UserError(
-                f"{error}. Docker does not know the addresses of other hosts: if it chose this one, {advice}",
+                f"{conflict}. Docker does not know the addresses of other hosts: if it chose this one,"
+                f" {advice}",
                 error.status,
             ) from None
 
@@ -373,6 +404,10 @@ def _check_apart(endpoint: Endpoint, others: Sequence[Endpoint]) -> None:
                 " one is the network tulle, leave room beside it: `tulle launch --ipalloc-default-subnet`",
                 409,
             )
+
+
+def _spare_route(destination: IPv4Network, index: int) -> netlink.Request:
+    return netlink.on_link_route(index, destination, yielding=True)
 
 
 def _set_mtu(mtu: int, index: int) -> netlink.Request:

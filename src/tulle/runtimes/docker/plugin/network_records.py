@@ -11,7 +11,7 @@ from tulle.events import Save
 from tulle.host.firewall.default_gateway import Routed
 from tulle.host.store import Change, Record
 from tulle.networks import options as network_options
-from tulle.networks.options import CLOSED, MTU, MULTICAST
+from tulle.networks.options import CLOSED, IPV6
 from tulle.runtimes.docker.plugin import plugin_messages
 from tulle.runtimes.docker.plugin.plugin_messages import IpamData, NetworkCreation
 from tulle.runtimes.docker.plugin.pools import SPACE
@@ -22,9 +22,6 @@ _REMOVED = "docker-network-removed"
 
 SWARM = "tulle.swarm"
 """An option that managers of a swarm add: the name of the network, which the swarm's nodes isolate."""
-
-ENABLE_IPV6 = "com.docker.network.enable_ipv6"
-"""An option of the engine for all drivers."""
 
 _OF_BRIDGES = "com.docker.network.bridge."
 _FIXED = {
@@ -86,6 +83,8 @@ class NetworkRecords:
         self._known = dict(_restored(records))
         self.removed_here = {record.key for record in records if record.kind == _REMOVED}
         """The ids of isolated networks that a user removed from this engine while other hosts used them."""
+        self.joined: set[str] = set()
+        """The ids of the networks that have had an endpoint since the daemon started."""
 
     def get(self, ident: str) -> NetworkRecord:
         """The network with this id. Raises UserError."""
@@ -134,6 +133,7 @@ class NetworkRecords:
         if ident in self._known:
             self._store.commit([Save(KIND, ident, None)])
             del self._known[ident]
+            self.joined.discard(ident)
 
     def set_removed_here(self, isolated: str, removed: bool = True) -> None:
         """Add an isolated network to ``removed_here``, or take it out. Raises StorageError."""
@@ -190,10 +190,15 @@ def check_options(request: NetworkCreation, network: NetworkRecord) -> None:
     Only for new networks of users: existing ones may have such options.
     """
     given = _driver_options((request.options or {}).get(plugin_messages.GENERIC) or {})
-    if network_options.closed(given) and (network.isolated is None or network.swarm):
-        raise UserError(f"{CLOSED} is only for isolated networks outside of swarms; leave out --ipam-driver")
+    for name, is_set in ((CLOSED, network_options.closed(given)), (IPV6[0], not network_options.ipv6(given))):
+        if name in given and is_set and (network.isolated is None or network.swarm):
+            raise UserError(
+                f"{name} is only for isolated networks outside of swarms; leave out --ipam-driver"
+            )
+    if request.ipv6 and not network_options.ipv6(given):
+        raise UserError(f"--ipv6 (enable_ipv6: true) contradicts {IPV6[0]}=false; leave one of them out")
     for name, value in given.items():
-        if name in (*MTU, *MULTICAST, CLOSED, SWARM, ENABLE_IPV6):
+        if name in (*network_options.ALL, SWARM):
             continue
         default, advice = _FIXED.get(name, ("", "leave it out"))
         if value.lower() != default and (default, value) != ("true", "1"):
@@ -216,9 +221,7 @@ def _driver_options(generic: object) -> dict[str, str]:
     """The ``--opt`` values. Raises UserError for an unknown option."""
     given = generic if isinstance(generic, dict) else {}
     for name in given:
-        if name not in (*MTU, *MULTICAST, CLOSED, SWARM) and not str(name).startswith("com.docker."):
-            raise UserError(
-                f"tulle has no network option {str(name)[:60]!r};"
-                f" it has {MTU[0]}, {MULTICAST[0]} and {CLOSED}"
-            )
+        if name not in (*network_options.ALL, SWARM) and not str(name).startswith("com.docker."):
+            advice = network_options.suggestion(str(name))
+            raise UserError(f"tulle has no network option {str(name)[:60]!r}; {advice}")
     return {str(name): str(value) for name, value in given.items()}

@@ -124,8 +124,8 @@ class Ports(FakePorts):
         self.removed.append(endpoint.port)
         await super().remove(endpoint)
 
-    async def send_inside(self, endpoint: Endpoint, request: Callable[[int], Any]) -> None:
-        if request(1).kind == NEWROUTE:
+    async def send_inside(self, endpoint: Endpoint, *requests: Callable[[int], Any]) -> None:
+        if any(request(1).kind == NEWROUTE for request in requests):
             self.routes_added.append(endpoint.port)
 
     async def in_containers(self) -> set[str]:
@@ -172,7 +172,9 @@ class Docker:
 
     async def look(self, sandbox: str) -> Sandbox:
         """What the driver sees in a container."""
-        return Sandbox(f"namespace of {sandbox}", sandbox in self.default_routes)
+        return Sandbox(
+            f"namespace of {sandbox}", frozenset(["172.17.0.1"] if sandbox in self.default_routes else [])
+        )
 
     async def route(self, routed: Routed) -> None:
         """As the firewall would do it."""

@@ -13,7 +13,7 @@ from tulle.errors import UserError
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 from tulle.networks.channel import NetworkChannel
-from tulle.networks.network import Network
+from tulle.networks.network import HOST_ADDRESS, Network
 from tulle.runtimes.docker.client import DockerClient, EngineRefused
 from tulle.runtimes.docker.plugin import isolated_network_sync
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork
@@ -34,6 +34,8 @@ class Here:
     def __init__(self) -> None:
         self.channel = NetworkChannel(PeerName(1))
         self.in_use: set[str] = set()
+        self.reusable: set[IPv4Network] = set()
+        self.allow_reuse, self.end_reuse = self.reusable.add, self.reusable.discard
 
     def create(self, wanted: Network) -> Network:
         return self.channel.create(wanted, NOW)
@@ -71,10 +73,17 @@ class FakeEngine(DockerClient):
 
     def make(self, name: str, subnet: str, **more: Any) -> str:
         ident = f"{len(self.there)}{name}"
-        here = {"IPAM": {"Driver": "default", "Config": [{"Subnet": subnet}]}, **more}
+        config = {"Subnet": subnet, "Gateway": str(IPv4Network(subnet)[1])}  # as if Docker had chosen it
+        here = {"IPAM": {"Driver": "default", "Config": [config]}, **more}
         self.there[ident] = {"Id": ident, "Name": name, "Driver": "tulle", **here}
         own_ipam = here["IPAM"]["Driver"] == "tulle"
-        record = NetworkRecord(ident, subnet, own_ipam=own_ipam, isolated=None if own_ipam else "")
+        record = NetworkRecord(
+            ident,
+            subnet,
+            internal=more.get("Internal", False),
+            own_ipam=own_ipam,
+            isolated=None if own_ipam else "",
+        )
         self.known.add(self.ours.link_created(record))
         return ident
 
@@ -105,7 +114,7 @@ class FakeEngine(DockerClient):
 def engine() -> FakeEngine:
     made = FakeEngine()
     made.known = NetworkRecords(cast(Any, Records()), (), IPv4Network("10.32.0.0/12"))
-    ipam = cast(Any, SimpleNamespace(creating=None))
+    ipam = cast(Any, SimpleNamespace(creating=None, covers=lambda subnet: False))
     made.ours = IsolatedNetworkSync(cast(Any, made), cast(Any, Here()), made.known, ipam, "tulle")
     return made
 
@@ -118,7 +127,8 @@ async def test_what_is_made_in_the_engine_is_there_for_all(engine: FakeEngine) -
     ident = engine.make("shop", "172.18.0.0/16", Labels={"a": "b"})
     await engine.ours.publish(ident)
     (network,) = engine.ours.networks.all()
-    assert (network.name, network.subnet, network.labels) == ("shop", "172.18.0.0/16", {"a": "b"})
+    labels = {"a": "b", HOST_ADDRESS: "172.18.0.1"}
+    assert (network.name, network.subnet, network.labels) == ("shop", "172.18.0.0/16", labels)
     assert await engine.ours.of(engine.known.get(ident)) == network
     await engine.ours.synchronize()
     assert names(engine) == ["shop"]
@@ -275,6 +285,7 @@ async def test_docker_allocates_no_addresses_where_others_have_low_ones(engine: 
     here = cast(Here, engine.ours.networks)
     await engine.ours.publish(engine.make("shop", "172.18.0.0/16"))
     (network,) = here.all()
+    engine.known.joined.update(engine.there)
     other = NetworkChannel(PeerName(2))
     for address, in_use, allocates in (
         (network.range[-9], set[str](), "default"),
@@ -345,3 +356,103 @@ async def test_prune_removes_no_part_of_the_shared_network_that_a_stopped_contai
     await engine.request("DELETE", f"/networks/{ident}")
     await engine.ours.restore_needed()
     assert names(engine) == (["part"] if needed else [])
+
+
+PROJECT = {"com.docker.compose.project": "shop", "com.docker.compose.config-hash": "first"}
+
+
+def use_elsewhere(engine: FakeEngine, *networks: Network) -> None:
+    """Let another host have containers on exactly these networks."""
+    hosts, other = engine.ours.networks.channel.hosts, NetworkChannel(TWO)
+    hosts.known_peers({TWO})
+    describe(other, networks, [])
+    for payload in other.hosts.encode_all("weave", NOW):
+        hosts.merge("weave", payload, TWO, False, NOW)
+
+
+@pytest.mark.parametrize(
+    ("settings", "named"),
+    [
+        ({"Internal": True}, "--internal"),
+        ({"EnableIPv6": True}, "--ipv6"),
+        ({"Labels": {"team": "red"}}, "--label"),
+        ({"Options": {"tulle.mtu": "1200"}}, "tulle.mtu"),
+        ({"Options": {"tulle.multicast": "false"}}, "tulle.multicast"),
+        ({"Options": {"tulle.ipv6": "false"}}, "tulle.ipv6"),
+        ({"IPAM": {"Driver": "default", "Config": [{"Subnet": "172.18.0.0/16"}]}}, "--subnet"),
+    ],
+)
+@pytest.mark.parametrize("by_compose", [False, True])
+async def test_a_setting_of_a_network_whose_name_exists_takes_effect_or_is_reported(
+    engine: FakeEngine, settings: dict[str, Any], named: str, by_compose: bool
+) -> None:
+    labels = PROJECT if by_compose else {}
+    existing = engine.ours.networks.create(Network(name="shop", subnet="10.9.0.0/24", labels=labels))
+    use_elsewhere(engine, existing)
+    engine.make("shop", "172.18.0.0/16", **{**settings, "Labels": {**labels, **settings.get("Labels", {})}})
+    await engine.ours.synchronize()
+    latest = engine.ours.networks.channel.find("shop")
+    assert latest is not None
+    if by_compose:
+        assert (latest.generation, latest.subnet, engine.ours.problems()) == (1, "172.18.0.0/16", [])
+        assert set(engine.ours.networks.channel.live) == {existing.id, latest.id}
+    else:
+        assert latest == existing
+        assert any(f"with other settings ({named})" in line for line in engine.ours.problems())
+
+
+@pytest.mark.parametrize("by_compose", [False, True])
+async def test_only_a_compose_file_takes_a_setting_back(
+    engine: FakeEngine, by_compose: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    here = engine.ours.networks
+    here.create(Network(name="shop", subnet="172.18.0.0/16", internal=True, labels=PROJECT))
+    network = await engine.ours.publish(
+        engine.make("shop", "172.18.0.0/16", Labels=PROJECT if by_compose else {})
+    )
+    assert network.internal != by_compose
+    assert await engine.ours.synchronize() == by_compose
+    assert len(here.all()) == 1 + by_compose, "a container of the earlier definition may be restarting"
+    monkeypatch.setattr(isolated_network_sync, "RESTART_TIME", 0)
+    await engine.ours.synchronize()
+    assert here.all() == [network], "the earlier definition is removed when no host uses it"
+
+
+@pytest.mark.parametrize("had_containers", [False, True])
+async def test_a_network_that_others_use_returns_after_compose_down(
+    engine: FakeEngine, had_containers: bool
+) -> None:
+    """Without containers, it is ``up`` that removes the network, to create it with other settings."""
+    use_elsewhere(
+        engine, engine.ours.networks.create(Network(name="shop", subnet="10.9.0.0/24", labels=PROJECT))
+    )
+    await engine.ours.synchronize()
+    (ident,) = engine.there
+    if had_containers:
+        engine.known.joined.add(ident)
+    await engine.request("DELETE", f"/networks/{ident}")
+    await engine.ours.synchronize()
+    assert names(engine) == (["shop"] if had_containers else [])
+
+
+async def test_a_new_network_is_replaced_even_if_the_one_before_had_containers(engine: FakeEngine) -> None:
+    here = cast(Here, engine.ours.networks)
+    here.in_use = {here.create(Network(name="shop", subnet="10.9.0.0/24", engine="another host")).id}
+    ident = engine.make("shop", "10.9.0.0/24")
+    await engine.ours.publish(ident)
+    await engine.ours.replace_if_outdated(ident)
+    assert [there["IPAM"]["Driver"] for there in engine.there.values()] == ["tulle"]
+
+
+@pytest.mark.parametrize("name", ["shop", "blog"])
+async def test_only_the_same_network_keeps_the_subnet_of_a_removed_one(engine: FakeEngine, name: str) -> None:
+    ident = engine.make("shop", "172.18.0.0/16")
+    shop = await engine.ours.publish(ident)
+    use_elsewhere(engine, shop)
+    await engine.request("DELETE", f"/networks/{ident}")
+    assert engine.ours.networks.reusable == {shop.range}
+    ident = engine.make(name, "172.18.0.0/16")
+    network = await engine.ours.publish(ident)
+    assert network.range.overlaps(shop.range) == (name == "shop")
+    assert engine.ours.is_being_replaced(engine.known.get(ident)) == (name == "blog")
+    assert not engine.ours.networks.reusable

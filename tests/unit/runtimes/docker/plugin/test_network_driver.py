@@ -157,6 +157,10 @@ async def test_options_for_mtu_and_multicast(docker: Docker) -> None:
     ("options", "said"),
     [
         ({"tulle.colour": "blue"}, "no network option 'tulle.colour'"),
+        ({"tulle.mut": "1200"}, "did you mean tulle.mtu"),
+        ({"Tulle.IPv6": "false"}, "did you mean tulle.ipv6"),
+        ({"tulle.ipv6": "maybe"}, "true or false"),
+        ({"tulle.ipv6": "false"}, "only for isolated networks"),
         ({"tulle.mtu": "1377"}, "from 576 to 1376"),
         ({"tulle.mtu": "wide"}, "number of bytes"),
         ({"tulle.multicast": "maybe"}, "true or false"),

@@ -1,0 +1,72 @@
+"""Makes the gateway address of a network answer, or reports that it does not.
+
+On Docker's own networks, the first address of the subnet is the host, and containers reach its services
+there. For each such address (``Network.host_address``) with containers on this host, a local route over the
+bridge makes it an address of the host. Containers have a permanent neighbour entry for it, so each reaches
+its own host. An address to which the host has another route stays what it was. The routes are removed with
+the bridge.
+"""
+
+import asyncio
+from ipaddress import IPv4Address
+
+from tulle.core.core import Core
+from tulle.core.feature import Feature
+from tulle.host import route_conflicts
+from tulle.host.checks import Check
+from tulle.host.netlink.reserved_subnets import set_local_addresses
+from tulle.networks.endpoints import Change
+from tulle.networks.network import Network
+
+INTERVAL = 5.0
+"""Seconds between two comparisons while there are such addresses, because other programs may change
+routes."""
+
+
+class GatewayAddresses(Feature):
+    """The gateway addresses of the networks that have containers on this host."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._endpoints = core.kernel.ports.endpoints
+        self._addresses: set[IPv4Address] = set()
+        self._check = Check("the list of gateway addresses", self._reconcile)
+
+    async def start(self) -> None:
+        self._core.runner.spawn(self._check.run())
+
+    def endpoint_changed(self, change: Change) -> None:
+        if self._wanted() != self._addresses:
+            self._check.request()
+
+    def problems(self) -> list[str]:
+        return [
+            f"containers on the network {network.name} have the default gateway {network.gateway}, but no"
+            " container has this address; start the router, or create the network without a gateway, so that"
+            " each host is the gateway"
+            for network in self._endpoints.networks()
+            if network.gateway and not network.internal and self._lacks_router(network)
+        ]
+
+    def _lacks_router(self, network: Network) -> bool:
+        """Other hosts announce most addresses only with their DNS names, so without DNS this is not known."""
+        address, names = IPv4Address(network.gateway), self._core.names
+        if not names.domain or self._endpoints.with_address(address):
+            return False
+        return not (self._core.networks.channel.hosts.holder(network, address) or names.last_holder(address))
+
+    def _wanted(self) -> set[IPv4Address]:
+        addresses = (network.host_address for network in self._endpoints.networks())
+        return {address for address in addresses if address is not None}
+
+    async def _reconcile(self) -> float | None:
+        self._addresses = self._wanted()
+        await asyncio.to_thread(self._apply, self._addresses)
+        return INTERVAL if self._addresses else None
+
+    def _apply(self, addresses: set[IPv4Address]) -> None:
+        bridge = self._core.kernel.bridge
+        routes = route_conflicts.host_routes() if addresses else []
+        taken = [route.network for route in routes if route.device != bridge.name and route.network.prefixlen]
+        free = {address for address in addresses if not any(address in subnet for subnet in taken)}
+        set_local_addresses(bridge.index, free)

@@ -1,0 +1,98 @@
+"""Translates a network that a user created in Docker, and compares it with the cluster's network of that
+name.
+
+Nothing is written here. A setting that the user gave must never be dropped because the name exists already:
+``differences`` finds such settings.
+"""
+
+from collections.abc import Mapping
+from ipaddress import IPv4Address
+
+from tulle.networks.network import HOST_ADDRESS, OWN_LABELS, Network
+from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork
+from tulle.runtimes.docker.plugin.network_records import NetworkRecord
+
+IPV6_LABEL = f"{OWN_LABELS}ipv6"
+"""The label of networks that were created with ``--ipv6``."""
+
+_COMPOSE = "com.docker.compose."
+_PROJECT, _HASH, _VERSION = (f"{_COMPOSE}{name}" for name in ("project", "config-hash", "version"))
+
+
+def compose_project(labels: Mapping[str, str] | None) -> str:
+    """The Compose project of a network or container with these labels; "" if there is none."""
+    return (labels or {}).get(_PROJECT, "")
+
+
+def definition(listed: ListedNetwork, record: NetworkRecord, engine: str, in_shared_range: bool) -> Network:
+    """The network for all hosts. ``engine`` is the name of this host.
+
+    Docker's default gateway stands for the host, unless other hosts could allocate that address.
+    """
+    gateway = IPv4Address(record.gateway or record.subnet.network_address + 1)
+    is_default = record.gateway is None or any(
+        gateway in (part.network_address, part.network_address + 1)  # which one depends on Docker's version
+        for part in listed.ip_ranges()
+    )
+    labels = dict(listed.labels or {})
+    if listed.enable_ipv6:
+        labels[IPV6_LABEL] = "true"
+    if is_default and not in_shared_range and gateway in next(record.subnet.subnets(2)):
+        labels[HOST_ADDRESS] = str(gateway)
+    return Network(
+        name=listed.name,
+        subnet=record.subnet_text,
+        engine=engine,
+        internal=record.internal,
+        gateway="" if is_default else str(gateway),
+        shared=record.reserved,
+        options=listed.options or {},
+        labels=labels,
+    )
+
+
+def is_redefinition(wanted: Network, existing: Network) -> bool:
+    """Whether both come from Compose files, which describe a network completely."""
+    return bool(compose_project(wanted.labels) and compose_project(existing.labels))
+
+
+def differences(wanted: Network, existing: Network, subnet_is_chosen: bool) -> list[str]:
+    """The settings of ``wanted`` that ``existing`` lacks.
+
+    A command without options stands for the existing network. In a Compose file, defaults count as well.
+    """
+    is_complete = is_redefinition(wanted, existing)
+    defaults, theirs = _settings(Network(name=wanted.name, subnet=wanted.subnet)), _settings(existing)
+    found = [
+        name
+        for name, value in _settings(wanted).items()
+        if value != theirs[name] and (is_complete or value != defaults[name])
+    ]
+    if wanted.subnet != existing.subnet and (subnet_is_chosen or _file_changed(wanted, existing)):
+        found.append("--subnet")
+    return found
+
+
+def _settings(network: Network) -> dict[str, object]:
+    return {
+        "--internal": network.internal,
+        "--gateway": network.gateway,
+        "--aux-address": frozenset(network.shared),
+        "--ipv6": IPV6_LABEL in network.labels,
+        "--label": {
+            name: value
+            for name, value in network.labels.items()
+            if not name.startswith((_COMPOSE, OWN_LABELS))
+        },
+        "tulle.mtu": network.mtu,
+        "tulle.multicast": network.multicast,
+        "tulle.closed": network.closed,
+        "tulle.ipv6": network.ipv6,
+    }
+
+
+def _file_changed(wanted: Network, existing: Network) -> bool:
+    """Compose's digest of a network's definition also depends on the version of Compose."""
+    digests = {network.labels.get(_HASH) for network in (wanted, existing)}
+    same_version = wanted.labels.get(_VERSION) == existing.labels.get(_VERSION)
+    return same_version and None not in digests and len(digests) > 1

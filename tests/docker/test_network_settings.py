@@ -1,0 +1,88 @@
+"""The gateways and IP versions of isolated networks, with a real engine."""
+
+from collections.abc import Generator
+
+import pytest
+
+from lab import Host, Lab, wait_until
+from lab.engines import Engine, joined_engines
+
+FAR = "198.51.100.1"
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Generator[tuple[Engine, Host]]:
+    """A host with an engine, and one without. Each has an internet of its own, whose server names that
+    host."""
+    with Lab() as lab:
+        (engine,) = joined_engines(lab, 1)
+        other = lab.host()
+        other.launch(engine.host)
+        lab.wait_connected([engine.host, other])
+        for host in (engine.host, other):
+            far = host.container("far")
+            host.ip(
+                f"link add out type veth peer name eth0 netns {far.name}",
+                "address add 192.168.8.1/24 dev out",
+                "link set out up",
+                "route add default via 192.168.8.7",
+            )
+            far.ip("address add 192.168.8.7/24 dev eth0", f"address add {FAR}/32 dev lo", "link set eth0 up")
+            far.start("busybox", "nc", "-ll", "-p", "80", "-e", "/bin/echo", host.short)
+            host.start("busybox", "nc", "-ll", "-p", "7777", "-e", "/bin/echo", host.short)
+        yield engine, other
+
+
+def create(engine: Engine, name: str, *options: str) -> None:
+    engine.docker("network", "create", "-d", "tulle", *options, name)
+
+
+def answer(engine: Engine, container: str, address: str, port: int) -> str:
+    """What a server says, as soon as a container reaches it."""
+    command = "sh", "-c", f"sleep 0.3 | nc -w 2 {address} {port}"
+    return wait_until(lambda: engine.inside(container, *command, check=False), what=f"{address} answers")
+
+
+def use_gateway(engine: Engine, gateway: Host, network: str) -> None:
+    wait_until(
+        lambda: engine.host.tulle("gateway", "--internet", gateway.short, "--network", network) is not None
+    )
+
+
+def test_the_gateway_address_is_the_host_of_each_container(cluster: tuple[Engine, Host]) -> None:
+    engine, other = cluster
+    create(engine, "shop", "--subnet", "172.28.0.0/24", "--gateway", "172.28.0.1")
+    use_gateway(engine, other, "shop")
+    engine.run("app", options=["--network", "shop"])
+    assert answer(engine, "app", "172.28.0.1", 7777) == engine.host.short
+    box = other.container("box")
+    assert (
+        "the gateway address"
+        in other.refuses("attach", "--network", "shop", "172.28.0.1/24", f"netns:{box.name}").stderr
+    )
+    engine.docker("rm", "--force", "app")
+    wait_until(lambda: "172.28.0.1" not in engine.host.run("ip", "route", "show", "table", "local").stdout)
+
+
+def test_a_gateway_address_that_no_container_has_is_reported(cluster: tuple[Engine, Host]) -> None:
+    engine, _ = cluster
+    create(engine, "behind", "--subnet", "172.29.0.0/24", "--gateway", "172.29.0.254")
+    engine.run("lost", options=["--network", "behind"])
+    assert "the default gateway 172.29.0.254, but no container has this address" in engine.host.view("status")
+    engine.docker("rm", "--force", "lost")
+
+
+def test_a_container_on_several_networks_uses_the_egress_gateway(cluster: tuple[Engine, Host]) -> None:
+    engine, other = cluster
+    create(engine, "backend", "--internal")
+    for name in ("frontend", "second"):
+        create(engine, name)
+        use_gateway(engine, other, name)
+    engine.run("web", options=["--network", "backend"])
+    for change in ("connect frontend", "connect second", "disconnect frontend", "restart"):
+        engine.docker(*(["restart"] if change == "restart" else ["network", *change.split()]), "web")
+        assert "default via 169.254.53.53" in engine.inside("web", "ip", "route"), change
+        assert answer(engine, "web", FAR, 80) == other.short, change
+    engine.docker("network", "disconnect", "second", "web")
+    assert "default" not in engine.inside("web", "ip", "route")
+    assert "fd74:" in engine.inside("web", "nslookup", "-type=aaaa", "web.backend.tulle.internal.")
