@@ -191,21 +191,24 @@ class Ipam:
     async def release_address(self, request: AddressRelease) -> Answer:
         """Free an address; a free one is no error."""
         if not ipv6_addresses.is_pool(request.pool_id):
-            await self.free(plugin_messages.address(request.address.partition("/")[0]))
+            address = plugin_messages.address(request.address.partition("/")[0])
+            await self.free(address, parse_pool(request.pool_id))
         return {}
 
-    async def free(self, address: IPv4Address) -> None:
+    async def free(self, address: IPv4Address, pool: Pool | None = None) -> None:
         """Free an address of Docker's, and remove its names.
 
         A chosen address may belong to a container that will start again; ``free_idle`` decides. Docker also
-        releases the gateway of a network that is refused or removed, although a container may have it.
+        releases the gateway of a network that is refused or removed, although a container may have it. So an
+        address stays if a container runs with it, or if it was allocated from another ``pool``.
         """
-        self.ipv6.has_started(address)
-        ports = {endpoint.port for endpoint in self._ports.endpoints.with_address(address)}
-        if ports and not ports.isdisjoint(await self._ports.in_containers()):
-            return
         ident = self.holder(address)
-        if ident is None:
+        if ident is not None and pool is not None:
+            subnets = {held.network for held in self._addresses.held_by(ident) if held.ip == address}
+            if subnets.isdisjoint((pool.subnet, pool.part)):
+                return
+        self.ipv6.has_started(address)
+        if await self._is_in_container(address) or ident is None or ident != self.holder(address):
             return
         if self._on_idle is not None and ident.startswith(CHOSEN):
             self.idle.add(address)
@@ -214,6 +217,23 @@ class Ipam:
         else:
             await self._remove_names(ident)
             self._addresses.release(ident, None)
+
+    async def _is_in_container(self, address: IPv4Address) -> bool:
+        ports = {endpoint.port for endpoint in self._ports.endpoints.with_address(address)}
+        return bool(ports) and not ports.isdisjoint(await self._ports.in_containers())
+
+    async def confirm(self, address: IPv4Address, subnet: IPv4Network, network: Network) -> None:
+        """An endpoint gets an address that Docker has requested. Raises UserError if it is in use by now.
+
+        A daemon that starts between both calls takes a chosen address for idle, and may have freed it.
+        """
+        self.idle.discard(address)
+        if self.holder(address) is not None:
+            return
+        if network.isolated:
+            await self.claim_isolated(network, address)
+        elif self.covers(subnet):
+            await self.claim(address, subnet)
 
     def is_used(self, address: IPv4Address, ident: str) -> bool:
         """Whether Docker has not released an address yet."""
@@ -241,8 +261,13 @@ class Ipam:
 
     async def release_if_unused(self, holder: str, interface: IPv4Interface) -> None:
         """Free an idle address because a container on this host asks for it."""
-        if holder.startswith(CHOSEN):
-            self.free_idle(address for address, ident in self.held().items() if ident == holder)
+        if not holder.startswith(CHOSEN):
+            return
+        for address in [address for address, ident in self.held().items() if ident == holder]:
+            if await self._is_in_container(address):  # it was starting when the daemon started
+                self.idle.discard(address)
+            else:
+                self.free_idle([address])
 
     async def remove_names(self, address: IPv4Address) -> None:
         """Remove the DNS names of an address of Docker's."""

@@ -41,6 +41,7 @@ from tulle.runtimes.docker.plugin.plugin_messages import (
     NetworkCreation,
     NetworkRemoval,
 )
+from tulle.runtimes.docker.plugin.pools import Pool
 from tulle.runtimes.docker.plugin.swarm_networks import SwarmNetworks
 
 log = logging.getLogger(__name__)
@@ -186,9 +187,9 @@ class Driver:
             await self.isolated.removed(network)
         self.networks.remove(request.network_id)
         self._routing = self._background.spawn(self.route())
-        for text in (*network.reserved, network.gateway) if network is not None else ():
-            if text is not None:
-                await self.ipam.free(IPv4Address(text))
+        if network is not None:
+            for text in filter(None, (*network.reserved, network.gateway)):
+                await self.ipam.free(IPv4Address(text), Pool(network.subnet, network.subnet))
         return {}
 
     async def create_endpoint(self, request: EndpointRequest) -> Answer:
@@ -217,7 +218,9 @@ class Driver:
             engine_network=record.ident,
             port=port,
         )
-        if not record.own_ipam:
+        if record.own_ipam:
+            await self.ipam.confirm(address.ip, record.subnet, network)
+        else:
             await self._claim(address.ip, record, network)
         try:
             await self.containers.connect(NOBODY, [address], wiring)

@@ -63,6 +63,9 @@ class Addresses:
         found = (ident for ident, held in self.holders.items() if address in [one.ip for one in held])
         return next(found, None)
 
+    def held_by(self, ident: str) -> list[IPv4Interface]:
+        return self.holders.get(ident, [])
+
     def held(self) -> dict[str, list[IPv4Interface]]:
         return self.holders
 
