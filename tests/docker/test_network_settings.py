@@ -79,7 +79,7 @@ def test_a_container_on_several_networks_uses_the_egress_gateway(cluster: tuple[
         create(engine, name)
         use_gateway(engine, other, name)
     engine.run("web", options=["--network", "backend"])
-    for change in ("connect frontend", "connect second", "disconnect frontend", "restart"):
+    for change in ("connect frontend", "connect second", "restart", "disconnect frontend"):
         engine.docker(*(["restart"] if change == "restart" else ["network", *change.split()]), "web")
         assert "default via 169.254.53.53" in engine.inside("web", "ip", "route"), change
         assert answer(engine, "web", FAR, 80) == other.short, change

@@ -52,6 +52,8 @@ NOBODY = Container("", "", "")
 _IDENT = re.compile(r"[0-9a-f]{12,64}\Z")
 CONNECTED = 1
 """The type of routes directly to an interface, in Docker's protocol."""
+_ROUTED_PREFIXES, _OTHER_PREFIXES = range(32, 26, -1), range(26, 23, -1)
+"""Prefix lengths of a container's routes to its host: see ``Driver._route_to_host``."""
 
 
 class InterfaceOptions(msgspec.Struct, frozen=True):
@@ -265,32 +267,31 @@ class Driver:
             await asyncio.shield(self._routing)
         await self._note_gateway(endpoint.port)
         await self.containers.ports.moved(endpoint.port, container)
-        routes = self._routes(record, sandbox, others)
+        to_host = self._route_to_host(record, sandbox, others)
+        routes = [MULTICAST] if record.multicast and not others else []
+        routes += [to_host] if to_host is not None else []
+        gateway = self._gateway(record, sandbox, request) if to_host is not None else ""
         prefix = self._wire.prefix
         if len(others) < len(there):  # `tulle attach` has connected it, too
             subnet = endpoint.addresses[0].network
+            duplicates = [route for route in routes if route == MULTICAST or route.num_addresses == 1]
             removed = await docker_routes.remove_conflicting_routes(
                 file,
                 prefix,
                 {endpoint.mac for endpoint in others},
-                [subnet, subnet_with_prefix(subnet), *routes],
+                [subnet, subnet_with_prefix(subnet), *duplicates],
             )
             if removed is not None:
                 self._background.spawn(removed.restore())
                 prefix = f"{prefix}-"
         return {
             "InterfaceName": {"SrcName": waiting_name(endpoint.port), "DstPrefix": prefix},
-            "Gateway": record.gateway or self._gateway(record, sandbox, others, routes, request),
+            "Gateway": record.gateway or gateway,
             "StaticRoutes": [_route(str(subnet)) for subnet in routes],
         }
 
     def _gateway(
-        self,
-        network: NetworkRecord,
-        sandbox: docker_routes.Sandbox,
-        others: Sequence[Endpoint],
-        routes: Sequence[IPv4Network],
-        request: EndpointReference,
+        self, network: NetworkRecord, sandbox: docker_routes.Sandbox, request: EndpointReference
     ) -> str:
         """The host's address, if it is the gateway; empty if Docker is to connect the container to its own
         bridge, which bypasses egress gateways.
@@ -298,30 +299,29 @@ class Driver:
         Docker needs its bridge to publish ports. A default route through another gateway stays, because
         connections may use it. Each routed network names the host, because any of them may be the last one.
         """
-        resolver = self._wire.resolver
+        resolver = str(self._wire.resolver)
         published = (request.options or {}).get(plugin_messages.PORTS)
-        if resolver is None or not self._is_gateway or not network.routed or published != []:
+        if not self._is_gateway or not network.routed or published != []:
             return ""
-        if sandbox.default_gateways - {str(resolver)}:
-            return ""
-        has_route = IPv4Network(resolver) in routes or any(record.routed for record in self._records(others))
-        return str(resolver) if has_route else ""
+        return "" if sandbox.default_gateways - {resolver} else resolver
 
     async def leave(self, request: EndpointReference) -> Answer:
         """Take the interface back from the container."""
         endpoint = self.containers.endpoints.at(port_of(request.endpoint_id))
         if endpoint is not None:
-            await self._keep_routes(endpoint)
+            await self._keep_multicast(endpoint)
             await self.containers.ports.moved(endpoint.port, NOBODY)
         return {}
 
-    async def _keep_routes(self, leaving: Endpoint) -> None:
-        """Give the remaining interfaces their routes: only the first one of the container has them."""
+    async def _keep_multicast(self, leaving: Endpoint) -> None:
+        """Let the container send multicast through another network: only its first one has the route."""
         for other in self.containers.endpoints.beside(leaving.container):
             network = self.networks.find(other.engine_network)
-            if other.port != leaving.port and network is not None:
-                subnets = [*([MULTICAST] if network.multicast else []), *self._route_to_host(network)]
-                await self.containers.ports.send_inside(other, *(partial(_spare_route, to) for to in subnets))
+            if other.port != leaving.port and network is not None and network.multicast:
+                await self.containers.ports.send_inside(
+                    other, lambda index: netlink.on_link_route(index, MULTICAST, yielding=True)
+                )
+                return
 
     async def endpoint_info(self, request: EndpointReference) -> Answer:
         """Information about an endpoint, for ``docker network inspect --verbose``."""
@@ -332,30 +332,29 @@ class Driver:
         """Ignore a notification."""
         return {}
 
-    def _routes(
+    def _route_to_host(
         self, network: NetworkRecord, sandbox: docker_routes.Sandbox, others: Sequence[Endpoint]
-    ) -> list[IPv4Network]:
-        """Routes for multicast and to the host, unless the container has them: Docker refuses duplicates."""
-        if not others:
-            return [*([MULTICAST] if network.multicast else []), *self._route_to_host(network)]
-        if not network.routed or any(record.routed for record in self._records(others)):
-            return []
-        return [subnet for subnet in self._route_to_host(network) if subnet not in sandbox.destinations]
+    ) -> IPv4Network | None:
+        """The route of a new interface to the resolver, which is also the default gateway; None if it gets
+        none.
 
-    def _route_to_host(self, network: NetworkRecord) -> list[IPv4Network]:
-        """The route to the resolver, which is also the default gateway.
-
-        Docker adds the default route at the interface with the best route to the gateway. That must be a
-        routed network, in whichever order they are connected, so the others get a less specific route.
+        Docker sets up interfaces in any order, refuses duplicate routes, and puts the default route on the
+        interface with the best route to the gateway. So each interface has a prefix of its own, and those of
+        routed networks are the longest.
         """
-        if self._wire.resolver is None:
-            return []
-        exact = IPv4Network(self._wire.resolver)
-        return [exact if network.routed else exact.supernet()]
-
-    def _records(self, endpoints: Sequence[Endpoint]) -> list[NetworkRecord]:
-        found = (self.networks.find(endpoint.engine_network) for endpoint in endpoints)
-        return [record for record in found if record is not None]
+        resolver = self._wire.resolver
+        if resolver is None:
+            return None
+        lengths = _ROUTED_PREFIXES if network.routed else _OTHER_PREFIXES
+        prefixes = [IPv4Network((resolver, length), strict=False) for length in lengths]
+        if not others:
+            return prefixes[0]
+        records = (self.networks.find(endpoint.engine_network) for endpoint in others)
+        alike = sum(record is not None and record.routed == network.routed for record in records)
+        if not alike and prefixes[0] in sandbox.destinations:  # of `tulle attach`, or of version 0.6
+            return None
+        # While the container starts, its namespace may not have the routes of the others yet.
+        return next((prefix for prefix in prefixes[alike:] if prefix not in sandbox.destinations), None)
 
     async def _claim(self, address: IPv4Address, record: NetworkRecord, network: Network) -> None:
         """Allocate an address that Docker chose, if it is in our range. Raises UserError if it is in use."""
@@ -407,10 +406,6 @@ def _check_apart(endpoint: Endpoint, others: Sequence[Endpoint]) -> None:
                 " one is the network tulle, leave room beside it: `tulle launch --ipalloc-default-subnet`",
                 409,
             )
-
-
-def _spare_route(destination: IPv4Network, index: int) -> netlink.Request:
-    return netlink.on_link_route(index, destination, yielding=True)
 
 
 def _set_mtu(mtu: int, index: int) -> netlink.Request:

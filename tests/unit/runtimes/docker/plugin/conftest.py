@@ -127,8 +127,8 @@ class Ports(FakePorts):
         self.removed.append(endpoint.port)
         await super().remove(endpoint)
 
-    async def send_inside(self, endpoint: Endpoint, *requests: Callable[[int], Any]) -> None:
-        if any(request(1).kind == NEWROUTE for request in requests):
+    async def send_inside(self, endpoint: Endpoint, request: Callable[[int], Any]) -> None:
+        if request(1).kind == NEWROUTE:
             self.routes_added.append(endpoint.port)
 
     async def in_containers(self) -> set[str]:

@@ -2,6 +2,7 @@
 
 from contextlib import nullcontext
 from ipaddress import IPv4Address, IPv4Network
+from itertools import permutations
 
 import pytest
 
@@ -54,12 +55,12 @@ async def test_no_two_containers_have_one_mac_address(docker: Docker) -> None:
     assert docker.at(ONE).mac == given["MacAddress"] != docker.at(TWO).mac
 
 
-async def test_a_second_network_brings_no_second_route(docker: Docker) -> None:
+async def test_a_second_network_repeats_no_route(docker: Docker) -> None:
     await docker.network("n1")
     await docker.network("n2", "10.40.0.0/24")
     await docker.endpoint("n1", ONE, "10.32.0.1/16", BOX)
     joined = await docker.endpoint("n2", TWO, "10.40.0.1/24", BOX)
-    assert destinations(joined) == []
+    assert destinations(joined) == ["169.254.53.52/31"], "Docker refuses duplicates"
 
 
 async def test_multicast_works_after_a_container_left_its_first_network(docker: Docker) -> None:
@@ -99,6 +100,27 @@ async def test_the_host_is_the_gateway_of_networks_with_a_way_out(docker: Docker
     await docker.call("NetworkDriver.DeleteNetwork", NetworkID="n3")
     await docker.driver.stop()
     assert docker.routed.without == {own}
+
+
+@pytest.mark.parametrize("order", list(permutations(range(3))))
+async def test_each_routed_network_of_a_container_can_have_the_default_route(
+    docker: Docker, order: tuple[int, ...]
+) -> None:
+    """Otherwise Docker adds its own bridge, or puts the default route on the internal network."""
+    joined = {}
+    for number in order:
+        await docker.network(
+            f"n{number}", f"10.4{number}.0.0/24", **{"com.docker.network.internal": number == 0}
+        )
+        joined[number] = await docker.endpoint(
+            f"n{number}", f"{number}" * 64, f"10.4{number}.0.1/24", BOX, **UNPUBLISHED
+        )
+    assert [joined[number]["Gateway"] for number in range(3)] == ["", "169.254.53.53", "169.254.53.53"]
+    internal, *routed = (IPv4Network(destinations(joined[number])[-1]) for number in range(3))
+    assert len(set(routed)) == 2
+    assert all(
+        IPv4Address("169.254.53.53") in route and route.prefixlen > internal.prefixlen for route in routed
+    )
 
 
 async def test_docker_provides_the_way_out_where_it_publishes_ports(docker: Docker) -> None:
