@@ -298,10 +298,8 @@ class IsolatedNetworks:
         label = self._runner.node.mesh.label
         return [
             f"the network {network.name} was changed, but containers on {', '.join(map(label, users))}"
-            " still use"
-            " its earlier definition and do not reach the others; run `docker compose up -d"
-            " --force-recreate` with the changed"
-            " file there"
+            " still use its earlier definition and do not reach the others; run"
+            " `docker compose up -d --force-recreate` with the changed file there"
             for network in self.all()
             if self.channel.is_superseded(network) and (users := self.channel.hosts.users(network))
         ]
