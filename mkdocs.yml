@@ -42,6 +42,7 @@ nav:
   - containerd, Nomad and others (CNI): cni.md
   - Isolated networks: networks.md
   - Who may connect: rules.md
+  - Container labels: labels.md
   - Ports on every host: published-ports.md
   - Gateways: gateways.md
   - Failover and draining: failover.md

@@ -135,3 +135,67 @@ def test_an_unhealthy_container_keeps_its_connections_through_each_host(pair: li
             end.settimeout(20)
             end.sendall(b"?")
             assert end.recv(1) == b"?"
+
+
+def backends(host: Host, port: int) -> int:
+    return sum(
+        len(row["containers"]) for row in host.json("publish")["ports"] if row["port"] == f"{port}/tcp"
+    )
+
+
+def reaches(engine: Engine, client: str, server: str) -> bool:
+    ask = f"timeout 3 wget -qO- http://{server}:8080/"
+    return engine.inside(client, "sh", "-c", ask, check=False) == server
+
+
+def compose_labels(service: str, one_off: bool = False) -> list[str]:
+    labels = f"service={service}", "project=shop", f"oneoff={one_off}"
+    return [f"--label=com.docker.compose.{label}" for label in labels]
+
+
+@pytest.mark.slow
+def test_one_off_and_stopping_containers_are_clients_but_no_backends(pair: list[Engine]) -> None:
+    one, two = pair
+    serve(two, "store", "--label", "tulle.allow=app:8080")
+    publish = "--label", f"{LABEL}=8500:8080"
+    serve(one, "task", *publish, *compose_labels("app", one_off=True))
+    for name, timeout in (("shop-app-1", 600), ("shop-app-2", 5)):  # as the first process, it ignores signals
+        serve(one, name, *publish, *compose_labels("app"), "--network-alias=app", f"--stop-timeout={timeout}")
+    wait_until(lambda: reaches(one, "task", "store"), what="the one-off container counts as its service")
+    wait_until(lambda: backends(two.host, 8500) == 2)
+    assert len(two.host.knows("app")) == 2
+
+    one.docker("kill", "--signal", "HUP", "shop-app-2")
+    one.docker("kill", "--signal", "TERM", "shop-app-1")
+    wait_until(lambda: {read(two.host, two.host, 8500) for _ in range(12)} == {"shop-app-2"})
+    wait_until(lambda: len(two.host.knows("app")) == 1)
+    assert reaches(one, "shop-app-1", "store")
+    one.docker("kill", "--signal", "TERM", "shop-app-2")
+    wait_until(lambda: not read(two.host, two.host, 8500), what="both are stopping")
+    wait_until(lambda: read(two.host, two.host, 8500) == "shop-app-2", what="it has survived")
+    one.docker("rm", "-f", "task", "shop-app-1", "shop-app-2")
+
+
+@pytest.mark.slow
+def test_what_is_not_in_effect_is_reported(pair: list[Engine]) -> None:
+    one, two = pair
+    serve(one, "slip", "--label", "tulle.alow=web", "--label", f"{LABEL}=22")
+    one.run("lonely", options=["--label", f"{LABEL}=8600"])
+    one.host.tulle("publish", "8601", "ghost")
+    for engine in pair:
+        serve(engine, "ledger", *compose_labels("ledger"))
+    expected = [
+        "the label tulle.alow of slip is unknown; write tulle.allow",
+        "the rules of slip allow nobody",
+        "the label tulle.publish of slip names 22/tcp, which this host does not open",
+        "the label tulle.publish of lonely has no effect, because it is on no tulle network",
+        "port 8601/tcp has no backend, because no running container is called ghost",
+        f"the service ledger of shop also runs on {two.host.report()['Router']['NickName']}",
+    ]
+    for text in expected:
+        wait_until(lambda text=text: any(text in line for line in one.host.report()["Warnings"]), what=text)
+    subjects = {item["subject"] for item in one.host.json("publish")["unapplied"]}
+    assert subjects >= {"the label tulle.publish of slip", "port 8601/tcp"}
+    one.docker("rm", "-f", "slip", "lonely", "ledger")
+    one.host.tulle("publish", "--remove", "8601")
+    wait_until(lambda: not any(text in line for text in expected for line in one.host.report()["Warnings"]))

@@ -1,8 +1,12 @@
 """Containers of Podman publish ports on all hosts by their label."""
 
+import sqlite3
+from contextlib import closing
+
 import pytest
 
 from lab import Host, Lab, wait_until
+from lab.engine_image import image_archive
 from lab.podman import IMAGE, NewPodmanHost, PodmanHost, missing
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(missing()), reason=missing())]
@@ -64,3 +68,64 @@ def test_a_label_opens_a_port_on_all_hosts(lab: Lab, kind: type[PodmanHost]) -> 
         one.podman("pod", "create", "--name", "group", "--network", "tulle", "--label", f"{LABEL}=8400:80")
         one.podman("run", "-d", "--pull=never", "--pod", "group", IMAGE, "sh", "-c", SERVER)
         wait_until(lambda: answers(two, 8400), what="the pod answers")
+
+
+POD = f"""
+apiVersion: v1
+kind: Pod
+metadata:
+  name: played
+  labels: {{tulle.allow: "outside", {LABEL}: "8002"}}
+spec:
+  containers:
+    - {{name: db, image: "localhost/{IMAGE}", imagePullPolicy: Never, command: [sleep, "100000"]}}
+"""
+
+
+@pytest.mark.parametrize("kind", [PodmanHost, NewPodmanHost])
+def test_labels_health_and_stop_are_read_from_the_files_of_podman(lab: Lab, kind: type[PodmanHost]) -> None:
+    host = lab.host(kind=kind)
+    host.launch()
+
+    def backends() -> dict[str, int]:
+        return {row["name"]: len(row["containers"]) for row in host.json("publish")["ports"]}
+
+    def allowed() -> dict[str, list[str] | None]:
+        return {row["Name"]: row.get("Allow") for row in host.report()["Containers"]}
+
+    check = "--health-cmd", "test ! -e /ill", "--health-retries", "1", "--health-interval", "disable"
+    host.start_container("web", "--network", "tulle", "--label", f"{LABEL}=8001", *check)
+    wait_until(lambda: backends() == {"web": 1})
+    for change, expected in (("touch", 0), ("rm", 1)):
+        host.in_container("web", change, "/ill")
+        host.podman("healthcheck", "run", "web", check=False)
+        wait_until(lambda expected=expected: backends().get("web", 0) == expected, what=change)
+    host.start("podman", "stop", "--time", "600", "web", env=host.environment())  # `sleep` ignores SIGTERM
+    wait_until(lambda: not backends().get("web"), what="the stopping container is no backend")
+    assert host.knows("web")
+
+    host.start_container("lonely", "--network", "none", "--label", "tulle.allow=web")
+    wait_until(lambda: "tulle.allow of lonely has no effect" in host.view("status"))
+    host.run("kill", "-KILL", str(host.inspect("web")["State"]["Pid"]))
+    if not isinstance(host, NewPodmanHost):
+        return
+
+    host.directory.joinpath("pod.yml").write_text(POD)
+    host.podman("kube", "play", "--network", "tulle", host.directory / "pod.yml")
+    wait_until(lambda: backends().get("played") == 1)
+    assert allowed()["played"] == ["outside"]
+    assert "played" not in " ".join(host.report()["Warnings"])
+
+    elsewhere = "--root", "/var/lib/containers/other", "--runroot", "/run/containers/other"
+    host.podman(*elsewhere, "import", image_archive(), IMAGE)
+    try:
+        options = "--name", "apart", "--network", "tulle", "--label", "tulle.allow=backup"
+        host.podman(*elsewhere, "run", "-d", "--pull=never", *options, IMAGE, "sleep", "100000")
+        assert allowed()["apart"] == ["backup"]
+        host.stop()
+        with closing(sqlite3.connect(host.state / "tulle.db")) as state, state:  # as before an upgrade
+            state.execute("DELETE FROM records WHERE kind = 'container'")
+        host.relaunch()
+        assert (allowed()["apart"], allowed()["played"]) == (["backup"], ["outside"])
+    finally:
+        host.podman(*elsewhere, "rm", "--all", "--force", "--time", "0", check=False)

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from tulle.core.containers import port_mappings
+from tulle.core.containers import inventory, port_mappings
 from tulle.core.containers.attachments import Attachments
 from tulle.core.requests import Published
 from tulle.errors import UserError
@@ -130,6 +130,7 @@ CORE_KINDS = (
     RecordKind(
         "attachment", lambda record: list(Attachments([record])), "a running container stays connected"
     ),
+    RecordKind(inventory.KIND, json_of(inventory.ContainerInfo), "its runtime is asked again"),
     RecordKind(port_mappings.FORMER, json_of(list[Published]), "restart the container to publish its ports"),
     RecordKind("applied-settings", is_text),
 )

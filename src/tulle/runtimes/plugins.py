@@ -64,8 +64,9 @@ class Plugins:
 
     @property
     def problems(self) -> list[str]:
-        """Which networks have another name in an engine."""
-        return list(self._files.problems) if self._files is not None else []
+        """Which networks have another name in an engine, and whether Podman's files cannot be read."""
+        renamed = self._files.problems if self._files is not None else []
+        return [*renamed, *self.podman.problems()]
 
     async def netavark(self, arguments: Sequence[str], text: bytes) -> tuple[bool, bytes]:
         """Answer a call of Podman's plugin: see ``Netavark.call``."""

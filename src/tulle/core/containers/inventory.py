@@ -9,7 +9,6 @@ which labels are a container's own is decided only once, although its image may 
 works while the runtime does not answer.
 """
 
-import logging
 from collections.abc import Callable, Iterable, Iterator
 from enum import StrEnum
 from ipaddress import IPv4Address
@@ -22,9 +21,7 @@ from tulle.networks.container_reference import is_engine_id
 from tulle.networks.endpoints import DOCKER, DOCKER_NETWORK, Endpoint, Endpoints, id_in
 from tulle.resources.labels import Labels
 
-log = logging.getLogger(__name__)
-
-_KIND = "container"
+KIND = "container"
 
 
 class Runtime(StrEnum):
@@ -118,14 +115,8 @@ class Inventory:
         self.unlisted: set[Runtime] = set()
         """The runtimes that are in use, and have not listed their containers since the daemon started."""
         for kind, key, value in records:
-            if kind != _KIND:
-                continue
-            try:
+            if kind == KIND:
                 self._stored[key] = msgspec.json.decode(value, type=ContainerInfo)
-            except msgspec.MsgspecError as error:
-                log.warning("the stored container %s is damaged, and is read again: %s", key[:12], error)
-                keep(Save(_KIND, key, None))
-            else:
                 self._index(self._stored[key])
 
     # -- for features ----------------------------------------------------------------------------------------
@@ -202,10 +193,10 @@ class Inventory:
             return
         if container is None:
             del self._stored[container_id]
-            self._keep(Save(_KIND, container_id, None))
+            self._keep(Save(KIND, container_id, None))
         else:
             self._stored[container_id] = container
-            self._keep(Save(_KIND, container_id, msgspec.json.encode(container)))
+            self._keep(Save(KIND, container_id, msgspec.json.encode(container)))
 
     def _index(self, container: ContainerInfo) -> None:
         self._by_id[container.id] = container

@@ -48,7 +48,11 @@ def desired_backend(
     try:
         names = names_for(text, labels.service or container.name)
     except UserError as error:
-        return Backend(unapplied=[Unapplied(subject, f"publishes no port: {error}", f"then {RECREATE}")])
+        return Backend(
+            unapplied=[
+                Unapplied(subject, f"publishes no port: {error}", f"correct the label, and {RECREATE}")
+            ]
+        )
     endpoint = next((endpoint for endpoint in endpoints if not endpoint.network.internal), None)
     if endpoint is None:
         reason = "publishes no port, because all its networks are internal"

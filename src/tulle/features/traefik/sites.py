@@ -27,8 +27,13 @@ def desired_site(container: ContainerInfo, endpoints: Sequence[Endpoint], rules_
     """Traefik runs in the network of a host, so it reaches only the shared network."""
     labels, name = container.labels, container.shown
     own = {key: value for key, value in labels.own.items() if key.startswith(PREFIX)}
-    if labels.one_off or not own:
+    if labels.one_off:
         return Site()
+    if not own:
+        if not any(key.startswith(PREFIX) for key in [*labels.inherited, *labels.undecided]):
+            return Site()
+        reason = f"gets none of the labels of {name}, because {labels.error or 'they are those of the image'}"
+        return Site(unreachable=Unapplied("Traefik", reason, f"{RECREATE}, with labels of its own"))
     shared = [endpoint for endpoint in endpoints if not (endpoint.network.isolated or endpoint.lacks_network)]
     try:
         if not parse_labels(own):

@@ -71,6 +71,8 @@ class DockerInventory:
         if event.kind != "container" or not container_id:
             return
         if event.action == "kill":
+            if attributes.get("signal") == str(signal.SIGKILL.value):  # it has no time to drain
+                return
             self._signals.setdefault(container_id, {})[attributes.get("signal", "")] = time.monotonic()
         elif event.action in ("start", "die", "destroy"):
             self._signals.pop(container_id, None)
@@ -138,9 +140,9 @@ class DockerInventory:
         return Labels.of(merged, of_image.items())
 
     def _stopping_until(self, found: Inspected) -> float:
-        """On the monotonic clock. Other signals reload a server, and SIGKILL leaves no time to drain."""
+        """On the monotonic clock. Other signals, such as SIGHUP, only reload a server."""
         received = self._signals.get(found.id, {})
-        stop_signals = {signal.SIGTERM.value, _signal_number(found.config.stop_signal)} - {signal.SIGKILL}
+        stop_signals = {signal.SIGTERM.value, _signal_number(found.config.stop_signal)}
         times = [received[str(number)] for number in stop_signals if str(number) in received]
         if not times:
             return 0.0

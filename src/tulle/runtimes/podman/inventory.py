@@ -6,9 +6,9 @@ the id of its infra container: it has the pod's labels, and is ready if all its 
 """
 
 import asyncio
-import logging
 import os
 import re
+import shutil
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -24,10 +24,9 @@ from tulle.resources.labels import Labels, is_for_tulle
 from tulle.runtimes.podman import storage
 from tulle.runtimes.podman.database import READ_ERRORS, STOPPING, Config, Database, State, health_status
 
-log = logging.getLogger(__name__)
-
-POLL, IDLE_POLL = 0.5, 5.0
-"""Seconds between two looks at Podman's files: with containers on tulle networks, and without."""
+POLL, IDLE_POLL, ABSENT_POLL = 0.5, 5.0, 60.0
+"""Seconds between two looks at Podman's files: with containers on tulle networks, without, and without
+files."""
 _ONE_OFF = re.compile(r"_tmp\d+\Z")
 """podman-compose marks the containers of `run` only by their name."""
 _SYSTEMD = "/run/systemd/system"
@@ -42,9 +41,11 @@ class PodmanInventory:
         self._containers, self._inventory, self._root = containers, containers.inventory, root
         self._databases: dict[str, Database] = {}
         """Where each connected container was found."""
-        self._running: dict[storage.Storage, tuple[object, Running]] = {}
+        self._running: dict[storage.Storage, tuple[Sequence[object], Running]] = {}
         """The last read of each database, with its version."""
         self._connecting: list[str] = []
+        self._errors: list[str] = []
+        """Those of the last two polls. A single one may have met a file that was being written."""
         self.check = Check(
             "the state of Podman's containers", self._poll, debounce=POLL, expected=READ_ERRORS
         )
@@ -78,7 +79,7 @@ class PodmanInventory:
         known = self._inventory.get(container_id)
         container = ContainerInfo(id=container_id, runtime=Runtime.PODMAN, state=RunState.RUNNING)
         try:
-            found = await asyncio.to_thread(self._read, container)
+            found = await asyncio.to_thread(self._read, container_id, engine)
             if found is None and engine != PODMAN:  # other runtimes call the CNI plugin, too
                 return
             if found is None:
@@ -96,17 +97,18 @@ class PodmanInventory:
         )
         self.check.request()
 
-    def _read(self, container: ContainerInfo) -> tuple[Database, ContainerInfo] | None:
+    def _read(self, container_id: str, engine: Engine) -> tuple[Database, ContainerInfo] | None:
         """Blocking. Raises READ_ERRORS."""
-        for database in map(Database, self._storages()):
-            if (config := database.config(container.id)) is not None:
+        for database in map(Database, self._storages(engine)):
+            if (config := database.config(container_id)) is not None:
                 healthy = _is_healthy(config, State())
                 return database, structs.replace(_describe(database, config), healthy=healthy)
         return None
 
-    def _storages(self) -> Iterator[storage.Storage]:
+    def _storages(self, engine: Engine) -> Iterator[storage.Storage]:
         yield storage.configured(self._root)
-        yield from storage.in_use()
+        if engine == PODMAN or shutil.which("podman"):  # other runtimes need not wait for the search
+            yield from storage.in_use()
 
     def _endpoint_changed(self, change: Change) -> None:
         if change.after is None and change.before is not None:
@@ -129,7 +131,12 @@ class PodmanInventory:
         storages = {database.storage for database in self._databases.values()}
         storages.add(storage.configured(self._root))
         before = {container.id: container for container in self._inventory}
-        found = await asyncio.to_thread(self._look, storages, before)
+        try:
+            found = await asyncio.to_thread(self._look, storages, before)
+        except READ_ERRORS as error:
+            self._errors = [*self._errors[-1:], _unreadable(error)]
+            raise
+        self._errors = []
         for container_id in before.keys() | found.keys():
             known, container = self._inventory.get(container_id), found.get(container_id)
             if known is not before.get(container_id):  # it was connected or disconnected meanwhile
@@ -138,7 +145,18 @@ class PodmanInventory:
                 self._inventory.put(container)
             elif container is None and known is not None and not known.namespace:
                 self._remove_if_disconnected(container_id)
-        return POLL if self._databases else IDLE_POLL
+        if self._databases:
+            return POLL
+        has_files = any(version for version, _ in self._running.values())
+        return IDLE_POLL if has_files else ABSENT_POLL
+
+    def problems(self) -> list[str]:
+        """Why the health of connected containers is not followed."""
+        if len(self._errors) < 2 or not self._databases:
+            return []
+        return [
+            f"Podman's health checks have no effect, because {self._errors[-1]}; run `podman system check`"
+        ]
 
     def _look(
         self, storages: Iterable[storage.Storage], known: dict[str, ContainerInfo]

@@ -2,6 +2,8 @@
 
 At every moment, no address has two owners. When all is quiet, nothing is left of what failed or ended, and a
 restart changes nothing. Only a container that still runs may keep an address from a request that was killed.
+
+Policy holds throughout: a container with a label is never open, and has no rules of a request that failed.
 """
 
 import asyncio
@@ -11,6 +13,7 @@ from copy import deepcopy
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface
 from random import Random
+from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import Mock
 
@@ -19,17 +22,23 @@ import pytest
 from core.fakes import SHARED_ONLY, FakeAddresses, FakeFiles, FakeNames, FakePorts, FakePublished
 from tulle.core.containers import Containers, takeover
 from tulle.core.containers.attachments import Attachments
+from tulle.core.containers.inventory import ContainerInfo, Inventory, RunState, Runtime
 from tulle.core.requests import AttachRequest, DetachRequest
 from tulle.errors import UserError
 from tulle.events import Save
+from tulle.features.policy.enforcer import PolicyEnforcer
+from tulle.features.policy.store import PolicyStore
 from tulle.host.containers.veth import Wiring
 from tulle.host.store import Record
 from tulle.networks.address_arguments import AddressSpec, AutoAddress, ManualAddress
 from tulle.networks.container_reference import parse_container
 from tulle.networks.endpoints import Container, Endpoint
+from tulle.resources.labels import Labels
+from tulle.resources.policy import format_rules
 
 BOXES = [f"netns:box{number}" for number in range(3)]
 CHOSEN = [IPv4Interface((IPv4Address("10.40.1.0") + number, 16)) for number in range(4)]
+LABELS = {BOXES[0]: {"tulle.allow": "labelled"}, BOXES[1]: {"tulle.alow": "misspelt"}, BOXES[2]: {}}
 
 
 class Machine:
@@ -72,23 +81,47 @@ class Daemon(FakePorts):
         self.machine = machine
         self.addresses, self.names = Allocator(self), FakeNames()
         self.writing = asyncio.Lock()
-        self.unsaved: dict[str, bytes | None] = {}
+        self.unsaved: dict[tuple[str, str], bytes | None] = {}
         disk = deepcopy(machine.disk)
         self.addresses.holding.update(disk.get("held", {}))
         self.names.known.update(disk.get("names", {}))
         networks = Mock(**SHARED_ONLY, **{"addresses.adopt.side_effect": self.addresses.adopt})
         parts = self.addresses, self.names, FakeFiles(), self, networks
-        records = [Record("attachment", *one) for one in machine.disk.get("records", {}).items()]
+        records = [Record(*key, value) for key, value in machine.disk.get("records", {}).items()]
+        self.inventory = Inventory(self.endpoints, records, self.keep)
         self.containers = Containers(
-            *cast(Any, parts), Attachments(records, self.keep, self.saved), cast(Any, FakePublished())
+            *cast(Any, parts),
+            Attachments(records, self.keep, self.saved),
+            cast(Any, FakePublished()),
+            inventory=self.inventory,
         )
+        runner: Any = SimpleNamespace(node=SimpleNamespace(names=self.names), pump=lambda: None)
+        path: Any = SimpleNamespace(in_kernel=True, reason="a test")
+        self.policy = PolicyEnforcer(runner, self.containers, lambda: path, PolicyStore(records, self.keep))
+        self.containers.with_rules = self.policy.requested
+        self.inventory.listeners.append(self.policy.container_changed)
+
+    def read_labels(self, box: str) -> None:
+        """What a runtime does before it connects a container, and at any time afterwards."""
+        labels = Labels.of(LABELS[box], ())
+        self.inventory.put(
+            ContainerInfo(id=box, runtime=Runtime.PODMAN, labels=labels, state=RunState.RUNNING)
+        )
+
+    def rules(self) -> dict[str, str]:
+        """Those of each connected container."""
+        found = {endpoint.container.id: self.policy.rules_at(endpoint) for endpoint in self.endpoints}
+        return {box: "everybody" if rules is None else format_rules(rules) for box, rules in found.items()}
+
+    def forget(self, port: str) -> None:
+        self.policy.changed(self.endpoints.remove(port))
 
     async def step(self) -> None:
         for _ in range(self.machine.random.randrange(4)):
             await asyncio.sleep(0)
 
     def keep(self, record: Save) -> None:
-        self.unsaved[record.key] = record.value
+        self.unsaved[record.kind, record.key] = record.value
 
     async def saved(self) -> None:
         """All parts are saved together, one state after the other."""
@@ -102,7 +135,7 @@ class Daemon(FakePorts):
 
     async def start(self, _find_network: object, _applied: object) -> None:
         for one in self.machine.kernel.values():
-            self.endpoints.put(one)
+            self.policy.changed(self.endpoints.put(one))
 
     async def connect(
         self,
@@ -137,7 +170,8 @@ class Daemon(FakePorts):
         self.forget(endpoint.port)
 
     def change(self, endpoint: Endpoint) -> Endpoint:
-        self.endpoints.put(endpoint)
+        self.policy.changed(self.endpoints.put(endpoint))
+        assert not LABELS[endpoint.container.id] or self.policy.rules_at(endpoint) is not None
         self.machine.kernel[endpoint.port] = endpoint
         self.machine.check()
         return endpoint
@@ -179,6 +213,8 @@ class Session:
         self.machine = machine = Machine(seed)
         self.daemon = Daemon(machine)
         self.requests: list[asyncio.Task[Any]] = []
+        self.refused: set[str] = set()
+        """The rules of the requests that this daemon has answered with an error."""
 
         async def find(reference: str, ident: str | None = None) -> Container:
             await self.daemon.step()
@@ -206,8 +242,10 @@ class Session:
         specs: list[AddressSpec] = [ManualAddress(one) for one in random.sample(CHOSEN, random.randrange(3))]
         match random.choices(("attach", "detach", "cancel", "end", "kill"), (8, 6, 4, 2, 1))[0]:
             case "attach":
-                request = AttachRequest(reference, tuple(specs or [AutoAddress()]))
-                self.requests.append(asyncio.ensure_future(containers.attach(request)))
+                allow = random.choice([None, f"client{len(self.requests)}"])
+                request = AttachRequest(reference, tuple(specs or [AutoAddress()]), allow=allow)
+                self.daemon.read_labels(box)
+                self.requests.append(asyncio.ensure_future(self.attach(self.daemon, request, self.refused)))
             case "detach":
                 leaving = DetachRequest(reference, tuple(specs))
                 self.requests.append(asyncio.ensure_future(containers.detach(leaving)))
@@ -222,16 +260,30 @@ class Session:
         for _ in range(random.randrange(6)):
             await asyncio.sleep(0)
 
+    async def attach(self, daemon: Daemon, request: AttachRequest, refused: set[str]) -> None:
+        try:
+            await daemon.containers.attach(request)
+        except (UserError, asyncio.CancelledError):
+            refused.add(request.allow or "")
+            raise
+        endpoint = daemon.containers.find(request.container.id)
+        if request.allow is not None and endpoint is not None:
+            assert daemon.rules()[request.container.id] == request.allow
+
     async def restart(self) -> None:
         """Kill the daemon: what it still does has no effect here."""
         self.daemon.machine = self.machine.copy()
         self.daemon = Daemon(self.machine)
+        self.refused = set()
         await takeover.take_over(self.daemon.containers)
+        self.daemon.policy.take_over()
         self.machine.check()
 
     async def quiet(self) -> None:
         """Wait for all answers, and let the daemon compare everything."""
-        await asyncio.gather(*self.requests, return_exceptions=True)
+        for result in await asyncio.gather(*self.requests, return_exceptions=True):
+            if isinstance(result, AssertionError):
+                raise result
         for _ in range(20):
             for found in await self.daemon.containers.differences(True):
                 try:
@@ -261,7 +313,12 @@ async def test_no_address_has_two_owners_and_nothing_is_left(
         assert set(daemon.names.holders()) == set(connected)
         for box in connected:
             assert {address for _, address in daemon.names.known[box]} <= {one.ip for one in connected[box]}
+        rules = daemon.rules()
+        assert session.refused.isdisjoint(rules.values())
+        assert not any(LABELS[box] and text in ("everybody", "misspelt") for box, text in rules.items())
+        assert all(record.allow is None for record in daemon.containers.attachments)
         await session.restart()
         await session.quiet()
+        assert session.daemon.rules() == rules
         after = {one.container.id: set(one.addresses) for one in machine.kernel.values()}
         assert after == connected, "a restart changes nothing"

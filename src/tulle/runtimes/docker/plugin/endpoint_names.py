@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from ipaddress import IPv4Address
 
 from tulle.core.containers import Containers
-from tulle.core.containers.inventory import ContainerInfo, Interface, RunState
+from tulle.core.containers.inventory import ContainerInfo, Interface
 from tulle.core.containers.renumbering import renumber
 from tulle.core.requests import NameRequest
 from tulle.errors import UserError
@@ -70,7 +70,7 @@ class EndpointNames:
         await self._rechecks.stop()
 
     def _container_changed(self, _before: ContainerInfo | None, container: ContainerInfo | None) -> None:
-        if container is None or container.state is RunState.UNKNOWN:
+        if container is None or not container.runs:
             return
         for interface in container.interfaces:
             if interface.address and self._names.domain:

@@ -1,0 +1,165 @@
+"""Every label of a container, valid or not, is in effect or reported."""
+
+from ipaddress import IPv4Interface
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from tulle.core.containers.inventory import ContainerInfo, Inventory, RunState, Runtime
+from tulle.events import Save
+from tulle.features.discovery.replicas import unintended_replicas
+from tulle.features.ingress.controller import OpenPorts
+from tulle.features.ingress.labels import desired_backend
+from tulle.features.labels.feature import check_labels
+from tulle.features.policy.decision import OPEN, UNDECIDED, Access, Decision, decide
+from tulle.features.policy.store import NOTHING, StoredPolicy
+from tulle.features.traefik.sites import desired_site
+from tulle.host.store import Record
+from tulle.networks.endpoints import Container, Endpoint, Endpoints
+from tulle.networks.network import SHARED, Network
+from tulle.resources.labels import Labels, nearest
+from tulle.resources.policy import parse_rules
+
+ALLOW, PUBLISH, REPLICATED = "tulle.allow", "tulle.publish", "tulle.replicated"
+RULE = "traefik.http.routers.shop.rule"
+MISSPELT_ALLOW = [
+    "tulle.alow",
+    "Tulle.Allow",
+    "tulle.allow ",
+    "tulle.allow: web:80",
+    "tulle_allow",
+    "tule.allow",
+]
+OPEN_PORTS = OpenPorts([range(443, 444), range(1024, 65536)], [6783])
+ISOLATED = Network(name="shop", subnet="172.20.0.0/24")
+INTERNAL = Network(name="back", subnet="172.21.0.0/24", internal=True)
+COMPOSE = {"com.docker.compose.service": "db", "com.docker.compose.project": "shop"}
+
+KEYS = st.one_of(
+    st.sampled_from([ALLOW, PUBLISH, REPLICATED, RULE]),
+    st.sampled_from([*MISSPELT_ALLOW, "tulle.publsh", "tulle.mtu", "traefik.http.routers.shop.rul"]),
+    st.text(max_size=12).map("tulle{}".format),
+)
+VALUES = st.one_of(
+    st.sampled_from(["443:80", "22", "6783", "80;81", "web:80", "web:http", "true", "Host(`shop`)"]),
+    st.text(min_size=1, max_size=20).filter(str.strip),
+)
+
+
+def endpoint_on(network: Network) -> Endpoint:
+    address = IPv4Interface((network.range.network_address + 2, 24) if network.isolated else "10.32.0.2/12")
+    return Endpoint(Container("c", "ns", "ref"), network, (address,), "", "eth0", f"tl{network.name}", 5)
+
+
+def running(labels: Labels, name: str = "db", volumes: tuple[str, ...] = ()) -> ContainerInfo:
+    return ContainerInfo(
+        id="c", runtime=Runtime.DOCKER, name=name, labels=labels, state=RunState.RUNNING, volumes=volumes
+    )
+
+
+def policy_of(labels: Labels, stored: StoredPolicy = NOTHING, host_uses_labels: bool = False) -> Decision:
+    return decide(stored, None, labels, default_deny=False, host_uses_labels=host_uses_labels)
+
+
+@settings(max_examples=200, derandomize=True)
+@given(
+    merged=st.dictionaries(KEYS, VALUES, min_size=1, max_size=3),
+    networks=st.lists(st.sampled_from([SHARED, ISOLATED, INTERNAL]), max_size=2, unique_by=id),
+    image_exists=st.sampled_from([True, True, True, False]),
+)
+def test_each_label_is_in_effect_or_reported(
+    merged: dict[str, str], networks: list[Network], image_exists: bool
+) -> None:
+    labels = Labels.of(merged, ()) if image_exists else Labels.without_image(merged, "its image is gone")
+    container, endpoints = running(labels), list(map(endpoint_on, networks))
+    policy, backend = policy_of(labels), desired_backend(container, endpoints, OPEN_PORTS)
+    site = desired_site(container, endpoints, lambda endpoint: None)
+    general = check_labels(container, bool(endpoints))
+    replicas = unintended_replicas(container, endpoints, lambda name, endpoint: set())
+    for item in filter(None, [*general, *backend.unapplied, *replicas, site.invalid, site.unreachable]):
+        assert all([item.subject, item.reason, item.remedy])
+        assert "\n" not in str(item)
+    if merged.keys() & {ALLOW, *MISSPELT_ALLOW}:
+        assert policy.access is Access.BY_RULES, "policy fails closed"
+    if not image_exists:
+        assert not any([backend.names, site.labelled, policy.rules])
+        assert general or site.unreachable
+        return
+    for key, value in merged.items():
+        is_named = any(key in item.subject or repr(key) in item.subject for item in general)
+        if key.startswith("traefik."):
+            assert (site.labelled and site.labelled.labels[key] == value) or site.invalid or site.unreachable
+        elif key == ALLOW and endpoints:
+            assert policy.rules == () if policy.fault else policy.rules == parse_rules(value)
+        elif key == PUBLISH and endpoints:
+            assert backend.unapplied or (backend.names and value not in ("22", "6783", "80;81"))
+        elif key == REPLICATED and endpoints:
+            assert replicas or value.strip().lower() in ("true", "false", "yes", "no", "on", "off", "0", "1")
+        else:
+            assert is_named
+
+
+@pytest.mark.parametrize("key", MISSPELT_ALLOW)
+def test_a_misspelt_allow_label_allows_nobody(key: str) -> None:
+    decision = policy_of(Labels.of({key: "web"}, ()))
+    assert (decision.access, decision.rules, nearest(key)) == (Access.BY_RULES, (), ALLOW)
+
+
+@pytest.mark.parametrize("key", ["tulle.publsh", "TULLE.PUBLISH", "tulle.ports", "tulle.mtu", "nginx.allow"])
+def test_other_labels_leave_a_container_open(key: str) -> None:
+    assert policy_of(Labels.of({key: "80"}, ())) == OPEN
+
+
+def test_labels_that_are_not_known_close_only_where_policy_is_used() -> None:
+    assert policy_of(Labels.unread({ALLOW: "web"})) == UNDECIDED
+    assert policy_of(Labels.unread(COMPOSE)) == OPEN
+    unreadable = Labels(error="the database is damaged")
+    assert policy_of(unreadable) == OPEN
+    assert policy_of(unreadable, host_uses_labels=True)[:2] == (Access.BY_RULES, ())
+    assert "the database is damaged" in str(check_labels(running(unreadable), True)[0])
+
+
+def test_what_version_0_6_has_stored_outlasts_the_image() -> None:
+    labels = Labels.without_image({ALLOW: "web"}, "its image is gone")
+    assert policy_of(labels, StoredPolicy(label="web")).rules == parse_rules("web")
+    assert policy_of(labels, StoredPolicy(of_image=True)) == OPEN
+
+
+def test_the_origin_of_labels_is_stored_but_not_the_run_state() -> None:
+    saves: list[Save] = []
+    container = running(Labels.of({ALLOW: "web", PUBLISH: "80"}, [(PUBLISH, "80")]))
+    Inventory(Endpoints(), keep=saves.append).put(container)
+    (restored,) = Inventory(Endpoints(), [Record(save.kind, save.key, save.value or b"") for save in saves])
+    assert (restored.labels, restored.state) == (container.labels, RunState.UNKNOWN)
+
+
+@pytest.mark.parametrize(
+    ("rules", "reachable"), [("web", False), ("outside:81", False), ("outside:80", True)]
+)
+def test_traefik_needs_a_rule_for_hosts(rules: str, reachable: bool) -> None:
+    container = running(Labels.of({RULE: "Host(`shop`)"}, ()))
+    site = desired_site(container, [endpoint_on(SHARED)], lambda endpoint: parse_rules(rules))
+    assert (site.unreachable is None) == reachable
+
+
+@pytest.mark.parametrize(
+    ("name", "volumes", "more", "warns"),
+    [
+        ("database", (), {}, True),
+        ("shop-db-1", ("shop_data",), {}, True),
+        ("shop_db_2", ("shop_data",), {}, True),
+        ("shop-db-1", (), {}, False),
+        ("database", ("shop_data",), {REPLICATED: "true"}, False),
+        ("task", ("shop_data",), {"com.docker.compose.oneoff": "True"}, False),
+    ],
+)
+def test_a_service_that_exists_once(
+    name: str, volumes: tuple[str, ...], more: dict[str, str], warns: bool
+) -> None:
+    container, endpoints = running(Labels.of(COMPOSE | more, ()), name, volumes), [endpoint_on(ISOLATED)]
+    other_host = {"database": {"h2"}, "task": {"h2"}, "shop-db-1": {"h2"}}
+    assert (
+        bool(unintended_replicas(container, endpoints, lambda name, _: other_host.get(name, set()))) == warns
+    )
+    assert not unintended_replicas(container, endpoints, lambda name, _: set())
