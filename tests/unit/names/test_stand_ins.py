@@ -22,14 +22,15 @@ def pair() -> tuple[Nameserver, Nameserver]:
     return servers
 
 
-def settle(*servers: Nameserver) -> None:
+def settle(*servers: Nameserver, full_disk: Nameserver | None = None) -> None:
     """Let everybody work and tell the others, until there is nothing more to say."""
     for _ in range(20):
         sent = False
         for server in servers:
             if server.next_deadline() <= NOW.mono:
                 server.tick(NOW)
-            write(server)
+            if server is not full_disk:
+                write(server)
             outbox, server.outbox[:] = list(server.outbox), []
             for item in outbox:
                 assert isinstance(item, Broadcast)
@@ -46,6 +47,20 @@ def settle(*servers: Nameserver) -> None:
 def records(server: Nameserver) -> set[tuple[str, int]]:
     """What a peer reads that knows nothing of health: live names and their addresses."""
     return {(entry.key.hostname, entry.key.address) for entry in server.entries() if entry.live}
+
+
+def test_health_reaches_other_hosts_with_a_full_disk_but_new_names_do_not() -> None:
+    one, two = pair()
+    one.add("c1", WEB, ONE, NOW)
+    two.add("c2", WEB, TWO, NOW)
+    settle(one, two)
+    one.add("c1", SICK, ONE, NOW)
+    one.add("c1", "new", ONE, NOW)
+    settle(one, two, full_disk=one)
+    assert records(two) == {(SICK, int(ONE)), (WEB, int(TWO))}
+    one.add("c1", WEB, ONE, NOW)
+    settle(one, two, full_disk=one)
+    assert records(two) == {(WEB, int(ONE)), (WEB, int(TWO))}
 
 
 def test_the_plain_name_of_a_sick_container_exists_while_nobody_else_has_it() -> None:
