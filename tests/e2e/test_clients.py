@@ -15,8 +15,9 @@ from e2e.test_sites_and_exits import go_back
 from lab import Container, Host, Lab, wait_until
 from lab.container import receive_all
 from lab.laptop import GatewayHost, Laptop
-from lab.reach import RESET, Echo, attempt, is_let_in
+from lab.reach import ANSWERED, RESET, Echo, attempt, is_let_in
 from tulle.host.wireguard.device import is_available
+from tulle.networks.ipv6 import with_prefix
 
 DOMAIN = "tulle.internal."
 PORTS = itertools.count(8080)
@@ -60,6 +61,7 @@ def reach_each_other(laptop: Laptop, name: str, box: Container, box_name: str) -
     with closing(Answering(laptop, name, port)), closing(Answering(box, box_name, port)):
         wait_until(lambda: ask(box, there, port) == f"{name} {here}", 60)
         wait_until(lambda: ask(laptop, here, port) == f"{box_name} {there}", 60)
+        wait_until(lambda: ask(laptop, with_prefix(here), port) == f"{box_name} {with_prefix(there)}", 60)
     assert laptop.pings(here, size=3000)
 
 
@@ -75,6 +77,9 @@ def test_a_laptop_reaches_containers_by_name(lab: Lab) -> None:
         listener.bind(("", 7000))
         sender.sendto(b"into an isolated network", (str(apart_address), 7000))
         assert receive_all([listener]) == [[]]
+    with Echo(apart, 7001) as server:
+        attempt(laptop, with_prefix(apart_address), 7001, udp=True)
+        assert not server.heard
     traced = wait_until(lambda: two.tulle("trace", "anna", "web"))
     assert "port 81 is closed" in two.refuses("trace", "anna", "web:81").stdout
     assert all(one in traced for one in ("is a connected client", "h1 → h2", "accepts this client"))
@@ -82,8 +87,30 @@ def test_a_laptop_reaches_containers_by_name(lab: Lab) -> None:
     assert "`tulle trace anna web`" in two.refuses("trace", "web", "anna").stderr
     add(one, "ben")
     assert "is a client that is not connected" in one.refuses("trace", "ben", "web").stdout
-    two.tulle("client", "rm", "anna")
+    assert two.json("client", "rm", "anna")["name"] == "anna"
     wait_until(lambda: not laptop.pings(address, wait=1), 60, "it is locked out")
+
+
+@pytest.mark.slow
+def test_a_client_with_the_same_docker_subnet_and_a_gateway_that_is_away(lab: Lab) -> None:
+    one, two = closed_network(lab, GatewayHost, GatewayHost)
+    one.tulle("network", "create", "--subnet", "172.18.0.0/16", "shop")
+    box, address = started(one, "web", "--network", "shop")
+    laptop = Laptop(lab)
+    laptop.ip("link add docker1 type bridge", "address add 172.18.0.1/16 dev docker1", "link set docker1 up")
+    laptop.turn_on(add(one, "anna", "--network", "shop", "--through", "h2")["h2"])
+    reach_each_other(laptop, "anna", box, "web")
+    assert "fd74:" not in add(one, "ben", "--no-ipv6", "--through", "h1")["h1"]
+    with Echo(box, 80):
+        two.kill()
+        assert one.json("client", "rm", "anna")["unconfirmed"].keys() == {"h2"}
+        wait_until(lambda: "anna" not in clients(one))
+        two.relaunch()
+        wait_until(lambda: attempt(laptop, address, 80) != ANSWERED, 60)
+    add(one, "carl", "--through", "h2")
+    two.reboot()
+    wait_until(lambda: "none of its gateways works (h2: it cannot be" in clients(one)["carl"]["problem"], 60)
+    assert "VPN client carl: none of its gateways works" in one.view("status")
 
 
 @pytest.mark.slow

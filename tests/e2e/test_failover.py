@@ -12,7 +12,7 @@ from e2e.test_released_version import released_host
 from e2e.test_sites_and_exits import FAR, gateways, leaves, routed, site_behind, warnings
 from lab import Container, Host, Lab, wait_until
 from lab.host import tulle_program
-from lab.reach import Echo
+from lab.reach import Echo, is_let_in
 from tulle.host.store import STATE_FILE
 
 
@@ -51,8 +51,10 @@ def test_drained_and_failed_hosts_get_no_new_connections(lab: Lab) -> None:
         backends = {host: routed(host, "web") for host in (first, second)}
         for host, backend in backends.items():
             stack.callback(Answering(backend, host.short, 80).close)
-        stack.enter_context(Echo(backends[first], 81))
-        stack.enter_context(Echo(sites[first], 81))
+        stack.enter_context(Echo(backends[first], 8081))
+        first.tulle("dns-add", backends[first].reference, "-h", "single.tulle.internal")
+        observer.tulle("publish", "8081", "single")
+        stack.enter_context(Echo(sites[first], 8081))
         observer.tulle("publish", "80", "web")
         (gateway,) = observer.json("gateway", "--internet", "h2", "h3")["gateways"]
         assert gateway["hosts"] == ["h2", "h3"]
@@ -68,12 +70,23 @@ def test_drained_and_failed_hosts_get_no_new_connections(lab: Lab) -> None:
         served_by(first, second)
         leaves(client, FAR, first)
 
+        assert is_let_in(outside, observer.address, 8081)
+        inbound, outbound = (
+            stack.enter_context(place.socket(kind=socket.SOCK_STREAM)) for place in (outside, client)
+        )
+        inbound.connect((str(observer.address), 8081))
+        outbound.connect((FAR, 8081))
+
         assert first.json("drain") == {"host": "h2", "drained": True, "unconfirmed": {}}
         assert all("h2 is drained" in host.view("status") for host in hosts)
         served_by(second)
         leaves(client, FAR, second)
+        assert [echoes(inbound), echoes(outbound)] == [True, True]
         stop_service(first, "running")
         first.relaunch()
+        observer.stop()
+        observer.relaunch()
+        assert [echoes(inbound), echoes(outbound)] == [True, True]
         assert drained(first) == ["h2"]
         served_by(second)
         assert observer.tulle("drain", "--undo", "h2") == "h2 is in service"

@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterable, Sequence
+from ipaddress import IPv4Address
 from pathlib import Path
 
 from tulle.cli import daemon_process
@@ -18,6 +19,7 @@ from tulle.host.wireguard import device
 from tulle.host.wireguard import vpn as client_tunnels
 from tulle.host.wireguard.netlink import Device, Peer
 from tulle.mesh.peer_addresses import format_address
+from tulle.networks.ipv6 import with_prefix
 
 _CREATE = 'mkdir -p /run/wireguard && mount --bind "$0" /run/wireguard && exec wireguard-go "$1"'
 
@@ -45,7 +47,7 @@ class UserSpaceSocket:
         for key, _, value in (line.partition("=") for line in lines):
             if key == "public_key":
                 parts.append({})
-            parts[-1][key] = value
+            parts[-1]["allowed_ipv6" if key == "allowed_ip" and ":" in value else key] = value
         own, peers = parts[0], [_peer(one) for one in parts[1:]]
         private, port = bytes.fromhex(own.get("private_key", "")), int(own.get("listen_port", 0))
         return Device(private, port, {one.key: one for one in peers})
@@ -58,13 +60,15 @@ class UserSpaceSocket:
         for one in wanted:
             lines += [f"public_key={one.key.hex()}", "replace_allowed_ips=true"]
             lines.append(f"allowed_ip={one.address}/32")
+            lines += [f"allowed_ip={with_prefix(IPv4Address(one.address))}/128"] if one.has_ipv6 else []
             lines += [f"endpoint={format_address(one.endpoint)}"] if one.endpoint else []
         _ask(name, "set=1", *lines)
 
 
 def _peer(said: dict[str, str]) -> Peer:
     key, address = bytes.fromhex(said["public_key"]), said.get("allowed_ip", "").removesuffix("/32")
-    return Peer(key, address, None, int(said["last_handshake_time_nsec"]), int(said["rx_bytes"]))
+    handshake, received = int(said["last_handshake_time_nsec"]), int(said["rx_bytes"])
+    return Peer(key, address, None, handshake, received, "allowed_ipv6" in said)
 
 
 def _ask(name: str, *lines: str) -> list[str]:

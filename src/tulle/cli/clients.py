@@ -1,8 +1,10 @@
-"""The commands for laptops and phones."""
+"""The commands for VPN clients."""
 
+import json
 import sys
 from base64 import b64encode
 from collections.abc import Mapping
+from ipaddress import IPv4Network
 from typing import Any
 
 import click
@@ -14,6 +16,8 @@ MAX_MTU = 1280
 """Fits into every network that a phone may be on."""
 KEEP_ALIVE = 25
 """Seconds between packets that keep a home router open, so that containers reach the client."""
+_DOCKER_POOLS = IPv4Network("172.16.0.0/12"), IPv4Network("192.168.0.0/16")
+"""From which Docker takes subnets by default, on servers and on VPN clients alike."""
 _BLACK_ON_WHITE, _NORMAL = "\x1b[30;107m", "\x1b[0m"
 
 
@@ -32,9 +36,12 @@ _BLACK_ON_WHITE, _NORMAL = "\x1b[30;107m", "\x1b[0m"
     metavar="HOST[=ADDRESS]",
     help="A gateway, and where the client reaches it. Repeatable.  [default: this host and another]",
 )
+@click.option("--no-ipv6", is_flag=True, help="For a device that has IPv6 turned off.")
 @json_option()
 @pass_session
-def add(session: Session, name: str, network: str, through: tuple[str, ...], as_json: bool) -> None:
+def add(
+    session: Session, name: str, network: str, through: tuple[str, ...], no_ipv6: bool, as_json: bool
+) -> None:
     """Add a client, and print a configuration of WireGuard for each of its gateways.
 
     On a terminal, each has a QR code. The private key in them is stored nowhere, and shown only once.
@@ -45,6 +52,8 @@ def add(session: Session, name: str, network: str, through: tuple[str, ...], as_
     public = b64encode(bytes(key.public_key)).decode()
     body = {"name": name.lower(), "public_key": public, "network": network, "through": list(through)}
     new = session.client.post("clients", body=body)
+    if no_ipv6:
+        new |= {"address6": "", "subnet6": ""}
     for gateway in new["gateways"]:
         gateway["configuration"] = configuration(new, gateway, bytes(key))
     if as_json:
@@ -55,6 +64,22 @@ def add(session: Session, name: str, network: str, through: tuple[str, ...], as_
         if sys.stdout.isatty():
             say(qr_code(gateway["configuration"]))
     _advise(new["gateways"])
+    if _may_be_local(IPv4Network(new["subnet"])):
+        note(
+            f"if Docker or a LAN on the client also uses {new['subnet']}, the client cannot reach that"
+            " network while the tunnel is on; to keep both, give one of them another subnet"
+        )
+
+
+def _may_be_local(subnet: IPv4Network) -> bool:
+    return any(subnet.overlaps(pool) for pool in _DOCKER_POOLS)
+
+
+def _allowed_ips(new: Mapping[str, Any]) -> list[str]:
+    """`wg-quick` fails if the client has a route to the same subnet. Two halves take precedence over it."""
+    subnet = IPv4Network(new["subnet"])
+    ipv4 = list(subnet.subnets()) if _may_be_local(subnet) else [subnet]
+    return [*map(str, ipv4), *filter(None, [new.get("subnet6")])]
 
 
 def _advise(gateways: list[dict[str, Any]]) -> None:
@@ -71,17 +96,18 @@ def _advise(gateways: list[dict[str, Any]]) -> None:
 
 def configuration(new: Mapping[str, Any], gateway: Mapping[str, Any], private: bytes) -> str:
     """The file for `wg-quick` and the apps, from the answer of the daemon."""
+    addresses = [f"{new['address']}/32", *([f"{new['address6']}/128"] if new.get("address6") else [])]
     return f"""\
 [Interface]
 PrivateKey = {b64encode(private).decode()}
-Address = {new["address"]}/32
+Address = {", ".join(addresses)}
 DNS = {new["dns"]}, {new["domain"]}
 MTU = {min(new["mtu"], MAX_MTU)}
 
 [Peer]
 PublicKey = {gateway["public_key"]}
 Endpoint = {gateway["endpoint"]}
-AllowedIPs = {new["subnet"]}
+AllowedIPs = {", ".join(_allowed_ips(new))}
 PersistentKeepalive = {KEEP_ALIVE}
 """
 
@@ -124,9 +150,16 @@ def list_clients(session: Session, as_json: bool) -> None:
 
 @click.command()
 @click.argument("name")
+@json_option()
 @pass_session
-def remove(session: Session, name: str) -> None:
-    """Lock a client out. Gateways that cannot be reached now do so when they hear of it."""
+def remove(session: Session, name: str, as_json: bool) -> None:
+    """Revoke a VPN client. Lists the gateways that cannot be reached, and so still admit it."""
     if not name:
         raise click.UsageError("a client has an empty name; `client ls` lists all")
-    session.client.request("DELETE", ["clients", name.lower()])
+    response = session.client.request("DELETE", ["clients", name.lower()]).text
+    unconfirmed = json.loads(response)["unconfirmed"] if response else {}
+    if as_json:
+        say_json({"name": name.lower(), "unconfirmed": unconfirmed})
+        return
+    for host, reason in unconfirmed.items():
+        note(f"warning: {host} admits {name.lower()} until its daemon hears of the removal: {reason}")

@@ -180,8 +180,8 @@ class EgressGateways:
                 chosen[destination] = self._active_id(gateway)
                 direct |= {Destination(number, subnet): here for subnet in near}
                 standby |= {Standby(destination, host): True for host in self._working_ids(gateway)}
-        if not self._inherited:  # else this daemon cannot judge the hosts yet
-            path.ways.standby.apply(standby)
+        standby |= {entry: True for entry in path.ways.standby.written if self._is_awaited(entry.host)}
+        path.ways.standby.apply(standby)
         if self._hosts.has_synced or not self._earlier.remote():
             self._earlier.clear()
         direct |= dict.fromkeys(self._earlier.local(self._attached), here)
@@ -195,18 +195,18 @@ class EgressGateways:
 
     def _active_id(self, gateway: Gateway) -> ShortId:
         if (inherited := self._inherited.get(gateway)) is not None:
-            owner = self._node.mesh.short_ids.get(inherited)
-            if self._is_awaited(inherited, owner):
+            if self._is_awaited(inherited):
                 return inherited
             del self._inherited[gateway]
-            if owner is not None:
+            if (owner := self._node.mesh.short_ids.get(inherited)) is not None:
                 self._failover.resume(gateway, owner, now().mono)
         host = self._active_host(gateway)
         found = None if host is None else self._hosts.id_of(host)
         return NOBODY if found is None else found
 
-    def _is_awaited(self, short_id: ShortId, owner: PeerName | None) -> bool:
+    def _is_awaited(self, short_id: ShortId) -> bool:
         """Whether this daemon cannot judge a host yet, although it may work."""
+        owner = self._node.mesh.short_ids.get(short_id)
         if owner is not None and (self._hosts.is_reachable(owner) or self._hosts.is_able(owner) is False):
             return False
         return self._node.forwards_to(short_id) or now().mono < self._reconnect_until

@@ -15,6 +15,8 @@ from tulle.resources.channel import Gateway
 
 FAILBACK_DELAY = 30.0
 """Seconds for which a host must be reachable again before it replaces one that works."""
+RESUME_DELAY = 5.0
+"""Seconds for the reports of failed checks to reach a new daemon."""
 
 
 class Health(IntEnum):
@@ -41,7 +43,7 @@ class Failover:
 
     def resume(self, gateway: Gateway, active: PeerName, now: float) -> None:
         """Continue with the choice of an earlier daemon, whose reasons may not have arrived here yet."""
-        ready_at = dict.fromkeys(map(PeerName, gateway.hosts), now + FAILBACK_DELAY)
+        ready_at = dict.fromkeys(map(PeerName, gateway.hosts), now + RESUME_DELAY)
         self._states[gateway] = _State(active, ready_at)
 
     def choose(self, gateway: Gateway, hosts: Mapping[PeerName, Health], now: float) -> PeerName | None:

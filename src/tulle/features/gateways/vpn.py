@@ -1,11 +1,12 @@
-"""Adds and removes laptops and phones: ``tulle client``.
+"""Adds and removes VPN clients: ``tulle client``.
 
 A client is a setting of all hosts. It belongs to the host that added it, which holds its address, and ends
-when that host is no member any more. ``client_presence`` lets it in.
+when that host is no member any more. ``vpn_presence`` admits it.
 """
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Sequence
 from ipaddress import IPv4Interface
 
@@ -21,6 +22,7 @@ from tulle.host.firewall.vpn import dns_address
 from tulle.host_keys.channel import MembersChannel
 from tulle.mesh.peername import PeerName
 from tulle.networks.container_reference import CLIENT
+from tulle.networks.ipv6 import subnet_with_prefix, with_prefix
 from tulle.networks.network import SHARED, Network
 from tulle.networks.zones import zone_of
 from tulle.node.wireguard_keys import PUBLISHED
@@ -31,16 +33,22 @@ from tulle.resources.vpn import Client, check_client_name, holder_of
 log = logging.getLogger(__name__)
 
 MAX_CLIENTS = 1024
+MIN_IPV6_MTU = 1280
+_SHOWN = 5
+"""Clients with a line of their own in the status."""
 ADDRESS_WAIT = 10.0
 """Seconds for other hosts to give this one addresses."""
 CERTAIN = 60.0
-"""Seconds until the clients of a former member, which are locked out at once, are removed for good.
+"""Seconds until the clients of a former member, which are revoked immediately, are removed for good.
 Statements about members arrive in any order, so a host can seem to be none for a moment."""
-OPEN = "clients need a closed network, as only that knows its members: close this one with `tulle lock`"
+OPEN = "VPN clients need an encrypted cluster, as only that knows its members: encrypt it with `tulle lock`"
 
 
 class NewClient(msgspec.Struct, frozen=True):
-    """What the configuration of a new client says, for the HTTP API. ``mtu``: that of the containers."""
+    """What the configuration of a new client says, for the HTTP API. ``mtu``: that of the containers.
+
+    ``address6`` and ``subnet6`` are "" if the client cannot have IPv6.
+    """
 
     address: str
     subnet: str
@@ -48,6 +56,8 @@ class NewClient(msgspec.Struct, frozen=True):
     domain: str
     mtu: int
     gateways: list[VpnServer]
+    address6: str = ""
+    subnet6: str = ""
 
 
 class ClientReport(msgspec.Struct, frozen=True):
@@ -63,7 +73,7 @@ class ClientReport(msgspec.Struct, frozen=True):
 
 
 class VpnClients:
-    """See the module. ``mtu``: that of the shared network."""
+    """The commands for VPN clients. ``mtu``: that of the shared network."""
 
     def __init__(
         self,
@@ -102,9 +112,11 @@ class VpnClients:
                 members.problem or "this host runs without DNS: add the client on another one", 409
             )
         found = self._networks.get(network) if network else SHARED
+        mtu = found.mtu or self._mtu
         async with self._changing:
             self._check_new(members, name, key, found)
             gateways = await self._gateways.choose(members, through)
+            has_ipv6 = mtu >= MIN_IPV6_MTU and await self._gateways.carry_ipv6(gateways)
             try:
                 address = await self._allocate(found, holder_of(key))
                 client = Client(name, key, str(address), found.id if found.isolated else "", tuple(gateways))
@@ -118,8 +130,10 @@ class VpnClients:
             subnet=str(address.network),
             dns=str(dns_address(address.network)),
             domain=names.domain.rstrip("."),
-            mtu=found.mtu or self._mtu,
+            mtu=mtu,
             gateways=list(gateways.values()),
+            address6=str(with_prefix(address.ip)) if has_ipv6 else "",
+            subnet6=str(subnet_with_prefix(address.network)) if has_ipv6 else "",
         )
 
     def _check_new(self, members: MembersChannel, name: str, key: bytes, network: Network) -> None:
@@ -133,7 +147,7 @@ class VpnClients:
         if key in _keys_of_hosts(members) or any(client.key == key for client in known):
             raise UserError("a host or another client has this key; make a new one", 409)
         if len(known) >= MAX_CLIENTS:
-            raise UserError(f"there are {MAX_CLIENTS} clients; remove some first", 409)
+            raise UserError(f"too many VPN clients (limit {MAX_CLIENTS}); remove some first", 409)
 
     async def _allocate(self, network: Network, holder: str) -> IPv4Interface:
         try:
@@ -144,14 +158,15 @@ class VpnClients:
         except TimeoutError:
             raise UserError("this host has no address to give now; `tulle status` says why", 503) from None
 
-    async def remove(self, name: str) -> None:
-        """Lock a client out on all hosts. Raises UserError and StorageError."""
+    async def remove(self, name: str) -> dict[str, str]:
+        """Revoke a client. Returns the gateways that still admit it. Raises UserError and StorageError."""
         found = [existing for existing in self._node.settings.of_kind(Client) if existing.name == name]
         if not found:
             raise UserError(f"there is no client {name[:70]}; `tulle client ls` lists all", 404)
         for client in found:
             self._node.settings.remove(client)
         await self._runner.saved()
+        return await self._gateways.unconfirmed(found)
 
     def all(self) -> list[Client]:
         """Those that members have added. None has the key of a host, whose tunnel it would replace."""
@@ -210,9 +225,11 @@ class VpnClients:
 
     def reports(self) -> list[ClientReport]:
         """All clients, for the HTTP API."""
-        return list(map(self._report, self.all()))
+        clients = self.all()
+        names = Counter(client.name for client in clients)
+        return [self._report(client, names[client.name] - 1) for client in clients]
 
-    def _report(self, client: Client) -> ClientReport:
+    def _report(self, client: Client, namesakes: int) -> ClientReport:
         members, network = self._node.members, self.network_of(client)
         owner = members.view.hosts.get(client.added_by) if members is not None else None
         seen = self._reports.about(client.holder)
@@ -224,16 +241,47 @@ class VpnClients:
             gateways=[self._hosts.name(PeerName(host)) for host in client.hosts],
             through=self._hosts.name(at) if at is not None and self._hosts.is_reachable(at) else "",
             added_by="" if owner is None else self._hosts.name(owner.name),
-            problem="its network was removed" if network is None else "",
+            problem=self._problem(client, namesakes),
         )
 
+    def _problem(self, client: Client, namesakes: int) -> str:
+        """Why a client has no access, or not as its user expects, and the remedy."""
+        members, again = self._node.members, _add_again(client)
+        if members is None or self.network_of(client) is None:
+            return f"its network was removed; create it again, or run `tulle client rm {client.name}`"
+        if namesakes:
+            return f"another client got the same name during a partition; {again}"
+        reasons = {host: self._gateways.problem(members, host) for host in map(PeerName, client.hosts)}
+        if all(reasons.values()):
+            listed = "; ".join(f"{self._hosts.name(host)}: {reason}" for host, reason in reasons.items())
+            return f"none of its gateways works ({listed}); bring one back, or {again} with --through"
+        return ""
+
     def problems(self) -> list[str]:
-        """The clients on networks that no longer exist."""
-        return [
-            f"the network of the client {client.name} was removed; run `tulle client rm {client.name}`"
-            for client in self.all()
-            if self.network_of(client) is None
+        """The clients that are not in effect."""
+        found = [(report.name, report.problem) for report in self.reports() if report.problem]
+        admitted = set(self.all())
+        found += [
+            (client.name, self._why_refused(client))
+            for client in self._node.settings.of_kind(Client)
+            if client not in admitted
         ]
+        lines = [f"VPN client {name}: {problem}" for name, problem in dict.fromkeys(found)]
+        if len(lines) > _SHOWN:
+            lines[_SHOWN:] = [f"{len(lines) - _SHOWN} more VPN clients have problems; see `tulle client ls`"]
+        return lines
+
+    def _why_refused(self, client: Client) -> str:
+        members = self._node.members
+        if members is None or members.own.public not in members.view.present:
+            return "this host is no member of an encrypted cluster, and admits no client until it is"
+        if client.added_by not in members.view.present:
+            return f"it has no access, as the host that added it is no member; {_add_again(client)}"
+        return f"it has no access, as its key is a host's or its address is foreign; {_add_again(client)}"
+
+
+def _add_again(client: Client) -> str:
+    return f"run `tulle client rm {client.name}` and add it again"
 
 
 def _keys_of_hosts(members: MembersChannel) -> set[bytes | None]:

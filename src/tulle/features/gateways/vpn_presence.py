@@ -1,4 +1,4 @@
-"""Lets clients in on their gateways, and tells the kernel of each host at which gateway a client is.
+"""Admits VPN clients on their gateways, and tells the kernel of each host at which gateway a client is.
 
 A client has one address, whichever gateway it uses. The gateway that hears from it reports that
 (``gateway_reports``). Kernels also learn it from its packets, which needs no daemon.
@@ -6,7 +6,10 @@ A client has one address, whichever gateway it uses. The gateway that hears from
 
 import asyncio
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import NamedTuple
+
+import msgspec
 
 from tulle.core.node.runner import now
 from tulle.datapath.tables import ShortId
@@ -27,6 +30,8 @@ from tulle.resources.vpn import Client
 
 SILENCE = 60.0
 """Seconds without a packet after which a client is not connected. Otherwise it sends more often."""
+REMOVAL_WAIT = 2.0
+"""Seconds for the gossip about a removal to arrive here and to take effect, if a host asks about it."""
 
 
 class _Heard(NamedTuple):
@@ -37,7 +42,7 @@ class _Heard(NamedTuple):
 
 
 class VpnPresence:
-    """See the module."""
+    """The WireGuard peers, DNS names and routes of VPN clients on this host."""
 
     def __init__(
         self, node: Node, hosts: GatewayHosts, reports: GatewayReports, tunnels: ClientTunnels
@@ -49,8 +54,22 @@ class VpnPresence:
         self._heard: Mapping[bytes, _Heard] | None = None
         """None before the first look, which shows only what has happened at some time."""
         self._applied: Mapping[ClientAddress, Report | None] = {}
+        self._admitted: set[str] | None = None
+        """The holders of the clients that WireGuard has; None while it has those of an earlier daemon."""
+        self._changed = asyncio.Event()
 
-    async def let_in(self, clients: Mapping[Client, Network]) -> None:
+    async def is_revoked(self, body: object) -> bool:
+        """Whether WireGuard has none of the clients with these holders any more."""
+        holders = msgspec.convert(body, list[str])
+        with suppress(TimeoutError):  # the response says so
+            async with asyncio.timeout(REMOVAL_WAIT):
+                while self._admitted is None or not self._admitted.isdisjoint(holders):
+                    self._changed.clear()
+                    await self._changed.wait()
+                return True
+        return False
+
+    async def admit(self, clients: Mapping[Client, Network]) -> None:
         """Be the gateway of exactly these clients. Raises OSError and UserError."""
         await self._tunnels.use(
             [
@@ -58,6 +77,8 @@ class VpnPresence:
                 for client, on in clients.items()
             ]
         )
+        self._admitted = {client.holder for client in clients}
+        self._changed.set()
         self._name(clients)
         peers = await asyncio.to_thread(self._tunnels.peers) if clients else {}
         self._heard = {
@@ -107,7 +128,7 @@ class VpnPresence:
             self._reports.tell(client.holder, me, "it is not connected")
         return before
 
-    def lead_to(self, clients: Mapping[Client, Network], path: KernelPath) -> None:
+    def route_to(self, clients: Mapping[Client, Network], path: KernelPath) -> None:
         """Tell the kernel the gateway of each of these clients. Raises OSError."""
         known = {
             ClientAddress(number_of(self._node, on), client.interface.ip): client

@@ -2,14 +2,14 @@
 
 import asyncio
 from base64 import b64encode
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from ipaddress import ip_address
 from typing import Any
 
 import msgspec
 
 from tulle.core.kernel import Kernel
-from tulle.errors import UserError
+from tulle.errors import Kind, UserError
 from tulle.features.gateways.hosts import GatewayHosts
 from tulle.host.netlink.host_addresses import own_addresses
 from tulle.host_keys.channel import MembersChannel
@@ -17,10 +17,12 @@ from tulle.mesh.peer_addresses import format_address, parse_host_address, parse_
 from tulle.mesh.peername import PeerName
 from tulle.node.node import Node
 from tulle.node.wireguard_keys import PUBLISHED
+from tulle.resources.vpn import Client
 
-SUBJECT = "client-gateway"
+SUBJECT, HAS_IPV6, IS_REVOKED = "client-gateway", "client-ipv6", "client-revoked"
+"""The subjects of RPCs. Hosts with version 0.6 serve only the first."""
 Ask = Callable[[PeerName, str, object], Awaitable[Any]]
-"""See ``Questions.ask``."""
+"""See ``Rpc.call``."""
 _ASKED = 8
 """Other hosts that are considered if the user names none."""
 
@@ -35,7 +37,7 @@ class VpnServer(msgspec.Struct, frozen=True):
 
 
 class VpnServers:
-    """See the module. ``port``: that of the mesh."""
+    """The hosts as VPN endpoints. ``port``: that of the mesh."""
 
     def __init__(self, node: Node, kernel: Kernel, hosts: GatewayHosts, ask: Ask, port: int) -> None:
         self._node = node
@@ -69,6 +71,47 @@ class VpnServers:
         if not named:
             found |= dict((await self._able(members, without=self._hosts.me))[:1])
         return found
+
+    async def tell_ipv6(self, _: object) -> bool:
+        """Whether this host forwards IPv6 for clients."""
+        return self._kernel.client_tunnels.has_ipv6()
+
+    async def carry_ipv6(self, gateways: Collection[PeerName]) -> bool:
+        """Whether these gateways forward IPv6, and no host is too old to answer clients over it.
+
+        Applications prefer IPv6, so a client is better off without it than with some silent containers.
+        """
+
+        async def allows(host: PeerName) -> bool:
+            try:
+                return await self._ask(host, HAS_IPV6, None) is True or host not in gateways
+            except UserError as error:
+                return error.kind is not Kind.REFUSED and host not in gateways
+
+        return all(await asyncio.gather(*map(allows, {*gateways, *self._node.mesh.routes.unicast_all})))
+
+    async def unconfirmed(self, clients: Collection[Client]) -> dict[str, str]:
+        """The gateways that may still admit these removed clients, each with the reason."""
+
+        async def reason(host: PeerName) -> str:
+            try:
+                is_revoked = await self._ask(host, IS_REVOKED, [client.holder for client in clients])
+            except UserError as error:  # version 0.6 refuses, so gossip reaches it
+                return "" if error.kind is Kind.REFUSED else str(error)
+            return "" if is_revoked is True else "it has not applied the removal yet"
+
+        hosts = sorted({PeerName(host) for client in clients for host in client.hosts} - self._node.departed)
+        reasons = await asyncio.gather(*map(reason, hosts))
+        return {self._hosts.name(host): why for host, why in zip(hosts, reasons, strict=True) if why}
+
+    def problem(self, members: MembersChannel, host: PeerName) -> str:
+        """Why a client cannot use this gateway now; "" if it can."""
+        if self._hosts.is_able(host) is False:
+            return "it needs version 0.6 and eBPF"
+        if not self._hosts.is_reachable(host):
+            return "it cannot be reached"
+        is_off = host == self._hosts.me and self._kernel.wireguard is None
+        return "it uses no WireGuard" if is_off or not members.published(host, PUBLISHED) else ""
 
     async def _refusal(self, members: MembersChannel, host: PeerName, reason: str) -> str:
         able = [gateway.host for _, gateway in await self._able(members, without=host)]

@@ -82,35 +82,47 @@ static __noinline int answer_arp_of_host(struct __sk_buff *skb, const struct con
 	return reply_to_arp(skb, &frame, mac) ? drop(DROP_SEND) : bpf_redirect(cfg->bridge_if, BPF_F_INGRESS);
 }
 
+/* Read a solicitation for an address with the prefix of containers. False for all other frames. */
+static __always_inline bool read_solicitation(struct __sk_buff *skb, struct discovery *message)
+{
+	__u8 next;
+
+	return skb->len == DISCOVERY_AT + sizeof(*message) &&
+	       !bpf_skb_load_bytes(skb, ETH_HLEN + offsetof(struct ipv6hdr, nexthdr), &next, 1) && next == IPPROTO_ICMPV6 &&
+	       !bpf_skb_load_bytes(skb, DISCOVERY_AT, message, sizeof(*message)) && message->type == NEIGHBOUR_SOLICIT &&
+	       is_of_container(&message->target);
+}
+
+/* Replace a solicitation of `asking` by the advertisement of this MAC address. */
+static __always_inline long reply_to_solicitation(struct __sk_buff *skb, struct discovery *message, mac_t asking, mac_t mac)
+{
+	__u32 sum;
+
+	message->destination = message->source;
+	message->source = message->target;
+	message->type = NEIGHBOUR_ADVERT;
+	message->checksum = 0;
+	message->flags = bpf_htonl(SOLICITED);
+	message->option = TARGET_MAC;
+	__builtin_memcpy(message->mac, &mac, ETH_ALEN);
+	sum = bpf_csum_diff(NULL, 0, (__be32 *)message, sizeof(*message), bpf_htonl(DISCOVERY_SIZE + IPPROTO_ICMPV6));
+	sum = (sum & 0xffff) + (sum >> 16);
+	message->checksum = ~((sum & 0xffff) + (sum >> 16));
+	return bpf_skb_store_bytes(skb, 0, &asking, ETH_ALEN, 0) || bpf_skb_store_bytes(skb, ETH_ALEN, &mac, ETH_ALEN, 0) ||
+	       bpf_skb_store_bytes(skb, DISCOVERY_AT, message, sizeof(*message), 0);
+}
+
 static __noinline int answer_solicitation_of_host(struct __sk_buff *skb, const struct config *cfg)
 {
 	struct discovery message;
-	__u8 next;
-	__u32 sum;
 	mac_t mac;
 
-	if (skb->len != DISCOVERY_AT + sizeof(message) ||
-	    bpf_skb_load_bytes(skb, ETH_HLEN + offsetof(struct ipv6hdr, nexthdr), &next, 1) || next != IPPROTO_ICMPV6 ||
-	    bpf_skb_load_bytes(skb, DISCOVERY_AT, &message, sizeof(message)) || message.type != NEIGHBOUR_SOLICIT ||
-	    !is_of_container(&message.target))
+	if (!read_solicitation(skb, &message))
 		return UNANSWERED;
 	mac = served_mac(message.target.s6_addr32[3]);
 	if (!mac)
 		return UNANSWERED;
-	message.destination = message.source;
-	message.source = message.target;
-	message.type = NEIGHBOUR_ADVERT;
-	message.checksum = 0;
-	message.flags = bpf_htonl(SOLICITED);
-	message.option = TARGET_MAC;
-	__builtin_memcpy(message.mac, &mac, ETH_ALEN);
-	sum = bpf_csum_diff(NULL, 0, (__be32 *)&message, sizeof(message), bpf_htonl(DISCOVERY_SIZE + IPPROTO_ICMPV6));
-	sum = (sum & 0xffff) + (sum >> 16);
-	message.checksum = ~((sum & 0xffff) + (sum >> 16));
-	if (bpf_skb_store_bytes(skb, 0, &cfg->bridge, ETH_ALEN, 0) || bpf_skb_store_bytes(skb, ETH_ALEN, &mac, ETH_ALEN, 0) ||
-	    bpf_skb_store_bytes(skb, DISCOVERY_AT, &message, sizeof(message), 0))
-		return drop(DROP_SEND);
-	return bpf_redirect(cfg->bridge_if, BPF_F_INGRESS);
+	return reply_to_solicitation(skb, &message, cfg->bridge, mac) ? drop(DROP_SEND) : bpf_redirect(cfg->bridge_if, BPF_F_INGRESS);
 }
 
 /* What to do with a frame of this host that looks for a container of an isolated network; UNANSWERED for all others. */
@@ -135,6 +147,40 @@ static __noinline int answer_for_client(struct __sk_buff *skb, const struct conf
 	if (frame.arp.fixed[ARP_OPERATION] != ARP_REQUEST || !gateway_of_client(container, frame.arp.target))
 		return UNANSWERED;
 	return reply_to_arp(skb, &frame, cfg->bridge) ? drop(DROP_SEND) : bpf_redirect(skb->ifindex, 0);
+}
+
+/* Whether this is the IPv6 address of a VPN client on the network of a container. */
+static __always_inline bool is_client_ipv6(mac_t container, const struct in6_addr *address)
+{
+	return is_of_container(address) && gateway_of_client(container, address->s6_addr32[3]);
+}
+
+/* The same as answer_for_client, for neighbour discovery. Not static, so that the kernel verifies it once. */
+__noinline int answer_ipv6_for_client(struct __sk_buff *skb, mac_t container)
+{
+	const struct config *cfg = our_config();
+	struct discovery message;
+	int claim;
+
+	__builtin_memset(&message, 0, sizeof(message));
+	claim = find_claim(skb, &message.source);
+	if (!cfg || claim == NO_CLAIM)
+		return UNANSWERED;
+	if (is_client_ipv6(container, &message.source))
+		return drop(DROP_FORGED);
+	if (claim != CLAIMS || !read_solicitation(skb, &message) || !is_client_ipv6(container, &message.target))
+		return UNANSWERED;
+	return reply_to_solicitation(skb, &message, container, cfg->bridge) ? drop(DROP_SEND) : bpf_redirect(skb->ifindex, 0);
+}
+
+/* Whether a packet of this host comes from the IPv6 address of a VPN client, which looks like that of a container. */
+static __noinline bool comes_from_client_ipv6(struct __sk_buff *skb, mac_t container)
+{
+	struct in6_addr source;
+
+	return skb->protocol == bpf_htons(ETH_P_IPV6) &&
+	       !bpf_skb_load_bytes(skb, ETH_HLEN + offsetof(struct ipv6hdr, saddr), &source, sizeof(source)) &&
+	       is_client_ipv6(container, &source);
 }
 
 #endif

@@ -5,12 +5,13 @@ source address of each client. Connections are not tracked, so no rule translate
 continue through another gateway.
 """
 
-from collections.abc import Collection, Mapping
-from ipaddress import IPv4Address, IPv4Network
+from collections.abc import Collection, Mapping, Sequence
+from ipaddress import IPv4Address, IPv4Network, IPv6Network
 from typing import NamedTuple
 
 from tulle.host.firewall import marks, nft
 from tulle.host.firewall.expressions import RETURN, TCP_UDP, Expression, any_of, field, match, meta, prefix
+from tulle.networks.ipv6 import subnet_with_prefix, with_prefix
 from tulle.networks.mac_address import PREFIX
 
 TABLE = "tulle-clients"
@@ -49,31 +50,45 @@ def _rules(
     bridge: str,
     dns: tuple[str, int] | None,
 ) -> list[nft.Rule]:
-    source, destination = field("ip", "saddr"), field("ip", "daddr")
-    clients, inside = any_of(sorted(map(str, addresses))), prefix(segment.subnet)
-    server = str(dns_address(segment.subnet))
-    from_clients = [match(meta("iifname"), device), match(source, clients)]
-    to_clients = [match(meta("iifname"), bridge), match(destination, clients)]
-    passing: list[Expression] = [marks.give(marks.PACKET, marks.PUBLISHED), {"notrack": None}]
-    rules = [
-        ("passing", "", [*from_clients, match(destination, prefix(subnet)), RETURN])
-        for subnet in segment.others
-    ]
-    rules += [
-        (
-            "passing",
-            "",
-            [*from_clients, match(destination, inside), match(destination, server, "!="), *passing],
-        ),
-        ("passing", "", [*to_clients, match(source, inside), _sent_on(segment.number), *passing]),
-    ]
+    server, number = str(dns_address(segment.subnet)), segment.number
+    ipv4, ipv6 = sorted(map(str, addresses)), sorted(str(with_prefix(address)) for address in addresses)
+    subnet_6, others_6 = subnet_with_prefix(segment.subnet), list(map(subnet_with_prefix, segment.others))
+    from_ipv4 = [match(meta("iifname"), device), match(field("ip", "saddr"), any_of(ipv4))]
+    to_server = [*from_ipv4, match(field("ip", "daddr"), server)]
+    rules: list[nft.Rule] = []
     if dns is not None:
-        query = [*from_clients, match(destination, server), TCP_UDP, match(field("th", "dport"), _DNS)]
+        query = [*to_server, TCP_UDP, match(field("th", "dport"), _DNS)]
         rules += [
             ("passing", "", [*query, marks.give(marks.PACKET, marks.FOR_HOST)]),
             ("names", "", [*query, {"dnat": {"family": "ip", "addr": dns[0], "port": dns[1]}}]),
         ]
-    return rules
+    return [
+        *rules,
+        ("passing", "", [*to_server, RETURN]),
+        *_passing("ip", ipv4, segment.subnet, segment.others, number, device, bridge),
+        *_passing("ip6", ipv6, subnet_6, others_6, number, device, bridge),
+    ]
+
+
+def _passing(
+    protocol: str,
+    addresses: Sequence[str],
+    subnet: IPv4Network | IPv6Network,
+    others: Sequence[IPv4Network | IPv6Network],
+    network: int,
+    device: str,
+    bridge: str,
+) -> list[nft.Rule]:
+    """Mark the packets of one IP version between these clients and their network."""
+    source, destination, inside = field(protocol, "saddr"), field(protocol, "daddr"), prefix(subnet)
+    from_clients = [match(meta("iifname"), device), match(source, any_of(addresses))]
+    to_clients = [match(meta("iifname"), bridge), match(destination, any_of(addresses))]
+    passing: list[Expression] = [marks.give(marks.PACKET, marks.PUBLISHED), {"notrack": None}]
+    return [
+        *(("passing", "", [*from_clients, match(destination, prefix(other)), RETURN]) for other in others),
+        ("passing", "", [*from_clients, match(destination, inside), *passing]),
+        ("passing", "", [*to_clients, match(source, inside), _sent_on(network), *passing]),
+    ]
 
 
 def _sent_on(network: int) -> Expression:

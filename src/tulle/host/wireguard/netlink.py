@@ -5,11 +5,13 @@ import socket
 import struct
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from tulle.datapath.wireguard import is_inside
 from tulle.host.netlink.netlink_socket import ACK, DUMP, NESTED, NetlinkSocket, attribute, name_bytes
 from tulle.host.netlink.notifications import attributes
 from tulle.host.socket_addresses import pack, unpack
+from tulle.networks.ipv6 import with_prefix
 
 _GENERIC_NETLINK = 16
 _COMMAND = struct.Struct("=BBH")
@@ -28,8 +30,9 @@ _AT_ONCE = 100
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """A peer in the kernel. ``address`` is its only allowed address inside WireGuard.
+    """A peer in the kernel. ``address`` is its only allowed IPv4 address; "" if it has others.
 
+    ``has_ipv6``: the IPv6 address that follows from it is allowed too.
     ``endpoint``: IP address and UDP port, None if unknown. ``handshake``: the time of the last one, only to
     see whether it changes. ``received``: bytes.
     """
@@ -39,10 +42,11 @@ class Peer:
     endpoint: tuple[str, int] | None
     handshake: int = field(default=0, compare=False)
     received: int = field(default=0, compare=False)
+    has_ipv6: bool = False
 
     @property
     def is_client(self) -> bool:
-        """Whether it is a laptop or phone, which has an address of a network. Others are hosts."""
+        """Whether it is a VPN client, which has an address of a network. Others are hosts."""
         return bool(self.address) and not is_inside(self.address)
 
 
@@ -79,15 +83,7 @@ class WireguardSocket(NetlinkSocket):
             if error.errno in (errno.ENODEV, errno.EOPNOTSUPP):
                 return None
             raise
-        private, port, peers = bytes(32), 0, dict[bytes, Peer]()
-        for answer in answers:
-            found = dict(answer)
-            private = found.get(_PRIVATE_KEY, private)
-            port = int.from_bytes(found.get(_LISTEN_PORT, b""), "little") or port
-            for _, content in attributes(found.get(_PEERS, b"")):
-                peer = _parse_peer(dict(attributes(content)))
-                peers.setdefault(peer.key, peer)
-        return Device(private, port, peers)
+        return _parse_device(answers)
 
     def configure(self, name: str, private: bytes, port: int) -> None:
         """Set the key and the UDP port of a device. Its peers stay."""
@@ -115,17 +111,24 @@ class WireguardSocket(NetlinkSocket):
         return [list(attributes(answer[_COMMAND.size :])) for _, answer in answers]
 
 
-def _encode_peer(peer: Peer) -> bytes:
-    allowed = (
-        attribute(_ALLOWED_FAMILY, socket.AF_INET.to_bytes(2, "little"))
-        + attribute(_ALLOWED_ADDRESS, socket.inet_aton(peer.address))
-        + attribute(_ALLOWED_LENGTH, bytes([32]))
+def _encode_allowed(address: IPv4Address | IPv6Address) -> bytes:
+    family = socket.AF_INET if address.version == 4 else socket.AF_INET6
+    return attribute(
+        NESTED,
+        attribute(_ALLOWED_FAMILY, family.to_bytes(2, "little"))
+        + attribute(_ALLOWED_ADDRESS, address.packed)
+        + attribute(_ALLOWED_LENGTH, bytes([address.max_prefixlen])),
     )
+
+
+def _encode_peer(peer: Peer) -> bytes:
+    ipv4 = IPv4Address(peer.address)
+    allowed = _encode_allowed(ipv4) + (_encode_allowed(with_prefix(ipv4)) if peer.has_ipv6 else b"")
     encoded = (
         attribute(_PEER_KEY, peer.key)
         + attribute(_PEER_FLAGS, _REPLACE_ALLOWED.to_bytes(4, "little"))
         + attribute(_PEER_KEEPALIVE, (0 if peer.is_client else KEEP_ALIVE).to_bytes(2, "little"))
-        + attribute(_PEER_ALLOWED | NESTED, attribute(NESTED, allowed))
+        + attribute(_PEER_ALLOWED | NESTED, allowed)
     )
     if peer.endpoint is None:
         return encoded
@@ -140,17 +143,38 @@ KEEP_ALIVE = 25
 """Seconds between packets that keep NAT mappings open, also while no daemon runs. Clients send their own."""
 
 
+def _parse_device(messages: Iterable[Iterable[tuple[int, bytes]]]) -> Device:
+    """A peer that does not fit into one message continues in the next, with its other allowed addresses."""
+    private, port = bytes(32), 0
+    peers: dict[bytes, dict[int, bytes]] = {}
+    for message in map(dict, messages):
+        private = message.get(_PRIVATE_KEY, private)
+        port = int.from_bytes(message.get(_LISTEN_PORT, b""), "little") or port
+        for _, content in attributes(message.get(_PEERS, b"")):
+            part = dict(attributes(content))
+            earlier = peers.get(part[_PEER_KEY], {})
+            allowed = earlier.get(_PEER_ALLOWED, b"") + part.get(_PEER_ALLOWED, b"")
+            peers[part[_PEER_KEY]] = earlier | part | {_PEER_ALLOWED: allowed}
+    return Device(private, port, {key: _parse_peer(peer) for key, peer in peers.items()})
+
+
+def _parse_allowed(content: bytes) -> tuple[str, bool]:
+    """``address`` and ``has_ipv6`` of a ``Peer``."""
+    entries = [dict(attributes(entry)) for _, entry in attributes(content)]
+    allowed = {(ip_address(entry[_ALLOWED_ADDRESS]), entry[_ALLOWED_LENGTH][0]) for entry in entries}
+    for address, length in allowed:
+        if isinstance(address, IPv4Address) and length == 32:
+            others = allowed - {(address, length)}
+            if others <= {(with_prefix(address), 128)}:
+                return str(address), bool(others)
+    return "", False
+
+
 def _parse_peer(found: dict[int, bytes]) -> Peer:
-    lists = [dict(attributes(entry)) for _, entry in attributes(found.get(_PEER_ALLOWED, b""))]
-    addresses = [
-        socket.inet_ntoa(allowed[_ALLOWED_ADDRESS])
-        for allowed in lists
-        if allowed.get(_ALLOWED_LENGTH) == bytes([32]) and len(allowed[_ALLOWED_ADDRESS]) == 4
-    ]
-    address = addresses[0] if len(lists) == len(addresses) == 1 else ""
+    address, has_ipv6 = _parse_allowed(found.get(_PEER_ALLOWED, b""))
     where = found.get(_PEER_ENDPOINT)
     endpoint = unpack(where) if where else None
     handshake, received = (
         int.from_bytes(found.get(counter, b""), "little") for counter in (_PEER_HANDSHAKE, _PEER_RECEIVED)
     )
-    return Peer(found[_PEER_KEY], address, endpoint, handshake, received)
+    return Peer(found[_PEER_KEY], address, endpoint, handshake, received, has_ipv6)

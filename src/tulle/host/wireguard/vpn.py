@@ -7,7 +7,7 @@ Peers, routes and rules stay when the daemon stops.
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import Any, ClassVar, NamedTuple
 
 from tulle.host.containers.bridge import RESOLVER_TABLE
@@ -16,7 +16,7 @@ from tulle.host.firewall.forwarding import Forwarding
 from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.firewall.table import Firewall
 from tulle.host.firewall.vpn import Segment
-from tulle.host.netlink import interfaces
+from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import MAIN_TABLE, Request, Rtnl
 from tulle.host.netlink.reserved_subnets import METRIC
@@ -24,6 +24,9 @@ from tulle.host.reconcile.objects import KernelObject, differences, restore
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.wireguard.device import device_name
 from tulle.host.wireguard.netlink import Peer, WireguardSocket
+from tulle.networks.ipv6 import with_prefix
+
+_Address = IPv4Address | IPv6Address
 
 
 class Tunnel(NamedTuple):
@@ -54,6 +57,11 @@ class ClientTunnels:
                 await self._apply(tunnels)
                 self._tunnels = tunnels
 
+    def has_ipv6(self) -> bool:
+        """Whether this host can forward IPv6 between clients and containers."""
+        links = (self._bridge, self._device)
+        return all(sysctl.read(f"ipv6/conf/{link}/disable_ipv6") == "0" for link in links)
+
     def peers(self) -> Mapping[bytes, Peer]:
         """What the kernel knows of the clients, by key. Blocking. Raises OSError."""
         return _client_peers(self._device)
@@ -64,7 +72,7 @@ class ClientTunnels:
             if not self._tunnels:
                 return []
             if await asyncio.to_thread(self._differs, self._tunnels):
-                return [Difference("route", "the ways to clients", "were changed", self._restore)]
+                return [Difference("route", "the routes to VPN clients", "were changed", self._restore)]
             return await self._table.differences(complete, self._restore)
 
     def _differs(self, tunnels: Sequence[Tunnel]) -> bool:
@@ -87,10 +95,16 @@ class ClientTunnels:
         """Marked packets and DNS answers use one routing table, checks of addresses the other."""
         if interfaces.index_of(self._device) is None:
             return []
-        addresses = frozenset(tunnel.address for tunnel in tunnels)
+        addresses = {4: frozenset[_Address](tunnel.address for tunnel in tunnels)}
+        if self.has_ipv6():
+            addresses[6] = frozenset(with_prefix(tunnel.address) for tunnel in tunnels)
         return [
             _Peers(self._device, {tunnel.key: str(tunnel.address) for tunnel in tunnels}),
-            *(_Routes(self._device, addresses, table) for table in (RESOLVER_TABLE, MAIN_TABLE)),
+            *(
+                _Routes(self._device, version, addresses[version], table)
+                for version in addresses
+                for table in (RESOLVER_TABLE, MAIN_TABLE)
+            ),
             *([Forwarding(self._bridge), Forwarding(self._bridge, self._device)] if tunnels else []),
         ]
 
@@ -112,12 +126,17 @@ class _Peers:
     kind: ClassVar[str] = "link"
 
     def difference(self, rtnl: Rtnl) -> str:
-        there = {key: peer.address for key, peer in _client_peers(self.device).items()}
-        return "" if there == self.addresses else "were changed"
+        peers = _client_peers(self.device)
+        there = {key: peer.address for key, peer in peers.items()}
+        return (
+            ""
+            if there == self.addresses and all(peer.has_ipv6 for peer in peers.values())
+            else "were changed"
+        )
 
     def restore(self, rtnl: Rtnl) -> None:
         gone = _client_peers(self.device).keys() - self.addresses.keys()
-        wanted = [Peer(key, address, None) for key, address in self.addresses.items()]
+        wanted = [Peer(key, address, None, has_ipv6=True) for key, address in self.addresses.items()]
         with WireguardSocket() as wireguard:
             wireguard.change_peers(self.device, wanted, gone)
 
@@ -127,7 +146,8 @@ class _Routes:
     """Routes to exactly these clients in a table: a ``KernelObject``."""
 
     device: str
-    addresses: frozenset[IPv4Address]
+    version: int
+    addresses: frozenset[_Address]
     table: int
     kind: ClassVar[str] = "route"
 
@@ -139,14 +159,15 @@ class _Routes:
         rtnl.send([netlink.delete_route(there[address]) for address in there.keys() - self.addresses])
         rtnl.send([self._addition(address) for address in self.addresses - there.keys()])
 
-    def _there(self, rtnl: Rtnl) -> dict[IPv4Address, Any]:
-        found = rtnl.dump(netlink.list_routes(self.table, interfaces.index_of(self.device) or 0))
-        ours = [route for route in found if route.get_attr("RTA_PRIORITY") == METRIC]
-        return {IPv4Address(route.get_attr("RTA_DST")): route for route in ours}
-
-    def _addition(self, address: IPv4Address) -> Request:
+    def _there(self, rtnl: Rtnl) -> dict[_Address, Any]:
         index = interfaces.index_of(self.device) or 0
-        route = netlink.on_link_route(index, IPv4Network(address), table=self.table)
+        found = rtnl.dump(netlink.list_routes(self.table, index, netlink.FAMILY[self.version]))
+        ours = [route for route in found if route.get_attr("RTA_PRIORITY") == METRIC]
+        return {ip_address(route.get_attr("RTA_DST")): route for route in ours}
+
+    def _addition(self, address: _Address) -> Request:
+        index = interfaces.index_of(self.device) or 0
+        route = netlink.on_link_route(index, ip_network(address), table=self.table)
         return Request(route.kind, route.flags, route.fields, [*route.attributes, ("RTA_PRIORITY", METRIC)])
 
 

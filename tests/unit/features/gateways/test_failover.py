@@ -1,6 +1,6 @@
 """Which host of a gateway is active, with a virtual clock."""
 
-from tulle.features.gateways.failover import FAILBACK_DELAY, Failover, Health
+from tulle.features.gateways.failover import FAILBACK_DELAY, RESUME_DELAY, Failover, Health
 from tulle.mesh.peername import PeerName
 from tulle.resources.channel import Gateway
 
@@ -60,4 +60,4 @@ def test_a_new_daemon_keeps_the_choice_until_a_user_changes_the_gateway() -> Non
     failover.resume(GATEWAY, SECOND, 0)
     assert active(failover, 1, WORKS, WORKS) == SECOND
     assert active(failover, 1, WORKS, WORKS, gateway=Gateway(GATEWAY.prefix, HOSTS[:2])) == FIRST
-    assert active(failover, FAILBACK_DELAY, WORKS, WORKS) == FIRST
+    assert active(failover, RESUME_DELAY, WORKS, WORKS) == FIRST
