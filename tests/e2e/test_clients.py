@@ -124,6 +124,22 @@ def test_one_host_is_enough(lab: Lab) -> None:
 
 
 @pytest.mark.slow
+def test_a_policy_allows_a_laptop_by_its_name_or_address(lab: Lab) -> None:
+    one, two = closed_network(lab, GatewayHost, GatewayHost)
+    db, address = started(two, "db", "--allow", "anna:5432")
+    laptop = Laptop(lab)
+    laptop.turn_on(add(one, "anna", "--through", "h1")["h1"])
+    own = clients(one)["anna"]["address"]
+    with Echo(db, 5432, 5433):
+        assert is_let_in(laptop, address, 5432)
+        wait_until(lambda: attempt(laptop, address, 5433) == RESET)
+        wait_until(lambda: attempt(one, address, 5432) == RESET, what="others outside are refused")
+        assert f"anna ({own})" in two.tulle("allow", "db")
+        two.tulle("allow", "db", f"{own}:5433")
+        assert is_let_in(laptop, address, 5433)
+
+
+@pytest.mark.slow
 def test_a_laptop_reaches_no_other_network_with_the_same_subnet(lab: Lab) -> None:
     one, two = hosts = closed_network(lab, GatewayHost, Host)
     started(one, "first")  # the hosts divide the addresses

@@ -23,6 +23,7 @@ from tulle.mesh.peername import PeerName
 from tulle.names import stored_names, weave
 from tulle.names.clock_skew import ClockSkew
 from tulle.names.directory import Directory
+from tulle.names.dormant import DormantNames
 from tulle.names.entries_before_peer import EntriesBeforePeer
 from tulle.names.entry import Entry, Key
 from tulle.names.hostname import complete_inside, of_container, own_first, parse_domain, wire_form
@@ -68,6 +69,11 @@ class Nameserver:
         self._unsaved = UnsavedEntries()
         self._saved_others: stored_names.OtherNames | None = None
         """The names of other hosts when the last daemon stopped, until the first tick."""
+        self._snapshot: list[Entry] | None = None
+        """What is on disk of other hosts' names: see ``save_snapshot``. None: there is no record."""
+        self._dormant = DormantNames()
+        self._alive_while_learning: set[PeerName] = set()
+        self._restored_snapshot: list[Entry] = []
         self.is_learning = False
         """Whether other hosts may have names that this one has not heard of since its start."""
         self._learning_until = math.inf
@@ -216,7 +222,7 @@ class Nameserver:
         if not fine:
             if digest != ours.whole():
                 return None
-            self.is_learning, self._learning_until = False, math.inf
+            self._end_learning(now)
             return NO_KEYS
         try:
             return frozenset(ours.differing(digest, self._announced()))
@@ -240,6 +246,7 @@ class Nameserver:
         gone = frozenset(names) - {self.peer}
         self._clocks.forget(gone)
         for name in gone:
+            self._dormant.take(name)
             keys = self._state.of_origin(name)
             entries = [self._state.entries[key] for key in keys]
             for key in keys:
@@ -254,18 +261,39 @@ class Nameserver:
         The next one answers them as if these had no daemon, as it may hear of them later: other daemons may
         be restarted at the same time, or be down.
         """
-        others = [
-            entry for entry in self._state.entries.values() if entry.live and entry.key.origin != self.peer
-        ]
-        self._events.append(stored_names.save_others([*others, *self.entries_without_daemon()], now.wall))
+        self._events.append(stored_names.save_others(self._of_others(), now.wall))
+
+    def save_snapshot(self, now: Instant) -> int:
+        """Save the names of other hosts for a daemon that starts after a crash. Returns their number.
+
+        That daemon trusts a snapshot of any age. So call this after each change, or ``drop_snapshot``.
+        """
+        dormant = (entry for entry in self._dormant.entries() if entry.key.origin not in self._topology)
+        entries = [*dormant, *self._of_others()]
+        if entries != (self._snapshot or []):
+            self._snapshot = entries
+            self._events.append(stored_names.save_others(entries, now.wall, stored_names.SNAPSHOT_KIND))
+        return len(entries)
+
+    def drop_snapshot(self) -> None:
+        if self._snapshot is not None:
+            self._snapshot = None
+            self._events.append(stored_names.forget_snapshot())
 
     def host_alive(self, peer: PeerName, now: Instant) -> None:
         """A host without a daemon still transports frames."""
-        self._keep_answering(self._before_peer.take_from(peer), now)
+        if reported := list(self._before_peer.take_from(peer)):
+            self._dormant.take(peer)  # what other hosts have just reported is newer
+            self._keep_answering(reported, now)
+        if self.is_learning:  # its daemon may be about to connect, with newer names
+            self._alive_while_learning.add(peer)
+        else:
+            self._revive(peer, now)
         self._without_daemon.renew(peer, now.mono)
 
     def forget_host(self, peer: PeerName) -> None:
         """A host was removed permanently: do not answer its names any more."""
+        self._dormant.take(peer)
         for key in self._without_daemon.drop(peer) or ():
             self._state.directory.discard(key)
 
@@ -273,8 +301,11 @@ class Nameserver:
         """Forget old tombstones, and accept waiting entries whose peer is known now."""
         if self._migration:
             self._migrate(now)
+        if self._restored_snapshot:
+            self._dormant.add(self._restored_snapshot, now)
+            self._restored_snapshot = []
         if self._learning_until <= now.mono:
-            self.is_learning, self._learning_until = False, math.inf
+            self._end_learning(now)
         if self._saved_others is not None:
             self._answer_saved(self._saved_others, now)
             self._saved_others = None
@@ -284,6 +315,7 @@ class Nameserver:
         for entries in self._without_daemon.expire(now.mono):
             for key in entries:
                 self._state.directory.discard(key)
+            self._dormant.add(entries.values(), now)
         if self._stand_ins.due:
             missing, unneeded = self._stand_ins.missing_and_unneeded()
             self._change([self._renewed(key) for key in missing], now)
@@ -292,7 +324,12 @@ class Nameserver:
 
     def next_deadline(self) -> float:
         """When ``tick`` has something to do, on the monotonic clock."""
-        if self._migration or self._stand_ins.due or self._saved_others is not None:
+        if (
+            self._migration
+            or self._stand_ins.due
+            or self._saved_others is not None
+            or self._restored_snapshot
+        ):
             return -math.inf
         waiting = (self._tombstones, self._before_peer, self._without_daemon)
         return min(self._learning_until, *(part.next_deadline() for part in waiting))
@@ -312,6 +349,21 @@ class Nameserver:
     @staticmethod
     def _same_ignoring_case(key: Key, other: Key) -> bool:
         return key[1:] == other[1:] and key.hostname.lower() == other.hostname.lower()
+
+    def _of_others(self) -> list[Entry]:
+        """The live entries of other hosts, with or without a daemon."""
+        live = (entry for entry in self._state.entries.values() if entry.live)
+        return [*(entry for entry in live if entry.key.origin != self.peer), *self.entries_without_daemon()]
+
+    def _end_learning(self, now: Instant) -> None:
+        """Dormant names return in the same step, so that no policy drops their addresses in between."""
+        self.is_learning, self._learning_until = False, math.inf
+        while self._alive_while_learning:
+            self._revive(self._alive_while_learning.pop(), now)
+
+    def _revive(self, peer: PeerName, now: Instant) -> None:
+        if peer not in self._topology:
+            self._keep_answering(self._dormant.take(peer), now)
 
     def _is_live(self, key: Key) -> bool:
         entry = self._state.entries.get(key)
@@ -454,6 +506,8 @@ class Nameserver:
                     self._migration.read_domain(value)
                 elif kind == stored_names.OTHERS_KIND:
                     self._saved_others = stored_names.restore_others(value)
+                elif kind == stored_names.SNAPSHOT_KIND:
+                    self._snapshot = self._restored_snapshot = stored_names.restore_others(value).entries
                 elif kind == stored_names.KIND:
                     self._restore_entry(stored_names.restore(record_key, value, self.peer))
             except ValueError as error:

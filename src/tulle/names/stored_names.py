@@ -1,4 +1,4 @@
-"""The stored DNS records: those of this host, and a copy of all others from the last stop."""
+"""The stored DNS records: those of this host, and copies of all others."""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -14,6 +14,7 @@ from tulle.names.hostname import parse_domain
 KIND = "name"
 DOMAIN_KIND, _DOMAIN_KEY = "names", "domain"
 OTHERS_KIND, _OTHERS_KEY = "other-names", "all"
+SNAPSHOT_KIND = "names-snapshot"
 
 
 class OtherNames(NamedTuple):
@@ -57,10 +58,14 @@ def restore_domain(value: bytes) -> str | None:
         return None
 
 
-def save_others(entries: Iterable[Entry], time: float) -> Save:
+def save_others(entries: Iterable[Entry], time: float, kind: str = OTHERS_KIND) -> Save:
     """The record of the live entries of other hosts."""
     rows = [(*entry.key, entry.version) for entry in entries]
-    return Save(OTHERS_KIND, _OTHERS_KEY, msgspec.json.encode((time, rows)))
+    return Save(kind, _OTHERS_KEY, msgspec.json.encode((time, rows)))
+
+
+def forget_snapshot() -> Save:
+    return Save(SNAPSHOT_KIND, _OTHERS_KEY, None)
 
 
 def restore_others(value: bytes) -> OtherNames:

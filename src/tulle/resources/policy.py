@@ -130,16 +130,22 @@ def format_rules(rules: Iterable[Rule]) -> str:
 
 
 def permits(
-    rules: Rules, endpoint: Endpoint, addresses: Callable[[str], Iterable[int]]
+    rules: Rules,
+    endpoint: Endpoint,
+    addresses: Callable[[str], Iterable[int]],
+    is_outside: Callable[[int], bool] = lambda _: False,
 ) -> tuple[set[Permit], list[Rule]]:
     """Who may connect to an endpoint, and the rules that are left out because that would be too many.
 
-    ``addresses``: those of the containers with a name on its network. Whoever may use a port may also ping.
+    ``addresses``: those of the containers with a name on its network. ``is_outside``: whether an address
+    is that of a VPN client or another sender behind a host. A sender that may use a port may also ping.
     """
     found, left_out = set[Permit](), []
     for rule in rules:
         ports = [(protocol, port) for protocol in _PROTOCOLS[rule.protocol] for port in rule.ports]
-        uses, senders = [(PING, 0), *(ports or [(ANY, 0)])], list(_senders(rule, endpoint, addresses))
+        uses, senders = [(PING, 0), *(ports or [(ANY, 0)])], set(_senders(rule, endpoint, addresses))
+        # Only if a rule names it alone: the subnet of a network stands for its containers.
+        senders |= {(True, first, 32) for _, first, size in senders if size == 32 and is_outside(first)}
         if len(found) + len(uses) * len(senders) > MAX_PERMITS:
             left_out.append(rule)
         else:

@@ -18,6 +18,7 @@ from tulle.names.nameserver import Nameserver
 from tulle.names.tombstones import KEPT_FOR, SPREAD_FOR
 
 A = ip("10.32.0.1")
+LONG_AFTER = START.later(100 * SILENCE)
 
 
 def tell(server: Nameserver, *entries: Entry, now: Instant = START, sender: PeerName = OTHER) -> Merged:
@@ -668,3 +669,48 @@ def test_who_had_an_address_last_does_not_depend_on_clocks() -> None:
     assert server.latest_at(A) == second.key
     tell(server, entry("new", container="c2"))
     assert server.latest_at(A) == entry("new", container="c2").key
+
+
+def crashed_with(*entries: Entry) -> Nameserver:
+    """The next daemon of a host that saved a snapshot of these entries. It is connected to nobody."""
+    server, disk = nameserver(), Disk()
+    tell(server, *entries)
+    server.save_snapshot(START)
+    disk.keep(server)
+    again = nameserver(restored=disk.records())
+    again.known_peers(frozenset())
+    again.learn(LONG_AFTER)
+    again.tick(LONG_AFTER)
+    return again
+
+
+def test_after_a_crash_the_names_of_a_host_without_a_daemon_return_when_learning_ends() -> None:
+    again = crashed_with(entry("web"), entry("db", THIRD))
+    again.host_alive(OTHER, LONG_AFTER)
+    assert again.lookup("web") == (), "its daemon may still connect"
+    again.tick(LONG_AFTER.later(module.LEARNING))
+    assert (again.is_learning, again.lookup("web")) == (False, (A,))
+    assert again.lookup("db") == (), "its host is off"
+
+
+def test_a_snapshot_does_not_replace_what_a_running_daemon_announces() -> None:
+    again = crashed_with(entry("web"))
+    again.host_alive(OTHER, LONG_AFTER)
+    again.known_peers({OTHER})
+    later = LONG_AFTER.later(module.LEARNING)
+    again.tick(later)
+    again.known_peers(frozenset())
+    again.peers_gone([OTHER], later)
+    again.host_alive(OTHER, later)
+    assert again.lookup("web") == ()
+
+
+def test_the_names_of_a_host_without_a_daemon_return_with_its_link() -> None:
+    server = nameserver()
+    tell(server, entry("web"))
+    server.known_peers(frozenset())
+    server.peers_gone([OTHER], START)
+    server.tick(START.later(RESTART))
+    assert server.lookup("web") == ()
+    server.host_alive(OTHER, START.later(2 * RESTART))
+    assert server.lookup("web") == (A,)

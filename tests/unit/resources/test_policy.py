@@ -117,3 +117,12 @@ def test_a_rule_for_too_many_ports_and_senders_is_left_out() -> None:
     endpoint = Endpoint(Container("db", "", ""), SHOP, (), "", "", "port", 1)
     allowed, left_out = permits(parse_rules("web:8000-9000, web:80"), endpoint, lambda _: range(1000))
     assert (len(allowed), format_rules(left_out)) == (3000, "web:8000-9000")
+
+
+@pytest.mark.parametrize(("rules", "is_accepted"), [("anna", True), (WEB, True), ("10.9.0.0/29", False)])
+def test_a_vpn_client_is_allowed_by_its_name_or_its_own_address(rules: str, is_accepted: bool) -> None:
+    endpoint = Endpoint(Container("db", "", ""), SHOP, (IPv4Interface("10.9.0.2/24"),), "", "", "port", 1)
+    client = IPv4Address(WEB)
+    allowed, _ = permits(parse_rules(rules), endpoint, lambda _: [int(client)], int(client).__eq__)
+    assert accepts(allowed, True, client, TCP, 80) == is_accepted
+    assert not accepts(allowed, True, client + 1, TCP, 80)

@@ -50,7 +50,7 @@ class PolicyEnforcer:
         self._attachments = containers.attachments
         self._path = path
         self.stored = stored
-        self.senders = Senders(runner.node)
+        self.senders = Senders(runner.node, runner.pump)
         self.holds_for_docker = True
         """Whether Docker names the container of each new endpoint."""
         self._labelled_in_docker = {container.id for container in self._inventory if _may_be_held(container)}
@@ -348,7 +348,8 @@ class PolicyEnforcer:
             self._by_name[name].add(port)
 
     def _names_in(self, rules: Rules) -> set[str]:
-        return {self.senders.short(rule.name) for rule in rules if rule.name}
+        """Addresses are included: one can become that of a VPN client."""
+        return {self.senders.short(rule.who) for rule in rules}
 
     def _enforce(self, path: KernelPath, endpoint: Endpoint, rules: Rules | None, only_add: bool) -> None:
         """``only_add``: a new daemon lets in who was let in, until it has heard the names of other hosts."""
@@ -358,12 +359,15 @@ class PolicyEnforcer:
             path.rules.forget([index])
             return
         self.senders.follow(path.rules)
-        wanted, left_out = permits(rules, endpoint, partial(self.senders.addresses, endpoint.network))
+        addresses = partial(self.senders.addresses, endpoint.network)
+        wanted, left_out = permits(
+            rules, endpoint, addresses, partial(self.senders.is_outside, endpoint.network)
+        )
         if left_out:
             too_many = f"more than {MAX_PERMITS} pairs of a sender and a port"
             reason = f"lack {format_rules(left_out[:3])}, which would make {too_many}"
             self.faults[endpoint.port] = Fault(reason, "name fewer ports, or none")
-        elif self._runner.node.names is None and self._names_in(rules):
+        elif self._runner.node.names is None and any(rule.name for rule in rules):
             self.faults[endpoint.port] = Fault(
                 "have names, but this host runs with --no-dns", "name addresses"
             )

@@ -30,7 +30,7 @@ from tulle.names.hostname import of_container
 from tulle.networks.endpoints import Endpoint
 from tulle.networks.ipv6 import with_prefix
 from tulle.node.node import Node
-from tulle.resources.policy import OUTSIDE, PING, TCP, UDP, accepts, format_rules
+from tulle.resources.policy import PING, TCP, UDP, accepts, format_rules
 from tulle.trace.facts import Answers, Interface, Names, PortAnswer, Sightings
 
 T = TypeVar("T")
@@ -163,7 +163,7 @@ class Probes:
         protocol = PING if probe.port is None else UDP if probe.udp else TCP
         if allowed is None or accepts(allowed, probe.outside, other, protocol, probe.port or 0):
             return ""
-        who = OUTSIDE if probe.outside else self._rules.senders.name_at(endpoint.network, other) or str(other)
+        who = self._rules.senders.rule_for(endpoint.network, other, probe.outside)
         return who if probe.port is None else f"{who}:{probe.port}{'/udp' * probe.udp}"
 
     def _is_taken_over(self, address: str) -> bool:
