@@ -10,29 +10,32 @@ from typing import Any
 from tulle.errors import UserError
 
 Path = tuple[str | int, ...]
+OFF = "false"
+"""The value of a section that is turned off, such as ``tls``. Traefik ignores the options in it."""
 
 _OPTIONS = """
 http.routers.* tcp.routers.* udp.routers.*: entrypoints, service
-http.routers.* tcp.routers.*: middlewares, rule rulesyntax priority# tls? tls.options tls.certresolver
+http.routers.* tcp.routers.*: middlewares, rule rulesyntax priority# tls! tls.options tls.certresolver
     tls.domains.[].main tls.domains.[].sans,
 http.routers.*: parentrefs,
 http.routers.*.observability: accesslogs? metrics? tracing? traceverbosity
 tcp.routers.*: tls.passthrough?
+tls.stores.*.defaultgeneratedcert: resolver domain.main domain.sans,
 http.services.*: middlewares,
-http.services.*.loadbalancer tcp.services.*.loadbalancer udp.services.*.loadbalancer: server.port#
+http.services.*.loadbalancer tcp.services.*.loadbalancer udp.services.*.loadbalancer: server.port%
 http.services.*.loadbalancer tcp.services.*.loadbalancer: serverstransport healthcheck.port#
     healthcheck.interval~ healthcheck.unhealthyinterval~ healthcheck.timeout~
-http.services.*.loadbalancer: server.url server.scheme server.weight# server.preservepath? strategy sticky?
-    sticky.cookie? passhostheader? responseforwarding.flushinterval~ passivehealthcheck.failurewindow~
+http.services.*.loadbalancer: server.url server.scheme server.weight# server.preservepath? strategy sticky!
+    sticky.cookie! passhostheader? responseforwarding.flushinterval~ passivehealthcheck.failurewindow~
     passivehealthcheck.maxfailedattempts#
 http.services.*.loadbalancer.sticky.cookie: name secure? httponly? samesite maxage# path domain
 http.services.*.loadbalancer.healthcheck: scheme mode path method status# hostname followredirects? headers.*
-tcp.services.*.loadbalancer: server.tls? proxyprotocol? proxyprotocol.version# terminationdelay# healthcheck?
+tcp.services.*.loadbalancer: server.tls? proxyprotocol! proxyprotocol.version# terminationdelay# healthcheck!
     healthcheck.send healthcheck.expect
 tcp.middlewares.*: inflightconn.amount# ipallowlist.sourcerange, ipwhitelist.sourcerange,
 http.middlewares.*: addprefix.prefix stripprefix.prefixes, stripprefix.forceslash? stripprefixregex.regex,
-    replacepath.path replacepathregex.regex replacepathregex.replacement chain.middlewares, compress?
-    contenttype? contenttype.autodetect? grpcweb.alloworigins, inflightreq.amount#
+    replacepath.path replacepathregex.regex replacepathregex.replacement chain.middlewares, compress!
+    contenttype! contenttype.autodetect? grpcweb.alloworigins, inflightreq.amount#
     ipallowlist.rejectstatuscode# plugin.*.**
 basicauth digestauth: users, usersfile realm removeheader? headerfield
 buffering: maxrequestbodybytes# memrequestbodybytes# maxresponsebodybytes# memresponsebodybytes#
@@ -53,7 +56,7 @@ headers: customrequestheaders.* customresponseheaders.* accesscontrolallowcreden
     forcestsheader? framedeny? customframeoptionsvalue contenttypenosniff? browserxssfilter?
     custombrowserxssvalue contentsecuritypolicy contentsecuritypolicyreportonly publickey referrerpolicy
     permissionspolicy isdevelopment? featurepolicy sslredirect? ssltemporaryredirect? sslhost sslforcehost?
-ipallowlist ipwhitelist: sourcerange, ipstrategy?
+ipallowlist ipwhitelist: sourcerange, ipstrategy!
 ipallowlist ipwhitelist inflightreq.sourcecriterion ratelimit.sourcecriterion: ipstrategy.depth#
     ipstrategy.excludedips, ipstrategy.ipv6subnet#
 inflightreq.sourcecriterion ratelimit.sourcecriterion: requestheadername requesthost?
@@ -73,12 +76,16 @@ retry: attempts# timeout~ initialinterval~ maxrequestbodybytes# status, disabler
 any name, ``**`` anything, ``[]`` an item of a list. The last sign is the type: see ``_TYPES``."""
 _TEXT = r"[^\x7f-\x9f\u2028\u2029\ufeff\ufffe\uffff║]*"
 """Traefik reads the configuration as YAML, and marks lists with the last of these characters."""
+_DURATION_PART = r"(?=\.?[0-9])([0-9]{0,9}(\.[0-9]{0,9})?(ns|[uµμ]s|ms|s)|[0-9]{0,5}(\.[0-9]{0,9})?[mh])"
+"""The limits keep the sum within Go's 64 bits of nanoseconds."""
 _TYPES = {
     "": (_TEXT, "a text that Traefik reads"),
     ",": (_TEXT, "a list that Traefik reads"),
     "?": (r"[01tfTF]|[tT]rue|TRUE|[fF]alse|FALSE", "true or false"),
-    "#": (r"-?(0|[1-9][0-9]{0,17})", "a number"),
-    "~": (r"[0-9]{1,9}|([0-9]{1,5}(\.[0-9]{1,9})?(ns|us|ms|s|m|h)){1,4}", "a duration like 10s"),
+    "!": (r"[01tfTF]?|(?i:true|false)", "true or false"),  # turns a section on or off
+    "#": (r"[+-]?[0-9]{1,18}", "a number"),
+    "%": (r"[0-9]{0,5}", "a port number"),
+    "~": (rf"[+-]?([0-9]{{1,9}}|({_DURATION_PART}){{1,4}})", "a duration like 10s"),
 }
 _PART = re.compile(r"([\w@:+-]{1,200})(?:\[(\d{1,3})\])?", re.ASCII)
 _DEEPEST = 16
@@ -91,8 +98,8 @@ def _tree() -> dict[str, Any]:
     for line in _OPTIONS.replace("\n ", " ").strip().splitlines():
         places, options = (words.split() for words in line.split(":"))
         for path in (f"{place}.{option}" for place in places for option in options):
-            node, name = tree, path.rstrip(",?#~")
-            before = "" if path.startswith(("http.", "tcp.", "udp.")) else "http.middlewares.*."
+            node, name = tree, path.rstrip(",?!#%~")
+            before = "" if path.startswith(("http.", "tcp.", "udp.", "tls.")) else "http.middlewares.*."
             for part in (before + name).split("."):
                 node = node.setdefault(part, {})
             node[""] = path[len(name) :]
@@ -119,4 +126,8 @@ def parse_label(key: str, value: str) -> tuple[Path, str | list[str]]:
     pattern, expected = _TYPES[node[""]]
     if not re.fullmatch(pattern, value):
         raise UserError(f"the value of {key} is not {expected}")
-    return tuple(path), [item.strip() for item in value.split(",")] if node[""] == "," else value
+    if node[""] == "!":
+        return tuple(path), "true" if value.lower() in ("", "true") else OFF
+    if node[""] == ",":
+        return tuple(path), [item.strip() for item in value.split(",")] if value else []
+    return tuple(path), value

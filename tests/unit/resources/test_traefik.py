@@ -4,7 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tulle.resources.traefik import Labelled, configuration
+from tulle.errors import UserError
+from tulle.resources.traefik import Labelled, Options, configuration, parse_labels, without_effect
 
 
 def container(address: str = "10.32.0.1", name: str = "web", **labels: str) -> Labelled:
@@ -105,3 +106,67 @@ KEYS = st.builds(
 def test_no_labels_hide_the_sites_of_others(odd: list[dict[str, str]]) -> None:
     containers = [*(Labelled("odd", "10.32.0.2", one) for one in odd), container(http_routers_shop_rule="x")]
     assert "shop" in configuration((one, True) for one in containers)["http"]["routers"]
+
+
+def site(more: dict[str, str]) -> Options:
+    labels = {"http.routers.shop.rule": "x"} | more
+    return configuration([(container(**labels), True)])
+
+
+@pytest.mark.parametrize(
+    ("labels", "router"),
+    [
+        ({"tls": ""}, {"tls": "true"}),
+        ({"tls": "false", "tls.certresolver": "acme"}, {"tls": "false"}),
+        ({"middlewares": ""}, {"middlewares": []}),
+        ({"service": ""}, {}),
+        ({"priority": "+5"}, {"priority": "+5"}),
+    ],
+)
+def test_values_mean_the_same_as_for_the_docker_provider(labels: dict[str, str], router: Options) -> None:
+    found = site({f"http.routers.shop.{key}": value for key, value in labels.items()})
+    assert found["http"]["routers"]["shop"] == {"rule": "x", "service": "web"} | router
+
+
+@pytest.mark.parametrize("duration", ["-1", "-1ms", "0", ".5s", "100000ms", "1h30m"])
+def test_durations_and_empty_server_options(duration: str) -> None:
+    options = {"responseforwarding.flushinterval": duration, "server.port": "", "server.scheme": ""}
+    found = site({f"http.services.shop.loadbalancer.{key}": value for key, value in options.items()})
+    assert found["http"]["services"]["shop"]["loadbalancer"] == {
+        "responseforwarding": {"flushinterval": duration},
+        "servers": [{"url": "http://10.32.0.1:80"}],
+    }
+
+
+def test_names_of_the_docker_provider_find_what_any_container_defines() -> None:
+    shared = container(name="auth", **{"http.middlewares.auth.basicauth.users": "a:b"})
+    labels = {
+        "http.routers.shop.middlewares": "auth@docker, all@docker, other@docker, auth@file",
+        "http.routers.shop.service": "shop@docker",
+        "http.services.shop.loadbalancer.server.port": "80",
+        "http.middlewares.all.chain.middlewares": "auth@docker",
+    }
+    found = configuration([(shared, True), (container(**labels), True)])["http"]
+    middlewares = ["auth", "all", "other@docker", "auth@file"]
+    assert found["routers"]["shop"] == {"middlewares": middlewares, "service": "shop"}
+    assert found["middlewares"]["all"] == {"chain": {"middlewares": ["auth"]}}
+
+
+def test_a_default_certificate() -> None:
+    found = site({"tls.stores.default.defaultgeneratedcert.resolver": "acme"})
+    assert found["tls"] == {"stores": {"default": {"defaultgeneratedcert": {"resolver": "acme"}}}}
+
+
+def test_each_rejected_label_is_explained() -> None:
+    wrong = container(enable="no", http_routers_a_priority="high", http_routers_a_rules="x")
+    with pytest.raises(UserError, match=r"enable is not true.*priority is not a number.*rules' is not an"):
+        parse_labels(wrong.labels)
+
+
+def test_labels_that_traefik_skips_leave_the_site_and_are_explained() -> None:
+    skipped = {"http.serverstransports.lax.insecureskipverify": "true"}
+    assert site(skipped) == site({})
+    assert without_effect(container(http_routers_blog_tls="true", **skipped).labels) == [
+        "traefik.http.serverstransports.lax.insecureskipverify is read only from files",
+        "the router blog has no rule",
+    ]
