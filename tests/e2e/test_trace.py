@@ -322,3 +322,27 @@ def check(net: Net, fault: Fault, query: dict[str, Any], problem: str) -> None:
         return True
 
     wait_until(healthy, 60, "the way works again")
+
+
+@pytest.mark.slow
+def test_two_projects_with_the_same_service_names(lab: Lab) -> None:
+    one, two = lab.network(2)
+
+    def start(host: Host, service: str, project: str) -> str:
+        box = host.container(f"{project}-{service}")
+        return str(host.attach(box, "--network", project, "--hostname", service).ip)
+
+    def traced() -> dict[str, Any]:
+        return json.loads(one.http("GET", "/trace?from=web&to=db")[1])
+
+    for project in ("shop", "blog"):
+        one.tulle("network", "create", project)
+        wait_until(lambda project=project: two.http("GET", f"/networks/{project}")[0] == 200)
+    start(one, "db", "shop")
+    start(two, "web", "shop")
+    start(one, "web", "blog")
+    says(one, "no running container has this name on the network blog", "web", "db")
+    blog_db = start(two, "db", "blog")
+    assert wait_until(lambda: (trace := traced())["reached"] and trace)["end"]["address"] == blog_db
+    start(one, "web", "shop")
+    assert "here means web on the network shop, not web on the network blog" in str(traced()["steps"])

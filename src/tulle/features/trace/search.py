@@ -73,6 +73,12 @@ class Search:
         all_are_full = everybody == denials.keys() and all(found.full for found in denials.values())
         return msgspec.structs.replace(max(denials.values(), key=_tells_most), full=all_are_full)
 
+    async def everywhere(self, text: str) -> list[Place]:
+        """The containers called so on all hosts that reply."""
+        peers = sorted(peer.name for peer in self._report.router.peers)
+        replies = await asyncio.gather(*(self._asking.attempt(peer, "find", text, Found) for peer in peers))
+        return [place for found, _ in replies if found is not None for place in found.places]
+
     async def _first(self, peers: Collection[str], text: str, denials: dict[str, Found]) -> Found | None:
         """The answer of the first of these hosts that has such a container. ``denials`` gets the others."""
 

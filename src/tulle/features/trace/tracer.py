@@ -25,6 +25,7 @@ from tulle.names.hostname import is_under
 from tulle.networks.address_arguments import is_ip
 from tulle.node.rpc_channel import SILENT
 from tulle.report.schema import Report, nicknames
+from tulle.trace.ambiguity import not_on_network, other_meanings, share_network
 from tulle.trace.diagnosis import diagnose
 from tulle.trace.entrances import from_host, from_laptop, isolated, through_gateway
 from tulle.trace.facts import Answers, Found, Hop, Interface, Names, Place, Sightings, Step, Trace
@@ -84,10 +85,27 @@ class Tracer:
                 return missing(
                     text, found, [] if found.problem else await search.others(), search.similar(text)
                 )
-        place, other = _on_one_network(starts.places, ends.places)
+        sources, targets = starts.places, ends.places
+        if not share_network(sources, targets) and _dns_name(targets[0], end) and not sources[0].is_host:
+            # The hosts that replied first may have the containers of another project.
+            namesakes, all_targets = await asyncio.gather(search.everywhere(start), search.everywhere(end))
+            is_alias = targets[0].name != end and bool(targets[0].network)
+            if share_network(sources, all_targets):
+                targets = all_targets
+            elif "." not in end and (is_alias or share_network(namesakes, targets)):
+                return not_on_network(sources[0], end, targets[0])
+        place, other = _on_one_network(sources, targets)
         if (place.peer, place.address) == (other.peer, other.address):
             raise UserError(f"{start} and {end} are the same; name two containers or hosts")
-        place, other = _as_written(place, start), _as_written(other, end)
+        trace = await self._between_places(
+            report, _as_written(place, start), _as_written(other, end), end, port, udp
+        )
+        return msgspec.structs.replace(trace, steps=[*trace.steps, *other_meanings(start, place, sources)])
+
+    async def _between_places(
+        self, report: Report, place: Place, other: Place, end: str, port: int | None, udp: bool
+    ) -> Trace:
+        """``end`` is what the user has called ``other``."""
         way = Way(start=End(place), end=End(other), port=port, udp=udp, wanted_name=_dns_name(other, end))
         me = report.router.name
         way, (hops, drops), join = await asyncio.gather(
