@@ -6,6 +6,7 @@ kernel compares packets with (``host/bpf/rules.h``).
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from typing import NamedTuple
@@ -28,6 +29,7 @@ ANY, PING, TCP, UDP = 0, 1, 6, 17
 _PROTOCOLS = {"tcp": (TCP,), "udp": (UDP,), "": (TCP, UDP)}
 _PORTS = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp))?\Z")
 _ADDRESS = re.compile(r"[0-9]+\.[0-9.]*(/.*)?\Z")
+_PREFIXED = re.compile(r"(?<![\w.])(?:[0-9]{1,3}\.){3}[0-9]{1,3}/[0-9]{1,2}")
 _HIGHEST_PORT = 65535
 _EVERYBODY = IPv4Network("0.0.0.0/0")
 _FORMS = "write web, web:5432, 10.9.0.0/24:53/udp or outside:443"
@@ -122,6 +124,15 @@ def _parse_who(who: str, word: str) -> str:
     if name.isdigit() or name == NOBODY or not is_hostname(f"{name}."):
         raise UserError(f"{word[:60]!r} does not say who may connect; {_FORMS}")
     return name
+
+
+def prefixed_addresses(text: str) -> list[IPv4Interface]:
+    """The words such as 192.168.1.1/24 in rules: one address, although the user may have meant the subnet."""
+    found = []
+    for word in _PREFIXED.findall(text):
+        with suppress(ValueError):  # parse_rules explains that
+            found.append(IPv4Interface(word))
+    return [address for address in found if address.ip != address.network.network_address]
 
 
 def format_rules(rules: Iterable[Rule]) -> str:

@@ -27,7 +27,7 @@ _NOT_FOR_LABELS = re.compile(
 )
 """Options that Traefik takes only from files. Its Docker provider skips them, and serves the site."""
 _TRUE, _FALSE = ("true", "t", "1"), ("false", "f", "0")
-_REFERENCES = {
+_REFERENCES: dict[str, dict[tuple[str, ...], str]] = {
     "routers": {("middlewares",): "middlewares", ("service",): "services", ("parentrefs",): "routers"},
     "services": {("middlewares",): "middlewares"},
     "middlewares": {("chain", "middlewares"): "middlewares", ("errors", "service"): "services"},

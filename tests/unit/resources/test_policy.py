@@ -9,7 +9,16 @@ from hypothesis import strategies as st
 from tulle.errors import UserError
 from tulle.networks.endpoints import Container, Endpoint
 from tulle.networks.network import SHARED, Network
-from tulle.resources.policy import PING, TCP, UDP, accepts, format_rules, parse_rules, permits
+from tulle.resources.policy import (
+    PING,
+    TCP,
+    UDP,
+    accepts,
+    format_rules,
+    parse_rules,
+    permits,
+    prefixed_addresses,
+)
 
 SHOP = Network(name="shop", subnet="10.9.0.0/24")
 WEB = "10.9.0.7"
@@ -126,3 +135,8 @@ def test_a_vpn_client_is_allowed_by_its_name_or_its_own_address(rules: str, is_a
     allowed, _ = permits(parse_rules(rules), endpoint, lambda _: [int(client)], int(client).__eq__)
     assert accepts(allowed, True, client, TCP, 80) == is_accepted
     assert not accepts(allowed, True, client + 1, TCP, 80)
+
+
+def test_addresses_that_look_like_subnets_are_found() -> None:
+    found = prefixed_addresses("10.32.0.2/12:80, 10.9.0.0/24, 10.9.0.7/32, 10.9.0.7/99, web:53/udp")
+    assert found == [IPv4Interface("10.32.0.2/12")]

@@ -5,9 +5,10 @@ from typing import NamedTuple
 
 from tulle.core.containers.inventory import ContainerInfo
 from tulle.errors import UserError
+from tulle.names.short_names import some_of
 from tulle.networks.endpoints import Endpoint
 from tulle.resources.policy import Rules
-from tulle.resources.traefik import PREFIX, Labelled, configuration, parse_labels
+from tulle.resources.traefik import PREFIX, Labelled, configuration, parse_labels, without_effect
 from tulle.resources.unapplied import RECREATE, Unapplied
 
 RulesAt = Callable[[Endpoint], Rules | None]
@@ -49,12 +50,16 @@ def desired_site(container: ContainerInfo, endpoints: Sequence[Endpoint], rules_
         return Site(unreachable=Unapplied("Traefik", reason, "connect it to the shared network tulle"))
     service = "-".join(filter(None, (labels.service, labels.project)))
     labelled = Labelled(service or name, str(shared[0].addresses[0].ip), own)
+    invalid = None
+    if reasons := without_effect(own):
+        reason = f"ignores a part of the labels of {name}: {some_of(reasons)}"
+        invalid = Unapplied("Traefik", reason, f"correct that, and {RECREATE}")
     rules = rules_at(shared[0])
     for protocol, port in _server_ports(labelled) if rules is not None else ():
         if not any(not rule.name and rule.covers(protocol, port) for rule in rules or ()):
             reason = f"cannot reach {name}, whose policy does not allow hosts at port {port}"
-            return Site(labelled, unreachable=Unapplied("Traefik", reason, f"allow outside:{port}"))
-    return Site(labelled)
+            return Site(labelled, invalid, Unapplied("Traefik", reason, f"allow outside:{port}"))
+    return Site(labelled, invalid)
 
 
 def _server_ports(labelled: Labelled) -> Iterator[tuple[str, int]]:
