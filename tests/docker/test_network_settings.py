@@ -86,3 +86,22 @@ def test_a_container_on_several_networks_uses_the_egress_gateway(cluster: tuple[
     engine.docker("network", "disconnect", "second", "web")
     assert "default" not in engine.inside("web", "ip", "route")
     assert "fd74:" in engine.inside("web", "nslookup", "-type=aaaa", "web.backend.tulle.internal.")
+
+
+@pytest.mark.parametrize("attached", [False, True])
+def test_a_container_that_turns_ipv6_off_has_no_aaaa_record(
+    cluster: tuple[Engine, Host], attached: bool
+) -> None:
+    engine, _ = cluster
+    name = "attached" if attached else "connected"
+    network = "none" if attached else "tulle"
+    engine.run(name, options=["--network", network, "--sysctl", "net.ipv6.conf.all.disable_ipv6=1"])
+    if attached:
+        engine.host.tulle("attach", name)
+    wait_until(lambda: engine.host.knows(name), what="it has its name")
+    wait_until(lambda: "inet6" not in engine.inside(name, "ip", "address", "show", "tulle0"))
+    lookup = "nslookup", f"{name}.tulle.internal.", "169.254.53.53"
+    (address,) = engine.host.knows(name)
+    wait_until(
+        lambda: str(address) in (found := engine.inside(name, *lookup, check=False)) and "fd74:" not in found
+    )

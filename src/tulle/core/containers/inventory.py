@@ -54,7 +54,7 @@ class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     ``namespace`` identifies the attachments of a Podman container. ``hostname``: the one that a user chose.
     ``healthy``: its health check has passed, or it has none. ``shares_network``: it uses the network
     namespace of another container. ``volumes``: the named ones that it writes to. ``has_service_name``: it
-    has the name of its Compose service as an alias.
+    has the name of its Compose service as an alias. ``disables_ipv6``: by a sysctl of its user.
     """
 
     id: str
@@ -70,6 +70,7 @@ class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     shares_network: bool = False
     volumes: tuple[str, ...] = ()
     has_service_name: bool = False
+    disables_ipv6: bool = False
 
     @property
     def attachment_id(self) -> str:

@@ -291,6 +291,8 @@ class Ports:
                 self.put(replace(known, addresses=possible))
             raise
         self.put(made)
+        if made.engine.routed and made.ipv6 and known is None:
+            self._check_ipv6_later(made.port)
         if not interfaces.is_there(made.port, made.index):  # before it was in the list
             asyncio.get_running_loop().call_soon(self._gone, made.index)
         return made
@@ -340,6 +342,8 @@ class Ports:
                 return
             kept = filter(self.endpoints.at, self._config.without_ipv6)
             self._config = replace(self._config, without_ipv6=frozenset((*kept, port)))
+            endpoint = replace(endpoint, ipv6=False)
+            self.put(endpoint)  # first, because its names are being registered
             if endpoint.engine.moves_interface:
                 await self.complete(port)
             else:
@@ -354,6 +358,10 @@ class Ports:
         for before, now in zip(there, await self._with_ipv6(there), strict=True):
             if before is not now and self.endpoints.at(now.port) is before:
                 self.put(now)
+
+    def _check_ipv6_later(self, port: str) -> None:
+        """A runtime may apply the sysctls of a container after it is connected."""
+        asyncio.get_running_loop().call_later(_SYSCTLS, lambda: self._tasks.spawn(self.check_ipv6(port)))
 
     async def _with_ipv6(self, endpoints: Sequence[Endpoint]) -> Sequence[Endpoint]:
         if not self._config.ipv6 or not endpoints:
@@ -383,9 +391,7 @@ class Ports:
                         continue  # this may have turned IPv6 on after ``turn_off_ipv6``
                     if self.endpoints.at(port) == endpoint:
                         self.put(completed)
-                        asyncio.get_running_loop().call_later(
-                            _SYSCTLS, lambda: self._tasks.spawn(self.check_ipv6(port))
-                        )
+                        self._check_ipv6_later(port)
                     return
                 await asyncio.sleep(_SETUP_PAUSE)
         except (OSError, UserError) as error:  # mostly because the container has ended

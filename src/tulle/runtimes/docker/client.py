@@ -101,6 +101,13 @@ class HostConfig(msgspec.Struct, frozen=True, rename="pascal"):
 
     network_mode: str = ""
     restart_policy: RestartPolicy = RestartPolicy()
+    sysctls: dict[str, str] | None = None
+
+    @property
+    def disables_ipv6(self) -> bool:
+        """Whether the user has turned IPv6 off for all interfaces, or for new ones."""
+        names = (f"net.ipv6.conf.{interfaces}.disable_ipv6" for interfaces in ("all", "default"))
+        return any((self.sysctls or {}).get(name, "0").strip() != "0" for name in names)
 
 
 class EndpointIpamConfig(msgspec.Struct, frozen=True, rename="pascal"):

@@ -172,6 +172,7 @@ def describe(found: Inspected, labels: Labels) -> ContainerInfo:
         healthy=found.ready,
         interfaces=interfaces,
         hostname=hostname,
+        disables_ipv6=found.host_config.disables_ipv6,
         shares_network=found.host_config.network_mode.startswith("container:"),
         volumes=tuple(sorted(name for name in volumes if not is_engine_id(name))),  # anonymous ones have ids
         has_service_name=any(labels.service in interface.aliases for interface in interfaces),
