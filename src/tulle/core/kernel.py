@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from ipaddress import IPv4Network, IPv6Network
 
+from tulle.core.routed_networks import RoutedNetworks
 from tulle.datapath.tables import Tables, TransportKind
 from tulle.datapath.wireguard import WireguardPeer, is_inside
 from tulle.errors import UserError
@@ -24,7 +25,6 @@ from tulle.host.containers.reannounce import Reannouncer
 from tulle.host.containers.veth import MAX_GSO_SIZE, SLEEVE_GSO_SIZE, VethConfig
 from tulle.host.firewall import ingress as published_ports
 from tulle.host.firewall import nft
-from tulle.host.firewall.default_gateway import Routed
 from tulle.host.firewall.forwarding import Forwarding, NoRouter
 from tulle.host.firewall.ingress import IngressTable
 from tulle.host.firewall.ruleset import FirewallConfig, OtherHosts
@@ -32,7 +32,7 @@ from tulle.host.firewall.table import Firewall
 from tulle.host.full_tables import FullTables
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink.requests import KernelRefused
-from tulle.host.reconcile.objects import KernelObject, restore
+from tulle.host.reconcile.objects import KernelObject
 from tulle.host.reconcile.reconciler import Difference, KernelObjects, Reconciler
 from tulle.host.sleeve.pm_qos import PmQos
 from tulle.host.sleeve.sleeve import Sleeve
@@ -50,9 +50,6 @@ CHECK_INTERVAL = 4.0
 """Seconds between two checks of the traffic with each neighbour."""
 
 NO_EBPF = "this host has no eBPF, as `tulle status` explains"
-
-_EARLIER = "earlier daemon"
-"""The user of ``Kernel.route`` for the networks that the firewall had at the start."""
 
 SENDER_GRACE = 30.0
 """Seconds for which frames of a former neighbour are still accepted: it uses its old forwarding tables until
@@ -120,8 +117,7 @@ class Kernel:
         )
         """Restores what other programs change on this machine."""
         self.full_tables = FullTables()
-        self._routed = {_EARLIER: firewall.routed}
-        self._routing = asyncio.Lock()
+        self.routed = RoutedNetworks(firewall, bridge.name)
         self._uses_sleeve = False
         self._held: Tables | None = None
         """The latest tables, while they are not used yet."""
@@ -198,24 +194,6 @@ class Kernel:
         except UserError as error:
             log.warning("%s; tunnels will use a larger path MTU only after ten minutes", error)
 
-    async def route(self, routed: Routed, user: str = "docker") -> None:
-        """Make this host the gateway of these networks, instead of those that this ``user`` named before.
-
-        Raises UserError.
-        """
-        async with self._routing:
-            wanted = {**self._routed, user: routed}
-            networks = [subnet for routed in wanted.values() for subnet in routed.networks]
-            without = [subnet for routed in wanted.values() for subnet in routed.without]
-            await self._firewall.set_routed(Routed.of(networks, without))
-            self._routed = wanted
-            if networks:
-                await asyncio.to_thread(restore, [Forwarding(self.bridge.name)])
-
-    async def forget_earlier_routed(self) -> None:
-        """Stop routing the networks of the earlier daemon that no user has named again. Raises UserError."""
-        await self.route(Routed(), _EARLIER)
-
     def watch_groups(self, on_change: Callable[[Joined], None]) -> None:
         """Call ``on_change`` from now on with the multicast groups that have members on this host."""
         self._tasks.spawn(GroupWatch(self.bridge.name, self.path.names.vxlan, on_change).run())
@@ -276,7 +254,7 @@ class Kernel:
 
     def describe(self) -> list[KernelObject]:
         """All kernel objects that tulle owns, except the firewall's, in their desired state."""
-        is_changing = self._routing.locked() or self.published.is_changing  # they turn it on themselves
+        is_changing = self.routed.is_changing or self.published.is_changing  # they turn it on themselves
         forwarding = [Forwarding(self.bridge.name)] if self._firewall.forwards and not is_changing else []
         return [
             *describe_bridge(self._plan.bridge, self.bridge.index),

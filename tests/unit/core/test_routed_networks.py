@@ -1,14 +1,13 @@
 """Docker's network driver and the plugins of other engines both make the host a gateway."""
 
 import asyncio
-from collections.abc import Callable
 from ipaddress import IPv4Network
 from typing import Any
 
 import pytest
 
-from tulle.core import kernel as module
-from tulle.core.kernel import Kernel
+from tulle.core import routed_networks as module
+from tulle.core.routed_networks import RoutedNetworks
 from tulle.host.firewall.default_gateway import Routed
 
 ONE, OTHER = IPv4Network("10.32.0.0/16"), IPv4Network("10.40.0.0/16")
@@ -25,31 +24,41 @@ class Firewall:
         self.routed = routed
 
 
-class Bridge:
-    adopted, name, index = False, "tulle", 1
-
-
-async def test_both_may_ask_at_the_same_time(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.fixture(autouse=True)
+def no_forwarding(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "restore", lambda objects: None)
+
+
+async def test_both_may_ask_at_the_same_time() -> None:
     firewall: Any = Firewall()
-    make: Callable[..., Any] = Kernel
-    kernel = make(None, Bridge(), None, firewall, None, None, None)
-    await asyncio.gather(
-        kernel.route(Routed.of([ONE], [])), kernel.route(Routed.of([OTHER], []), user="plugins")
-    )
+    routed = RoutedNetworks(firewall, "tulle")
+
+    async def add(subnet: IPv4Network) -> None:
+        routed.add_source(lambda: Routed.of([subnet], []))
+        await routed.reconcile()
+
+    await asyncio.gather(add(ONE), add(OTHER))
     assert firewall.routed.networks == {ONE, OTHER}
-    await kernel._stop_tasks()
 
 
-async def test_a_new_daemon_keeps_all_networks_until_each_has_asked(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "restore", lambda objects: None)
+async def test_a_new_daemon_keeps_all_networks_until_each_has_asked() -> None:
     unused = IPv4Network("10.44.0.0/16")
     firewall: Any = Firewall(ONE, OTHER, unused)
-    make: Callable[..., Any] = Kernel
-    kernel = make(None, Bridge(), None, firewall, None, None, None)
-    await kernel.route(Routed.of([OTHER], []), user="plugins")
+    routed = RoutedNetworks(firewall, "tulle")
+    routed.add_source(lambda: Routed.of([OTHER], []))
+    await routed.reconcile()
     assert ONE in firewall.routed.networks
-    await kernel.route(Routed.of([ONE], []))
-    await kernel.forget_earlier_routed()
+    routed.add_source(lambda: Routed.of([ONE], []))
+    await routed.forget_earlier()
     assert firewall.routed.networks == {ONE, OTHER}
-    await kernel._stop_tasks()
+
+
+async def test_a_change_is_completed_although_its_caller_is_cancelled() -> None:
+    firewall: Any = Firewall()
+    routed = RoutedNetworks(firewall, "tulle")
+    routed.add_source(lambda: Routed.of([ONE], []))
+    caller = asyncio.create_task(routed.reconcile())
+    await asyncio.sleep(0)
+    caller.cancel()
+    await asyncio.wait({caller})
+    assert firewall.routed.networks == {ONE}

@@ -1,38 +1,35 @@
 """The step of ``reconcile`` that makes this host the gateway of containers.
 
-Docker's network driver does that for its own networks.
+It is a source of ``RoutedNetworks``: from the first container that needs the host as its gateway, all
+networks are routed. Docker's network driver does that for its own networks.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
 
 from tulle.core.ipam.addresses import Addresses
 from tulle.core.networks.isolated import IsolatedNetworks
+from tulle.core.routed_networks import RoutedNetworks
 from tulle.errors import UserError
 from tulle.host.checks import Check
 from tulle.host.containers.ports import Ports
-from tulle.host.firewall.default_gateway import Routed
+from tulle.host.firewall.default_gateway import NOBODY, Routed
 from tulle.host.firewall.ingress import loopback_access
 from tulle.host.reconcile.objects import KernelObject, restore
-from tulle.host.tasks import uncancelled
 from tulle.networks.endpoints import Change, Endpoint
 
 log = logging.getLogger(__name__)
 
 
 class DefaultGateway:
-    """``route`` makes the host the gateway of networks."""
+    """The gateway of containers that tulle connects itself."""
 
     def __init__(
-        self,
-        ports: Ports,
-        addresses: Addresses,
-        networks: IsolatedNetworks,
-        route: Callable[[Routed], Coroutine[object, object, None]],
+        self, ports: Ports, addresses: Addresses, networks: IsolatedNetworks, routed: RoutedNetworks
     ) -> None:
-        self._ports, self._addresses, self._networks, self._route = ports, addresses, networks, route
-        self._routed = Routed()
+        self._ports, self._addresses, self._networks, self._routed = ports, addresses, networks, routed
+        self._is_needed = False
+        routed.add_source(self._wanted)
         self.check = Check("the gateway of attached containers", self._route_networks)
 
     def changed(self, change: Change) -> None:
@@ -63,15 +60,17 @@ class DefaultGateway:
         return loopback_access(self._ports.bridge) if there else []
 
     async def _route_networks(self) -> None:
-        every = self._networks.all()
-        open_ones = [
-            *(network.range for network in every if network.routed),
-            *filter(None, [self._addresses.default_subnet]),
-        ]
-        routed = Routed.of(open_ones, [network.range for network in every if not network.routed])
-        if routed != self._routed:
-            await uncancelled(self._route(routed))  # the firewall would count a half of it as done
-            self._routed = routed
+        self._is_needed = True
+        await self._routed.reconcile()
+
+    def _wanted(self) -> Routed:
+        if not self._is_needed:
+            return NOBODY
+        networks = self._networks.all()
+        routed = [network.range for network in networks if network.routed]
+        if self._addresses.default_subnet is not None:
+            routed.append(self._addresses.default_subnet)
+        return Routed.of(routed, [network.range for network in networks if not network.routed])
 
 
 def _is_attached_with_route(endpoint: Endpoint) -> bool:

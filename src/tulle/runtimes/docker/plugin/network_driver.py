@@ -7,7 +7,7 @@ into the container, names it, and gives it the address.
 import asyncio
 import logging
 import re
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network
@@ -16,10 +16,10 @@ from typing import Any
 import msgspec
 
 from tulle.core.containers import Containers
+from tulle.core.routed_networks import RoutedNetworks
 from tulle.errors import UserError
 from tulle.host.containers import docker_routes
 from tulle.host.containers.veth import MULTICAST, Wiring, container_mtu, waiting_name
-from tulle.host.firewall.default_gateway import Routed
 from tulle.host.netlink import requests as netlink
 from tulle.host.tasks import Tasks
 from tulle.networks.endpoints import DOCKER_NETWORK, Container, Endpoint
@@ -80,7 +80,7 @@ def port_of(endpoint_id: str) -> str:
 class Driver:
     """The handlers of the driver.
 
-    ``route`` makes the host the gateway of networks; None: containers need another gateway. ``isolated``
+    ``routed`` makes the host the gateway of networks; None: containers need another gateway. ``isolated``
     None: all networks are parts of the shared one.
     """
 
@@ -91,7 +91,7 @@ class Driver:
         wire: InterfaceOptions,
         containers: Containers,
         scope: str = "local",
-        route: Callable[[Routed], Awaitable[None]] | None = None,
+        routed: RoutedNetworks | None = None,
         isolated: IsolatedNetworkSync | SwarmNetworks | None = None,
     ) -> None:
         self.networks = networks
@@ -100,7 +100,9 @@ class Driver:
         self._wire = wire
         self.containers = containers
         self._scope = scope
-        self._route = route
+        self._routed = routed if wire.resolver is not None else None
+        if self._routed is not None:
+            self._routed.add_source(networks.routed)
         self._is_gateway = False
         self._background = Tasks()
         self._routing: asyncio.Task[None] | None = None
@@ -124,15 +126,15 @@ class Driver:
         async with self.containers.ports.locked(port) as endpoint:
             if endpoint is not None:
                 network = self.networks.find(endpoint.engine_network)
-                leads_out = self._route is not None and network is not None and network.routed
+                leads_out = self._routed is not None and network is not None and network.routed
                 self.containers.ports.put(replace(endpoint, leads_out=leads_out))
 
     async def route(self) -> None:
         """Make the host the gateway of all networks that need one."""
-        if self._route is None or self._wire.resolver is None:
+        if self._routed is None:
             return
         try:
-            await self._route(self.networks.routed())
+            await self._routed.reconcile()
         except (UserError, OSError) as error:
             log.warning("containers reach other networks through a bridge of Docker: %s", error)
             self._is_gateway = False

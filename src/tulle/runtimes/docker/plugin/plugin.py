@@ -11,7 +11,7 @@ which one is due:
 import asyncio
 import logging
 import os
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
@@ -20,9 +20,9 @@ import msgspec
 
 from tulle.api.sockets import CHECK_INTERVAL, inode_of
 from tulle.core.containers import Containers
+from tulle.core.routed_networks import RoutedNetworks
 from tulle.errors import UserError
 from tulle.host.checks import SOON
-from tulle.host.firewall.default_gateway import Routed
 from tulle.host.store import Record
 from tulle.networks.endpoints import DOCKER_NETWORK, Change, Endpoint
 from tulle.networks.zones import zone_of
@@ -71,7 +71,7 @@ class Plugin:
         store: RecordStore,
         records: Iterable[Record],
         options: PluginOptions,
-        route: Callable[[Routed], Awaitable[None]],
+        routed: RoutedNetworks,
         containers: Containers,
         is_leaving: Callable[[], bool],
         refresh: Callable[[str], None],
@@ -92,7 +92,7 @@ class Plugin:
             self._isolated = IsolatedNetworkSync(engine, isolated, self._networks, self._ipam, options.name)
             isolated.listeners.append(self._networks_changed)
         self._driver = Driver(
-            self._networks, self._ipam, options.wire, containers, route=route, isolated=self._isolated
+            self._networks, self._ipam, options.wire, containers, routed=routed, isolated=self._isolated
         )
         self._server = DriverServer(self._driver)
         self._names = EndpointNames(engine, containers, self._ipam, refresh, self._zone_of)

@@ -164,7 +164,9 @@ class Docker:
         self.ipam = Ipam(cast(Any, services), WHOLE)
         wire = InterfaceOptions("tulle", "tulle", 1376, RESOLVER)
         parts = FakeAddresses(), FakeNames(), FakeFiles(), self.ports, Mock(**SHARED_ONLY)
-        self.driver = Driver(self.networks, self.ipam, wire, Containers(*cast(Any, parts)), scope, self.route)
+        self.driver = Driver(
+            self.networks, self.ipam, wire, Containers(*cast(Any, parts)), scope, cast(Any, self)
+        )
         self.table = calls(self.driver, self.ipam)
 
     def at(self, endpoint: str) -> Endpoint:
@@ -179,11 +181,15 @@ class Docker:
             f"namespace of {sandbox}", frozenset(["172.17.0.1"] if sandbox in self.default_routes else [])
         )
 
-    async def route(self, routed: Routed) -> None:
+    def add_source(self, source: Callable[[], Routed]) -> None:
+        """See ``RoutedNetworks``."""
+        self._source = source
+
+    async def reconcile(self) -> None:
         """As the firewall would do it."""
         if self.no_firewall:
             raise UserError("there is no nft")
-        self.routed = routed
+        self.routed = self._source()
 
     async def call(self, name: str, **body: object) -> dict[str, Any]:
         """One call; raises UserError where Docker would get an error."""

@@ -1,0 +1,60 @@
+"""The one owner of the networks whose default gateway this host is.
+
+Docker's driver, the other runtimes and egress gateways each have a source, which says what it needs now.
+Their union goes into the firewall (``host/firewall/default_gateway.py``), and forwarding is turned on for it.
+The networks of the earlier daemon stay until ``forget_earlier``, because the sources appear one after the
+other while containers keep running.
+"""
+
+import asyncio
+from collections.abc import Callable
+
+from tulle.host.firewall.default_gateway import NOBODY, Routed
+from tulle.host.firewall.forwarding import Forwarding
+from tulle.host.firewall.table import Firewall
+from tulle.host.reconcile.objects import restore
+from tulle.host.tasks import uncancelled
+
+
+class RoutedNetworks:
+    """Call ``reconcile`` when the result of a source may have changed."""
+
+    def __init__(self, firewall: Firewall, bridge: str) -> None:
+        self._firewall, self._bridge = firewall, bridge
+        self._sources: list[Callable[[], Routed]] = []
+        self._earlier = firewall.routed
+        self._applied: Routed | None = None
+        """None until the firewall and forwarding are known to agree."""
+        self._lock = asyncio.Lock()
+
+    @property
+    def is_changing(self) -> bool:
+        return self._lock.locked()
+
+    def add_source(self, source: Callable[[], Routed]) -> None:
+        """Include these networks from the next ``reconcile`` on."""
+        self._sources.append(source)
+
+    async def forget_earlier(self) -> None:
+        """All runtimes have started: remove the networks that no source names. Raises as ``reconcile``."""
+        self._earlier = NOBODY
+        await self.reconcile()
+
+    async def reconcile(self) -> None:
+        """Ask all sources, and apply the result. Raises UserError and OSError."""
+        await uncancelled(self._reconcile())  # the firewall would count half of a change as done
+
+    async def _reconcile(self) -> None:
+        async with self._lock:
+            parts = [self._earlier, *(source() for source in self._sources)]
+            wanted = Routed.of(
+                (subnet for part in parts for subnet in part.networks),
+                (subnet for part in parts for subnet in part.without),
+            )
+            if wanted == self._applied:
+                return
+            self._applied = None
+            await self._firewall.set_routed(wanted)
+            if wanted.networks:
+                await asyncio.to_thread(restore, [Forwarding(self._bridge)])
+            self._applied = wanted
