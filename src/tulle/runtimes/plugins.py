@@ -1,10 +1,16 @@
-"""The part of the daemon behind the plugins of container engines."""
+"""The part of the daemon behind the plugins for CNI and Podman.
+
+It answers their calls, and keeps the plugins and the descriptions of all networks installed where the
+runtimes of this host look for them (``installed_files``).
+"""
 
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 from tulle.api.unix_http import DEFAULT_SOCKET
+from tulle.core.core import Core
+from tulle.core.feature import Feature
 from tulle.core.requests import NetworkRequest
 from tulle.errors import UserError
 from tulle.host.checks import Check
@@ -12,6 +18,7 @@ from tulle.runtimes.cni.protocol import Cni
 from tulle.runtimes.connecting import Connecting
 from tulle.runtimes.installed_files import InstalledFiles
 from tulle.runtimes.netavark.protocol import Netavark
+from tulle.runtimes.podman.killed_containers import KilledContainers
 from tulle.runtimes.podman.names import PodmanNames
 
 _INTERVAL, _NEW_ENGINES = 2.0, 60.0
@@ -25,20 +32,16 @@ def installed_files(name: str, socket: str, cni: bool | None = None) -> Installe
     return InstalledFiles(name, cni) if socket == DEFAULT_SOCKET else None
 
 
-class Plugins:
+class Plugins(Feature):
     """Answers the plugins, and keeps them installed."""
 
-    def __init__(
-        self,
-        name: str,
-        socket: str,
-        cni: bool | None,
-        connecting: Connecting,
-        create: Callable[[NetworkRequest], Awaitable[object]],
-    ) -> None:
-        """``name`` and ``cni``: see ``InstalledFiles``. ``create`` creates a network on all hosts."""
-        self._connecting = connecting
-        self._files = installed_files(name, socket, cni)
+    def __init__(self, core: Core, create: Callable[[NetworkRequest], Awaitable[object]]) -> None:
+        """``create`` creates a network on all hosts."""
+        name = core.options.plugin_name
+        self._core = core
+        self._connecting = connecting = Connecting(core.containers, core.exposures)
+        self._files = installed_files(name, core.options.socket, core.options.cni)
+        self._has_started = False
         self.cni = Cni(connecting, name).call
         self._podman_names = PodmanNames()
         self._netavark = Netavark(connecting, name, create).call
@@ -62,7 +65,6 @@ class Plugins:
         """See ``InstalledFiles.for_podman``."""
         return self._files.for_podman(container) if self._files is not None else ""
 
-    @property
     def problems(self) -> list[str]:
         """Which networks have another name in an engine, and whether Podman's files cannot be read."""
         renamed = self._files.problems if self._files is not None else []
@@ -74,11 +76,18 @@ class Plugins:
             self.update()  # the user may have removed a network of this name just now
         return await self._netavark(arguments, text)
 
-    def start(self, spawn: Callable[[Coroutine[object, object, None]], object]) -> None:
-        """Install the plugins. From now on, follow what users do with networks and names in the engines."""
+    def networks_changed(self) -> None:
+        if self._has_started:
+            self.update()
+
+    async def start(self) -> None:
+        """Install the plugins. From now on, follow what users do with networks and names in the runtimes."""
+        spawn = self._core.runner.spawn
+        spawn(KilledContainers(self._core.containers).check.run(at_once=False))
+        spawn(self.podman.check.run())
         if self._files is None:
             return
-        self._connecting.networks.listeners.append(self.update)
+        self._has_started = True
         self.update()
         self._handled = self._seen = self._files.changes()
         spawn(Check("the list of networks in engines", partial(self._look, self._files), _INTERVAL).run())

@@ -41,7 +41,8 @@ class HostRoutes:
         self._routes: frozenset[IPv4Network] = frozenset()
         self.problem: str | None = None
         """A warning about a route of this host into the range of the containers."""
-        self.on_routes: Callable[[list[route_conflicts.HostRoute]], None] = lambda routes: None
+        self.listeners: list[Callable[[list[route_conflicts.HostRoute]], None]] = []
+        """Called with this host's routes, other than those over the bridge, each time they were read."""
 
     def reserve(self) -> None:
         """Reserve the subnets that are used on other hosts."""
@@ -73,8 +74,10 @@ class HostRoutes:
     async def _update(self, whole: IPv4Network) -> None:
         routes = await asyncio.to_thread(route_conflicts.host_routes)
         self.problem = route_conflicts.describe_hidden(whole, self._bridge, routes)
-        self.on_routes([route for route in routes if route.device != self._bridge])
-        found = private_part(route.network for route in routes if route.device != self._bridge)
+        own = [route for route in routes if route.device != self._bridge]
+        for listener in self.listeners:
+            listener(own)
+        found = private_part(route.network for route in own)
         if found != self._routes:
             self._routes = found
             self._advertiser.routes_changed(found)
