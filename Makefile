@@ -8,7 +8,7 @@ INSTALL ?= tests/install
 KERNELS ?=
 
 .PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-docker test-compose test-install test-lowest test-kernels test-faults unit lint format docs screenshot bench \
-  deb wheel image plugin fuzz lock clean
+  kubernetes demo-kubernetes test-kubernetes deb wheel image plugin fuzz lock clean
 
 help: ## this text
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -25,6 +25,11 @@ demo-docker: ## three hosts with a Docker engine each, shown live in two minutes
 demo-engines: ## one application on hosts with Docker, Podman 5, and Podman 4 with containerd, shown live (as root)
 	@scripts/setup test
 	@$(PYTHON) demo/engines_demo.py
+
+demo-kubernetes: ## a Kubernetes cluster of three nodes, a NetworkPolicy and a lost API server, shown live (as root)
+	@scripts/setup test
+	@programs=$$(scripts/kubernetes-programs); scripts/build-image; \
+	  PATH="$$programs:$$PATH" $(PYTHON) demo/kubernetes_demo.py
 
 # Tests that need the kernel mostly wait, so there are more processes than processors.
 test: ## all tests except the slow ones, within 10 minutes (as root; otherwise those that need root are skipped)
@@ -55,6 +60,11 @@ test-install: ## the Debian package, the Python package and the image on fresh D
 test-lowest: ## the commands and a small cluster with the oldest Python packages that pyproject.toml allows (as root)
 	@scripts/setup test
 	@scripts/test-lowest-versions
+
+test-kubernetes: ## tulle as the network of a real Kubernetes cluster; CASES=core for the main cases only (as root)
+	@scripts/setup test
+	@programs=$$(scripts/kubernetes-programs); scripts/build-image; \
+	  PATH="$$programs:$$PATH" $(PYTHON) -m pytest -q tests/kubernetes $(if $(CASES),-m '$(CASES)')
 
 test-kernels: ## the data path under the kernels 5.10, 6.1, 6.12 and the newest, and the table of docs/kernels.md
 	@scripts/setup systems
@@ -97,6 +107,9 @@ wheel: ## the Python package, in build/
 image: ## the OCI image build/tulle-image.tar, for docker load and podman load
 	@scripts/setup package
 	@scripts/build-image
+
+kubernetes: image ## the image, and the manifest build/tulle.yaml for REGISTRY=registry.example.com/team
+	@scripts/kubernetes-manifest '$(REGISTRY)'
 
 plugin: ## the managed Docker plugin for swarms: a directory for docker plugin create
 	@scripts/setup package

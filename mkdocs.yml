@@ -39,6 +39,7 @@ nav:
       - Networks and containers: docker.md
       - In a swarm: docker-swarm.md
   - Podman: podman.md
+  - Kubernetes: kubernetes.md
   - containerd, Nomad and others (CNI): cni.md
   - Isolated networks: networks.md
   - Who may connect: rules.md

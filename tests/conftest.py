@@ -19,6 +19,8 @@ from lab import Lab, machine, probe
 _CI = os.environ.get("CI") == "true"
 _KERNEL_DIRECTORIES = {"netns", "e2e", "docker", "compose"}
 
+collect_ignore = ["kubernetes"]  # see make test-kubernetes
+
 hypothesis.settings.register_profile("default", deadline=None)
 hypothesis.settings.register_profile("ci", deadline=None, derandomize=True, print_blob=True)
 hypothesis.settings.load_profile("ci" if _CI else "default")

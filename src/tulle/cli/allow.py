@@ -28,7 +28,8 @@ def allow(
     Without a RULE, list the rules on all hosts, and what they refused recently. Changes last until the
     container is removed; the label tulle.allow sets rules permanently.
     """
-    checked(parse_rules, ", ".join(rules))
+    if "/" not in (container or ""):  # for namespace/name, the daemon says that pods have NetworkPolicy
+        checked(parse_rules, ", ".join(rules))
     if reset and (rules or remove or not container):
         raise click.UsageError("--reset takes only a container, as in: tulle allow --reset db")
     if remove and not rules:

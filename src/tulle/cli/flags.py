@@ -102,6 +102,8 @@ FLAGS = (
     Flag("no_proxy", None, "Do not start the Docker API proxy."),
     Flag("published_ports", "PORTS", "Ports of this host that `tulle publish` may use.", "80,443,1024-65535"),
     Flag("cni", None, "Offer the networks to containerd, nerdctl, Nomad, CRI-O and Podman 4 (CNI)."),
+    Flag("kubernetes", None, "Be the pod network of the Kubernetes cluster in whose DaemonSet this runs."),
+    Flag("no_network_policy", None, "With --kubernetes: leave NetworkPolicy to another controller."),
     Flag(
         "proxy_listen",
         "ADDR",
@@ -145,7 +147,7 @@ TOPICS = {
     "DNS": "no_dns dns_domain dns_listen_address dns_ttl dns_fallback_timeout resolv_conf",
     "Control and monitoring": "foreground socket state_dir status_group status_addr http_addr",
     "Docker": "docker_api no_plugin plugin_name plugin_v2 no_proxy",
-    "Other container engines": "cni",
+    "Other container engines": "cni kubernetes no_network_policy",
     "Docker API proxy": (
         "proxy_listen hostname_from_label hostname_match hostname_replacement rewrite_inspect"
         " no_default_ipalloc no_rewrite_hosts no_multicast_route without_dns tls tlsverify tlscacert tlscert"

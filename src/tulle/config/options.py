@@ -84,6 +84,8 @@ class LaunchOptions(ProxyOptions):
     plugin_name: str = "tulle"
     plugin_v2: bool = False
     cni: bool | None = None
+    kubernetes: bool = False
+    no_network_policy: bool = False
     published_ports: tuple[range, ...] = (range(80, 81), range(443, 444), range(1024, 65536))
     log_level: str = "info"
     state_dir: str = "/var/lib/tulle"
@@ -239,9 +241,33 @@ def _check_together(options: LaunchOptions, given: Raw) -> None:
         _check_default_subnet(options.ipalloc_default_subnet, options.ipalloc_range)
     if options.cni and options.socket != DEFAULT_SOCKET:
         raise FlagError("cni", f"its plugin uses {DEFAULT_SOCKET}; leave --socket out")
+    _check_kubernetes(options)
     if options.no_dns and options.dns_listen_address is not None:
         raise FlagError("dns_listen_address", "--no-dns turned the DNS server off")
     _check_listeners(options)
+
+
+def _check_kubernetes(options: LaunchOptions) -> None:
+    if not options.kubernetes:
+        if options.no_network_policy:
+            raise FlagError(
+                "no_network_policy", "it applies to Kubernetes only; add --kubernetes or leave it out"
+            )
+        return
+    in_secret = "the password of a Kubernetes cluster is in the Secret tulle"
+    conflicts = {
+        "password": (options.password is not None, in_secret),
+        "invitation": (options.invitation is not None, in_secret),
+        "resume": (options.resume, "the peers of a Kubernetes node are the other nodes"),
+        "no_dns": (options.no_dns, "pods do not use tulle's DNS, but its address is their default gateway"),
+        "ipalloc_range": (options.ipalloc_range is None, "pods need addresses"),
+        "cni": (options.cni is False, "Kubernetes connects pods with CNI"),
+        "socket": (options.socket != DEFAULT_SOCKET, f"the CNI plugin uses {DEFAULT_SOCKET}"),
+        "docker_api": (bool(options.docker_api), "a Kubernetes node connects only pods"),
+    }
+    for flag, (is_given, reason) in conflicts.items():
+        if is_given:
+            raise FlagError(flag, f"{reason}; leave this option or --kubernetes out")
 
 
 def _check_default_subnet(subnet: IPv4Network | None, whole: IPv4Network) -> None:

@@ -404,7 +404,9 @@ async def _open_kernel_path(plan: Plan) -> KernelPath:
     bridge = plan.bridge.name
     with _explained(plan.tunnel_port):
         keep = partial(plan.allowed_tables, mark=await mark_of_device(bridge))
-        path = await KernelPath.ensure(bridge, plan.tunnel_port, plan.bridge.mtu, keep, bypass=plan.bypass)
+        path = await KernelPath.ensure(
+            bridge, plan.tunnel_port, plan.bridge.mtu, keep, bypass=plan.bypass, has_pods=plan.bridge.has_pods
+        )
         await mark_device(bridge, plan.mark)
     path.set_resolver(plan.bridge.resolver)
     return path

@@ -22,7 +22,7 @@ def kernel_plan(
     """The plan for these options and this peer name."""
     resolver, mac = own_resolver(options), bridge_mac(name)
     return Plan(
-        bridge=BridgeConfig(options.bridge, mac, options.mtu, resolver),
+        bridge=BridgeConfig(options.bridge, mac, options.mtu, resolver, options.kubernetes),
         firewall=FirewallConfig(
             options.bridge,
             options.port,
@@ -32,6 +32,7 @@ def kernel_plan(
             if resolver is None
             else Gateway(options.bridge, mac, resolver, options.ipalloc_range),
             wireguard=device_name(options.bridge) if wireguard.has_device else "",
+            has_pods=options.kubernetes,
         ),
         veth=VethConfig(
             bridge=options.bridge,
@@ -58,6 +59,6 @@ def own_resolver(options: LaunchOptions) -> IPv4Address | None:
 
 
 def closed_ports(options: LaunchOptions) -> tuple[int, ...]:
-    """The TCP ports of the HTTP API, which are blocked for containers."""
-    addresses = (options.http_addr, options.status_addr, options.metrics_addr)
+    """The TCP ports of the HTTP API, which are blocked for containers. Prometheus may run in a pod."""
+    addresses = (options.http_addr, options.status_addr, None if options.kubernetes else options.metrics_addr)
     return tuple(sorted({address.port for address in addresses if isinstance(address, TcpAddress)}))

@@ -21,6 +21,7 @@ from tulle.host.containers.ports import Ports
 from tulle.host.containers.veth import VethConfig
 from tulle.host.dns import redirects
 from tulle.host.firewall import forwarding, host_access, ingress
+from tulle.host.firewall.pods import remove_policy_tables
 from tulle.host.firewall.resolver_port import ResolverPort
 from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.host.firewall.table import Firewall
@@ -87,6 +88,7 @@ async def remove_from_kernel(options: LaunchOptions) -> None:
     await asyncio.to_thread(host_access.remove)
     await ResolverPort().remove()
     await remove_client_rules()
+    await asyncio.to_thread(remove_policy_tables)
     await asyncio.to_thread(forwarding.turn_off)
 
 

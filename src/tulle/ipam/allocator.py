@@ -171,6 +171,10 @@ class Allocator:
         """These addresses in the order in which they should be allocated."""
         return self._owned.released.last(candidates)
 
+    def first_free(self, within: Range) -> int | None:
+        """The lowest free address of a range that this peer owns, for a caller that then claims it."""
+        return self._owned.first_free(within)
+
     def release(self, ident: str, address: IPv4Address | None, now: Instant) -> list[IPv4Interface]:
         """Release one address, or all of a container. Returns the released ones."""
         released = self._owned.release(ident, address)

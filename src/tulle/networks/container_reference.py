@@ -8,6 +8,7 @@ from tulle.errors import UserError
 
 _NAMED = re.compile(r"(?:/var)?/run/netns/([^/]+)\Z")
 _NAME = re.compile(r"[^/\s]{1,255}\Z")
+_POD = re.compile(r"[a-z][a-z0-9-]*/[a-z0-9][a-z0-9.-]*\Z")
 _DOCKER = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}\Z")
 _DOCKER_ID = re.compile(r"[0-9a-f]{64}\Z")
 _FORMS = (
@@ -75,7 +76,8 @@ def parse_container(text: str) -> ContainerRef:
         return _by_name(text, rest)
     if _DOCKER.match(text):
         return ContainerRef(text, "", None)
-    raise UserError(f"{text!r} is not a container; {_FORMS}")
+    pod = "if it is a Kubernetes pod, this command does not apply. Otherwise " if _POD.match(text) else ""
+    raise UserError(f"{text!r} is not a container; {pod}{_FORMS}")
 
 
 def _by_name(text: str, name: str) -> ContainerRef:

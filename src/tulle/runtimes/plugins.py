@@ -39,7 +39,7 @@ class Plugins(Feature):
         """``create`` creates a network on all hosts."""
         name = core.options.plugin_name
         self._core = core
-        self._connecting = connecting = Connecting(core.containers, core.exposures)
+        self.connecting = connecting = Connecting(core.containers, core.exposures)
         self._files = installed_files(name, core.options.socket, core.options.cni)
         self._has_started = False
         self.cni = Cni(connecting, name).call
@@ -95,7 +95,7 @@ class Plugins(Feature):
 
     async def _look(self, files: InstalledFiles) -> None:
         """Changes of networks count once users have finished them."""
-        await self._connecting.rename(self._podman_names.read())
+        await self.connecting.rename(self._podman_names.read())
         before, self._seen = self._seen, files.changes()
         if before == self._seen != self._handled:
             self.update()
@@ -109,10 +109,10 @@ class Plugins(Feature):
         """
         if self._files is None:
             return
-        there = self._connecting.networks.all()
+        there = self.connecting.networks.all()
         for network in [network for network in self._files.removed_by_user() if network in there]:
             try:
-                self._connecting.networks.remove(network, pruned=True)
+                self.connecting.networks.remove(network, pruned=True)
             except UserError as error:
                 log.info("Podman here has removed the network %s, but it comes back: %s", network.name, error)
-        self._files.update(self._connecting.networks.all())
+        self._files.update(self.connecting.networks.all())

@@ -345,12 +345,31 @@ def access_rules(way: Way) -> Iterator[Step]:
         yield end.step("ok", f"accepts {end.interface.rules}")
 
 
+def network_policies(way: Way) -> Iterator[Step]:
+    """The NetworkPolicy objects of Kubernetes that decide about the connection."""
+    what = _port(way) if way.port else "ping"
+    for end, field, text in (
+        (way.start, "egress", f"{what} to {way.end}"),
+        (way.end, "ingress", f"{what} from {way.start}"),
+    ):
+        if end.verdict is None:
+            continue
+        policies = ", ".join(end.verdict.policies)
+        if not end.verdict.allowed and not policies:
+            yield end.step("problem", "is isolated, because the API server does not know it", f"delete {end}")
+        elif not end.verdict.allowed:
+            advice = f"add an `{field}` rule for it" if way.port else "trace a port that the policy allows"
+            yield end.step("problem", f"the NetworkPolicy {policies} blocks {text}", advice)
+        elif policies:
+            yield end.step("ok", f"the NetworkPolicy {policies} allows {text}")
+
+
 def ping(way: Way) -> Iterator[Step]:
     """Whether the end answers at all, or the start if the packets were sent from the end."""
     answering = way.start if way.returned else way.end
     if way.answered and way.answers is not None and way.answers.ping:
         yield answering.step("ok", "answers ping")
-    elif way.answered and way.end.refusal is None:
+    elif way.answered and way.end.refusal is None and not way.has_policies:
         yield answering.step("note", "does not answer ping, but TCP: a firewall or setting in it drops pings")
 
 
@@ -372,7 +391,13 @@ def port(way: Way) -> Iterator[Step]:
     """Whether the port of the end is open."""
     end, what, found = way.end, _port(way), way.end.interface
     listens, listens_on = ("", "") if found is None else (found.port, ", ".join(found.listens_on))
-    if way.port is None or way.answers is None or not way.answered or end.refusal is not None:
+    if (
+        way.port is None
+        or way.answers is None
+        or not way.answered
+        or end.refusal is not None
+        or way.is_denied
+    ):
         return
     if way.returned:
         yield end.step("unknown", f"{what} can only be tested from {way.start}")
@@ -425,6 +450,7 @@ CHECKS: Sequence[Check] = (
     health,
     paused,
     access_rules,
+    network_policies,
     ping,
     ip_versions,
     port,

@@ -38,6 +38,7 @@ class Place(_Fact, frozen=True, kw_only=True):
     names: list[str] = []
     engine: str = ""
     is_silent: bool = False
+    is_pod: bool = False
 
     @property
     def is_host(self) -> bool:
@@ -103,6 +104,23 @@ class Interface(_Fact, frozen=True, kw_only=True):
     blocked_by: list[str] = []
     rules: str = ""
     needs_rule: str = ""
+
+
+class PolicyQuery(_Fact, frozen=True, kw_only=True):
+    """A connection for the network policies of a pod's node. ``protocol``: "tcp", "udp" or "icmp"."""
+
+    direction: Literal["Ingress", "Egress"]
+    source: str
+    destination: str
+    protocol: str
+    port: int = 0
+
+
+class PolicyVerdict(_Fact, frozen=True, kw_only=True):
+    """``policies``: the NetworkPolicy objects that allow it, or else those that isolate the pod."""
+
+    allowed: bool = True
+    policies: list[str] = []
 
 
 class Answers(_Fact, frozen=True, kw_only=True):

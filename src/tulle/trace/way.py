@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from tulle.networks.container_reference import is_engine_id
 from tulle.resources.policy import LABEL, NOBODY
-from tulle.trace.facts import Answers, Hop, Interface, Names, Place, Sightings, Status, Step
+from tulle.trace.facts import Answers, Hop, Interface, Names, Place, PolicyVerdict, Sightings, Status, Step
 
 
 @dataclass(frozen=True)
@@ -32,6 +32,7 @@ class End:
     interface: Interface | None = None
     seen: Sightings | None = None
     silence: Silence | None = None
+    verdict: PolicyVerdict | None = None
 
     def __str__(self) -> str:
         return self.place.name
@@ -120,12 +121,22 @@ class Way:
         return self.answers is not None and self.answers.any
 
     @property
+    def has_policies(self) -> bool:
+        """Whether network policies isolate a pod at either end. Most of them do not allow ping."""
+        return any(end.verdict is not None and bool(end.verdict.policies) for end, _ in self.ends)
+
+    @property
+    def is_denied(self) -> bool:
+        """Whether the network policies of a pod at either end drop the connection."""
+        return any(end.verdict is not None and not end.verdict.allowed for end, _ in self.ends)
+
+    @property
     def is_clear(self) -> bool:
         """Whether no further packets are needed to find out why there is no answer."""
         answer = self.answers.port if self.answers is not None and self.port is not None else ""
         listens = self.end.interface is not None and self.end.interface.port == "open"
         is_blocked = (answer == "silent" and not self.udp) or (answer == "closed" and listens)
-        return (self.answered and not is_blocked) or self.end.refusal is not None
+        return (self.answered and not is_blocked) or self.end.refusal is not None or self.is_denied
 
     @property
     def is_narrow(self) -> bool:
@@ -157,7 +168,9 @@ class Way:
         ):
             return not any(hop.problem for hop in self.hops)
         is_paused = self.end.interface is not None and self.end.interface.paused
-        works = self.answered and self.is_resolved and not self.is_narrow and not is_paused
+        works = (
+            self.answered and self.is_resolved and not self.is_narrow and not is_paused and not self.is_denied
+        )
         return works and self.end.refusal is None and (self.port is None or self.port_is_open)
 
 

@@ -23,7 +23,7 @@ def test_who_is_replaced_leaves_nothing_running(monkeypatch: pytest.MonkeyPatch)
     old, new = path(), path()
     monkeypatch.setattr(new, "apply", Mock())
 
-    async def ensure(*_: object, bypass: bool) -> KernelPath:
+    async def ensure(*_: object, bypass: bool, has_pods: bool) -> KernelPath:
         assert not bypass
         return new
 

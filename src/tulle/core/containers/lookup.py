@@ -14,7 +14,7 @@ from tulle.names.short_names import container_name, short_name
 from tulle.names.visible import UNHEALTHY
 from tulle.networks.address_arguments import is_ip
 from tulle.networks.container_reference import EXPOSED_HOST, is_engine_id, parse_container
-from tulle.networks.endpoints import PODMAN, Endpoints
+from tulle.networks.endpoints import CNI, PODMAN, Endpoints
 from tulle.node.node import Node
 from tulle.report.problems import waiting_for
 from tulle.report.schema import ContainerReport, Report
@@ -143,6 +143,7 @@ class ContainerLookup:
                         network=network,
                         names=names,
                         engine="podman" if endpoint is not None and endpoint.engine == PODMAN else "",
+                        is_pod=endpoint is not None and endpoint.engine == CNI and "/" in row.name,
                     ),
                 )
 

@@ -32,7 +32,8 @@ def parse_end(text: str) -> tuple[str, int | None]:
     ``db:5432``. Raises UserError."""
     if naming.is_reference(text):
         return parse_container(text).id, None
-    host, port = split_port(text.partition("/")[0])
+    before_slash = text.partition("/")[0]  # an address with its prefix length, or the namespace of a pod
+    host, port = split_port(before_slash if is_ip(before_slash) or ":" in before_slash else text)
     if port is not None and not port.isdecimal():
         return text, None  # such as weave:expose
     address = parse_ip_address(host)

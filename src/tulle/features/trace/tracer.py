@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from ipaddress import ip_network
+from typing import Literal
 
 import msgspec
 
@@ -28,7 +29,19 @@ from tulle.report.schema import Report, nicknames
 from tulle.trace.ambiguity import not_on_network, other_meanings, share_network
 from tulle.trace.diagnosis import diagnose
 from tulle.trace.entrances import from_host, from_laptop, isolated, through_gateway
-from tulle.trace.facts import Answers, Found, Hop, Interface, Names, Place, Sightings, Step, Trace
+from tulle.trace.facts import (
+    Answers,
+    Found,
+    Hop,
+    Interface,
+    Names,
+    Place,
+    PolicyQuery,
+    PolicyVerdict,
+    Sightings,
+    Step,
+    Trace,
+)
 from tulle.trace.missing import missing, outside
 from tulle.trace.way import End, Silence, Way
 
@@ -186,8 +199,10 @@ class Tracer:
             self._asking.attempt(start.peer, "interface", there, Interface),
             self._asking.attempt(end.peer, "interface", back, Interface),
         )
+        egress, ingress = await asyncio.gather(self._verdict(way, "Egress"), self._verdict(way, "Ingress"))
+        way = replace(way, start=End(start, at_start, verdict=egress), end=End(end, at_end, verdict=ingress))
         way, start_silence, end_silence = await asyncio.gather(
-            self._send(replace(way, start=End(start, at_start), end=End(end, at_end)), there, back),
+            self._send(way, there, back),
             self._why_silent(me, start, start_error),
             self._why_silent(me, end, end_error),
         )
@@ -196,6 +211,22 @@ class Tracer:
             start=replace(way.start, silence=start_silence),
             end=replace(way.end, silence=end_silence),
         )
+
+    async def _verdict(self, way: Way, direction: Literal["Ingress", "Egress"]) -> PolicyVerdict | None:
+        """What the network policies of a pod at one end do. Its own node can always reach a pod."""
+        start, end = way.start.place, way.end.place
+        pod = start if direction == "Egress" else end
+        if not pod.is_pod or (start.is_host and way.on_one_host):
+            return None
+        protocol = "udp" if way.udp else "tcp"
+        query = PolicyQuery(
+            direction=direction,
+            source=start.address,
+            destination=end.address,
+            protocol=protocol if way.port else "icmp",
+            port=way.port or 0,
+        )
+        return (await self._asking.attempt(pod.peer, "policy", query, PolicyVerdict))[0]
 
     async def _why_silent(self, me: str, place: Place, error: str) -> Silence | None:
         """Why the host of an end did not answer a question, after this error; None without an error."""

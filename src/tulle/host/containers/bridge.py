@@ -60,6 +60,7 @@ class BridgeConfig(msgspec.Struct, frozen=True):
     mac: str
     mtu: int = DEFAULT_MTU
     resolver: IPv4Address | None = DEFAULT_RESOLVER
+    has_pods: bool = False
 
 
 class Bridge(msgspec.Struct, frozen=True):
@@ -177,9 +178,10 @@ def describe(config: BridgeConfig, index: int = 0) -> list[KernelObject]:
             description += [
                 Address(config.name, ip_interface(address), netlink.SCOPE_LINK),
                 Route(config.name, _EVERYTHING[address.version], RESOLVER_TABLE),
-                _routing_rules(config.name, address),
+                _routing_rules(config.name, address, config.has_pods),
             ]
-        description.append(missing_routes.Answers(config.name))
+        if not config.has_pods:  # the addresses of services need no route
+            description.append(missing_routes.Answers(config.name))
     return description
 
 
@@ -187,12 +189,13 @@ def _both(resolver: IPv4Address, ipv6: bool) -> list[IPv4Address | IPv6Address]:
     return [resolver, RESOLVER_6] if ipv6 else [resolver]
 
 
-def _routing_rules(bridge: str, resolver: IPv4Address | IPv6Address) -> RoutingRules:
+def _routing_rules(bridge: str, resolver: IPv4Address | IPv6Address, has_pods: bool = False) -> RoutingRules:
     """Route packets with marks, and those from the resolver's address.
 
     Over IPv6, containers can have a default route although their network has no way out. They are told so.
     """
-    refused = [Rule(RESOLVER_TABLE, incoming=bridge, refused=True)] if resolver.version == 6 else []
+    refuses = resolver.version == 6 and not has_pods
+    refused = [Rule(RESOLVER_TABLE, incoming=bridge, refused=True)] if refuses else []
     rules = (*marks.rules(bridge, RESOLVER_TABLE), *refused, Rule(RESOLVER_TABLE, source=resolver))
     return RoutingRules(rules, RESOLVER_TABLE, resolver.version)
 

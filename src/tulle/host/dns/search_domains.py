@@ -143,6 +143,8 @@ def _read(container: Container) -> Domains:
             found = resolv_conf.read(file, 0 if is_own_root else os.O_NOFOLLOW)
         except OSError:
             continue
+        if any(domain.startswith("svc.") for domain in found.search):
+            return {}  # a Kubernetes pod: its short names are those of Services
         for domain in found.search[:1]:
             wire = _wire_form(domain)
             domains[wire] = max(found.ndots, domains.get(wire, 0))

@@ -21,6 +21,7 @@ class AcceptedTraffic:
     bridge: str
     exposed: tuple[IPv4Network, ...] = ()
     routed: bool = False
+    has_pods: bool = False
 
     @classmethod
     def of(cls, config: FirewallConfig, wanted: Wanted) -> "AcceptedTraffic":
@@ -28,4 +29,4 @@ class AcceptedTraffic:
         networks = {exposed.address.network for exposed in wanted.exposed}
         forwards = bool(wanted.routed.networks) or wanted.publishes or wanted.has_clients
         routed = config.gateway is not None and forwards
-        return cls(config.bridge, tuple(sorted(networks)), routed)
+        return cls(config.bridge, tuple(sorted(networks)), routed, config.has_pods)

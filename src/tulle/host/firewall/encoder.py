@@ -58,12 +58,13 @@ def _name(value: str, length: int) -> bytes:
 IPV4, IPV6 = Type(7, 4, _address), Type(8, 16, _address)
 ETHER_TYPE = Type(10, 2, _names(ip=0x0800))
 _ETHER = Type(9, 6, _link_address)
-_PROTOCOL = Type(12, 1, _names(tcp=6, udp=17, icmp=1, ipv6_icmp=58), True)
+_PROTOCOL = Type(12, 1, _names(tcp=6, udp=17, icmp=1, ipv6_icmp=58, sctp=132, igmp=2), True)
 _PORT, _MARK, LINK_NAME = Type(13, 2, _big), Type(19, 4, _little, True), Type(41, 16, _name, True)
 
 _NUMBER = Type(4, 4, _little, True)
 
 _META = {
+    "protocol": (1, Type(10, 2, _names(arp=0x0806))),
     "mark": (3, _MARK),
     "iif": (4, Type(0, 4, _little)),
     "iifname": (6, LINK_NAME),
@@ -80,6 +81,7 @@ _ADDRESS_TYPE = Type(0, 4, lambda value, length: _little({"local": 2}[value], le
 _ROUTES = {"oif": (1, Type(0, 4, _little)), "type": (3, _ADDRESS_TYPE)}
 _SOCKET = {"transparent": 0}
 _CONNECTION = {
+    "state": (0, _MARK),
     "direction": (1, Type(0, 1, _names(original=0, reply=1))),
     "status": (2, _MARK),
     "mark": (3, _MARK),
@@ -89,6 +91,7 @@ _FIELDS = {
     ("ether", "saddr"): (_LINK, 6, _ETHER),
     ("ip", "saddr"): (_NETWORK, 12, IPV4),
     ("ip", "daddr"): (_NETWORK, 16, IPV4),
+    ("ip6", "hoplimit"): (_NETWORK, 7, Type(0, 1, _big)),
     ("ip6", "saddr"): (_NETWORK, 8, IPV6),
     ("ip6", "daddr"): (_NETWORK, 24, IPV6),
     ("icmp", "type"): (_TRANSPORT, 0, Type(0, 1, _names(destination_unreachable=3, redirect=5))),
@@ -232,6 +235,8 @@ class _Rule:
             key, found = _META[place["key"]]
             self._append("meta", number(2, key) + number(1, _REGISTER))
             return found
+        if kind == "concat":
+            return Type(0, self._load_fields(place), _big)
         if kind == "jhash":
             self._hash(place)
             return _NUMBER
@@ -251,13 +256,18 @@ class _Rule:
         self._append("payload", number(1, _REGISTER) + where)
         return found
 
-    def _hash(self, content: Any) -> None:
-        """Load a hash of several fields, which is less than ``mod``."""
-        places, length = [self._place(part["payload"]) for part in content["expr"]["concat"]], 0
+    def _load_fields(self, fields: Sequence[Any]) -> int:
+        """Load several header fields, each padded to four bytes. Returns their length."""
+        places, length = [self._place(part["payload"]) for part in fields], 0
         for header, offset, found in places:
             where = number(2, header) + number(3, offset) + number(4, found.length)
             self._append("payload", number(1, _PARTS + length // 4) + where)
             length += found.length + -found.length % 4
+        return length
+
+    def _hash(self, content: Any) -> None:
+        """Load a hash of several fields, which is less than ``mod``."""
+        length = self._load_fields(content["expr"]["concat"])
         source = number(1, _REGISTER) + number(2, _REGISTER) + number(3, length)
         self._append("hash", source + number(4, content["mod"]) + number(5, content["seed"]))
 

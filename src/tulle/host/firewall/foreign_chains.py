@@ -219,7 +219,7 @@ def blocking(bridged: Bridged) -> list[str]:
 def accepts(accepted: AcceptedTraffic, hook: str, family: int) -> dict[str, bytes]:
     """The encoded rules for a chain with this hook and family, by comment."""
     if _FAMILIES[family] == "ip6":
-        accepted = AcceptedTraffic(accepted.bridge, routed=accepted.routed)
+        accepted = AcceptedTraffic(accepted.bridge, routed=accepted.routed, has_pods=accepted.has_pods)
     if _FAMILIES[family] == "bridge":
         words = _on_bridge(accepted, hook)
     else:
@@ -257,6 +257,8 @@ _END: list[nft.Command] = [{"counter": {"packets": 0, "bytes": 0}}, ACCEPT]
 def _forward(accepted: AcceptedTraffic) -> dict[str, list[nft.Command]]:
     bridge = accepted.bridge
     coming, going = (match(meta(key), bridge) for key in ("iifname", "oifname"))
+    if accepted.has_pods:
+        return {f"{MARK}from pods": [coming, *_END], f"{MARK}to pods": [going, *_END]}
     accepts = {f"{MARK}within {bridge}": [coming, going, *_END]}
     if accepted.exposed:
         accepts |= _marked(f"out of {bridge}", OTHER_BRIDGE, coming, operator="!=")

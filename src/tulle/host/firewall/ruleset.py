@@ -10,7 +10,7 @@ from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from tulle.host.containers.bridge import RESOLVER_6
 from tulle.host.firewall import default_gateway as gateway
 from tulle.host.firewall import dnat_rules as port_forwarding
-from tulle.host.firewall import marks, nft
+from tulle.host.firewall import marks, nft, pods
 from tulle.host.firewall.default_gateway import NOBODY, Gateway, Routed
 from tulle.host.firewall.expressions import (
     ACCEPT,
@@ -58,6 +58,7 @@ class FirewallConfig:
     resolver: IPv4Address | None = None
     gateway: Gateway | None = None
     wireguard: str = ""
+    has_pods: bool = False
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -130,6 +131,16 @@ _CHAINS = (
 
 def all_rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
     """Every rule, in order: chain, comment, expressions."""
+    if config.has_pods and config.gateway is not None:
+        return [
+            *_bridged(config),
+            *_spoofed(config),
+            *wireguard_rules(config.wireguard, config.port),
+            *_tunnels(config),
+            *_closed(config, wanted.others),
+            *pods.rules(config.gateway),
+            ("delivered", "no mark for what a tunnel contains", marks.remove()),
+        ]
     return [
         *_bridged(config),
         *_spoofed(config),

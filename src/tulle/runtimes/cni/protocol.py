@@ -164,6 +164,8 @@ def connect_request(environment: Mapping[str, str], asked: Configuration) -> Con
         names=tuple(dict.fromkeys(filter(None, names))),
         addresses=tuple(asked.runtime.ips or filter(None, [given.get("IP")])),
         mac=asked.runtime.mac or given.get("MAC", ""),
+        pod=f"{given['K8S_POD_NAMESPACE']}/{name}" if "K8S_POD_NAMESPACE" in given else "",
+        pod_uid=given.get("K8S_POD_UID", ""),
         publishes=bool(asked.runtime.port_mappings),
         allow=given.get("TULLE_ALLOW", asked.allow),
     )

@@ -1,0 +1,97 @@
+# tulle as the pod network of a Kubernetes cluster. `make kubernetes REGISTRY=...` fills in the image.
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: tulle, namespace: kube-system}
+---
+# The first node writes a random password here.
+apiVersion: v1
+kind: Secret
+metadata: {name: tulle, namespace: kube-system}
+---
+# The nodes write their peer IDs here, and which of them owns which addresses.
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: tulle, namespace: kube-system}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: tulle, namespace: kube-system}
+rules:
+  - {apiGroups: [""], resources: [secrets, configmaps], resourceNames: [tulle], verbs: [get, list, watch, patch]}
+  # Weave Net's list of its nodes, to reclaim their addresses after a migration.
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [weave-net], verbs: [list, watch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: tulle, namespace: kube-system}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: tulle}
+subjects: [{kind: ServiceAccount, name: tulle, namespace: kube-system}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: tulle}
+rules:
+  - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
+  - {apiGroups: [""], resources: [pods, namespaces], verbs: [list, watch]}
+  - {apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [list, watch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: tulle}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: tulle}
+subjects: [{kind: ServiceAccount, name: tulle, namespace: kube-system}]
+---
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {name: tulle, namespace: kube-system}
+spec:
+  selector: {matchLabels: {name: tulle}}
+  minReadySeconds: 5
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 1}}
+  template:
+    metadata:
+      labels: {name: tulle}
+      annotations: {prometheus.io/scrape: "true", prometheus.io/port: "6781"}
+    spec:
+      serviceAccountName: tulle
+      priorityClassName: system-node-critical
+      hostNetwork: true
+      dnsPolicy: Default
+      nodeSelector: {kubernetes.io/os: linux}
+      tolerations: [{operator: Exists}]
+      containers:
+        - name: tulle
+          image: tulle:latest
+          imagePullPolicy: IfNotPresent
+          args: [--kubernetes]
+          env: # each option of `tulle launch` has a variable
+            - {name: TULLE_NICKNAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            - {name: TULLE_STATUS_ADDR, value: "127.0.0.1:6782"}
+            - {name: TULLE_METRICS_ADDR, value: "0.0.0.0:6781"}
+          ports: [{name: metrics, containerPort: 6781}]
+          securityContext: {privileged: true}
+          resources: {requests: {cpu: 50m, memory: 100Mi}}
+          startupProbe: # the first start waits for the API server
+            tcpSocket: {host: 127.0.0.1, port: 6782}
+            periodSeconds: 2
+            failureThreshold: 300
+          readinessProbe:
+            httpGet: {host: 127.0.0.1, port: 6782, path: /ready}
+            periodSeconds: 2
+            timeoutSeconds: 5
+          livenessProbe:
+            httpGet: {host: 127.0.0.1, port: 6782, path: /status}
+            periodSeconds: 30
+            timeoutSeconds: 20
+          volumeMounts:
+            - {name: state, mountPath: /var/lib/tulle}
+            - {name: socket, mountPath: /run/tulle}
+            - {name: pods, mountPath: /run/netns, mountPropagation: HostToContainer}
+            - {name: plugins, mountPath: /opt/cni/bin}
+            - {name: networks, mountPath: /etc/cni/net.d}
+      volumes:
+        - {name: state, hostPath: {path: /var/lib/tulle, type: DirectoryOrCreate}}
+        - {name: socket, hostPath: {path: /run/tulle, type: DirectoryOrCreate}}
+        - {name: pods, hostPath: {path: /run/netns, type: DirectoryOrCreate}}
+        - {name: plugins, hostPath: {path: /opt/cni/bin, type: DirectoryOrCreate}}
+        - {name: networks, hostPath: {path: /etc/cni/net.d, type: DirectoryOrCreate}}

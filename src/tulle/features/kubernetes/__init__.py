@@ -1,0 +1,9 @@
+"""tulle as the pod network of Kubernetes: ``tulle launch --kubernetes`` in a DaemonSet.
+
+``launch`` finds peers and password before the daemon starts. ``nodes`` then follows the Node objects and
+``password`` the Secret. ``pods`` connects pods, and ``policies`` enforces NetworkPolicy objects.
+
+The feature writes the Secret and the ConfigMap ``tulle``, its records in the state file (``stored``), the
+nftables tables ``tulle-pods``, and missing CNI plugins. Pods that run need neither the API server nor this
+daemon. Nothing here is imported unless the flag is set.
+"""

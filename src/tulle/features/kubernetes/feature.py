@@ -1,0 +1,120 @@
+"""Connects the parts of the feature to the daemon."""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from functools import partial
+from ipaddress import ip_address
+from typing import Any
+
+import msgspec
+from aiohttp import web
+
+from tulle.api.responses import text
+from tulle.core.core import Core
+from tulle.core.feature import Feature, Routes
+from tulle.errors import UserError
+from tulle.features.kubernetes import cni_files
+from tulle.features.kubernetes.client import Client, Watch
+from tulle.features.kubernetes.nodes import Nodes
+from tulle.features.kubernetes.password import PasswordSecret
+from tulle.features.kubernetes.pods import Pods, restore_names, sandboxes_of
+from tulle.features.kubernetes.policies import Policies
+from tulle.host.checks import Check
+from tulle.host.firewall.pods import remove_policy_tables
+from tulle.networks.endpoints import Change
+from tulle.resources.channel import Gateway
+from tulle.runtimes.connecting import Connecting
+from tulle.trace.facts import PolicyQuery, PolicyVerdict
+
+_NOT_FOR_PODS = {
+    "POST /rules": "`tulle allow` does not apply to pods; write a NetworkPolicy",
+    "POST /published-ports": "published ports do not apply to pods; use a NodePort Service or a hostPort",
+    "POST /gateways": "egress gateways do not apply to pods, which leave through their node",
+    "POST /clients": "VPN clients cannot enter through a Kubernetes node; add them on another host",
+    "POST /networks": "isolated networks do not apply to pods; write a NetworkPolicy",
+    "POST /attach": "on a Kubernetes node, only kubelet connects containers; create a pod",
+    "POST /detach": "on a Kubernetes node, only kubelet disconnects containers; delete the pod",
+    "POST /join": "a Kubernetes node cannot move to another cluster; let the other host join this one",
+    "POST /hide": "a Kubernetes node needs its address on the pod network",
+}
+
+
+class Kubernetes(Feature):
+    """``restart`` stops the daemon and starts it again."""
+
+    def __init__(self, core: Core, connecting: Connecting, restart: Callable[[], None]) -> None:
+        options = core.options
+        if not core.kernel.path.in_kernel:
+            raise UserError(f"a Kubernetes node needs eBPF: {core.kernel.path.reason}")
+        self._core, self._client = core, Client.in_cluster()
+        self._nodes = Nodes(core, self._client)
+        self._secret = PasswordSecret(core, self._client, restart)
+        self._watches: list[Watch[Any]] = [*self._nodes.watches, self._secret.watch]
+        self._policies = None
+        if not options.no_network_policy:
+            self._policies = Policies(self._client, options.nickname, partial(sandboxes_of, core))
+            self._watches += self._policies.watches
+        self._pods = Pods(core, self._policies, lambda: self._nodes.is_announced)
+        connecting.connect_pod = self._pods.connect
+        core.rpc.serve("trace-policy", self._judge)
+
+    def status_routes(self, with_secrets: bool) -> Routes:
+        return [web.get("/ready", self._ready)]
+
+    def refusals(self) -> Mapping[str, str]:
+        return _NOT_FOR_PODS
+
+    async def start(self) -> None:
+        restore_names(self._core)
+        spawn = self._core.runner.spawn
+        spawn(self._watch_cluster())
+        for check in (*self._nodes.checks, self._secret.check):
+            spawn(check.run())
+        spawn(Check("the address of this node", self._pods.expose_node).finish())
+        if self._policies is None:
+            await asyncio.to_thread(remove_policy_tables)
+        else:
+            spawn(self._policies.run())
+            self._core.kernel.reconciler.add(self._policies)
+
+    async def _watch_cluster(self) -> None:
+        try:
+            await asyncio.gather(*(watch.run() for watch in self._watches))
+        finally:
+            await self._client.close()
+
+    def endpoint_changed(self, change: Change) -> None:
+        if self._policies is not None:
+            self._policies.check.request()
+
+    def problems(self) -> list[str]:
+        found = [*self._nodes.problems(), *self._secret.problems(), *cni_files.problems()]
+        if reason := next((watch.problem for watch in self._watches if watch.problem), ""):
+            found.append(f"{reason}. Running pods keep their network and policies; new pods have to wait")
+        settings = self._core.runner.node.settings
+        if settings is not None and any(not gateway.network for gateway in settings.of_kind(Gateway)):
+            found.append(f"{_NOT_FOR_PODS['POST /gateways']}; only containers on other hosts use them")
+        return found + (self._policies.problems() if self._policies is not None else [])
+
+    async def _ready(self, request: web.Request) -> web.Response:
+        """For the readiness probe: whether this daemon can connect pods."""
+        if not self._pods.node_has_address:
+            raise UserError("this node has no address on the pod network yet", 503)
+        if not self._nodes.has_joined:
+            raise UserError("this node has not reached another node yet", 503)
+        if self._policies is not None and not self._policies.is_in_force:
+            raise UserError("the network policies are not in force yet", 503)
+        return text("ready\n")
+
+    async def _judge(self, body: object) -> PolicyVerdict:
+        """For ``tulle trace``: what the policies on this node do with a connection."""
+        query = msgspec.convert(body, PolicyQuery)
+        ruleset = self._policies.ruleset if self._policies is not None else None
+        if ruleset is None:
+            raise UserError("this node does not know the network policies", 503)
+        try:
+            source, destination = ip_address(query.source), ip_address(query.destination)
+        except ValueError as error:
+            raise UserError(str(error)) from None
+        verdict = ruleset.verdict(query.direction, source, destination, query.protocol, query.port)
+        return PolicyVerdict(allowed=verdict.allowed, policies=list(verdict.policies))

@@ -1,0 +1,169 @@
+"""Follows the Node objects: connects to new nodes, and reclaims the addresses of deleted ones.
+
+A peer loses its addresses only if it has announced that it is a node (``registry``), has been unreachable for
+``GRACE``, and its Node is deleted or has another peer now. Any node may reclaim them: concurrent takeovers
+choose the same recipient.
+"""
+
+import logging
+from collections.abc import Iterable, Mapping, Set
+
+from tulle.api.validation import check_target
+from tulle.core.core import Core
+from tulle.core.node.runner import now
+from tulle.errors import UserError
+from tulle.features.kubernetes import registry, stored
+from tulle.features.kubernetes.client import NODES, Client, Watch
+from tulle.host.checks import Check
+from tulle.ipam.merge import RingMismatch, repairing_merge
+from tulle.ipam.ring import Ring
+from tulle.mesh.peername import PeerName, format_name
+from tulle.resources.kubernetes import KeyValues, Node
+
+log = logging.getLogger(__name__)
+
+GRACE = 30.0
+"""Seconds. kubelet registers a Node again that was deleted by mistake."""
+_INTERVAL = 3.0
+
+
+def peer_addresses(nodes: Iterable[Node], own_name: str) -> tuple[list[str], list[str]]:
+    """An address of each other node, and the problems with those that are invalid."""
+    addresses, problems = set(), []
+    for node in nodes:
+        if node.key != own_name and node.peer_address:
+            try:
+                addresses.add(check_target(node.peer_address))
+            except UserError as error:
+                problems.append(f"correct the annotation tulle/peer-address of the Node {node.key}: {error}")
+    return sorted(addresses), problems
+
+
+def departed_peers(
+    announced: Mapping[PeerName, str], reachable: Set[PeerName], nodes: Set[str]
+) -> set[PeerName]:
+    """The unreachable peers whose Node is deleted, or belongs to a reachable peer."""
+    awaited = nodes - {node for peer, node in announced.items() if peer in reachable}
+    return {peer for peer, node in announced.items() if peer not in reachable and node not in awaited}
+
+
+class Nodes:
+    """The nickname of this host is the name of its Node."""
+
+    def __init__(self, core: Core, client: Client) -> None:
+        self._runner, self._addresses, self._client = core.runner, core.addresses, client
+        self._mesh, self._name = core.runner.node.mesh, core.options.nickname
+        self._path = f"{client.own('configmaps')}/{registry.NAME}"
+        self._targets = stored.read(core.records, stored.PEERS, list[str]) or []
+        self._departed_since: dict[PeerName, float] = {}
+        self._compared: tuple[bytes, str] | None = None
+        self._invalid_addresses: list[str] = []
+        self._mismatch = ""
+        self._had_peer = False
+        targets = Check("the list of nodes", self._connect)
+        self._check = Check("the ConfigMap of the nodes", self._reconcile, _INTERVAL, pace=0.2)
+        self.checks = targets, self._check
+        self._nodes = Watch(client, NODES, Node, targets.request)
+        config_maps = client.own("configmaps")
+        self._registry = Watch(client, config_maps, KeyValues, self._check.request, registry.NAME)
+        self._weave = Watch(client, config_maps, KeyValues, self._check.request, registry.WEAVE_NAME)
+        self.watches = self._nodes, self._registry, self._weave
+
+    @property
+    def is_announced(self) -> bool:
+        found = self._registry.only
+        return found is not None and found.data.get(registry.peer_entry(self._mesh.self_name)) == self._name
+
+    @property
+    def has_joined(self) -> bool:
+        """Whether this daemon has reached another host since its start, or has none to reach."""
+        self._had_peer |= bool(self._mesh.routes.unicast_all)
+        return self._had_peer or not self._targets
+
+    def problems(self) -> list[str]:
+        found = [*self._invalid_addresses]
+        place = f"the ConfigMap {self._client.namespace}/{registry.NAME}"
+        if self._registry.is_complete and self._registry.only is None:
+            found.append(f"{place} is missing; apply tulle's manifest again")
+        if self._mismatch:
+            found.append(f"{place} has an IPAM ring that does not fit that of this node: {self._mismatch}")
+        return found
+
+    def _connect(self) -> None:
+        """Targets that a user has added stay."""
+        if not self._nodes.is_complete:
+            return
+        wanted, self._invalid_addresses = peer_addresses(self._nodes.objects.values(), self._name)
+        if wanted != self._targets:
+            node = self._runner.node
+            node.forget(sorted({*self._targets} - {*wanted}), now())
+            node.connect(sorted({*wanted} - {*self._targets}), False, now())
+            node.keep(stored.record(stored.PEERS, wanted))
+            self._targets = wanted
+            self._runner.pump()
+
+    async def _reconcile(self) -> None:
+        found = self._registry.only
+        if found is None or not all(watch.is_current for watch in self.watches):
+            self._departed_since.clear()
+            return
+        if not self.is_announced:
+            await self._client.update(self._path, {registry.peer_entry(self._mesh.self_name): self._name})
+            return
+        await self._publish_ring(found)
+        await self._reclaim(found)
+
+    async def _publish_ring(self, found: KeyValues) -> None:
+        """Counts of free addresses change often, and are no reason to write."""
+        ring, version = self._addresses.allocator.ring, found.metadata.resource_version
+        if not ring.entries or self._compared == (ring.digest, version):
+            return
+        await self._runner.saved()  # like gossip, the copy may only have what is on disk
+        copy, self._mismatch = registry.ring_in(found), ""
+        try:
+            merged = ring if copy is None else repairing_merge(ring, copy).ring
+        except RingMismatch as error:
+            self._mismatch = str(error)
+        else:
+            if copy is None or _ownership(merged) != _ownership(copy):
+                await self._client.update(
+                    self._path, {registry.RING_ENTRY: registry.ring_text(merged)}, version
+                )
+                return
+        self._compared = ring.digest, version
+
+    async def _reclaim(self, found: KeyValues) -> None:
+        of_tulle, owners = registry.announced_nodes(found), self._addresses.allocator.ring.owners
+        of_weave = registry.weave_nodes(self._weave.only) if self._weave.only is not None else {}
+        announced = {peer: node for peer, node in of_weave.items() if peer in owners} | of_tulle
+        moment = now().mono
+        departed = departed_peers(announced, self._reachable(), self._nodes.objects.keys())
+        self._departed_since = {peer: self._departed_since.get(peer, moment) for peer in departed}
+        for peer in sorted(peer for peer, since in self._departed_since.items() if moment - since >= GRACE):
+            # A watch can be stale without knowing it, so the API server is asked again.
+            node = await self._client.get(f"{NODES}/{announced[peer]}", Node)
+            if peer in departed_peers(announced, self._reachable(), {node.key} if node else set()):
+                await self._remove(peer, announced[peer], found)
+
+    async def _remove(self, peer: PeerName, node: str, found: KeyValues) -> None:
+        """The announcement stays until the copy of the ring has no ranges of the peer either."""
+        members, copy = self._runner.node.members, registry.ring_in(found)
+        if peer in self._addresses.allocator.ring.owners or (
+            members is not None and peer in members.view.keys
+        ):
+            taken = await self._addresses.takeover(format_name(peer), force=True)
+            log.info(
+                "%s (%s) has left Kubernetes; reclaimed %d addresses",
+                format_name(peer),
+                node,
+                taken.addresses,
+            )
+        elif copy is None or peer not in copy.owners:
+            await self._client.update(self._path, {registry.peer_entry(peer): None})
+
+    def _reachable(self) -> set[PeerName]:
+        return {self._mesh.self_name, *self._mesh.routes.unicast_all}
+
+
+def _ownership(ring: Ring) -> list[tuple[int, PeerName]]:
+    return [(entry.token, entry.peer) for entry in ring.entries]

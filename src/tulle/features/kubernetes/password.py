@@ -1,0 +1,120 @@
+"""Keeps the password of the cluster in the Secret ``tulle``, from which new nodes take it.
+
+The first node fills the empty Secret; the API server accepts only one such write. After ``rotate``,
+``revoke`` or ``lock``, a node replaces the password there if it has seen that password being superseded. So a
+node that is behind the others never undoes a change.
+"""
+
+import logging
+import secrets
+from base64 import b64decode, b64encode
+from collections.abc import Callable
+from hashlib import sha256
+
+from tulle.core.core import Core
+from tulle.features.kubernetes import stored
+from tulle.features.kubernetes.client import ApiError, Client, Watch
+from tulle.host.checks import Check
+from tulle.resources.kubernetes import KeyValues
+
+log = logging.getLogger(__name__)
+
+NAME = "tulle"
+UNENCRYPTED = ""
+_MAX_KNOWN = 32
+_INTERVAL = 4.0
+
+
+def password_in(secret: KeyValues) -> str | None:
+    """None if it is empty. ``kubectl create secret --from-file`` keeps the newline of a file."""
+    if password := b64decode(secret.data.get("password", "")).decode(errors="replace").rstrip("\r\n"):
+        return password
+    return UNENCRYPTED if "unencrypted" in secret.data else None
+
+
+async def read_or_create(client: Client, known: str | None) -> str:
+    """The password of the cluster. An empty Secret gets the ``known`` one, or a new one. Raises ApiError."""
+    while True:
+        secret = await client.get(f"{client.own('secrets')}/{NAME}", KeyValues)
+        if secret is None:
+            raise ApiError(_missing(client))
+        if (password := password_in(secret)) is not None:
+            return password
+        await _write(client, secret, secrets.token_hex(32) if known is None else known)
+
+
+async def _write(client: Client, secret: KeyValues, password: str) -> None:
+    data = {
+        "password": b64encode(password.encode()).decode() or None,
+        "unencrypted": None if password else "",
+    }
+    await client.update(f"{client.own('secrets')}/{NAME}", data, secret.metadata.resource_version)
+
+
+def _missing(client: Client) -> str:
+    return f"the Secret {client.namespace}/{NAME} is missing; apply tulle's manifest again"
+
+
+def _digest(password: str) -> str:
+    return sha256(password.encode()).hexdigest()
+
+
+class PasswordSecret:
+    """``restart`` starts the daemon again, which then reads the Secret."""
+
+    def __init__(self, core: Core, client: Client, restart: Callable[[], None]) -> None:
+        self._node, self._pump, self._client, self._restart = (
+            core.runner.node,
+            core.runner.pump,
+            client,
+            restart,
+        )
+        self._at_launch = self._saved = stored.read(core.records, stored.PASSWORD, str)
+        self._known = stored.read(core.records, stored.KNOWN_PASSWORDS, list[str]) or []
+        self._is_foreign = False
+        self.check = Check("the Secret with the password", self._reconcile, _INTERVAL, expected=(ApiError,))
+        self.watch = Watch(client, client.own("secrets"), KeyValues, self.check.request, NAME)
+
+    def problems(self) -> list[str]:
+        if self.watch.is_complete and self.watch.only is None:
+            return [_missing(self._client)]
+        if self._is_foreign:
+            return [
+                f"the Secret {self._client.namespace}/{NAME} has another password than this node, so new"
+                " nodes cannot join; remove it there, or set it with `tulle rotate --password-file FILE`"
+            ]
+        return []
+
+    def _in_force(self) -> str | None:
+        """None if this host cannot tell: it is not a member, or is still waiting for a new password."""
+        members = self._node.members
+        if members is None:
+            return UNENCRYPTED
+        if members.changed_password is not None:
+            return members.changed_password.decode(errors="replace")
+        return self._at_launch if members.password.decode(errors="replace") == self._at_launch else None
+
+    async def _reconcile(self) -> None:
+        current, secret = self._in_force(), self.watch.only
+        if current is not None and _digest(current) not in self._known:
+            self._known = [*self._known, _digest(current)][-_MAX_KNOWN:]
+            self._keep(stored.KNOWN_PASSWORDS, self._known)
+        if secret is None or not self.watch.is_current:
+            return
+        published, self._is_foreign = password_in(secret), False
+        if published is not None and published != self._saved:
+            self._keep(stored.PASSWORD, published)
+            self._saved = published
+        if published == current:
+            return
+        if current is not None and (published is None or _digest(published) in self._known):
+            await _write(self._client, secret, current)
+        elif published not in (None, self._at_launch) and not self._node.mesh.routes.unicast_all:
+            log.info("this node has no peer, and the Secret has a new password: starting again with it")
+            self._restart()
+        else:
+            self._is_foreign = current is not None
+
+    def _keep(self, key: str, value: object) -> None:
+        self._node.keep(stored.record(key, value))
+        self._pump()

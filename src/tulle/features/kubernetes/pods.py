@@ -1,0 +1,142 @@
+"""Connects pods, and gives the node its own address among them.
+
+Pods get addresses in rotation, not the lowest free one. Other nodes learn late that a pod has stopped, or not
+at all while they lack the API server or their daemon. Their policies must not take a new pod for the old one.
+"""
+
+import asyncio
+from collections.abc import Callable, Container, Mapping
+from contextlib import nullcontext
+from dataclasses import replace
+from ipaddress import IPv4Address
+
+from tulle.core.core import Core
+from tulle.core.requests import ExposeRequest
+from tulle.errors import UserError
+from tulle.features.kubernetes import stored
+from tulle.features.kubernetes.policies import Policies
+from tulle.host.netlink import interfaces
+from tulle.host.reconcile.objects import Address, restore
+from tulle.host.reconcile.reconciler import KernelObjects
+from tulle.ipam.config import host_range
+from tulle.ipam.ring import Range
+from tulle.networks.container_reference import EXPOSED_HOST
+from tulle.networks.endpoints import CNI, Endpoint
+from tulle.networks.ipv6 import interface_with_prefix
+from tulle.resources.network_policy.pod_index import Sandbox
+from tulle.runtimes.connecting import Connect, ConnectRequest
+
+MAX_WAIT, _POLL = 20.0, 0.05
+"""Seconds that a new pod waits for this node. After that, kubelet tries again."""
+_SPARE = "kubernetes:spare"
+
+
+def sandboxes_of(core: Core) -> Mapping[int, Sandbox]:
+    """The connected pods, by address."""
+    return {
+        int(address.ip): Sandbox(endpoint.container.name, endpoint.port)
+        for endpoint in core.containers.endpoints
+        if endpoint.engine == CNI
+        for address in endpoint.addresses
+    }
+
+
+def restore_names(core: Core) -> None:
+    """A new daemon reads ``namespace/name`` from the alias of each veth, which has no room for long ones."""
+    containers = core.containers
+    for endpoint in containers.endpoints:
+        record = containers.attachments.get(endpoint.container.id, endpoint.network)
+        if not endpoint.container.name and record is not None and record.names:
+            containers.ports.put(
+                replace(endpoint, container=replace(endpoint.container, name=record.names[0]))
+            )
+
+
+def next_address(
+    first_free: Callable[[Range], int | None], subnet: Range, last: int, avoided: Container[str]
+) -> IPv4Address | None:
+    """The first free address after ``last``, or else from the beginning of the subnet."""
+    middle = min(max(last + 1, subnet.start), subnet.end)
+    for start, end in ((middle, subnet.end), (subnet.start, middle)):
+        while start < end and (found := first_free(Range(start, end))) is not None:
+            if str(IPv4Address(found)) not in avoided:
+                return IPv4Address(found)
+            start = found + 1
+    return None
+
+
+class Pods:
+    """``policies`` None: another controller enforces them."""
+
+    def __init__(self, core: Core, policies: Policies | None, is_announced: Callable[[], bool]) -> None:
+        self._core, self._policies, self._is_announced = core, policies, is_announced
+        self._last_address = stored.read(core.records, stored.LAST_ADDRESS, int) or 0
+        self._reserved: set[str] = set()
+        self.node_has_address = False
+
+    async def expose_node(self) -> float | None:
+        """For a ``Check``. The node announces itself before it takes addresses, so that they can return."""
+        core = self._core
+        if not self._is_announced() and not core.addresses.held_by(EXPOSED_HOST):
+            return 0.2
+        own = await core.exposures.expose(ExposeRequest())
+        if interfaces.uses_ipv6(core.options.mtu):
+            ipv6 = [Address(core.options.bridge, interface_with_prefix(address)) for address in own]
+            await asyncio.to_thread(restore, ipv6)
+            core.kernel.reconciler.add(KernelObjects(lambda: ipv6))
+        self.node_has_address = True
+        return None
+
+    async def connect(self, request: ConnectRequest, attach: Connect) -> Endpoint:
+        """Raises UserError. The cluster's DNS stays untouched, and the node is exposed already."""
+        if not request.pod or request.network is not None:
+            raise UserError(
+                "this host is a Kubernetes node, where tulle connects only pods, to its shared network"
+            )
+        if request.addresses or request.allow is not None:
+            raise UserError(
+                "pods cannot have chosen addresses or `allow` rules; use a Service or a NetworkPolicy"
+            )
+        try:
+            async with asyncio.timeout(MAX_WAIT):
+                while self._obstacle(request):  # noqa: ASYNC110 - it depends on four sources
+                    await asyncio.sleep(_POLL)
+                address = await self._choose_address()
+        except TimeoutError:
+            obstacle = self._obstacle(request) or "no address could be allocated in time"
+            raise UserError(f"{obstacle}; `tulle status` on this node says why", 503) from None
+        request = replace(
+            request, addresses=(str(address),), names=(request.pod,), without_dns=True, publishes=False
+        )
+        self._reserved.add(str(address))
+        try:
+            async with self._policies.protecting(request.pod, address) if self._policies else nullcontext():
+                return await attach(request)
+        except OSError as error:  # the runtime cleans up with DEL
+            raise UserError(f"{request.pod} cannot be connected: {error.strerror}", 503) from error
+        finally:
+            self._reserved.discard(str(address))
+
+    def _obstacle(self, request: ConnectRequest) -> str:
+        if not self.node_has_address:
+            return "this node has no address on the pod network yet"
+        if self._policies is not None and not self._policies.knows(request.pod, request.pod_uid):
+            return f"the API server has not sent the pod {request.pod} and its network policies yet"
+        return ""
+
+    async def _choose_address(self) -> IPv4Address:
+        addresses = self._core.addresses
+        allocator = addresses.allocator
+        subnet = allocator.config.default_subnet
+        while True:
+            avoided = self._reserved | (self._policies.listed_addresses() if self._policies else set())
+            found = next_address(allocator.first_free, host_range(subnet), self._last_address, avoided)
+            if found is not None:
+                self._last_address = int(found)
+                self._core.runner.node.keep(stored.record(stored.LAST_ADDRESS, self._last_address))
+                return found
+            if allocator.has_free(subnet):  # they become usable when their pods are deleted
+                await asyncio.sleep(1)
+            else:  # makes the allocator ask other hosts for space
+                await addresses.allocate(_SPARE, subnet)
+                addresses.release(_SPARE, None)

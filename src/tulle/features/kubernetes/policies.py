@@ -1,0 +1,141 @@
+"""Enforces NetworkPolicy objects for the pods of this node.
+
+Watches only note which objects have changed. A thread applies them to the compiler and writes the difference
+to the kernel, so the event loop never waits for either. Until everything was listed once, the tables of the
+earlier daemon stay as they are.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager
+from functools import partial
+from ipaddress import IPv4Address
+from typing import Any
+
+from tulle.features.kubernetes.client import Client, Watch
+from tulle.host.checks import Check
+from tulle.host.firewall.pods_policy import PolicyTables
+from tulle.host.reconcile.reconciler import Difference
+from tulle.host.tasks import uncancelled
+from tulle.resources.kubernetes import NetworkPolicy, Object, Pod
+from tulle.resources.network_policy.compiler import PolicyCompiler
+from tulle.resources.network_policy.pod_index import Sandbox
+from tulle.resources.network_policy.ruleset import Ruleset
+
+_POLICIES = "/apis/networking.k8s.io/v1/networkpolicies"
+_PACE = 0.05
+"""Seconds between two transactions, so that a rollout is written in batches."""
+
+Setter = Callable[[str, Any], None]
+
+
+class Policies:
+    """``sandboxes`` returns those of the connected pods."""
+
+    def __init__(self, client: Client, node: str, sandboxes: Callable[[], Mapping[int, Sandbox]]) -> None:
+        self._node, self._sandboxes = node, sandboxes
+        self._compiler, self._tables, self._lock = PolicyCompiler(node), PolicyTables(), asyncio.Lock()
+        self._pending: dict[tuple[Setter, str], None] = {}
+        self._starting: dict[int, Sandbox] = {}
+        self._problems: list[str] = []
+        self._write_error = ""
+        self.ruleset: Ruleset | None = None
+        """What the kernel enforces; None until this daemon has written it."""
+        self.check = Check("the table of network policies", self.reconcile, pace=_PACE)
+        self._watch_of: dict[Setter, Watch[Any]] = {}
+        self._pods: Watch[Pod] = self._watch(client, "/api/v1/pods", Pod, self._compiler.set_pod)
+        self._namespaces = self._watch(client, "/api/v1/namespaces", Object, self._compiler.set_namespace)
+        self._watch(client, _POLICIES, NetworkPolicy, self._compiler.set_policy)
+        self.watches = tuple(self._watch_of.values())
+
+    def _watch(self, client: Client, path: str, kind: type[Object], setter: Setter) -> Watch[Any]:
+        def changed(key: str) -> None:
+            if key:
+                self._pending[setter, key] = None
+            self.check.request()
+
+        self._watch_of[setter] = Watch(client, path, kind, changed)
+        return self._watch_of[setter]
+
+    async def run(self) -> None:
+        try:
+            await self.check.run()
+        finally:
+            async with self._lock:
+                await asyncio.to_thread(self._tables.close)
+
+    def problems(self) -> list[str]:
+        return [*self._problems, *filter(None, [self._write_error])]
+
+    @property
+    def is_in_force(self) -> bool:
+        return self.ruleset is not None and not self._write_error
+
+    def listed_addresses(self) -> set[str]:
+        """Those that other nodes attribute to a pod."""
+        return {address for pod in self._pods.objects.values() for address in pod.addresses}
+
+    def knows(self, key: str, uid: str) -> bool:
+        """Whether the policies of a pod are known. A new pod may have policies that are as new, so it needs
+        current watches. A pod that only gets another sandbox does not."""
+        pod = self._pods.objects.get(key)
+        if pod is None or pod.spec.node_name != self._node or uid not in ("", pod.runtime_uid):
+            return False
+        if self.ruleset is None or pod.metadata.namespace not in self._namespaces.objects:
+            return False
+        return bool(pod.addresses) or all(watch.is_current for watch in self.watches)
+
+    @asynccontextmanager
+    async def protecting(self, key: str, address: IPv4Address) -> AsyncIterator[None]:
+        """The policies of a pod are in force before it is connected inside this block. Raises OSError."""
+        self._starting[int(address)] = Sandbox(key)
+        try:
+            await self.reconcile()
+            yield
+            await self.reconcile()  # with its veth
+        finally:
+            del self._starting[int(address)]
+            self.check.request()
+
+    async def reconcile(self, from_scratch: bool = False) -> None:
+        """Raises OSError."""
+        async with self._lock:
+            if not all(watch.is_complete for watch in self.watches):
+                return
+            changes = [
+                (setter, key, self._watch_of[setter].objects.get(key)) for setter, key in self._pending
+            ]
+            self._pending = {}
+            sandboxes = {**self._starting, **self._sandboxes()}
+            try:
+                await uncancelled(asyncio.to_thread(self._apply, changes, sandboxes, from_scratch))
+            except OSError as error:
+                self._write_error = (
+                    f"the kernel rejects the network policies ({error.strerror}), so no pod starts here; it"
+                    " needs nftables for the families inet and bridge"
+                )
+                raise
+            self._write_error = ""
+
+    def _apply(
+        self,
+        changes: list[tuple[Setter, str, Object | None]],
+        sandboxes: Mapping[int, Sandbox],
+        from_scratch: bool,
+    ) -> None:
+        for setter, key, value in changes:
+            setter(key, value)
+        self._compiler.set_sandboxes(sandboxes)
+        ruleset = self._compiler.ruleset()
+        self._problems = self._compiler.problems()
+        self._tables.write(ruleset, from_scratch)
+        self.ruleset = ruleset
+
+    async def differences(self, complete: bool) -> list[Difference]:
+        """For the reconciler, which restores tables that another program has changed."""
+        if not complete:
+            return []
+        async with self._lock:
+            wrong = await uncancelled(asyncio.to_thread(self._tables.difference))
+        restore = partial(self.reconcile, from_scratch=True)
+        return [Difference("firewall", str(self._tables), wrong, restore)] if wrong else []

@@ -1,0 +1,61 @@
+"""The ConfigMap ``tulle``, which outlives all nodes.
+
+Each daemon announces there that its peer ID belongs to a node: only such peers lose their addresses without
+an operator. The ConfigMap also has a copy of the IPAM ring. A new node starts from that copy, so the address
+range is divided only once, even if all nodes are replaced at the same time. The copy may be behind; rings
+merge in any order.
+"""
+
+from contextlib import suppress
+
+import msgspec
+
+from tulle.ipam.ring import Ring
+from tulle.ipam.stored_addresses import RING, RING_KEY, restore, ring_record
+from tulle.mesh.peername import UNKNOWN_PEER, PeerName, format_name, parse_name
+from tulle.resources.kubernetes import KeyValues
+
+NAME, WEAVE_NAME = "tulle", "weave-net"
+RING_ENTRY = "ring"
+_PEER = "peer."
+
+
+class _WeavePeer(msgspec.Struct, rename="pascal"):
+    peer_name: str
+    node_name: str
+
+
+class _WeavePeers(msgspec.Struct, rename="pascal"):
+    peers: list[_WeavePeer] = []
+
+
+def peer_entry(peer: PeerName) -> str:
+    """The key whose value is the name of the peer's node. Keys cannot have colons."""
+    return _PEER + format_name(peer).replace(":", "-")
+
+
+def announced_nodes(registry: KeyValues) -> dict[PeerName, str]:
+    found = {}
+    for key, node in registry.data.items():
+        if key.startswith(_PEER):
+            with suppress(ValueError):  # not an announcement, so nobody's addresses are taken
+                found[parse_name(key.removeprefix(_PEER).replace("-", ":"))] = node
+    return found
+
+
+def weave_nodes(config_map: KeyValues) -> dict[PeerName, str]:
+    """The same announcements in the ConfigMap of Weave Net; none if they cannot be read."""
+    try:
+        listed = msgspec.json.decode(config_map.metadata.annotations.weave_peers, type=_WeavePeers)
+        return {parse_name(peer.peer_name): peer.node_name for peer in listed.peers}
+    except (msgspec.MsgspecError, ValueError):
+        return {}
+
+
+def ring_in(registry: KeyValues) -> Ring | None:
+    """None if there is no valid copy."""
+    return restore([(RING, RING_KEY, registry.data.get(RING_ENTRY, "").encode())], UNKNOWN_PEER).ring
+
+
+def ring_text(ring: Ring) -> str:
+    return ring_record(ring, UNKNOWN_PEER).decode()

@@ -1,0 +1,60 @@
+"""The firewall rules of a Kubernetes node, which routes all unicast packets of its pods (``bpf/pods.h``).
+
+The node has an address among the pods, so it needs no packet marks. kube-proxy and ``portmap`` translate
+destinations, and replace the source wherever the reply would not come back.
+"""
+
+from collections.abc import Iterator
+from ipaddress import IPv6Network
+
+from tulle.host.firewall import nft
+from tulle.host.firewall.default_gateway import Gateway
+from tulle.host.firewall.expressions import (
+    DROP,
+    MASQUERADE,
+    RETURN,
+    any_of,
+    bits,
+    connection,
+    field,
+    match,
+    meta,
+    prefix,
+)
+from tulle.networks.ipv6 import PREFIX
+
+POLICY_TABLE, POLICY_FAMILIES = "tulle-pods", ("inet", "bridge")
+"""The tables of ``pods_policy``."""
+
+_DESTINATION_NAT = 0x20
+_LINK_LOCAL = IPv6Network("fe80::/10")
+
+
+def rules(gateway: Gateway) -> Iterator[nft.Rule]:
+    """In place of the rules for gateways, published ports and exposed hosts."""
+    assert gateway.inside is not None
+    from_pods, to_pods = (match(meta(key), gateway.bridge) for key in ("iifname", "oifname"))
+    routers = match(field("icmpv6", "type"), any_of(["nd-router-advert", "nd-redirect"]))
+    for chain, link in (("input", from_pods), ("output", to_pods)):
+        yield chain, "no routers among pods", [link, routers, DROP]
+        yield chain, "no redirects", [link, match(field("icmp", "type"), "redirect"), DROP]
+    link_local = [
+        match(field("ip6", "saddr"), prefix(_LINK_LOCAL)),
+        match(meta("l4proto"), "ipv6-icmp", "!="),
+    ]
+    yield "input", "policies do not know link-local addresses", [from_pods, *link_local, DROP]
+    translated = [match(meta("iif"), 0, "!="), match(bits(connection("status"), _DESTINATION_NAT), 0, "!=")]
+    yield "postrouting", "pods see the clients of their ports", [to_pods, *translated, RETURN]
+    away = match(meta("oifname"), gateway.bridge, "!=")
+    for protocol, pods in (("ip", prefix(gateway.inside)), ("ip6", prefix(PREFIX))):
+        source, destination = field(protocol, "saddr"), field(protocol, "daddr")
+        leaving = [away, match(source, pods), match(destination, pods, "!=")]
+        entering = [to_pods, match(source, pods, "!="), match(destination, pods)]
+        yield "postrouting", "from pods", [*leaving, MASQUERADE]
+        yield "postrouting", "to pods", [*entering, MASQUERADE]
+
+
+def remove_policy_tables() -> None:
+    """Blocking. Raises OSError."""
+    existing = [family for family in POLICY_FAMILIES if nft.exists(POLICY_TABLE, family)]
+    nft.apply_here([command for family in existing for command in nft.removal(POLICY_TABLE, family)])

@@ -1,0 +1,339 @@
+"""Writes the network policies of a Kubernetes node to nftables, where they hold without the daemon.
+
+The table ``inet tulle-pods`` checks new connections after kube-proxy has replaced the address of a Service.
+What the node itself sends passes no chain, as Kubernetes requires. Each policy has a chain that jumps, by
+port, to a chain with the peers of a rule. Multicast and broadcast stay on the bridge, so the table ``bridge
+tulle-pods`` keeps them from isolated pods.
+
+Each change is one transaction with only the differences. Without isolated pods there are no tables.
+"""
+
+import logging
+import struct
+from collections.abc import Iterable, Iterator, Mapping, Set
+from typing import Any, NamedTuple
+
+from tulle.host.firewall import nfnetlink, nft
+from tulle.host.firewall.encoder import IPV4, IPV6, LINK_NAME, number, text
+from tulle.host.firewall.expressions import (
+    ACCEPT,
+    DROP,
+    Expression,
+    bits,
+    connection,
+    field,
+    match,
+    meta,
+    transport,
+)
+from tulle.host.firewall.nfnetlink import DELRULE, DELSETELEM, NEWSET, NEWSETELEM, Message, NftSocket
+from tulle.host.firewall.pods import POLICY_FAMILIES, POLICY_TABLE, remove_policy_tables
+from tulle.host.netlink.netlink_socket import attribute
+from tulle.networks.ipv6 import PREFIX
+from tulle.resources.kubernetes import Direction
+from tulle.resources.network_policy.ruleset import (
+    DIRECTIONS,
+    AddressRange,
+    CompiledPolicy,
+    NamedPort,
+    PortRange,
+    Ruleset,
+)
+
+log = logging.getLogger(__name__)
+
+_DELCHAIN, _DELSET = 5, 11
+_INET = nfnetlink.FAMILIES["inet"]
+_PLACE = text(nfnetlink.TABLE, POLICY_TABLE)
+_PROTOCOLS = {4: "ip", 6: "ip6"}
+_SUBJECT: Mapping[Direction, str] = {"Egress": "saddr", "Ingress": "daddr"}
+_PEER: Mapping[Direction, str] = {"Egress": "daddr", "Ingress": "saddr"}
+_ESTABLISHED_OR_RELATED = 2 | 4
+_GROUP_BIT = "01:00:00:00:00:00"
+_IS_ICMPV6 = match(meta("l4proto"), "ipv6-icmp")
+_LINK_CONTROL = (
+    [_IS_ICMPV6, match(transport(0, 8), {"range": [130, 136]})],  # MLD and neighbour discovery
+    [_IS_ICMPV6, match(transport(0, 8), 143)],  # MLDv2
+    [match(meta("l4proto"), "igmp")],
+)
+_NOT_ROUTED = match(field("ip6", "hoplimit"), 255)
+"""With br_netfilter, the forward hook also sees bridged frames."""
+_HOOKS: tuple[tuple[nft.Chain, Direction], ...] = (
+    (nft.Chain("from_pods", "forward", "filter", 10), "Egress"),
+    (nft.Chain("to_pods", "forward", "filter", 11), "Ingress"),
+    (nft.Chain("to_node", "input", "filter", 10), "Egress"),
+)
+"""Separate base chains, because a packet that one accepts must still pass the next."""
+_BRIDGE_HOOKS = (
+    (nft.Chain("from_pods", "prerouting", "filter", -200), "Egress", "iifname"),
+    (nft.Chain("to_pods", "postrouting", "filter", 0), "Ingress", "oifname"),
+)
+
+
+class _Key(NamedTuple):
+    """The keys of a set in the kernel: ``prefix``, then a member as a number of ``size`` bytes, then padding.
+    With ``size`` 0, members are names."""
+
+    type: int
+    length: int
+    size: int = 0
+    prefix: bytes = b""
+
+    def elements(self, members: Iterable[Any]) -> list[bytes]:
+        head = nfnetlink.element(bytes(self.length))[: -self.length] + self.prefix
+        if not self.size:
+            return [head + LINK_NAME.encode(name, self.length) for name in members]
+        padding = bytes(self.length - len(self.prefix) - self.size)
+        return [head + member.to_bytes(self.size) + padding for member in members]
+
+
+_IPV6_PREFIX = PREFIX.network_address.packed[:12]
+_AND_PORT = 13
+"""nft describes a concatenation by six bits for each type."""
+_POD_KEYS = {4: _Key(IPV4.number, 4, 4), 6: _Key(IPV6.number, 16, 4, _IPV6_PREFIX)}
+_PORT_KEYS = {
+    4: _Key(IPV4.number << 6 | _AND_PORT, 8, 6),
+    6: _Key(IPV6.number << 6 | _AND_PORT, 20, 6, _IPV6_PREFIX),
+}
+_VETH_KEY = _Key(LINK_NAME.number, LINK_NAME.length)
+
+
+class _Set(NamedTuple):
+    family: int
+    key: _Key
+    members: Set[Any]
+
+
+class _Chains(NamedTuple):
+    """The requests that create the chains of a policy, and those that add its rules to the chain of its
+    direction. In ``names``, a chain comes before those to which it jumps."""
+
+    names: list[str]
+    creation: list[Message]
+    dispatch: list[Message]
+
+
+class PolicyTables:
+    """All methods block and raise OSError. Only one thread may call them at a time."""
+
+    def __init__(self) -> None:
+        # It stays open: closing waits until the kernel has freed what the last transaction removed.
+        self._kernel = NftSocket()
+        self._written: Ruleset | None = None
+        """None: the content of the kernel is not known."""
+        self._chains: dict[str, _Chains] = {}
+        self._intact_at = b""
+
+    def __str__(self) -> str:
+        return f"the nftables table {POLICY_TABLE}"
+
+    def close(self) -> None:
+        """The tables stay."""
+        self._kernel.close()
+
+    def write(self, wanted: Ruleset, from_scratch: bool = False) -> None:
+        before, self._written = None if from_scratch else self._written, None
+        if not _isolates(wanted):
+            if before is None or _isolates(before):
+                remove_policy_tables()
+            self._chains = {}
+        elif before is None or not _isolates(before):
+            self._replace(wanted)
+        else:
+            try:
+                self._kernel.change(self._changes(before, wanted))
+            except OSError as error:
+                log.warning("%s could not be updated (%s); replacing it", self, error.strerror)
+                self._replace(wanted)
+        self._written = wanted
+
+    def difference(self) -> str:
+        """What another program has done to the tables, as a clause; "" if nothing.
+
+        Only the rules are counted: kube-proxy changes its tables all the time, and the sets can be large.
+        """
+        if self._written is None or not _isolates(self._written):
+            return ""
+        generation = self._kernel.generation()
+        if generation == self._intact_at:
+            return ""
+        requests = [
+            *_skeleton(),
+            *self._dispatch(self._written, "Egress"),
+            *self._dispatch(self._written, "Ingress"),
+        ]
+        requests += [message for chains in self._chains.values() for message in chains.creation]
+        found = sum(
+            len(self._kernel.dump(nfnetlink.GETRULE, nfnetlink.FAMILIES[family], _PLACE))
+            for family in POLICY_FAMILIES
+        )
+        if found != sum(message.kind == nfnetlink.NEWRULE for message in requests):
+            return "had other rules" if found else "was removed"
+        self._intact_at = generation
+        return ""
+
+    def _replace(self, wanted: Ruleset) -> None:
+        self._chains = {}
+        tables = [
+            command
+            for family in POLICY_FAMILIES
+            for command in nft.whole_table(POLICY_TABLE, (), (), family=family)
+        ]
+        directions = nft.contents(POLICY_TABLE, map(nft.Chain, DIRECTIONS), ())
+        self._kernel.change([*nft.encode([*tables, *directions]), *self._changes(None, wanted), *_skeleton()])
+
+    def _changes(self, before: Ruleset | None, wanted: Ruleset) -> list[Message]:
+        """Objects are added before the rules that use them, and removed after these."""
+        old_sets, new_sets = _sets(before, wanted) if before is not None else {}, _sets(wanted, before)
+        old_policies = before.policies if before is not None else {}
+        messages = [
+            message
+            for name, new in new_sets.items()
+            for message in _set_changes(name, old_sets.get(name), new)
+        ]
+        added, removed = wanted.policies.keys() - old_policies, old_policies.keys() - wanted.policies
+        for name in added:
+            self._chains[name] = _chains_of(name, wanted.policies[name])
+            messages += self._chains[name].creation
+        for direction in DIRECTIONS:
+            if before is None or any(old_policies[name].direction == direction for name in removed):
+                messages += [_flush(direction), *self._dispatch(wanted, direction)]
+            else:
+                new = (name for name in added if wanted.policies[name].direction == direction)
+                messages += [message for name in new for message in self._chains[name].dispatch]
+        for chain in (chain for name in removed for chain in self._chains.pop(name).names):
+            messages += [
+                _flush(chain),
+                Message(_DELCHAIN, _INET, _PLACE + text(nfnetlink.CHAIN_NAME, chain), 0),
+            ]
+        for name in old_sets.keys() - new_sets:
+            messages.append(
+                Message(_DELSET, old_sets[name].family, nfnetlink.named_set(POLICY_TABLE, name), 0)
+            )
+        return messages
+
+    def _dispatch(self, ruleset: Ruleset, direction: Direction) -> list[Message]:
+        names = (name for name, policy in ruleset.policies.items() if policy.direction == direction)
+        return [message for name in names for message in self._chains[name].dispatch]
+
+
+def _isolates(ruleset: Ruleset) -> bool:
+    return any(ruleset.isolated.values())
+
+
+def _sets(ruleset: Ruleset, other: Ruleset | None) -> dict[str, _Set]:
+    """The sets in the kernel, without those that the ``other`` ruleset shares."""
+    shared = {**other.pod_sets, **other.port_sets} if other is not None else {}
+    isolated = {f"isolated-{direction}": pods for direction, pods in ruleset.isolated.items()}
+    kinds = (ruleset.pod_sets, _POD_KEYS), (isolated, _POD_KEYS), (ruleset.port_sets, _PORT_KEYS)
+    found = {
+        f"{name}-v{version}": _Set(_INET, key, members)
+        for sets, keys in kinds
+        for name, members in sets.items()
+        if shared.get(name) is not members
+        for version, key in keys.items()
+    }
+    for direction, veths in ruleset.isolated_veths.items():
+        found[f"isolated-{direction}"] = _Set(nfnetlink.FAMILIES["bridge"], _VETH_KEY, veths)
+    return found
+
+
+def _set_changes(name: str, old: _Set | None, new: _Set) -> Iterator[Message]:
+    the_set = nfnetlink.named_set(POLICY_TABLE, name)
+    if old is None:
+        description = number(4, new.key.type) + number(5, new.key.length) + number(nfnetlink.SET_ID, 0)
+        if new.key is _VETH_KEY:  # lets `nft list` show the names
+            description += attribute(13, struct.pack("=BBI", 0, 4, 1))
+        yield Message(NEWSET, new.family, the_set + description)
+    former = old.members if old is not None else frozenset()
+    for verb, members in ((DELSETELEM, former - new.members), (NEWSETELEM, new.members - former)):
+        if members:
+            yield from nfnetlink.change_elements(verb, new.family, the_set, new.key.elements(members))
+
+
+def _flush(chain: str) -> Message:
+    return Message(DELRULE, _INET, _PLACE + text(nfnetlink.RULE_CHAIN, chain), 0)
+
+
+def _jump(chain: str) -> Expression:
+    return {"jump": {"target": chain}}
+
+
+def _in_set(end: str, name: str) -> list[Expression]:
+    """A condition for each IP version."""
+    return [match(field(protocol, end), f"@{name}-v{version}") for version, protocol in _PROTOCOLS.items()]
+
+
+def _skeleton() -> list[Message]:
+    """The base chains, which never change."""
+    rules: list[nft.Rule] = []
+    for chain, direction in _HOOKS:
+        rules.append(
+            (chain.name, "", [match(bits(connection("state"), _ESTABLISHED_OR_RELATED), 0, "!="), ACCEPT])
+        )
+        if chain.hook == "input":
+            rules += [(chain.name, "", [*conditions, ACCEPT]) for conditions in _LINK_CONTROL]
+        else:
+            rules.append(
+                (chain.name, "bridged neighbour discovery", [*_LINK_CONTROL[0], _NOT_ROUTED, ACCEPT])
+            )
+        for isolated in _in_set(_SUBJECT[direction], f"isolated-{direction}"):
+            rules.append((chain.name, "", [isolated, _jump(direction)]))
+            rules.append((chain.name, "no policy allows it", [isolated, {"counter": None}, DROP]))
+    on_bridge: list[nft.Rule] = [("group", "", [match(meta("protocol"), "arp"), ACCEPT])]
+    on_bridge += [("group", "", [*conditions, ACCEPT]) for conditions in _LINK_CONTROL]
+    on_bridge.append(("group", "isolated pods have no multicast", [{"counter": None}, DROP]))
+    is_group = match({"&": [field("ether", "daddr"), _GROUP_BIT]}, _GROUP_BIT)
+    for chain, direction, veth in _BRIDGE_HOOKS:
+        on_bridge.append(
+            (chain.name, "", [is_group, match(meta(veth), f"@isolated-{direction}"), _jump("group")])
+        )
+    bridge_chains = [nft.Chain("group"), *(chain for chain, _, _ in _BRIDGE_HOOKS)]
+    return nft.encode(
+        [
+            *nft.contents(POLICY_TABLE, (chain for chain, _ in _HOOKS), rules),
+            *nft.contents(POLICY_TABLE, bridge_chains, on_bridge, family="bridge"),
+        ]
+    )
+
+
+def _chains_of(name: str, policy: CompiledPolicy) -> _Chains:
+    names, rules = [name], []
+    for position, rule in enumerate(policy.rules):
+        peers_chain = name
+        if rule.ports:
+            peers_chain = f"{name}-{position}"
+            names.append(peers_chain)
+            alternatives = (conditions for port in rule.ports for conditions in _port_conditions(port))
+            rules += [(name, "", [*conditions, _jump(peers_chain)]) for conditions in alternatives]
+        peers = (condition for peer in rule.peers for condition in _peer_conditions(peer, policy.direction))
+        rules += [(peers_chain, "", [condition, ACCEPT]) for condition in peers]
+    subjects = _in_set(_SUBJECT[policy.direction], policy.subjects)
+    dispatch: list[nft.Rule] = [
+        (policy.direction, policy.key, [subject, _jump(name)]) for subject in subjects
+    ]
+    return _Chains(
+        names,
+        nft.encode(nft.contents(POLICY_TABLE, map(nft.Chain, names), rules)),
+        nft.encode(nft.contents(POLICY_TABLE, (), dispatch)),
+    )
+
+
+def _peer_conditions(peer: AddressRange | str, direction: Direction) -> list[Expression]:
+    if isinstance(peer, str):
+        return _in_set(_PEER[direction], peer)
+    end = field(_PROTOCOLS[peer.first.version], _PEER[direction])
+    return [match(end, {"range": [str(peer.first), str(peer.last)]})]
+
+
+def _port_conditions(port: PortRange | NamedPort) -> list[list[Expression]]:
+    protocol, destination_port = match(meta("l4proto"), port.protocol), field("th", "dport")
+    if isinstance(port, PortRange):
+        return [[protocol, match(destination_port, {"range": [port.first, port.last]})]]
+    return [
+        [
+            protocol,
+            match({"concat": [field(name, "daddr"), destination_port]}, f"@{port.destinations}-v{version}"),
+        ]
+        for version, name in _PROTOCOLS.items()
+    ]

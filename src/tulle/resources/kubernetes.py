@@ -1,0 +1,201 @@
+"""The fields of Kubernetes objects that tulle reads, as the API server sends them in JSON.
+
+All other fields are skipped while decoding. So two versions of a pod are equal unless something has changed
+that matters to the network.
+"""
+
+from collections.abc import Mapping
+from typing import Literal
+
+from msgspec import Struct, field
+
+Direction = Literal["Ingress", "Egress"]
+
+
+class _Fields(Struct, rename="camel", frozen=True, gc=False):
+    pass
+
+
+class Annotations(_Fields, frozen=True):
+    """``mirror``: the UID that kubelet uses for a static pod. ``peer_address``: where other nodes reach a
+    node. ``weave_peers``: Weave Net's list of its nodes."""
+
+    mirror: str = field(name="kubernetes.io/config.mirror", default="")
+    peer_address: str = field(name="tulle/peer-address", default="")
+    weave_peers: str = field(name="kube-peers.weave.works/peers", default="")
+
+
+class Metadata(_Fields, frozen=True):
+    name: str = ""
+    namespace: str = ""
+    uid: str = ""
+    labels: dict[str, str] = {}
+    annotations: Annotations = Annotations()
+
+
+class Object(_Fields, frozen=True, kw_only=True):
+    """Any object, for example a Namespace."""
+
+    metadata: Metadata = field(default_factory=Metadata)
+
+    @property
+    def key(self) -> str:
+        """``namespace/name``, or the name of an object without a namespace."""
+        return f"{self.metadata.namespace}/{self.metadata.name}".removeprefix("/")
+
+
+class VersionedMetadata(Metadata, frozen=True):
+    resource_version: str = ""
+
+
+class KeyValues(Object, frozen=True, kw_only=True):
+    """A ConfigMap, or a Secret, whose values are in Base64."""
+
+    metadata: VersionedMetadata = field(default_factory=VersionedMetadata)
+    data: dict[str, str] = {}
+
+
+class Requirement(_Fields, frozen=True):
+    key: str
+    operator: str
+    values: tuple[str, ...] = ()
+
+    def matches(self, labels: Mapping[str, str]) -> bool:
+        """An unknown operator matches nothing."""
+        match self.operator:
+            case "In":
+                return labels.get(self.key) in self.values
+            case "NotIn":
+                return labels.get(self.key) not in self.values
+            case "Exists":
+                return self.key in labels
+            case "DoesNotExist":
+                return self.key not in labels
+        return False
+
+
+class LabelSelector(_Fields, frozen=True):
+    """An empty selector matches everything."""
+
+    match_labels: dict[str, str] = {}
+    match_expressions: tuple[Requirement, ...] = ()
+
+    def matches(self, labels: Mapping[str, str]) -> bool:
+        if not self.match_labels.items() <= labels.items():
+            return False
+        return all(requirement.matches(labels) for requirement in self.match_expressions)
+
+
+class IpBlock(_Fields, frozen=True):
+    cidr: str
+    excluded: tuple[str, ...] = field(name="except", default=())
+
+
+class PolicyPeer(_Fields, frozen=True):
+    pod_selector: LabelSelector | None = None
+    namespace_selector: LabelSelector | None = None
+    ip_block: IpBlock | None = None
+
+
+class PolicyPort(_Fields, frozen=True):
+    """``port`` is a number, a name, or 0 for all ports."""
+
+    protocol: str = "TCP"
+    port: int | str = 0
+    end_port: int = 0
+
+
+class PolicyRule(_Fields, frozen=True):
+    ports: tuple[PolicyPort, ...] = ()
+    sources: tuple[PolicyPeer, ...] = field(name="from", default=())
+    destinations: tuple[PolicyPeer, ...] = field(name="to", default=())
+
+
+class PolicySpec(_Fields, frozen=True):
+    """The API server fills in ``policy_types``."""
+
+    pod_selector: LabelSelector = field(default_factory=LabelSelector)
+    policy_types: tuple[str, ...] = ()
+    ingress: tuple[PolicyRule, ...] = ()
+    egress: tuple[PolicyRule, ...] = ()
+
+
+class NetworkPolicy(Object, frozen=True):
+    spec: PolicySpec = field(default_factory=PolicySpec)
+
+
+class ContainerPort(_Fields, frozen=True):
+    container_port: int
+    name: str = ""
+    protocol: str = "TCP"
+
+
+class PodContainer(_Fields, frozen=True):
+    """An init container with the ``restart_policy`` "Always" is a sidecar."""
+
+    ports: tuple[ContainerPort, ...] = ()
+    restart_policy: str = ""
+
+
+class PodSpec(_Fields, frozen=True):
+    node_name: str = ""
+    host_network: bool = False
+    containers: tuple[PodContainer, ...] = ()
+    init_containers: tuple[PodContainer, ...] = ()
+
+
+class PodIp(_Fields, frozen=True):
+    ip: str
+
+
+class PodStatus(_Fields, frozen=True):
+    phase: str = ""
+    addresses: tuple[PodIp, ...] = field(name="podIPs", default=())
+
+
+class Pod(Object, frozen=True):
+    spec: PodSpec = PodSpec()
+    status: PodStatus = PodStatus()
+
+    @property
+    def runtime_uid(self) -> str:
+        """The UID that the container runtime passes to the CNI plugin."""
+        return self.metadata.annotations.mirror or self.metadata.uid
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        """Its addresses on the pod network. A pod that has exited still lists addresses that are free."""
+        if self.spec.host_network or self.status.phase in ("Succeeded", "Failed"):
+            return ()
+        return tuple(address.ip for address in self.status.addresses)
+
+    def ports_named(self, name: str, protocol: str) -> list[int]:
+        sidecars = (init for init in self.spec.init_containers if init.restart_policy == "Always")
+        ports = (port for container in (*self.spec.containers, *sidecars) for port in container.ports)
+        return [port.container_port for port in ports if port.name == name and port.protocol == protocol]
+
+
+class NodeAddress(_Fields, frozen=True):
+    type: str
+    address: str
+
+
+class NodeStatus(_Fields, frozen=True):
+    addresses: tuple[NodeAddress, ...] = ()
+
+
+class Node(Object, frozen=True):
+    status: NodeStatus = NodeStatus()
+
+    @property
+    def peer_address(self) -> str:
+        """Where other nodes connect to it; "" if it has no address yet, or cannot run tulle."""
+        if self.metadata.labels.get("kubernetes.io/os", "linux") != "linux":
+            return ""
+        if self.metadata.annotations.peer_address:
+            return self.metadata.annotations.peer_address
+        for kind in ("InternalIP", "ExternalIP"):
+            for entry in self.status.addresses:
+                if entry.type == kind:
+                    return f"[{entry.address}]" if ":" in entry.address else entry.address
+        return ""

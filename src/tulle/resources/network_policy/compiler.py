@@ -1,0 +1,124 @@
+"""Keeps the ruleset of one node current. The cost of a change follows its size, not that of the cluster."""
+
+from collections.abc import Iterable, Mapping
+
+from tulle.resources.kubernetes import NetworkPolicy, Object, Pod
+from tulle.resources.network_policy.pod_index import PodIndex, Sandbox
+from tulle.resources.network_policy.ruleset import DIRECTIONS, CompiledPolicy, Ruleset, port_member
+from tulle.resources.network_policy.translation import PortName, Selection, SetDefinition, Translation
+
+MAX_SINGLE_UPDATES = 200
+"""If more addresses change at once, it is quicker to compute all sets again."""
+
+
+class PolicyCompiler:
+    """Takes changes in any order; None is a deleted object. ``ruleset`` returns their result."""
+
+    def __init__(self, node: str) -> None:
+        self._index = PodIndex(node)
+        self._translations: dict[str, Translation] = {}
+        self._changed: set[int] = set()
+        self._selections: dict[str, tuple[Selection, frozenset[int]]] = {}
+        self._port_names: dict[str, tuple[PortName, frozenset[int]]] = {}
+        self._indexed: dict[int, Pod] = {}
+        """The holders of addresses with which the sets were computed."""
+
+    def set_pod(self, key: str, pod: Pod | None) -> None:
+        self._changed |= self._index.set_pod(key, pod)
+
+    def set_namespace(self, name: str, namespace: Object | None) -> None:
+        self._changed |= self._index.set_namespace(name, namespace.metadata.labels if namespace else None)
+
+    def set_sandboxes(self, sandboxes: Mapping[int, Sandbox]) -> None:
+        """All sandboxes of this node, by address."""
+        self._changed |= self._index.set_sandboxes(sandboxes)
+
+    def set_policy(self, key: str, policy: NetworkPolicy | None) -> None:
+        if policy is None:
+            self._translations.pop(key, None)
+        else:
+            self._translations[key] = Translation(policy)
+
+    def problems(self) -> list[str]:
+        found = [problem for translation in self._translations.values() for problem in translation.problems]
+        return found + [
+            f"the API server does not know the pod {self._index.sandboxes[address].pod_key} on this node, so"
+            " it is isolated; remove its sandbox with `crictl rmp`"
+            for address in sorted(self._unknown_sandboxes())
+        ]
+
+    def ruleset(self) -> Ruleset:
+        self._update_sets()
+        policies: dict[str, CompiledPolicy] = {}
+        pod_sets: dict[str, frozenset[int]] = {}
+        port_sets: dict[str, frozenset[int]] = {}
+        isolated = {direction: self._unknown_sandboxes() for direction in DIRECTIONS}
+        for translation in self._translations.values():
+            if subjects := self._members(translation.subjects, translation.selection):
+                policies |= translation.policies
+                for policy in translation.policies.values():
+                    isolated[policy.direction] |= subjects
+                for name, definition in translation.sets.items():
+                    sets = pod_sets if isinstance(definition, Selection) else port_sets
+                    sets[name] = self._members(name, definition)
+        needed = pod_sets.keys() | {translation.subjects for translation in self._translations.values()}
+        self._selections = {name: self._selections[name] for name in needed}
+        self._port_names = {name: self._port_names[name] for name in port_sets}
+        sandboxes = self._index.sandboxes
+        return Ruleset(
+            policies,
+            pod_sets,
+            port_sets,
+            {direction: frozenset(pods) for direction, pods in isolated.items()},
+            {
+                direction: frozenset(sandboxes[address].veth for address in pods) - {""}
+                for direction, pods in isolated.items()
+            },
+        )
+
+    def _unknown_sandboxes(self) -> set[int]:
+        """Any policy might select them, so they get no connections."""
+        return {address for address in self._index.sandboxes if address not in self._index.holders}
+
+    def _members(self, name: str, definition: SetDefinition) -> frozenset[int]:
+        if isinstance(definition, Selection):
+            if name not in self._selections:
+                self._selections[name] = definition, self._index.selected(definition)
+            return self._selections[name][1]
+        if name not in self._port_names:
+            self._port_names[name] = definition, _ports(definition, self._indexed, self._indexed)
+        return self._port_names[name][1]
+
+    def _update_sets(self) -> None:
+        changed, self._changed, holders = self._changed, set(), self._index.holders
+        if len(changed) > MAX_SINGLE_UPDATES:
+            self._selections, self._port_names = {}, {}
+        namespaces = {
+            known[pod].metadata.namespace
+            for known in (holders, self._indexed)
+            for pod in changed
+            if pod in known
+        }
+        for name, (selection, members) in self._selections.items():
+            if isinstance(selection.namespaces, str) and selection.namespaces not in namespaces:
+                continue
+            wrong = {pod for pod in changed if (pod in members) != self._index.is_selected(pod, selection)}
+            if wrong:
+                self._selections[name] = selection, members ^ wrong
+        for name, (port, members) in self._port_names.items():
+            if difference := _ports(port, changed, self._indexed) ^ _ports(port, changed, holders):
+                self._port_names[name] = port, members ^ difference
+        for address in changed:
+            if address in holders:
+                self._indexed[address] = holders[address]
+            else:
+                self._indexed.pop(address, None)
+
+
+def _ports(port: PortName, addresses: Iterable[int], holders: Mapping[int, Pod]) -> frozenset[int]:
+    return frozenset(
+        port_member(address, number)
+        for address in addresses
+        if address in holders
+        for number in holders[address].ports_named(port.name, port.protocol)
+    )

@@ -1,0 +1,139 @@
+"""Which pod has an address, and which addresses have pods with a label.
+
+For this node, the sandboxes decide: the API server learns of their addresses late, and may forget a pod that
+still runs. For other nodes, the Pod objects decide. An address that two of them list belongs to neither.
+"""
+
+from collections import defaultdict
+from collections.abc import Mapping
+from ipaddress import IPv4Address
+from typing import NamedTuple, TypeVar
+
+from tulle.mesh.peer_addresses import parse_ip_address
+from tulle.resources.kubernetes import Pod
+from tulle.resources.network_policy.translation import Selection
+
+Key = TypeVar("Key")
+Member = TypeVar("Member")
+
+
+class Sandbox(NamedTuple):
+    """The network namespace of a pod on this node. ``veth`` is "" until the pod is connected."""
+
+    pod_key: str
+    veth: str = ""
+
+
+class PodIndex:
+    """The methods that change something return the addresses whose ``holders`` entry may have changed."""
+
+    def __init__(self, node: str) -> None:
+        self._node = node
+        self.holders: dict[int, Pod] = {}
+        self.sandboxes: Mapping[int, Sandbox] = {}
+        self._pods: dict[str, Pod] = {}
+        self._namespace_labels: dict[str, Mapping[str, str]] = {}
+        self._listed_by: defaultdict[int, set[str]] = defaultdict(set)
+        self._in_namespace: defaultdict[str, set[int]] = defaultdict(set)
+        self._with_label: defaultdict[tuple[str, str], set[int]] = defaultdict(set)
+
+    def set_pod(self, key: str, pod: Pod | None) -> set[int]:
+        before = self._pods.pop(key, None)
+        former, current = _ipv4_addresses(before), _ipv4_addresses(pod)
+        if pod is not None:
+            self._pods[key] = pod
+        for address in former:
+            _discard(self._listed_by, address, key)
+        for address in current:
+            self._listed_by[address].add(key)
+        affected = former | current
+        if pod is not None and pod.spec.node_name == self._node:
+            affected |= {address for address, sandbox in self.sandboxes.items() if sandbox.pod_key == key}
+        return self._resolve(affected)
+
+    def set_namespace(self, name: str, labels: Mapping[str, str] | None) -> set[int]:
+        if labels is None:
+            self._namespace_labels.pop(name, None)
+        else:
+            self._namespace_labels[name] = labels
+        return set(self._in_namespace.get(name, ()))
+
+    def set_sandboxes(self, sandboxes: Mapping[int, Sandbox]) -> set[int]:
+        before, after = (
+            {(address, sandbox.pod_key) for address, sandbox in some.items()}
+            for some in (self.sandboxes, sandboxes)
+        )
+        affected = {address for address, _ in before ^ after}
+        self.sandboxes = sandboxes
+        for address in affected:
+            self._set_holder(address, None)
+        self._resolve(affected)
+        return affected
+
+    def is_selected(self, address: int, selection: Selection) -> bool:
+        pod = self.holders.get(address)
+        if pod is None or (selection.is_local and address not in self.sandboxes):
+            return False
+        if isinstance(selection.namespaces, str):
+            if pod.metadata.namespace != selection.namespaces:
+                return False
+        else:
+            labels = self._namespace_labels.get(pod.metadata.namespace)
+            if labels is None or not selection.namespaces.matches(labels):
+                return False
+        return selection.pods.matches(pod.metadata.labels)
+
+    def selected(self, selection: Selection) -> frozenset[int]:
+        """Tests only the smallest group of pods that must contain all selected ones."""
+        if isinstance(selection.namespaces, str):
+            in_namespaces = self._in_namespace.get(selection.namespaces, set())
+        else:
+            matches = selection.namespaces.matches
+            names = [name for name, labels in self._namespace_labels.items() if matches(labels)]
+            in_namespaces = set().union(*(self._in_namespace.get(name, ()) for name in names))
+        supersets = [in_namespaces]
+        supersets += [self._with_label.get(label, set()) for label in selection.pods.match_labels.items()]
+        if selection.is_local:
+            supersets.append(set(self.sandboxes))
+        return frozenset(
+            address for address in min(supersets, key=len) if self.is_selected(address, selection)
+        )
+
+    def _resolve(self, addresses: set[int]) -> set[int]:
+        return {address for address in addresses if self._set_holder(address, self._holder_of(address))}
+
+    def _holder_of(self, address: int) -> Pod | None:
+        if (sandbox := self.sandboxes.get(address)) is None:
+            pods = [self._pods[key] for key in self._listed_by.get(address, ())]
+            return pods[0] if len(pods) == 1 and pods[0].spec.node_name != self._node else None
+        # A sandbox keeps its pod, even if that is deleted or another pod gets its name.
+        known, pod = self.holders.get(address), self._pods.get(sandbox.pod_key)
+        if pod is None or pod.spec.node_name != self._node:
+            return known
+        return pod if known is None or known.runtime_uid == pod.runtime_uid else known
+
+    def _set_holder(self, address: int, pod: Pod | None) -> bool:
+        """Whether that was a change."""
+        before = self.holders.pop(address, None)
+        if before is not None:
+            _discard(self._in_namespace, before.metadata.namespace, address)
+            for label in before.metadata.labels.items():
+                _discard(self._with_label, label, address)
+        if pod is not None:
+            self.holders[address] = pod
+            self._in_namespace[pod.metadata.namespace].add(address)
+            for label in pod.metadata.labels.items():
+                self._with_label[label].add(address)
+        return pod != before
+
+
+def _ipv4_addresses(pod: Pod | None) -> set[int]:
+    """kubelet reports both addresses of a pod, even in a cluster with one IP version."""
+    found = map(parse_ip_address, pod.addresses if pod is not None else ())
+    return {int(address) for address in found if isinstance(address, IPv4Address)}
+
+
+def _discard(index: dict[Key, set[Member]], key: Key, member: Member) -> None:
+    index[key].discard(member)
+    if not index[key]:
+        del index[key]

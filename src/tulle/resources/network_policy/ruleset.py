@@ -1,0 +1,119 @@
+"""The compiled policies of one node: values that ``host/firewall/pods_policy.py`` writes to nftables."""
+
+from collections.abc import Mapping
+from ipaddress import IPv4Address, IPv6Address
+from typing import NamedTuple
+
+from tulle.networks.ipv6 import without_prefix
+from tulle.resources.kubernetes import Direction
+
+DIRECTIONS: tuple[Direction, ...] = ("Egress", "Ingress")
+"""In the order in which a packet meets them."""
+
+Address = IPv4Address | IPv6Address
+
+
+class AddressRange(NamedTuple):
+    first: Address
+    last: Address
+
+
+class PortRange(NamedTuple):
+    """``protocol`` is "tcp", "udp" or "sctp"."""
+
+    protocol: str
+    first: int
+    last: int
+
+
+class NamedPort(NamedTuple):
+    """``destinations`` names a set whose members are made by ``port_member``."""
+
+    protocol: str
+    destinations: str
+
+
+class AllowRule(NamedTuple):
+    """Allows connections with any of the peers, to any of the ports. A peer is a range, or the name of a set
+    of pods. Without ``ports``, all protocols are allowed."""
+
+    peers: tuple[AddressRange | str, ...]
+    ports: tuple[PortRange | NamedPort, ...]
+
+
+class CompiledPolicy(NamedTuple):
+    """One direction of the policy ``key``. ``subjects`` names the set of this node's pods that it selects."""
+
+    key: str
+    direction: Direction
+    subjects: str
+    rules: tuple[AllowRule, ...]
+
+
+class Ruleset(NamedTuple):
+    """The policies that select pods of this node, by a name that changes with their content, and their sets.
+
+    ``isolated`` has the pods that may only have the connections that a policy allows, ``isolated_veths``
+    their host-side veths. A set that has not changed is the same object in the next ruleset.
+    """
+
+    policies: Mapping[str, CompiledPolicy] = {}
+    pod_sets: Mapping[str, frozenset[int]] = {}
+    port_sets: Mapping[str, frozenset[int]] = {}
+    isolated: Mapping[Direction, frozenset[int]] = dict.fromkeys(DIRECTIONS, frozenset())
+    isolated_veths: Mapping[Direction, frozenset[str]] = dict.fromkeys(DIRECTIONS, frozenset())
+
+    def verdict(
+        self, direction: Direction, source: Address, destination: Address, protocol: str, port: int
+    ) -> "Verdict":
+        """What this node does with a new connection."""
+        subject, peer = (destination, source) if direction == "Ingress" else (source, destination)
+        pod = _pod_number(subject)
+        if pod not in self.isolated[direction]:
+            return Verdict(True, ())
+        selecting = [
+            policy
+            for policy in self.policies.values()
+            if policy.direction == direction and pod in self.pod_sets[policy.subjects]
+        ]
+        allowing = {
+            policy.key
+            for policy in selecting
+            for rule in policy.rules
+            if self._has_peer(rule, peer) and self._has_port(rule, destination, protocol, port)
+        }
+        return Verdict(bool(allowing), tuple(sorted(allowing or {policy.key for policy in selecting})))
+
+    def _has_peer(self, rule: AllowRule, address: Address) -> bool:
+        for peer in rule.peers:
+            if isinstance(peer, str):
+                if _pod_number(address) in self.pod_sets[peer]:
+                    return True
+            elif peer.first.version == address.version and int(peer.first) <= int(address) <= int(peer.last):
+                return True
+        return False
+
+    def _has_port(self, rule: AllowRule, destination: Address, protocol: str, number: int) -> bool:
+        for port in (port for port in rule.ports if port.protocol == protocol):
+            if isinstance(port, NamedPort):
+                if port_member(_pod_number(destination), number) in self.port_sets[port.destinations]:
+                    return True
+            elif port.first <= number <= port.last:
+                return True
+        return not rule.ports
+
+
+class Verdict(NamedTuple):
+    """``policies``: those that allow a connection, or else those that isolate the pod."""
+
+    allowed: bool
+    policies: tuple[str, ...]
+
+
+def port_member(address: int, port: int) -> int:
+    return address << 16 | port
+
+
+def _pod_number(address: Address) -> int:
+    """0 for an address that no pod can have."""
+    return int(address if isinstance(address, IPv4Address) else without_prefix(address) or 0)

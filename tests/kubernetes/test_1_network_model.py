@@ -1,0 +1,211 @@
+"""The network model of Kubernetes, after one `kubectl apply`."""
+
+import base64
+import contextlib
+import json
+import socket
+import ssl
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import pytest
+from scene import HOST_PORT, NODE_PORT, PORT, Scene
+
+from lab import Namespace, wait_until
+from lab.echo import TCP, UDP, ask, background, listen, socket_for
+from lab.kubernetes import DNS, Pod
+
+core = pytest.mark.core
+ANY_SOURCE = ""
+
+
+def reaches(client: Namespace, address: object, port: int, server: Pod, source: object) -> None:
+    """Over TCP with many packets, and over UDP, also with fragments."""
+    for kind, size in ((TCP, 200_000), (UDP, 1), (UDP, 4000)):
+        name, seen = wait_until(lambda kind=kind, size=size: ask(client, address, port, kind, size))
+        assert name == server.name
+        assert source == ANY_SOURCE or seen == str(source), f"{client.name} to {address}, port {port}"
+
+
+def check_connections(scene: Scene, version: int) -> None:
+    a, b, c, host, outside = scene.a, scene.b, scene.c, scene.host, scene.cluster.outside
+    first, second, client = (place.addresses[version == 6] for place in (a.node, c.node, outside))
+    own = a.addresses[version]
+    service = {name: scene.service(name, version) for name in scene.services}
+    for case in (
+        (a, b.addresses[version], PORT, b, own),
+        (a, c.addresses[version], PORT, c, own),
+        (a.node, own, PORT, a, ANY_SOURCE),
+        (a.node, c.addresses[version], PORT, c, ANY_SOURCE),
+        (c, second, NODE_PORT, host, ANY_SOURCE),
+        (a, second, NODE_PORT, host, ANY_SOURCE),
+        (a, service["b"], 80, b, own),
+        (a, service["c"], 80, c, own),
+        (a, service["a"], 80, a, ANY_SOURCE),
+        (a, service["host"], 80, host, ANY_SOURCE),
+        (a.node, service["a"], 80, a, ANY_SOURCE),
+        (a.node, service["c"], 80, c, ANY_SOURCE),
+        (outside, second, scene.node_port("Cluster"), c, ANY_SOURCE),
+        (outside, first, scene.node_port("Cluster"), c, ANY_SOURCE),
+        (a, second, scene.node_port("Cluster"), c, ANY_SOURCE),
+        (outside, second, scene.node_port("Local"), c, client),
+        (outside, second, HOST_PORT, c, client),
+        (c, second, HOST_PORT, c, ANY_SOURCE),
+    ):
+        reaches(*case)
+
+
+@core
+def test_nodes_are_ready_and_encrypted_without_any_setting(scene: Scene) -> None:
+    scene.cluster.kubectl("wait", "--for=condition=Ready", "nodes", "--all", "--timeout=90s")
+    assert scene.cluster.api("GET", "/api/v1/namespaces/kube-system/secrets/tulle")["data"]["password"]
+    for node in scene.cluster.nodes:
+        report = node.report()
+        assert report["Router"]["Encryption"]
+        assert report["Warnings"] == []
+
+
+@core
+@pytest.mark.parametrize("version", [4, 6])
+def test_pods_nodes_services_and_host_ports(scene: Scene, version: int) -> None:
+    check_connections(scene, version)
+
+
+@core
+def test_pods_of_two_nodes_use_the_same_source_port(scene: Scene) -> None:
+    with contextlib.ExitStack() as cleanup:
+        connections = [cleanup.enter_context(pod.socket(kind=TCP)) for pod in (scene.a, scene.c)]
+        for connection in connections:
+            connection.bind(("", 20000))
+            connection.connect((scene.service("b"), 80))
+            connection.recv(200)
+        for connection in connections:
+            connection.send(b"x")
+            assert connection.recv(1) == b"x"
+
+
+@core
+def test_probes_and_the_api_server_reach_a_pod(scene: Scene) -> None:
+    probe = {"httpGet": {"path": "/passwd", "port": 80}, "periodSeconds": 1, "timeoutSeconds": 5}
+    container = {"command": ["httpd", "-f", "-p", "80", "-h", "/etc"], "readinessProbe": probe}
+    pod = scene.cluster.pod("probed", scene.c.node, container=container)
+    scene.cluster.kubectl("wait", "--for=condition=Ready", "pod/probed", "--timeout=90s")
+    assert "root" in scene.cluster.api("GET", f"{pod.url}:80/proxy/passwd")
+    scene.cluster.delete(pod)
+    with scene.c.socket(kind=TCP) as connection:
+        connection.connect(("10.96.0.1", 443))
+
+
+def test_the_api_server_calls_a_webhook(scene: Scene) -> None:
+    cluster = scene.cluster
+
+    class Webhook(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            review = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            refusal = {"allowed": False, "status": {"message": "the pod says no"}}
+            review["response"] = {"uid": review.pop("request")["uid"], **refusal}
+            self.send_response(200)
+            self.send_header("Content-Type", "application/json")
+            self.end_headers()
+            self.wfile.write(json.dumps(review).encode())
+
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(cluster.certificate, cluster.key)
+    server = HTTPServer(("", 0), Webhook, bind_and_activate=False)
+    server.socket.close()
+    server.socket = scene.cleanup.enter_context(tls.wrap_socket(listen(scene.c, TCP, 8443), server_side=True))
+    background(server.serve_forever)
+    scene.cleanup.callback(server.shutdown)
+    cluster.service("hook", {"name": "c"}, 443, 8443)
+    authority = base64.b64encode(cluster.certificate.read_bytes()).decode()
+    webhook = {
+        "name": "hook.lab.invalid",
+        "admissionReviewVersions": ["v1"],
+        "sideEffects": "None",
+        "clientConfig": {"service": {"namespace": "default", "name": "hook"}, "caBundle": authority},
+        "objectSelector": {"matchLabels": {"hook": "yes"}},
+        "rules": [
+            {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]}
+        ],
+    }
+    path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations"
+    cluster.api("POST", path, {"metadata": {"name": "hook"}, "webhooks": [webhook]})
+    marked = json.dumps(
+        {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "x", "labels": {"hook": "yes"}}}
+    )
+    create = "create", "--dry-run=server", "-f", "-"
+    wait_until(lambda: "the pod says no" in cluster.kubectl(*create, text=marked, check=False), interval=1)
+
+
+@core
+def test_dns_queries_reach_the_server_of_the_cluster_untouched(scene: Scene) -> None:
+    """The pod b must not answer for the Service b."""
+    scene.cluster.service("dns", {"name": "c"}, 53, clusterIP=DNS)
+    query = b"\0\1\1\0\0\1\0\0\0\0\0\0\1b\7default\3svc\7cluster\5local\0\0\1\0\1"
+    with listen(scene.c, UDP, 53, "0.0.0.0") as server:
+        server.settimeout(0.5)
+
+        def arrives() -> tuple[bytes, tuple[str, int]]:
+            with scene.a.socket() as client:
+                client.sendto(query, (DNS, 53))
+                return server.recvfrom(512)
+
+        received, (source, _) = wait_until(arrives)
+    assert (received, source) == (query, scene.a.addresses[4])
+    assert "chain" not in scene.a.run("nft", "list", "ruleset").stdout
+    assert scene.a.node.report()["DNS"]["Entries"] in ([], None)
+
+
+@core
+@pytest.mark.parametrize(("version", "foreign"), [(4, "192.0.2.9"), (6, "2001:db8::9")])
+def test_a_pod_sends_only_with_its_own_addresses(scene: Scene, version: int, foreign: str) -> None:
+    b, target = scene.b, (scene.c.addresses[version], 9998)
+    with listen(scene.c, UDP, 9998) as receiver:
+        receiver.settimeout(10)
+        for source in (foreign, scene.a.addresses[version], b.addresses[version]):
+            with socket_for(b, source, UDP) as sender:
+                sender.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
+                sender.bind((source, 0))
+                sender.sendto(source.encode(), target)
+        assert receiver.recv(100).decode() == b.addresses[version]
+
+
+@core
+def test_prometheus_in_a_pod_scrapes_all_nodes(scene: Scene) -> None:
+    for node in scene.cluster.nodes:
+        assert (
+            "tulle_"
+            in scene.a.run(
+                "busybox", "wget", "-Y", "off", "-qO-", f"http://{node.address}:6781/metrics"
+            ).stdout
+        )
+
+
+@core
+def test_commands_show_pods_or_say_that_they_do_not_apply(scene: Scene) -> None:
+    node = scene.a.node
+    assert "default/a" in scene.cluster.kubectl(
+        "-n", "kube-system", "exec", "daemonset/tulle", "--", "tulle", "trace", "default/a", "default/c"
+    )
+    assert "default/b" in node.tulle("ps")
+    wait_until(lambda: '"default/c"' in node.http("GET", "/map/data")[1])
+    assert "write a NetworkPolicy" in node.refuses("allow", "default/a", "default/b").stderr
+    assert "NodePort" in node.refuses("publish", "8000", "web").stderr
+    assert "does not apply" in node.refuses("detach", "default/a").stderr
+    assert "create a pod" in node.refuses("attach", "netns:web").stderr
+
+
+def test_kube_proxy_with_nftables(scene: Scene) -> None:
+    scene.cluster.use_proxy("nftables")
+    for version in (4, 6):
+        check_connections(scene, version)
+
+
+@core
+def test_the_same_on_the_kernel_path(scene: Scene) -> None:
+    """Without WireGuard in the kernel, only trusted subnets take it. The following tests do, too."""
+    scene.cluster.configure_tulle("TULLE_TRUSTED_SUBNETS=10.99.0.0/24,fd99::/64")
+    wait_until(lambda: "fastdp" in scene.a.node.view("connections"))
+    assert scene.long_name.name in scene.a.node.http("GET", "/ps")[1]
+    assert wait_until(lambda: ask(scene.long_name, scene.c.addresses[4], PORT))
+    for version in (4, 6):
+        check_connections(scene, version)

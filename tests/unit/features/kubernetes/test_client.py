@@ -1,0 +1,104 @@
+"""The client follows the API's protocol. A scripted server produces what a real one rarely does."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer as Server
+
+from tulle.features.kubernetes import client as module
+from tulle.features.kubernetes.client import Client, Watch
+from tulle.resources.kubernetes import Object
+
+
+def item(name: str, version: int = 1) -> dict[str, Any]:
+    return {"metadata": {"name": name, "resourceVersion": str(version)}}
+
+
+def page(version: int, *names: str, more: str = "") -> web.Response:
+    metadata = {"resourceVersion": str(version), "continue": more}
+    return web.json_response({"metadata": metadata, "items": list(map(item, names))})
+
+
+def events(*pairs: tuple[str, object]) -> web.Response:
+    return web.Response(
+        text="".join(json.dumps({"type": kind, "object": found}) + "\n" for kind, found in pairs)
+    )
+
+
+class Script:
+    """A watch whose requests the test answers one by one."""
+
+    def __init__(self, account: Path) -> None:
+        self.account = account
+        self.watch: Watch[Object]
+        self._requests: asyncio.Queue[tuple[web.Request, asyncio.Future[web.Response]]] = asyncio.Queue()
+        self._response: asyncio.Future[web.Response]
+
+    async def handle(self, request: web.Request) -> web.Response:
+        response = asyncio.get_running_loop().create_future()
+        self._requests.put_nowait((request, response))
+        return await response
+
+    async def next(self, response: web.Response | None = None) -> web.Request:
+        """Answer the last request, and return the next one."""
+        if response is not None:
+            self._response.set_result(response)
+        request, self._response = await asyncio.wait_for(self._requests.get(), 60)
+        return request
+
+
+@pytest.fixture
+async def script(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Script]:
+    monkeypatch.setattr(module, "FIRST_PAUSE", 0.001)
+    (tmp_path / "token").write_text("first")
+    (tmp_path / "namespace").write_text("kube-system")
+    made, app = Script(tmp_path), web.Application()
+    app.router.add_get("/things", made.handle)
+    async with Server(app) as server:
+        client = Client(f"http://{server.host}:{server.port}", tmp_path)
+        made.watch = Watch(client, "/things", Object, lambda key: None)
+        task = asyncio.create_task(made.watch.run())
+        yield made
+        task.cancel()
+        await asyncio.wait([task])
+        await client.close()
+
+
+async def test_a_list_is_paged_and_counts_only_when_it_is_complete(script: Script) -> None:
+    assert "limit" in (await script.next()).query
+    assert (await script.next(page(5, "a", more="rest"))).query["continue"] == "rest"
+    assert not script.watch.is_complete
+    throttled = web.Response(status=429, headers={"Retry-After": "0"})
+    assert (await script.next(throttled)).query["continue"] == "rest"
+    assert "continue" not in (await script.next(web.json_response({"message": "expired"}, status=410))).query
+    await script.next(page(7, "b", more="rest"))
+    assert (await script.next(page(7, "c"))).query["resourceVersion"] == "7"
+    assert script.watch.objects.keys() == {"b", "c"}
+
+
+async def test_a_watch_resumes_at_its_bookmark_and_lists_again_when_that_expires(script: Script) -> None:
+    await script.next()
+    await script.next(page(1, "a", "b"))
+    changes = events(("ADDED", item("c", 2)), ("DELETED", item("a", 3)), ("BOOKMARK", item("", 9)))
+    assert (await script.next(changes)).query["resourceVersion"] == "9"
+    assert "watch" not in (await script.next(events(("ERROR", {"code": 410, "message": "too old"})))).query
+    assert script.watch.objects.keys() == {"b", "c"}
+    await script.next(page(20, "c"))
+    assert script.watch.objects.keys() == {"c"}
+    assert not script.watch.problem
+
+
+async def test_a_rotated_token_is_used_and_a_refusal_is_reported(script: Script) -> None:
+    assert (await script.next()).headers["Authorization"] == "Bearer first"
+    (script.account / "token").write_text("second")
+    request = await script.next(web.json_response({"message": "Unauthorized"}, status=401))
+    assert request.headers["Authorization"] == "Bearer second"
+    assert script.watch.problem == "the API server responds 401: Unauthorized"
+    await script.next(page(1))
+    await script.next(events())
+    assert not script.watch.problem

@@ -1,0 +1,70 @@
+"""Whose addresses are reclaimed, which address a pod gets, and what other hosts load."""
+
+import subprocess
+import sys
+
+import msgspec
+import pytest
+
+from tulle.config.options import FlagError, parse_options
+from tulle.features.kubernetes.nodes import departed_peers, peer_addresses
+from tulle.features.kubernetes.pods import next_address
+from tulle.ipam.ring import Range
+from tulle.resources.kubernetes import Node
+
+
+def test_only_silent_peers_of_deleted_or_replaced_nodes_have_departed() -> None:
+    announced = {
+        1: "up",
+        2: "unreachable",
+        3: "deleted",
+        4: "replaced",
+        5: "replaced",
+        6: "deleted but running",
+    }
+    assert departed_peers(announced, {1, 5, 6, 7}, {"up", "unreachable", "replaced"}) == {3, 4}
+
+
+def test_the_peers_are_the_other_linux_nodes() -> None:
+    def node(name: str, address: str, **metadata: object) -> Node:
+        status = {
+            "addresses": [{"type": "Hostname", "address": name}, {"type": "InternalIP", "address": address}]
+        }
+        return msgspec.convert({"metadata": {"name": name, **metadata}, "status": status}, Node)
+
+    nodes = [
+        node("own", "192.0.2.1"),
+        node("ipv6", "2001:db8::2"),
+        node("windows", "192.0.2.3", labels={"kubernetes.io/os": "windows"}),
+        node("far", "10.0.0.4", annotations={"tulle/peer-address": "198.51.100.4:7000"}),
+        node("typo", "10.0.0.5", annotations={"tulle/peer-address": "no address"}),
+    ]
+    addresses, (problem,) = peer_addresses(nodes, "own")
+    assert addresses == ["198.51.100.4:7000", "[2001:db8::2]"]
+    assert "Node typo" in problem
+
+
+@pytest.mark.parametrize(
+    ("last", "avoided", "expected"),
+    [(0, [], 2), (2, [], 5), (2, [5], 8), (8, [], 2), (99, [2], 5), (4, [2, 5, 8], None)],
+)
+def test_addresses_rotate_and_skip_those_of_listed_pods(
+    last: int, avoided: list[int], expected: int | None
+) -> None:
+    def first_free(within: Range) -> int | None:
+        return next((free for free in (2, 5, 8) if within.start <= free < within.end), None)
+
+    found = next_address(first_free, Range(1, 10), last, {f"0.0.0.{number}" for number in avoided})
+    assert (found and int(found)) == expected
+
+
+@pytest.mark.parametrize("flags", [{"password": "x"}, {"no_dns": True}, {"cni": "0"}, {"ipalloc_range": ""}])
+def test_options_that_contradict_kubernetes_are_refused(flags: dict[str, str | bool]) -> None:
+    with pytest.raises(FlagError, match="--kubernetes"):
+        parse_options({"kubernetes": True, **flags})
+
+
+def test_other_hosts_import_nothing_of_the_feature() -> None:
+    code = "import sys, tulle.daemon.startup; print(*sys.modules)"
+    modules = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+    assert [name for name in modules if "kubernetes" in name or "network_policy" in name] == []
