@@ -64,7 +64,7 @@ _HOOKS: tuple[tuple[nft.Chain, Direction], ...] = (
     (nft.Chain("to_node", "input", "filter", 10), "Egress"),
 )
 """Separate base chains, because a packet that one accepts must still pass the next."""
-_BRIDGE_HOOKS = (
+_BRIDGE_HOOKS: tuple[tuple[nft.Chain, Direction, str], ...] = (
     (nft.Chain("from_pods", "prerouting", "filter", -200), "Egress", "iifname"),
     (nft.Chain("to_pods", "postrouting", "filter", 0), "Ingress", "oifname"),
 )
