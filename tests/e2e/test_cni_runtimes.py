@@ -1,5 +1,6 @@
 """The CNI plugin, called as runtimes call it."""
 
+import socket
 from typing import Any
 
 import pytest
@@ -174,6 +175,15 @@ def test_published_ports(hosts: list[PluginHost]) -> None:
             for client in (two, one):
                 assert client.run("python3", "-c", fetch).stdout == "200\n"
         server.kill()
+        with box.socket(kind=socket.SOCK_STREAM) as own, two.socket(kind=socket.SOCK_STREAM) as end:
+            server.wait()
+            own.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            own.bind(("", 80))
+            own.listen()
+            end.connect((str(ipv4), port))
+            accepted, sender = own.accept()
+            accepted.close()
+            assert sender[0] == str(two.address)
 
 
 def test_containers_that_the_runtime_has_lost(one: PluginHost) -> None:

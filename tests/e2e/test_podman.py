@@ -63,7 +63,7 @@ def test_podman_with_cni(lab: Lab) -> None:
     assert "tulle is not running on this host" in refused.stderr
     one.relaunch()
     wait_until(lambda: not two.knows("web"), what="the name is gone")
-    wait_until(lambda: len(one.json("ps")) == 2, what="the one that runs, and the host itself")
+    wait_until(lambda: len(one.json("ps")) == 1, what="only the container that runs is listed")
 
 
 COMPOSE = """

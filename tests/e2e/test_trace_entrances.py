@@ -1,6 +1,7 @@
 """`tulle trace` shows the ways from clients outside, from hosts, and through gateways."""
 
 import re
+import socket
 from collections.abc import Iterator
 
 import pytest
@@ -51,6 +52,21 @@ def test_from_a_client(hosts: list[Host]) -> None:
     says(two, CLIENT, "web:443", lines=["^h1 .*is not open: the program .* has it", works[1]], reached=True)
     own.close()
     server.close()
+
+
+def test_it_agrees_with_what_a_client_gets(hosts: list[Host]) -> None:
+    one, _ = hosts
+    one.ip("address add fd99::1/64 dev eth0 nodad")
+    box = one.container("api")
+    one.attach(box, "--hostname", "api")
+    one.tulle("publish", "8000-8009:9000-9009", "api")
+    with box.socket(kind=socket.SOCK_STREAM) as server:
+        server.bind(("0.0.0.0", 9005))
+        server.listen(64)
+        says(one, "fd99::50", "api:8005", lines=["port 9005 is closed: the program listens only on 0.0.0.0"])
+        one.tulle("allow", box.reference, f"{CLIENT}:9005")
+        says(one, CLIENT, "api:8005", lines=["port 9005 is open"], reached=True)
+        says(one, "10.99.0.51", "api:8005", lines=["outside:9005"])
 
 
 def test_from_a_host(hosts: list[Host]) -> None:

@@ -36,9 +36,23 @@ def start_ufw(host: EngineHost, programs: Path) -> None:
     rules = place / "usr/share/ufw"
     for file in [*rules.glob("iptables/*.rules"), rules / "ufw.conf"]:
         shutil.copy(file, place / "etc/ufw")
-    ufw = [PYTHON, place / "usr/sbin/ufw", f"--rootdir={place}", f"--datadir={place}"]
-    said = host.run(*ufw, "--force", "enable", env=_environment(place)).stdout
+    said = ufw(host, "--force", "enable")
     assert "Firewall is active" in said, said
+
+
+def ufw(host: EngineHost, *arguments: str) -> str:
+    """Run the command on a host where ``start_ufw`` has installed it."""
+    place = host.directory / "ufw"
+    command = [PYTHON, place / "usr/sbin/ufw", f"--rootdir={place}", f"--datadir={place}"]
+    return host.run(*command, *arguments, env=_environment(place)).stdout
+
+
+def firewall_cmd(host: EngineHost, programs: Path, *arguments: str) -> str:
+    """Run the command for the firewalld of ``start_firewalld``."""
+    bus = {"DBUS_SYSTEM_BUS_ADDRESS": f"unix:path={host.directory}/firewalld/bus"}
+    return host.run(
+        PYTHON, programs / "usr/bin/firewall-cmd", *arguments, env=_environment(programs) | bus
+    ).stdout
 
 
 def start_firewalld(host: EngineHost, programs: Path) -> None:

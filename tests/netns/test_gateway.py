@@ -410,6 +410,7 @@ def test_our_accepts_stay_behind_the_first_word_of_others(host: Namespace, run: 
         *['iifname "tulle"'] * 2,
         'oifname "tulle"',
         'oifname "docker0"',
+        'oifname "tulle"',  # published ports, after all explicit rules
     ]
 
 

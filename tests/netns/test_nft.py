@@ -60,7 +60,8 @@ def test_the_rules_are_those_that_nft_makes(
     for space in (host, other):
         space.ip("link add tulle type bridge")
     host.inside(lambda: nft.apply_here(commands))
-    other.run("nft", "--json", "--file", "-", text=json.dumps({"nftables": commands}))
+    text = json.dumps({"nftables": commands}).replace(', "dynamic"', "")  # nft 1.0.6 only infers this flag
+    other.run("nft", "--json", "--file", "-", text=text)
     listed = [space.run("nft", "list", "ruleset").stdout for space in (host, other)]
     assert listed[0] == listed[1]
     assert "chain input" in listed[0]

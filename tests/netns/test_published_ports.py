@@ -9,7 +9,7 @@ import pytest
 
 from lab.namespace import Namespace
 from netns.support import MAC, Run
-from tulle.core.containers.port_mappings import IngressTable
+from tulle.core.containers.port_mappings import PortMappings
 from tulle.core.requests import Published
 from tulle.host.containers.bridge import DEFAULT_RESOLVER, Bridge
 from tulle.host.containers.ports import Ports
@@ -42,18 +42,18 @@ def test_ports_are_published_where_answers_find_back(
     """Over IPv6 only if the host is a gateway. Otherwise clients continue with IPv4 at once."""
     ports = Ports(VethConfig("tulle", "tulle0", resolver=resolver))
     ports.endpoints.put(WEB)
-    published = IngressTable(ports)
+    published = PortMappings(ports)
     run(published.present(WEB, [Published(80, 8080)]))
     tables = [f"table {family} tulle-ports-tl1" for family in families]
     assert sorted(host.run("nft", "list", "tables").stdout.splitlines()) == sorted(tables)
 
     host.run("nft", "flush", "ruleset")
-    again = IngressTable(ports)
+    again = PortMappings(ports)
     run(again.take_over({WEB.port: [Published(80, 8080)]}))
     (difference,) = run(again.differences(True))
     run(difference.restore())
     assert run(again.differences(True)) == []
-    run(IngressTable(ports).take_over({}))
+    run(PortMappings(ports).take_over({}))
     assert host.run("nft", "list", "tables").stdout == ""
 
 
@@ -61,10 +61,10 @@ def test_ports_are_published_where_answers_find_back(
 def test_a_flushed_table_of_a_container_is_restored(host: Namespace, run: Run, restart: bool) -> None:
     ports = Ports(VethConfig("tulle", "tulle0", resolver=DEFAULT_RESOLVER))
     ports.endpoints.put(WEB)
-    published = IngressTable(ports)
+    published = PortMappings(ports)
     run(published.present(WEB, [Published(80, 8080)]))
     if restart:
-        published = IngressTable(ports)
+        published = PortMappings(ports)
         run(published.take_over({WEB.port: [Published(80, 8080)]}))
     assert run(published.differences(True)) == []
     host.nft("flush chain ip6 tulle-ports-tl1 ports")
@@ -78,7 +78,7 @@ def test_no_ports_are_published_for_a_container_that_has_ended(host: Namespace, 
     """Its address may belong to another one soon, and clients of the ports would reach that."""
     ports = Ports(VethConfig("tulle", "tulle0"))
     ports.endpoints.put(WEB)
-    published = IngressTable(ports)
+    published = PortMappings(ports)
     run(published.present(WEB, [Published(80, 8080)]))
     host.run("nft", "flush", "ruleset")
     (difference,) = run(published.differences(True))
@@ -93,7 +93,7 @@ def test_a_cancelled_start_leaves_no_ports(host: Namespace, run: Run) -> None:
     """Many ports, so that they are still being written."""
     ports = Ports(VethConfig("tulle", "tulle0"))
     ports.endpoints.put(WEB)
-    published = IngressTable(ports)
+    published = PortMappings(ports)
 
     async def start_and_undo() -> None:
         start = asyncio.ensure_future(published.present(WEB, [Published(10_000, 20_000, range=300)]))
@@ -111,7 +111,7 @@ def test_published_ports_follow_the_address_of_a_container(host: Namespace, run:
     """As after `tulle join`: the former address may belong to a container of another host."""
     ports = Ports(VethConfig("tulle", "tulle0"))
     ports.endpoints.put(WEB)
-    published = IngressTable(ports)
+    published = PortMappings(ports)
     run(published.present(WEB, [Published(80, 8080)]))
     ports.endpoints.put(replace(WEB, addresses=(IPv4Interface("10.32.0.9/12"),)))
     (difference,) = run(published.differences(True))
@@ -145,7 +145,7 @@ def test_a_client_of_udp_that_came_before_the_container_is_forgotten(host: Names
     """So its next packet reaches the container."""
     send_to_closed_ports(host, 8080, 8081)
     ports = Ports(VethConfig("tulle", "tulle0"))
-    run(IngressTable(ports).present(WEB, [Published(80, 8080, protocol="udp")]))
+    run(PortMappings(ports).present(WEB, [Published(80, 8080, protocol="udp")]))
     assert host.inside(tracked) == [8081]
 
 
@@ -215,6 +215,14 @@ def test_a_change_replaces_only_the_rules_of_its_ports(
     assert run(published.differences(True)) == []
     run(fresh.publish(wanted, {}))
     assert sorted(after.values()) == sorted(rules_of_ports(host).values())
+
+
+def test_many_ports_of_the_same_backends_need_few_rules(host: Namespace, run: Run, bridge: Bridge) -> None:
+    published = published_ports.IngressTable(Firewall(FirewallConfig(bridge.name)), bridge.name)
+    for count in (2, 3):
+        run(published.publish({Port("tcp", number): replicas(count) for number in range(2000, 3024)}, {}))
+        assert len(rules_of_ports(host)) == 3
+    assert "10.32.0.3" in host.run("nft", "list", "ruleset").stdout
 
 
 def test_a_new_daemon_knows_which_ports_it_has_adopted(run: Run, bridge: Bridge) -> None:

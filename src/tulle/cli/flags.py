@@ -101,6 +101,11 @@ FLAGS = (
     Flag("plugin_v2", None, "Run as a managed Docker plugin, for swarm networks."),
     Flag("no_proxy", None, "Do not start the Docker API proxy."),
     Flag("published_ports", "PORTS", "Ports of this host that `tulle publish` may use.", "80,443,1024-65535"),
+    Flag(
+        "published_addresses",
+        "CIDRS",
+        "Open published ports only on this host's addresses in these subnets, and on 127.0.0.1.",
+    ),
     Flag("cni", None, "Offer the networks to containerd, nerdctl, Nomad, CRI-O and Podman 4 (CNI)."),
     Flag("kubernetes", None, "Be the pod network of the Kubernetes cluster in whose DaemonSet this runs."),
     Flag("no_network_policy", None, "With --kubernetes: leave NetworkPolicy to another controller."),
@@ -143,7 +148,7 @@ TOPICS = {
     ),
     "Other hosts": "password host name no_discovery conn_limit",
     "Container network": "mtu no_fastdp no_bypass no_pm_qos bridge interface ipalloc_default_subnet"
-    " published_ports no_host_access",
+    " published_ports published_addresses no_host_access",
     "DNS": "no_dns dns_domain dns_listen_address dns_ttl dns_fallback_timeout resolv_conf",
     "Control and monitoring": "foreground socket state_dir status_group status_addr http_addr",
     "Docker": "docker_api no_plugin plugin_name plugin_v2 no_proxy",

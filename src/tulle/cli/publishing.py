@@ -1,5 +1,7 @@
 """The command ``publish``."""
 
+from typing import Any
+
 import click
 
 from tulle.api.client import Refused
@@ -15,7 +17,7 @@ from tulle.cli.session import (
     say_json,
     say_table,
 )
-from tulle.resources.ingress import parse_ports
+from tulle.resources.ingress import Port, parse_ports
 from tulle.resources.policy import LABEL, OUTSIDE, format_rules, parse_rules
 
 
@@ -27,6 +29,7 @@ from tulle.resources.policy import LABEL, OUTSIDE, format_rules, parse_rules
     shell_complete=complete_networks,
 )
 @click.option("--udp", is_flag=True, help="A UDP port; the same as 53/udp.")
+@click.option("--affinity", is_flag=True, help="Send all connections of a client's address to one backend.")
 @click.option("--remove", is_flag=True, help="Stop publishing the port.")
 @click.argument("port", required=False, type=CheckedText("port", parse_ports))
 @click.argument("container", required=False, metavar="[NAME[:PORT]]")
@@ -36,6 +39,7 @@ def publish(
     session: Session,
     network: str | None,
     udp: bool,
+    affinity: bool,
     remove: bool,
     port: str | None,
     container: str | None,
@@ -43,33 +47,55 @@ def publish(
 ) -> None:
     """Publish a PORT on all hosts: connections go to the containers called NAME, on whichever host they run.
 
+    PORT is written as for `docker run -p`: 443, 443:8080, 53/udp, 10000-10100/udp or 127.0.0.1:8080:80.
+
     Without arguments, list the published ports. Containers can also ask for theirs, with the label
     tulle.publish.
     """
     if port is None:
-        if remove or udp or network:
+        if remove or udp or network or affinity:
             raise click.UsageError("name a port, as in: tulle publish --remove 443")
         _list(session, as_json)
         return
-    ((protocol, number), inside), *more = parse_ports(port)
+    (wanted, inside), *more = parse_ports(port)
     if more:
         raise click.UsageError("name one port at a time")
-    if udp and port.lower().endswith("/tcp"):
+    if udp and "/tcp" in port.lower():
         raise click.UsageError(f"{port} is no UDP port; name each protocol in a command of its own")
-    protocol = "udp" if udp else protocol
+    wanted = wanted._replace(protocol="udp" if udp else wanted.protocol, affinity=affinity or wanted.affinity)
     if remove:
-        session.client.request("DELETE", ["published-ports", protocol, str(number)])
+        _remove(session, wanted, as_json)
         return
     if not container:
-        raise click.UsageError("name the containers, as in: tulle publish 443 web:8443")
+        raise click.UsageError("name the containers, as in: tulle publish 443:8443 web")
     name, _, target = container.partition(":")
     if target:
+        if inside not in (wanted.number, checked(parse_port, target)):
+            raise click.UsageError("name the port of the containers once, as in: tulle publish 443:8443 web")
         inside = checked(parse_port, target)
-    body = {"port": number, "protocol": protocol, "name": name, "target": inside}
+    body: dict[str, object] = {
+        "port": wanted.number,
+        "protocol": wanted.protocol,
+        "name": name,
+        "target": inside,
+    }
+    if wanted.is_extended:  # a daemon of version 0.6 refuses these fields
+        body |= {"size": wanted.size, "address": wanted.address, "affinity": wanted.affinity}
     answer = session.client.post("published-ports", body=body | {"network": network or ""})
-    if answer["problem"]:
-        note(f"port {number} is published, but not here: {answer['problem']}")
-    _note_rules(session, name, network or "", protocol, inside)
+    if as_json:
+        say_json({"port": str(wanted), "name": name, "target": inside, "problem": answer["problem"]})
+    elif answer["problem"]:
+        shown = wanted if wanted.is_extended else wanted.number
+        note(f"port {shown} is published, but not here: {answer['problem']}")
+    _note_rules(session, name, network or "", wanted.protocol, inside)
+
+
+def _remove(session: Session, port: Port, as_json: bool) -> None:
+    numbers = f"{port.number}-{port.numbers[-1]}" if port.size > 1 else str(port.number)
+    query = {"address": port.address} if port.address else {}
+    session.client.request("DELETE", ["published-ports", port.protocol, numbers], query)
+    if as_json:
+        say_json({"removed": str(port)})
 
 
 def _note_rules(session: Session, name: str, network: str, protocol: str, port: int) -> None:
@@ -91,6 +117,11 @@ def _note_rules(session: Session, name: str, network: str, protocol: str, port: 
             )
 
 
+def _state(port: dict[str, Any]) -> str:
+    passed = ", ".join(port.get("firewalls", ()))  # an older daemon does not tell
+    return port["problem"] or (f"open, passes the default deny of {passed}" if passed else "open")
+
+
 def _list(session: Session, as_json: bool) -> None:
     answer = session.client.get_json("published-ports")
     if as_json:
@@ -98,7 +129,7 @@ def _list(session: Session, as_json: bool) -> None:
         return
     rows = [("PORT", "NAME", "CONTAINERS", "HERE")]
     rows += [
-        (port["port"], port["name"], ", ".join(port["containers"]) or "-", port["problem"] or "open")
+        (port["port"], port["name"], ", ".join(port["containers"]) or "-", _state(port))
         for port in answer["ports"]
     ]
     say_table(rows)

@@ -2,7 +2,7 @@
 
 import grp
 import re
-from ipaddress import IPv4Network, IPv6Interface, IPv6Network
+from ipaddress import IPv4Network, IPv6Interface, IPv6Network, ip_network
 
 from tulle.api.listen import TcpAddress, parse_tcp
 from tulle.api.validation import is_host_name, parse_boolean
@@ -109,6 +109,17 @@ def subnets(text: str) -> tuple[IPv4Network | IPv6Network, ...]:
     """Subnets of hosts, separated by commas."""
     parts = filter(None, map(str.strip, text.split(",")))
     return tuple(_ipv6_subnet(part) if ":" in part else parse_subnet(part) for part in parts)
+
+
+def addresses_or_subnets(text: str) -> tuple[IPv4Network | IPv6Network, ...]:
+    """The same, where an address stands for itself."""
+    parts = filter(None, map(str.strip, text.split(",")))
+    try:
+        return tuple(map(ip_network, parts))
+    except ValueError:
+        raise UserError(
+            f"{text[:80]!r} is no list of addresses and subnets; write 192.0.2.7,10.0.0.0/24"
+        ) from None
 
 
 def _ipv6_subnet(text: str) -> IPv6Network:

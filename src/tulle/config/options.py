@@ -86,6 +86,7 @@ class LaunchOptions(ProxyOptions):
     cni: bool | None = None
     kubernetes: bool = False
     no_network_policy: bool = False
+    published_addresses: tuple[IPv4Network | IPv6Network, ...] = ()
     published_ports: tuple[range, ...] = (range(80, 81), range(443, 444), range(1024, 65536))
     log_level: str = "info"
     state_dir: str = "/var/lib/tulle"
@@ -169,6 +170,7 @@ PARSERS: Mapping[str, Callable[[str], Any]] = {
     "interface": flag_values.interface_name,
     "plugin_name": flag_values.interface_name,
     "cni": flag_values.boolean,
+    "published_addresses": flag_values.addresses_or_subnets,
     "published_ports": flag_values.port_ranges,
     "ipalloc_init": flag_values.bootstrap,
     "ipalloc_range": _optional(flag_values.allocation_range),

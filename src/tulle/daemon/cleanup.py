@@ -20,7 +20,7 @@ from tulle.host.containers.existing_ports import list_endpoints
 from tulle.host.containers.ports import Ports
 from tulle.host.containers.veth import VethConfig
 from tulle.host.dns import redirects
-from tulle.host.firewall import forwarding, host_access, ingress
+from tulle.host.firewall import forwarding, host_access, ingress, source_routing
 from tulle.host.firewall.pods import remove_policy_tables
 from tulle.host.firewall.resolver_port import ResolverPort
 from tulle.host.firewall.ruleset import FirewallConfig
@@ -85,6 +85,7 @@ async def remove_from_kernel(options: LaunchOptions) -> None:
     await Firewall(FirewallConfig(bridge)).remove()
     await port_mappings.remove_tables()
     await ingress.remove()
+    await asyncio.to_thread(source_routing.remove)
     await asyncio.to_thread(host_access.remove)
     await ResolverPort().remove()
     await remove_client_rules()

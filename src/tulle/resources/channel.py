@@ -25,6 +25,7 @@ from tulle.mesh.peername import PeerName
 from tulle.names.hostname import is_hostname
 from tulle.networks.network import check_name
 from tulle.resources.egress import Subnet, parse_check, parse_outside, shown
+from tulle.resources.port_forms import check_range, parse_listen_address
 from tulle.resources.vpn import Client
 
 FORMAT = 1
@@ -52,6 +53,17 @@ class PublishedPort(msgspec.Struct, frozen=True, tag="port", array_like=True, or
     name: str
     target: int
     network: str = ""
+
+
+class ExtendedPort(PublishedPort, frozen=True, tag="extended-port"):
+    """A published port in a form that version 0.6 lacks: see ``ingress.Port`` for the fields.
+
+    It has its own tag, because 0.6 would ignore further fields of a "port" and open it on all addresses.
+    """
+
+    size: int = 1
+    address: str = ""
+    affinity: bool = False
 
 
 class Gateway(msgspec.Struct, frozen=True, tag="gateway", array_like=True, order=True, dict=True):
@@ -91,7 +103,7 @@ class Drain(msgspec.Struct, frozen=True, tag="drain", array_like=True, order=Tru
     for_shutdown: bool = False
 
 
-Setting = PublishedPort | Gateway | Client | Drain
+Setting = PublishedPort | ExtendedPort | Gateway | Client | Drain
 S = TypeVar("S", bound=Setting)
 
 
@@ -286,7 +298,7 @@ def _decode(body: bytes) -> Setting | None:
         return None
     try:
         kind, *_ = msgspec.msgpack.decode(body, type=list[object])
-        if kind not in ("port", "gateway", "client", "drain"):
+        if kind not in ("port", "extended-port", "gateway", "client", "drain"):
             return None
         setting: Setting = msgspec.msgpack.decode(body, type=Setting)
         check(setting)
@@ -332,5 +344,9 @@ def _check_port(setting: PublishedPort) -> None:
             raise UserError(f"{port} is not a port: name one from 1 to {_HIGHEST_PORT}")
     if setting.protocol not in ("tcp", "udp"):
         raise UserError(f"ports of {setting.protocol!r} cannot be published; only tcp and udp")
+    if isinstance(setting, ExtendedPort):
+        check_range(setting.port, setting.target, setting.size)
+        if setting.address and parse_listen_address(setting.address) != setting.address:
+            raise UserError(f"write the address {setting.address} in its shortest form")
     if not is_hostname(f"{setting.name}."):
         raise UserError(f"{setting.name!r} is not a name of containers: name one like web")

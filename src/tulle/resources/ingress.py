@@ -7,13 +7,17 @@ check, and at its end. Users can also publish a port for all containers with a n
 A port belongs to one name. Another one that asks for it takes the next place in a queue, as in
 ``_443-8443-1._tcp.api``, and has it when those before are gone. If two sides of a partition gave one place to
 different names, the first in the alphabet comes first, on all hosts.
+
+Further labels in front give a range, affinity or one address: ``_range-101._affinity._at-7f000001._443-…``.
+Version 0.6 does not read such a name as a claim, so it opens nothing for it.
 """
 
 import re
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from functools import cache
-from ipaddress import IPv4Address
+from functools import cache, lru_cache
+from ipaddress import IPv4Address, ip_address
+from itertools import chain
 from typing import NamedTuple
 
 from tulle.errors import UserError
@@ -22,29 +26,68 @@ from tulle.names.directory import Directory
 from tulle.names.hostname import is_hostname, wire_form
 from tulle.names.visible import UNHEALTHY
 from tulle.networks.zones import zone_of
-from tulle.resources.channel import PublishedPort
+from tulle.resources.channel import ExtendedPort, PublishedPort
+from tulle.resources.port_forms import HIGHEST_PORT, check_range, parse_listen_address
 
 LABEL = "tulle.publish"
 """The label of containers whose value ``names_for`` reads."""
-HIGHEST_PORT = 65535
 MAX_IN_LABEL = 128
 """Ports of one container. Each needs a name on all hosts."""
 MAX_TARGETS = 64
 """Containers behind one port. More would get too unequal numbers of connections."""
 _LONGEST_NAME = 100
 """Leaves room for the ports, a network and the domain."""
-_WANTED = re.compile(r"(\d{1,5})(?::(\d{1,5}))?(?:/(tcp|udp))?\Z", re.IGNORECASE)
-_SERVICE = re.compile(r"_(\d{1,5})-(\d{1,5})(?:-(\d{1,9}))?\._(tcp|udp)\.(.+)\Z")
+_WANTED = re.compile(
+    r"(?:(?P<ipv4>\d+\.[\d.]+):|\[(?P<ipv6>[^\]]+)\]:)?"
+    r"(?P<first>\d{1,5})(?:-(?P<last>\d{1,5}))?(?::(?P<target>\d{1,5})(?:-(?P<last_target>\d{1,5}))?)?"
+    r"(?:/(?P<protocol>tcp|udp))?(?P<affinity>/affinity)?\Z",
+    re.IGNORECASE,
+)
+_SERVICE = re.compile(
+    r"(?:_range-(?P<size>\d{1,5})\.)?(?P<affinity>_affinity\.)?(?:_at-(?P<address>[0-9a-f]{8}|[0-9a-f]{32})\.)?"
+    r"_(?P<first>\d{1,5})-(?P<target>\d{1,5})(?:-(?P<place>\d{1,9}))?\._(?P<protocol>tcp|udp)\.(?P<name>.+)\Z"
+)
+_ALL_OF_FAMILY = {False: "0.0.0.0", True: "::"}
 
 
 class Port(NamedTuple):
-    """A port of all hosts; ``protocol`` is "tcp" or "udp"."""
+    """A port of all hosts, or a range of ``size`` ports from ``number``; ``protocol`` is "tcp" or "udp".
+
+    ``address``: the only one at which it is open; "": all. ``affinity``: a client's address alone chooses
+    its backend.
+    """
 
     protocol: str
     number: int
+    size: int = 1
+    address: str = ""
+    affinity: bool = False
 
     def __str__(self) -> str:
-        return f"{self.number}/{self.protocol}"
+        address = f"[{self.address}]" if ":" in self.address else self.address
+        last = f"-{self.numbers[-1]}" if self.size > 1 else ""
+        return f"{address}{address and ':'}{self.number}{last}/{self.protocol}{'/affinity' * self.affinity}"
+
+    @property
+    def numbers(self) -> range:
+        return range(self.number, self.number + self.size)
+
+    @property
+    def is_extended(self) -> bool:
+        """Whether it has a form that version 0.6 lacks."""
+        return self.size > 1 or bool(self.address) or self.affinity
+
+    def is_open_at(self, address: str) -> bool:
+        return self.address in ("", address, _ALL_OF_FAMILY[":" in address])
+
+    def overlaps(self, other: "Port") -> bool:
+        """Whether a connection could be for both."""
+        return (
+            self.protocol == other.protocol
+            and self.number < other.number + other.size
+            and other.number < self.number + self.size
+            and (self.is_open_at(other.address) or other.is_open_at(self.address))
+        )
 
 
 class Target(NamedTuple):
@@ -66,28 +109,68 @@ class Service:
 
 
 def parse_ports(text: str) -> list[tuple[Port, int]]:
-    """Ports of the hosts with those of the container, from "443:8443, 53/udp". Raises UserError."""
+    """Ports of the hosts with the first port of the container, from "443:8443, 53/udp". Raises UserError."""
     found: list[tuple[Port, int]] = []
     words = text.replace(",", " ").split() or [""]
     if len(words) > MAX_IN_LABEL:
         raise UserError(f"these are {len(words)} ports, and {MAX_IN_LABEL} are allowed")
     for word in words:
-        match = _WANTED.match(word)
-        numbers = [int(group) for group in match.groups()[:2] if group] if match else []
-        if match is None or not all(0 < number <= HIGHEST_PORT for number in numbers):
-            raise UserError(f"{word[:40]!r} is not a port to publish; write 443, 443:8443 or 53/udp")
-        port = Port((match[3] or "tcp").lower(), numbers[0])
-        if port in dict(found):
+        port, target = _parse_port(word)
+        if any(port.overlaps(earlier) for earlier, _ in found):
             raise UserError(f"port {port} is there twice; name one port of the container for it")
-        found.append((port, numbers[-1]))
+        found.append((port, target))
     return found
+
+
+def _parse_port(word: str) -> tuple[Port, int]:
+    match = _WANTED.match(word)
+    numbers = match.group("first", "last", "target", "last_target") if match else ()
+    if match is None or not all(0 < int(number) <= HIGHEST_PORT for number in numbers if number):
+        raise UserError(
+            f"{word[:60]!r} is not a port to publish; write 443, 443:8443, 53/udp, 10000-10100/udp or"
+            " 127.0.0.1:8080:80"
+        )
+    first, target = int(match["first"]), int(match["target"] or match["first"])
+    size = int(match["last"] or first) - first + 1
+    check_range(first, target, size)
+    if match["target"] and int(match["last_target"] or target) - target + 1 != size:
+        raise UserError(f"the ranges in {word[:60]} differ in length; name as many ports of the container")
+    address = match["ipv4"] or match["ipv6"]
+    protocol, listens_at = (
+        (match["protocol"] or "tcp").lower(),
+        parse_listen_address(address) if address else "",
+    )
+    return Port(protocol, first, size, listens_at, bool(match["affinity"])), target
+
+
+def port_of(setting: PublishedPort) -> Port:
+    if isinstance(setting, ExtendedPort):
+        return Port(setting.protocol, setting.port, setting.size, setting.address, setting.affinity)
+    return Port(setting.protocol, setting.port)
+
+
+def setting_for(port: Port, name: str, target: int, network: str) -> PublishedPort:
+    """In the form that version 0.6 understands, if there is one."""
+    plain = port.protocol, port.number, name, target, network
+    return (
+        ExtendedPort(*plain, port.size, port.address, port.affinity)
+        if port.is_extended
+        else PublishedPort(*plain)
+    )
 
 
 def names_for(label: str, name: str) -> list[str]:
     """The further DNS names of a container with this label. Raises UserError."""
     if not is_hostname(f"{name}.") or len(name) > _LONGEST_NAME:
         raise UserError(f"{name[:80]!r} cannot be a part of a name in DNS; give the container another name")
-    return [f"_{port.number}-{target}._{port.protocol}.{name}" for port, target in parse_ports(label)]
+    return [_dns_name(port, target, name) for port, target in parse_ports(label)]
+
+
+def _dns_name(port: Port, target: int, name: str) -> str:
+    options = [f"_range-{port.size}"] if port.size > 1 else []
+    options += ["_affinity"] if port.affinity else []
+    options += [f"_at-{ip_address(port.address).packed.hex()}"] if port.address else []
+    return ".".join([*options, f"_{port.number}-{target}", f"_{port.protocol}", name])
 
 
 class _Claim(NamedTuple):
@@ -104,7 +187,7 @@ def queued(name: str, directory: Directory, domain: str, settings: Iterable[Publ
     wanted = _claim(name, domain)
     if wanted is None:
         return name
-    same = (service for service in directory.services if service.startswith(f"_{wanted.port.number}-"))
+    same = (service for service in directory.services if f"_{wanted.port.number}-" in service)
     set_by_users = (
         published_port for published_port in settings if published_port.port == wanted.port.number
     )
@@ -112,20 +195,28 @@ def queued(name: str, directory: Directory, domain: str, settings: Iterable[Publ
     queue = [claim for claim in known if claim is not None and claim.port == wanted.port]
     last = max((claim.place for claim in queue), default=-1)
     place = min((claim.place for claim in queue if claim.name == wanted.name), default=last + 1)
-    return name.replace("._", f"-{place}._", 1) if place else name
+    protocol = f"._{wanted.port.protocol}."
+    return name.replace(protocol, f"-{place}{protocol}", 1) if place else name
 
 
+@lru_cache(8192)  # all names are read again after each change
 def _claim(full: str, domain: str) -> _Claim | None:
+    """None if the name publishes no port, or an impossible one."""
     full = full.lower().rstrip(".")
     inside = full.removesuffix(f".{domain.lower().rstrip('.')}")
     match = _SERVICE.match(inside)
-    if (
-        match is None
-        or inside == full
-        or not all(0 < int(group) <= HIGHEST_PORT for group in match.groups()[:2])
-    ):
+    if match is None or inside == full:
         return None
-    return _Claim(int(match[3] or 0), match[5], Port(match[4], int(match[1])), int(match[2]))
+    first, target, size = int(match["first"]), int(match["target"]), int(match["size"] or 1)
+    address = str(ip_address(bytes.fromhex(match["address"]))) if match["address"] else ""
+    try:
+        check_range(first, target, size)
+        port = Port(
+            match["protocol"], first, size, address and parse_listen_address(address), bool(match["affinity"])
+        )
+    except UserError:
+        return None
+    return _Claim(int(match["place"] or 0), match["name"], port, target)
 
 
 def name_of(setting: PublishedPort) -> str:
@@ -134,7 +225,7 @@ def name_of(setting: PublishedPort) -> str:
 
 
 def _claim_of_user(setting: PublishedPort) -> _Claim:
-    return _Claim(0, name_of(setting), Port(setting.protocol, setting.port), setting.target)
+    return _Claim(0, name_of(setting), port_of(setting), setting.target)
 
 
 def services(
@@ -207,3 +298,36 @@ def running_backends(
 def _zone_in(name: str, zones: Container[str]) -> str:
     _, dot, last = name.rpartition(".")
     return last if dot and last in zones else ""
+
+
+def parts_outside(port: Port, gaps: Iterable[range]) -> list[Port]:
+    """What is left of a port or range without these numbers."""
+    parts, start, stop = [], port.number, port.numbers.stop
+    for gap in [*sorted(filter(None, gaps), key=lambda gap: gap.start), range(stop, stop + 1)]:
+        if start < (end := min(gap.start, stop)):
+            parts.append(port._replace(number=start, size=end - start))
+        start = max(start, gap.stop)
+    return parts
+
+
+def overridden(ports: Collection[Port]) -> dict[Port, list[Port]]:
+    """For each port that overlaps others, those that take precedence, alike on all hosts.
+
+    The plain form comes first, because hosts with version 0.6 know no other; then the shorter range.
+    """
+    extended = [port for port in ports if port.is_extended]
+    ranges = [port for port in extended if port.size > 1]
+    singles: dict[int, list[Port]] = {}
+    for port in ports if extended else ():
+        if port.size == 1:
+            singles.setdefault(port.number, []).append(port)
+
+    def rank(port: Port) -> tuple[bool, int, Port]:
+        return port.is_extended, port.size, port
+
+    found = {}
+    for port in extended:
+        near = [*singles[port.number]] if port.size == 1 else [*chain(*singles.values()), *ranges]
+        if winners := [other for other in near if other.overlaps(port) and rank(other) < rank(port)]:
+            found[port] = sorted(winners)
+    return found

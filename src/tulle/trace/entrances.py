@@ -23,16 +23,18 @@ def through_port(
 ) -> Trace:
     """From a client through a published port. ``at``: what each host says, or why it does not. ``ends``: the
     containers behind the port, each with its own port."""
-    udp = port.endswith("udp")
-    ways = [_entrance(host, client, port, found) for host, found in at.items()]
-    served = [_served(end, inside, udp) for end, inside in ends]
+    udp = "/udp" in port
+    served = [_served(end, inside, udp, ":" in client) for end, inside in ends]
+    # Hosts test the port from their own addresses, which a policy may refuse while it allows the client.
+    has_policy = any(end.interface is not None and end.interface.rules and not end.refusal for end, _ in ends)
+    ways = [_entrance(host, client, port, found, has_policy) for host, found in at.items()]
     reached = any(step.status == "ok" for step in ways) and all(step.status != "problem" for step in served)
-    text = "is outside, so packets were sent from the hosts; firewalls before these are not tested"
+    text = "is outside, so packets were sent from the hosts; firewalls and forward rules are not tested"
     steps = [Step(place=client, detail="", status="note", text=text), *ways, *served]
     return Trace(reached=reached, steps=steps, end=ends[0][0].place if ends else None)
 
 
-def _entrance(host: str, client: str, port: str, found: Entrance | str) -> Step:
+def _entrance(host: str, client: str, port: str, found: Entrance | str, has_policy: bool) -> Step:
     def step(status: Status, text: str, advice: str = "") -> Step:
         return Step(place=host, detail=f"port {port}", status=status, text=text, advice=advice)
 
@@ -42,27 +44,37 @@ def _entrance(host: str, client: str, port: str, found: Entrance | str) -> Step:
         return step("problem", f"is not open: {found.problem}", f"see `tulle publish` on {host}")
     if not found.has_route:
         return step("problem", f"has no route to {client}", f"see `ip route get {client}` on {host}")
+    if found.conflict:
+        text = f"cannot reply to {client}, which is in the container subnet {found.conflict}"
+        return step("problem", text, "give the network of the containers another subnet")
     leads = f"leads to {found.containers} container{'s' * (found.containers > 1)}"
-    if found.answer == "open" or (found.answer == "silent" and port.endswith("udp")):
+    if found.answer == "open" or (found.answer == "silent" and "/udp" in port):
         return step("ok", leads)
+    if found.answer == "closed" and has_policy:
+        return step("ok", f"{leads}, whose policy may refuse this host")
     if found.answer == "closed":
         return step("problem", f"{leads}, but a connection was refused")
     return step("problem", f"{leads}, but a connection got no answer", f"see `tulle status` on {host}")
 
 
-def _served(end: End, port: int, udp: bool) -> Step:
+def _served(end: End, port: int, udp: bool, ipv6: bool = False) -> Step:
     what, found = f"{'UDP ' * udp}port {port}", end.interface or Interface()
     if end.refusal is not None:
         return end.refusal
-    match found.port:
+    if ipv6 and found.name and not found.ipv6:
+        return end.step(
+            "problem", "has no IPv6 address, so IPv6 clients cannot reach it", "connect over IPv4"
+        )
+    use = found.port_over_ipv6 if ipv6 else found.port
+    match use:
         case "":
             return end.step("unknown", f"its host does not tell whether {what} is open")
         case "closed":
             return end.step("problem", f"{what} is closed: nothing listens", f"start the program in {end}")
         case "elsewhere":
             text = f"{what} is closed: the program listens only on {', '.join(found.listens_on)}"
-            return end.step("problem", text, "let it listen on 0.0.0.0")
-    if found.paused or found.port == "full":
+            return end.step("problem", text, f"let it listen on {'::' if ipv6 else '0.0.0.0'}")
+    if found.paused or use == "full":
         advice = f"see whether the program in {end} hangs or is paused"
         return end.step("problem", f"{what} does not accept connections", advice)
     return end.step("ok", f"{what} is open")

@@ -97,6 +97,7 @@ class Interface(_Fact, frozen=True, kw_only=True):
     gateway: str = ""
     neighbour: str = ""
     port: PortUse = ""
+    port_over_ipv6: PortUse = ""
     listens_on: list[str] = []
     ipv6: bool = False
     paused: bool = False
@@ -194,12 +195,14 @@ class Sightings(_Fact, frozen=True, kw_only=True):
 
 class Entrance(_Fact, frozen=True, kw_only=True):
     """A published port on a host. ``problem``: why it is not open. ``has_route``: to the client. ``answer``:
-    to a connection from the host itself."""
+    to a connection from the host itself. ``conflict``: the container subnet of the client's address, if that
+    keeps replies from reaching it."""
 
     problem: str = ""
     containers: int = 0
     has_route: bool = False
     answer: PortAnswer = ""
+    conflict: str = ""
 
 
 class Exit(_Fact, frozen=True, kw_only=True):

@@ -1,6 +1,7 @@
 """What the old iptables is told, from what it lists."""
 
 import fcntl
+import shlex
 from ipaddress import IPv4Network
 from pathlib import Path
 
@@ -10,6 +11,10 @@ from tulle.host.firewall import legacy_iptables
 from tulle.host.firewall.accepted_traffic import AcceptedTraffic
 from tulle.host.firewall.legacy_iptables import accepts, changes
 
+PUBLISHED = (
+    "-A FORWARD -o tulle -m mark --mark 0x1014/0x1017 -m comment"
+    ' --comment "tulle: published to tulle" -j ACCEPT\n'
+)
 DROPS = "-P FORWARD DROP\n-A FORWARD -j DOCKER-USER\n"
 WITHIN = '-i tulle -o tulle -m comment --comment "tulle: within tulle" -j ACCEPT'
 NETWORK = IPv4Network("10.32.0.0/12")
@@ -73,8 +78,8 @@ def test_our_rules_stand_together_behind_the_first_word_of_others() -> None:
         '-o tulle -m mark --mark 0x1005/0x1017 -m comment --comment "tulle: routed to tulle" -j ACCEPT',
     ]
     ours = "".join(f"-A FORWARD {rule}\n" for rule in (WITHIN, *marked))
-    assert changes(f"{DROPS}{ours}-A FORWARD -o docker0 -j DOCKER\n", wanted) == []
-    moved = changes(f"{ours}{DROPS}-A FORWARD -o docker0 -j DOCKER\n", wanted)
+    assert changes(f"{DROPS}{ours}-A FORWARD -o docker0 -j DOCKER\n{PUBLISHED}", wanted) == []
+    moved = changes(f"{ours}{DROPS}-A FORWARD -o docker0 -j DOCKER\n{PUBLISHED}", wanted)
     assert [change[0] for change in moved] == ["-D"] * 3 + ["-I"] * 3
     assert {change[2] for change in moved[3:]} == {"2"}
     assert moved[-1][3:] == wanted[0]
@@ -83,9 +88,18 @@ def test_our_rules_stand_together_behind_the_first_word_of_others() -> None:
 def test_rules_of_an_earlier_version_go_after_the_new_ones_are_there() -> None:
     former = '-i tulle -m mark --mark 0x74756d -m comment --comment "tulle: routed from tulle" -j ACCEPT'
     wanted = accepts(AcceptedTraffic("tulle", routed=True))
-    found = changes(f"{DROPS}-A FORWARD {WITHIN}\n-A FORWARD {former}\n", wanted)
+    found = changes(f"{DROPS}-A FORWARD {WITHIN}\n-A FORWARD {former}\n{PUBLISHED}", wanted)
     assert [change[0] for change in found] == ["-I", "-I", "-D"]
     assert "0x74756d" in found[-1]
+
+
+def test_published_ports_come_after_explicit_rules_and_before_the_default_deny() -> None:
+    wanted = accepts(AcceptedTraffic("tulle", routed=True))
+    first = "".join(f"-A FORWARD {shlex.join(rule)}\n" for rule in wanted[:-1])
+    explicit, default = "-A FORWARD -s 192.0.2.7/32 -j DROP\n", "-A FORWARD -j LOG\n-A FORWARD -j REJECT\n"
+    assert changes(DROPS + first + explicit + PUBLISHED + default, wanted) == []
+    moved = changes(DROPS + first + PUBLISHED + explicit + default, wanted)
+    assert moved == [("-D", "FORWARD", *wanted[-1]), ("-I", "FORWARD", "6", *wanted[-1])]
 
 
 async def test_nothing_waits_while_another_program_holds_the_lock(

@@ -19,7 +19,9 @@ from tulle.resources.ingress import (
     Service,
     Target,
     names_for,
+    overridden,
     parse_ports,
+    parts_outside,
     queued,
     services,
 )
@@ -57,6 +59,10 @@ def targets(*places: tuple[str, int], zone: str = "") -> frozenset[Target]:
     [
         ("443", [(HTTPS, 443)]),
         (" 443:8443, 53/UDP,", [(HTTPS, 8443), (DNS, 53)]),
+        ("10000-10100/udp/affinity", [(Port("udp", 10000, 101, affinity=True), 10000)]),
+        ("8000-8001:9000-9001", [(Port("tcp", 8000, 2), 9000)]),
+        ("127.0.0.1:8080:80", [(Port("tcp", 8080, address="127.0.0.1"), 80)]),
+        ("[2001:DB8::0:1]:443", [(Port("tcp", 443, address="2001:db8::1"), 443)]),
         ("53/udp 53/tcp", [(DNS, 53), (Port("tcp", 53), 53)]),
     ],
 )
@@ -65,7 +71,24 @@ def test_ports_are_parsed(text: str, ports: list[tuple[Port, int]]) -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["", "https", "0", "65536", "443:0", "443/icmp", "1:2:3", "-1", "443:1 443:2"]
+    "text",
+    [
+        "",
+        "https",
+        "0",
+        "65536",
+        "443:0",
+        "443/icmp",
+        "1:2:3",
+        "-1",
+        "443:1 443:2",
+        "9-1",
+        "1-9:80",
+        "1-9 5",
+        "1-2000:3001-5000",
+        "[::1]:80",
+        "1.2.3:80",
+    ],
 )
 def test_other_text_is_refused(text: str) -> None:
     with pytest.raises(UserError, match="port"):
@@ -171,3 +194,22 @@ def test_more_containers_need_no_more_rules_or_sets() -> None:
         return len(nft.encode(table([Forward(HTTPS, replicas, ANY[4])])))
 
     assert requests(MAX_TARGETS) == requests(2)
+
+
+def test_new_forms_pass_through_names_and_wait_in_their_queue() -> None:
+    label = "[2001:db8::1]:5000-5100:6000-6100/udp/affinity"
+    ((port, _),) = parse_ports(label)
+    there = containers((*names_for(label, "pbx"), "10.32.0.1"))
+    later = queued(f"{names_for(label, 'api')[0]}.tulle.internal.", there, "tulle.internal.", ())
+    containers((later.removesuffix(".tulle.internal."), "10.32.0.2"), into=there)
+    assert behind(there) == {port: Service("pbx", targets(("10.32.0.1", 6000)), ("api",))}
+
+
+def test_a_range_leaves_out_the_ports_that_take_precedence() -> None:
+    wide, narrow, local = Port("tcp", 400, 100), Port("tcp", 490, 20), HTTPS._replace(address="127.0.0.1")
+    found = overridden([wide, narrow, local, HTTPS, DNS, Port("udp", 400, 100)])
+    assert found == {wide: [HTTPS, local, narrow], local: [HTTPS]}
+    assert parts_outside(wide, (other.numbers for other in found[wide])) == [
+        Port("tcp", 400, 43),
+        Port("tcp", 444, 46),
+    ]

@@ -203,4 +203,4 @@ def _forwards(port: Published, address: IPv4Address, version: int) -> Iterator[F
     for protocol in port.protocol.split(",") if at.version == version else ():
         for offset in range(0, port.range, number or 1):
             target = Target(address, port.container_port + offset)
-            yield Forward(Port(protocol, port.host_port + offset), frozenset([target]), at, number)
+            yield Forward(Port(protocol, port.host_port + offset, number), frozenset([target]), at)

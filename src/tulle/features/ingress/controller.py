@@ -10,7 +10,7 @@ import secrets
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
-from ipaddress import IPv4Address, IPv6Address
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 
 import msgspec
 
@@ -32,7 +32,19 @@ from tulle.networks.ipv6 import with_prefix
 from tulle.networks.network import Network
 from tulle.networks.zones import zone_of
 from tulle.resources.channel import ID_SIZE, PublishedPort, check
-from tulle.resources.ingress import LABEL, Port, Service, Target, name_of, running_backends, services
+from tulle.resources.ingress import (
+    LABEL,
+    Port,
+    Service,
+    Target,
+    name_of,
+    overridden,
+    parts_outside,
+    port_of,
+    running_backends,
+    services,
+)
+from tulle.resources.port_forms import HIGHEST_PORT
 
 PAUSE = 0.05
 """Seconds in which further changes are awaited."""
@@ -40,6 +52,7 @@ MAX_PORTS = 1024
 """More are not published: the kernel compares each new connection with all of them."""
 _TOO_MANY = f"only the first {MAX_PORTS} ports are published"
 _CLOSED = "this host does not let others publish it (--published-ports)"
+_OTHER_ADDRESS = "this host does not publish ports on that address (--published-addresses)"
 _SHOWN = 5
 """Maximum number of problems in the status."""
 CHECK = 2.0
@@ -47,36 +60,56 @@ CHECK = 2.0
 
 
 class OpenPorts(msgspec.Struct, frozen=True):
-    """The ports that others may publish on this host: ``allowed`` ranges, without ``own`` ones of tulle."""
+    """The ports that others may publish on this host: ``allowed`` ranges, without ``own`` ones of tulle.
+
+    ``addresses``: the subnets in which they open, besides loopback; without any, on all addresses.
+    """
 
     allowed: Sequence[range]
     own: Collection[int]
+    addresses: Sequence[IPv4Network | IPv6Network] = ()
 
-    def has(self, port: int) -> bool:
-        return port not in self.own and any(port in allowed for allowed in self.allowed)
+    def closed(self) -> list[range]:
+        """The numbers that this host does not open."""
+        forbidden = parts_outside(Port("", 1, HIGHEST_PORT), self.allowed)
+        return [*(part.numbers for part in forbidden), *(range(own, own + 1) for own in self.own)]
+
+    def has_address(self, text: str) -> bool:
+        if not text or not self.addresses:
+            return True
+        address = ip_address(text)
+        return (
+            address.is_loopback
+            or address.is_unspecified
+            or any(address in subnet for subnet in self.addresses)
+        )
 
 
 @dataclass(frozen=True, slots=True)
 class PortStatus:
     """A published port on this host. ``problem``: why connections to it do not reach the containers; ""
-    if they do."""
+    if they do. ``parts``: what is open of it. ``gaps``: why the rest of a range is not."""
 
     port: Port
     service: Service
     problem: str = ""
+    parts: tuple[Port, ...] = ()
+    gaps: str = ""
 
 
 class PortReport(msgspec.Struct, frozen=True):
-    """A published port, for the HTTP API. ``problem``: why it does not work on this host."""
+    """A published port, for the HTTP API. ``problem``: why it, or a part of its range, does not work on this
+    host. ``firewalls``: the chains of this host whose default deny it passes."""
 
     port: str
     name: str
     containers: list[str]
     problem: str
+    firewalls: list[str] = []
 
 
 class IngressController:
-    """See the module."""
+    """Reconciles this host's table of published ports with the names and settings of the cluster."""
 
     def __init__(
         self,
@@ -101,10 +134,11 @@ class IngressController:
         """The hosts whose containers can answer clients of others, also while they have no daemon."""
         self._served: set[IPv4Address] = set()
         """Containers that may have connections."""
-        self._answering: set[tuple[int, str, int]] = set()
-        """The servers of UDP here that were prepared: interface index, namespace and port."""
+        self._answering: set[tuple[int, str, int, int]] = set()
+        """The servers of UDP here that were prepared: interface index, namespace, first port, ports."""
         self._programs: dict[int, str] = {}
         """The programs that have published ports, by the inode of their socket."""
+        self._firewalls: list[str] = []
         self.status: Sequence[PortStatus] = ()
 
     # -- settings of all hosts
@@ -122,18 +156,21 @@ class IngressController:
         self._check_reachable(name_of(wanted), self._node.names.domain)
         self._check_free(wanted)
         self._node.settings.add(secrets.token_bytes(ID_SIZE), wanted)
-        port = wanted.protocol, wanted.port
+        port = port_of(wanted)
         for published_port in self._ports():
-            if (published_port.protocol, published_port.port) == port and published_port != wanted:
+            if port_of(published_port).overlaps(port) and published_port != wanted:
                 self._node.settings.remove(published_port)
         await self._runner.saved()
-        return "" if self._open.has(wanted.port) else _CLOSED
+        if not self._open.has_address(port.address):
+            return _OTHER_ADDRESS
+        return "" if parts_outside(port, self._open.closed()) else _CLOSED
 
     async def withdraw(self, port: Port) -> None:
         """Publish a port no longer, on all hosts. Raises UserError and StorageError."""
-        found = [published for published in self._ports() if Port(published.protocol, published.port) == port]
+        forms = port._replace(affinity=False), port._replace(affinity=True)
+        found = [published for published in self._ports() if port_of(published) in forms]
         if not found:
-            service = self.services().get(port)
+            service = next(filter(None, map(self.services().get, forms)), None)
             raise UserError(
                 f"port {port} is not published; `tulle publish` lists those that are"
                 if service is None
@@ -153,17 +190,18 @@ class IngressController:
             raise UserError(f"the network {zone} is internal: nobody outside reaches its containers")
 
     def _check_free(self, wanted: PublishedPort) -> None:
-        port = Port(wanted.protocol, wanted.port)
-        published = self.services()
-        service = published.get(port)
-        if service is None and len(published) >= MAX_PORTS:
+        port, published = port_of(wanted), self.services()
+        if port not in published and len(published) >= MAX_PORTS:
             raise UserError(f"{MAX_PORTS} ports are published, which is the limit; remove some first", 409)
-        if service is not None and service.name != name_of(wanted):
-            raise UserError(
-                f"port {port} of all hosts belongs to {service.name}: choose another port, or run"
-                f" `tulle publish --remove {port}` first",
-                409,
-            )
+        for other, service in published.items():
+            if other.overlaps(port) and service.name != name_of(wanted):
+                raise UserError(
+                    f"port {other} of all hosts belongs to {service.name}: choose another port, or run"
+                    f" `tulle publish --remove {other}` first",
+                    409,
+                )
+            if other.overlaps(port) and other.numbers != port.numbers:
+                raise UserError(f"port {other} overlaps it; run `tulle publish --remove {other}` first", 409)
 
     # -- this host
 
@@ -201,6 +239,21 @@ class IngressController:
             self._able[host] = said
         return self._able.get(host, host not in mesh.peers())
 
+    def opens(self, port: Port, address: IPv4Address | IPv6Address) -> bool:
+        """Whether a port that is open here is so at this address of the host."""
+        return port.is_open_at(str(address)) and self._open.has_address(str(address))
+
+    def conflict(self, service: Service, client: IPv4Address | IPv6Address) -> str:
+        """The subnet of a backend that would look for this client on its own link; "" if there is none.
+
+        Hosts hide such clients only for the shared network, and for networks whose gateway they are.
+        """
+        if not isinstance(client, IPv4Address) or self._published.is_gateway_of(client):
+            return ""
+        zones = {target.zone for target in service.targets}
+        subnets = (network.range for zone, network in self._isolated().items() if zone in zones)
+        return next((str(subnet) for subnet in subnets if client in subnet), "")
+
     def _ports(self) -> list[PublishedPort]:
         return self._node.settings.of_kind(PublishedPort)
 
@@ -213,7 +266,8 @@ class IngressController:
                 containers=[
                     f"{target.address}:{target.port}" for target in sorted(port_status.service.targets)
                 ],
-                problem=port_status.problem,
+                problem=port_status.problem or port_status.gaps,
+                firewalls=[] if port_status.problem else self._firewalls,
             )
             for port_status in self.status
         ]
@@ -225,7 +279,12 @@ class IngressController:
             f"port {port_status.port} leads to {port_status.service.name} on other hosts, but not here:"
             f" {port_status.problem}"
             for port_status in self.status
-            if port_status.problem and port_status.service.targets and self._open.has(port_status.port.number)
+            if port_status.problem not in ("", _CLOSED, _OTHER_ADDRESS) and port_status.service.targets
+        ]
+        faults += [
+            f"a part of the range {port_status.port} is not open here: {port_status.gaps}"
+            for port_status in self.status
+            if port_status.gaps not in ("", _CLOSED)
         ]
         faults += [
             f"port {port_status.port} of all hosts leads to {port_status.service.name}, but"
@@ -267,20 +326,23 @@ class IngressController:
         taken = await asyncio.to_thread(self._taken, found) if found else {}
         status: list[PortStatus] = []
         wanted: dict[Port, frozenset[Target]] = {}
+        closed, winners = self._open.closed(), overridden(found)
         for port, service in sorted(found.items()):
-            problem = self._problem(port, service, taken) or (_TOO_MANY if len(wanted) == MAX_PORTS else "")
-            status.append(PortStatus(port, service, problem))
-            if not problem:
-                wanted[port] = service.targets
+            rivals = {other: found[other].name for other in winners.get(port, ())}
+            port_status = self._status(port, service, self._gaps(port, service, closed, taken, rivals))
+            if len(wanted) + len(port_status.parts) > MAX_PORTS:
+                port_status = PortStatus(port, service, _TOO_MANY)
+            status.append(port_status)
+            for part in port_status.parts:
+                wanted[part] = _shifted(service.targets, part.number - port.number)
         running = self._running_backends()
-        too_many = {port_status.port for port_status in status if port_status.problem == _TOO_MANY}
+        lost = {
+            port_status.port for port_status in status if port_status.problem and port_status.service.targets
+        }
         draining = {
             port: frozenset(backends - wanted.get(port, frozenset()))
             for port, backends in running.items()
-            if self._open.has(port.number)
-            and port not in taken
-            and port not in too_many
-            and backends != wanted.get(port)
+            if backends - wanted.get(port, frozenset()) and port not in lost and parts_outside(port, closed)
         }
         wanted = dict.fromkeys(draining, frozenset[Target]()) | wanted
         self.status, neighbours = status, self._neighbours(draining) | self._neighbours(wanted)
@@ -297,6 +359,10 @@ class IngressController:
                 raise
             self._served.update(target.address for backends in running.values() for target in backends)
         await self._forget_ended()
+
+    async def find_firewalls(self) -> None:
+        """Look for the default denies that ``reports`` lists. Raises UserError."""
+        self._firewalls = await self._published.default_denies() if self.status else []
 
     def _waits(self) -> bool:
         """Whether the table of an earlier daemon stays: it may have containers that are not known yet."""
@@ -315,16 +381,21 @@ class IngressController:
     async def _answer_from_udp_ports(self, found: Mapping[Port, Service]) -> None:
         """Many UDP servers let the kernel choose the source of an answer: see ``answers_of_server``. Their
         clients also come through other hosts if the port is not open here."""
-        targets = {target for port in found if port.protocol == "udp" for target in found[port].targets}
+        targets = {
+            (target, port.size) for port in found if port.protocol == "udp" for target in found[port].targets
+        }
         here = (
             {ip: endpoint for endpoint in self._interfaces.endpoints for ip in endpoint.ips}
             if targets
             else {}
         )
-        there = ((here[target.address], target.port) for target in targets if target.address in here)
-        servers = {(endpoint.index, endpoint.container.reference, port): endpoint for endpoint, port in there}
+        servers = {
+            (endpoint.index, endpoint.container.reference, target.port, size): endpoint
+            for target, size in targets
+            if (endpoint := here.get(target.address)) is not None
+        }
         for server in servers.keys() - self._answering:
-            await self._interfaces.send_inside(servers[server], *answers_of_server(server[-1]))
+            await self._interfaces.send_inside(servers[server], *answers_of_server(*server[2:]))
         self._answering = set(servers)
 
     def _neighbours(self, ports: Mapping[Port, frozenset[Target]]) -> dict[IPv4Address, str]:
@@ -339,11 +410,41 @@ class IngressController:
             if zone in networks and address in networks[zone].range
         }
 
-    def _problem(self, port: Port, service: Service, taken: Mapping[Port, str]) -> str:
-        if not self._open.has(port.number):
-            return _CLOSED
-        if port in taken:
-            return taken[port]
+    def _gaps(
+        self,
+        port: Port,
+        service: Service,
+        closed: Sequence[range],
+        taken: Mapping[Port, str],
+        rivals: Mapping[Port, str],
+    ) -> dict[range, str]:
+        """The numbers of a port or range that this host does not open, with the reason; "" if it is harmless.
+
+        ``taken``: see ``_taken``. ``rivals``: overlapping ports that take precedence, with their names.
+        """
+        if not self._open.has_address(port.address):
+            return {port.numbers: _OTHER_ADDRESS}
+        gaps = {gap: _CLOSED for gap in closed if gap.start < port.numbers.stop and port.number < gap.stop}
+        if port.size == 1:
+            in_use = taken.keys() & {Port(port.protocol, port.number)}
+        else:
+            in_use = set(filter(port.overlaps, taken))
+        for other in sorted(in_use):
+            gaps.setdefault(other.numbers, f"port {other}: {taken[other]}" if port.size > 1 else taken[other])
+        for other, name in rivals.items():
+            is_harmless = name == service.name and other.size < port.size
+            gaps.setdefault(other.numbers, "" if is_harmless else f"port {other} of {name} takes precedence")
+        return gaps
+
+    def _status(self, port: Port, service: Service, gaps: Mapping[range, str]) -> PortStatus:
+        parts, reasons = parts_outside(port, gaps), list(filter(None, gaps.values()))
+        if not parts:
+            return PortStatus(port, service, reasons[0] if reasons else "other ports of this name cover it")
+        if problem := self._problem(port, service):
+            return PortStatus(port, service, problem)
+        return PortStatus(port, service, "", tuple(parts), reasons[-1] if reasons else "")
+
+    def _problem(self, port: Port, service: Service) -> str:
         if self._waits() and not self._published.has_adopted(port):
             return "this host has just started, and waits for the names of other hosts"
         if service.targets:
@@ -351,11 +452,12 @@ class IngressController:
         return "no healthy container" if self._shares_gateways() else "no healthy container here, and no eBPF"
 
     def _taken(self, ports: Collection[Port]) -> dict[Port, str]:
-        """Those of these ports that programs of this host have, or may have, with the problem. Blocking."""
+        """The numbers among these ports that programs of this host have, or may have, as ports at all
+        addresses with the problem. Blocking."""
         found: dict[Port, str] = {}
         inodes: dict[Port, int] = {}
         for protocol in {port.protocol for port in ports}:
-            these = [port for port in ports if port.protocol == protocol]
+            these = {Port(protocol, port.number, port.size) for port in ports if port.protocol == protocol}
             try:
                 sockets = taken_ports(protocol == "udp")
             except OSError as error:
@@ -365,10 +467,19 @@ class IngressController:
                     these, f"the kernel lacks {protocol}_diag to tell whether a program has it"
                 )
             else:
-                inodes |= {port: sockets[port.number] for port in these if port.number in sockets}
+                for port in these:
+                    numbers = filter(port.numbers.__contains__, sockets if port.size > 1 else port.numbers)
+                    inodes |= {
+                        Port(protocol, number): sockets[number] for number in numbers if number in sockets
+                    }
         if self._programs.keys() != set(inodes.values()):  # the search takes long
             self._programs = programs_with(inodes.values())
         for port, inode in inodes.items():
             name = self._programs[inode]
             found[port] = f"the program {name} has it" if name else "a program of this host has it"
         return found
+
+
+def _shifted(targets: frozenset[Target], offset: int) -> frozenset[Target]:
+    """The backends of the part of a range that begins so many ports later."""
+    return frozenset(target._replace(port=target.port + offset) for target in targets) if offset else targets

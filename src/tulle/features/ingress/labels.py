@@ -18,7 +18,7 @@ from tulle.names.short_names import some_of
 from tulle.names.visible import UNHEALTHY
 from tulle.networks.endpoints import Endpoint
 from tulle.resources.channel import PublishedPort
-from tulle.resources.ingress import LABEL, name_of, names_for, parse_ports
+from tulle.resources.ingress import LABEL, name_of, names_for, parse_ports, parts_outside, port_of
 from tulle.resources.unapplied import RECREATE, Unapplied, label_of
 
 log = logging.getLogger(__name__)
@@ -57,7 +57,7 @@ def desired_backend(
     if endpoint is None:
         reason = "publishes no port, because all its networks are internal"
         return Backend(unapplied=[Unapplied(subject, reason, "connect it to a network that is not")])
-    closed = [str(port) for port, _ in parse_ports(text) if not open_ports.has(port.number)]
+    closed = [str(port) for port, _ in parse_ports(text) if not parts_outside(port, open_ports.closed())]
     if closed and open_ports.allowed:  # a host that opens no port at all only runs backends
         reason = f"names {some_of(closed)}, which this host does not open"
         remedy = "choose another port, or add it to --published-ports unless tulle itself uses it"
@@ -71,7 +71,7 @@ def without_containers(
     """The ports that `tulle publish` has given to a name that no container has, healthy or not."""
     found = []
     for setting in settings:
-        name, port = name_of(setting), f"{setting.port}/{setting.protocol}"
+        name, port = name_of(setting), port_of(setting)
         forms = filter(is_hostname, (f"{name}.{domain}", f"{UNHEALTHY}.{name}.{domain}"))
         if not any(directory.named(wire_form(form)) for form in forms):
             reason = f"has no backend, because no running container is called {name}"

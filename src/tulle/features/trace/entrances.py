@@ -5,7 +5,7 @@ Packets are only sent to containers.
 
 import asyncio
 import socket
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 
 import msgspec
 
@@ -16,6 +16,7 @@ from tulle.features.ingress.controller import IngressController
 from tulle.features.trace.probes import Probe, Probes
 from tulle.host.containers.bridge import DEFAULT_RESOLVER, RESOLVER_6
 from tulle.host.maps.egress import Destination
+from tulle.host.netlink.host_addresses import all_addresses
 from tulle.host.netlink.requests import FAMILY
 from tulle.host.probes import packets
 from tulle.host.vxlan.device import KernelPath
@@ -26,7 +27,6 @@ from tulle.node.node import Node
 from tulle.resources.ingress import Port
 from tulle.trace.facts import Answers, Entrance, Exit
 
-_LOOPBACK = IPv4Address("127.0.0.1")
 _SECONDS = 1.0
 
 
@@ -44,20 +44,35 @@ class Entrances:
     async def entrance(self, body: object) -> Entrance:
         """A published port here, for a client with this address."""
         client, protocol, number = msgspec.convert(body, tuple[str, str, int])
-        found = next(
-            (
-                port_status
-                for port_status in self._publishing.status
-                if port_status.port == Port(protocol, number)
-            ),
-            None,
-        )
-        if found is None or found.problem:
-            return Entrance(problem=found.problem if found is not None else "this host does not know it")
+        source = await asyncio.to_thread(_source_for, client)
+        asked = Port(protocol, number)
+        covering = [status for status in self._publishing.status if status.port.overlaps(asked)]
+        if not covering:
+            return Entrance(problem="this host does not know it")
+        opened = [status for status in covering if any(part.overlaps(asked) for part in status.parts)]
+        if not opened:
+            return Entrance(problem=covering[0].problem or covering[0].gaps)
+        if source is None:
+            return Entrance(containers=len(opened[0].service.targets))
+        own = await asyncio.to_thread(all_addresses)
+        candidates = [source, *sorted(own, key=lambda address: address.packed)]
+        usable = [
+            address for address in candidates if address.version == source.version and _is_external(address)
+        ]
+        places = [
+            (status, address)
+            for address in usable
+            for status in opened
+            if self._publishing.opens(status.port, address)
+        ]
+        if not places:
+            return Entrance(problem=f"it listens on no address that {client} can reach")
+        found, address = places[0]
         return Entrance(
             containers=len(found.service.targets),
-            has_route=await asyncio.to_thread(_has_route, client),
-            answer=await asyncio.to_thread(packets.connect, _LOOPBACK, number, protocol == "udp", _SECONDS),
+            has_route=True,
+            answer=await asyncio.to_thread(packets.connect, address, number, protocol == "udp", _SECONDS),
+            conflict=self._publishing.conflict(found.service, ip_address(client)),
         )
 
     async def reach(self, probe: Probe) -> Answers:
@@ -88,10 +103,17 @@ class Entrances:
         return Exit() if peer is None else Exit(peer=format_name(peer))
 
 
-def _has_route(client: str) -> bool:
+def _source_for(client: str) -> IPv4Address | IPv6Address | None:
+    """The address with which this host reaches a client; None if it has no route."""
     address = parse_ip_address(client)
     if address is None:
         raise UserError("this is no address of a client")
     with socket.socket(FAMILY[address.version], socket.SOCK_DGRAM) as unused:  # connecting sends nothing
-        is_routed = unused.connect_ex((str(address), packets.DISCARD)) == 0
-        return is_routed and unused.getsockname()[0] != str(RESOLVER_6)  # whose table leads to the bridge
+        if unused.connect_ex((str(address), packets.DISCARD)):
+            return None
+        source = ip_address(unused.getsockname()[0])
+    return None if source == RESOLVER_6 else source  # its table routes to the bridge
+
+
+def _is_external(address: IPv4Address | IPv6Address) -> bool:
+    return not (address.is_loopback or address.is_link_local or address == RESOLVER_6)

@@ -41,7 +41,11 @@ class Outside:
             if any(_leads_to(port_status, end) for end in ends)
         ]
         fitting = [
-            *(port_status for port_status in theirs if port_status.port == (protocol, number)),
+            *(
+                port_status
+                for port_status in theirs
+                if port_status.port.protocol == protocol and number in port_status.port.numbers
+            ),
             *(
                 port_status
                 for port_status in theirs
@@ -52,6 +56,9 @@ class Outside:
             wanted = "" if number is None else str(Port(protocol, number))
             return unpublished(ends[0], wanted, [str(port_status.port) for port_status in theirs])
         port, targets = fitting[0].port, sorted(fitting[0].service.targets)[:MAX_QUERIED]
+        offset = number - port.number if number is not None and number in port.numbers else 0
+        targets = [target._replace(port=target.port + offset) for target in targets]
+        port = port._replace(number=port.number + offset, size=1)
         me, known = report.router.name, nicknames(report)
         peers = sorted(
             (peer.name for peer in report.router.peers), key=lambda peer: (peer != me, known[peer])
@@ -66,7 +73,9 @@ class Outside:
         return through_port(client, str(port), at, [backend for some in served for backend in some])
 
     async def _entrance(self, peer: str, client: str, port: Port) -> Entrance | str:
-        found, error = await self._asking.attempt(peer, "entrance", [client, *port], Entrance, SECONDS)
+        found, error = await self._asking.attempt(
+            peer, "entrance", [client, port.protocol, port.number], Entrance, SECONDS
+        )
         return found or error
 
     async def _served(self, search: Search, client: str, target: Target, udp: bool) -> list[tuple[End, int]]:
@@ -104,4 +113,8 @@ def _leads_to(status: PortStatus, end: Place) -> bool:
 
 
 def _inner_ports(status: PortStatus) -> set[int]:
-    return {target.port for target in status.service.targets}
+    return {
+        port
+        for target in status.service.targets
+        for port in range(target.port, target.port + status.port.size)
+    }

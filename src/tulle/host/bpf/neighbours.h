@@ -46,9 +46,11 @@ struct discovery {
 /* The MAC address of the container with this address on one of these networks; 0 for other addresses. */
 static __noinline mac_t served_mac(__be32 address)
 {
-	struct destination to = { .length = WHOLE_ADDRESS };
+	struct destination to = {};
 	const __u32 *network;
 
+	/* An initializer would be a nameless constant. Linux 5.10 then rejects the BTF, and verifies global functions at each call. */
+	to.length = WHOLE_ADDRESS;
 	map_ipv4(&to.prefix, address);
 	network = bpf_map_lookup_elem(&served, &to);
 	return network ? gateway_mac(*network) | (mac_t)(address >> 16) << 32 : 0;

@@ -1,7 +1,8 @@
 """The traffic that chains of other programs must accept.
 
 The rules for it are added at the beginning of these chains, but after a jump to DOCKER-USER, where users of
-Docker have their own rules.
+Docker have their own rules. The rule for external clients of published ports comes last instead, just before
+the chain's default deny, so that the administrator's explicit rules take precedence.
 """
 
 from dataclasses import dataclass
@@ -12,6 +13,10 @@ from tulle.host.firewall.ruleset import FirewallConfig, Wanted
 MARK = "tulle: "
 """The beginning of the comments of tulle's rules in chains of other programs."""
 USER_CHAIN = "DOCKER-USER"
+LAST = f"{MARK}published to "
+"""The beginning of the comment of the rule that comes last."""
+UFW_DEFAULT_CHAINS = ("ufw-after-", "ufw6-after-")
+"""The beginnings of the chains with which ufw logs what its rules have not accepted."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,11 +4,12 @@ The host needs no address on the container's network. Clients can be anywhere, a
 address: its answers find the way back through this host, also from another one (``host/bpf/gateway.h``). Only
 clients in containers, and programs that use a loopback address, get the address of the gateway. So do clients
 of UDP ports that other programs forward: many servers let the kernel choose the source of an answer, and that
-depends on the client's address.
+depends on the client's address. External clients with an address in a container network get ``STAND_IN``,
+because containers would look for them on their own link.
 """
 
 from collections.abc import Iterable
-from ipaddress import IPv4Network
+from ipaddress import IPv4Address, IPv4Network
 
 from tulle.host.containers.bridge import RESOLVER_6
 from tulle.host.firewall import marks
@@ -24,9 +25,11 @@ from tulle.host.firewall.expressions import (
     match,
     meta,
     prefix,
+    tracked_destination,
 )
 from tulle.host.firewall.nft import Rule
 
+STAND_IN = IPv4Address("169.254.53.54")
 _DESTINATION_REPLACED = 1 << 5
 TRANSLATED = match(bits(connection("status"), _DESTINATION_REPLACED), _DESTINATION_REPLACED)
 
@@ -46,12 +49,16 @@ def rules(
     begun, reply = (match(connection("direction"), direction) for direction in ("original", "reply"))
     away, forwarded = marks.give(marks.PACKET, marks.ROUTED), marks.give(marks.PACKET, marks.PUBLISHED)
     published = marks.has(marks.CONNECTION, marks.PUBLISHED)
+    external = match(meta("iifname"), gateway.bridge, "!=")
+    is_forwarded = marks.has(marks.PACKET, marks.PUBLISHED)
     found: list[Rule] = [
         ("translated", "answers", [arriving, reply, away]),
+        *_clients_in_container_networks(gateway),
         ("translated", "published ports", [begun, published, forwarded]),
         ("input", "published ports lead to no program of this host", [begun, published, DROP]),
         ("answers", "published ports", [published, forwarded]),
-        ("forward", "published ports", [marks.has(marks.PACKET, marks.PUBLISHED), away, ACCEPT]),
+        ("forward", "external clients", [external, begun, is_forwarded, ACCEPT]),
+        ("forward", "published ports", [is_forwarded, away, ACCEPT]),
         *(
             (
                 "hidden",
@@ -87,7 +94,44 @@ def rules(
             ),
             ("hidden", "clients of UDP ports of others", [*to_bridge, *unknown, {"snat": own}]),
         ]
-    return found
+    postponed = [external, is_forwarded, TRANSLATED, marks.give(marks.PACKET, marks.AWAITS_ROUTING)]
+    return [
+        *found,
+        ("translated", "for reverse path filters", postponed),
+        ("before_routing", "published ports", [marks.has(marks.PACKET, marks.AWAITS_ROUTING), forwarded]),
+    ]
+
+
+def _clients_in_container_networks(gateway: Gateway) -> list[Rule]:
+    """Serve external clients whose IPv4 address looks like that of a container, as in a company's VPN.
+
+    Their replies must leave the host, although their destination is in a container network.
+    """
+    if gateway.inside is None:
+        return []
+    source, destination, inside = field("ip", "saddr"), field("ip", "daddr"), prefix(gateway.inside)
+    published = marks.has(marks.CONNECTION, marks.PUBLISHED)
+    entering = [published, match(meta("iif"), 0, "!="), match(meta("iifname"), gateway.bridge, "!=")]
+    replies = [match(meta("iifname"), gateway.bridge), match(connection("direction"), "reply"), published]
+    seen_as, stand_in = tracked_destination("ip", "reply"), {"snat": {"family": "ip", "addr": str(STAND_IN)}}
+    in_range = [*entering, match(source, inside)]
+    leaving = [match(meta("oifname"), gateway.bridge, "!="), match(destination, inside)]
+    return [
+        (
+            "hidden",
+            "clients in the subnet of their backend",
+            [*in_range, match(destination, inside), stand_in],
+        ),
+        ("hidden", "clients in the range, other backends", [*in_range, RETURN]),
+        ("hidden", "clients in isolated networks", [*entering, match(source, f"@{ROUTED}"), stand_in]),
+        ("translated", "replies to the stand-in", [*replies, match(seen_as, str(STAND_IN)), ACCEPT]),
+        (
+            "translated",
+            "replies to clients in the range",
+            [*replies, match(seen_as, inside), match(source, inside, "!="), ACCEPT],
+        ),
+        ("forward", "replies to clients in the range", [*replies, *leaving, ACCEPT]),
+    ]
 
 
 def _into(network: IPv4Network) -> list[Expression]:

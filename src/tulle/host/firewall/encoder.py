@@ -16,7 +16,7 @@ from tulle.host.netlink.netlink_socket import NESTED, attribute, name_bytes
 
 _LINK, _NETWORK, _TRANSPORT = 0, 1, 2
 """Headers of packets."""
-_REGISTER, _SECOND_REGISTER = 1, 2
+_REGISTER, _SECOND_REGISTER, _THIRD_REGISTER = 1, 2, 3
 _PARTS = 8
 """Each register consists of four smaller ones. This is the first of all."""
 
@@ -59,7 +59,7 @@ IPV4, IPV6 = Type(7, 4, _address), Type(8, 16, _address)
 ETHER_TYPE = Type(10, 2, _names(ip=0x0800))
 _ETHER = Type(9, 6, _link_address)
 _PROTOCOL = Type(12, 1, _names(tcp=6, udp=17, icmp=1, ipv6_icmp=58, sctp=132, igmp=2), True)
-_PORT, _MARK, LINK_NAME = Type(13, 2, _big), Type(19, 4, _little, True), Type(41, 16, _name, True)
+PORT, _MARK, LINK_NAME = Type(13, 2, _big), Type(19, 4, _little, True), Type(41, 16, _name, True)
 
 _NUMBER = Type(4, 4, _little, True)
 
@@ -85,7 +85,11 @@ _CONNECTION = {
     "direction": (1, Type(0, 1, _names(original=0, reply=1))),
     "status": (2, _MARK),
     "mark": (3, _MARK),
+    "proto-dst": (12, PORT),
+    "ip daddr": (20, IPV4),
+    "ip6 daddr": (22, IPV6),
 }
+_DIRECTIONS = {"original": b"\0", "reply": b"\1"}
 _FIELDS = {
     ("ether", "daddr"): (_LINK, 0, _ETHER),
     ("ether", "saddr"): (_LINK, 6, _ETHER),
@@ -106,14 +110,14 @@ _FIELDS = {
         ),
     ),
     ("icmpv6", "code"): (_TRANSPORT, 1, Type(0, 1, _names(port_unreachable=4))),
-    ("tcp", "sport"): (_TRANSPORT, 0, _PORT),
-    ("tcp", "dport"): (_TRANSPORT, 2, _PORT),
+    ("tcp", "sport"): (_TRANSPORT, 0, PORT),
+    ("tcp", "dport"): (_TRANSPORT, 2, PORT),
     ("tcp", "sequence"): (_TRANSPORT, 4, Type(0, 4, _big)),
     ("tcp", "flags"): (_TRANSPORT, 13, Type(0, 1, _big)),
-    ("th", "sport"): (_TRANSPORT, 0, _PORT),
-    ("th", "dport"): (_TRANSPORT, 2, _PORT),
-    ("udp", "sport"): (_TRANSPORT, 0, _PORT),
-    ("udp", "dport"): (_TRANSPORT, 2, _PORT),
+    ("th", "sport"): (_TRANSPORT, 0, PORT),
+    ("th", "dport"): (_TRANSPORT, 2, PORT),
+    ("udp", "sport"): (_TRANSPORT, 0, PORT),
+    ("udp", "dport"): (_TRANSPORT, 2, PORT),
     ("udp", "length"): (_TRANSPORT, 4, Type(0, 2, _big)),
 }
 """Header, offset and type of fields."""
@@ -249,7 +253,8 @@ class _Rule:
             return found
         if kind == "ct":
             key, found = _CONNECTION[place["key"]]
-            self._append("ct", number(1, _REGISTER) + number(2, key))
+            direction = attribute(3, _DIRECTIONS[place["dir"]]) if "dir" in place else b""
+            self._append("ct", number(1, _REGISTER) + number(2, key) + direction)
             return found
         header, offset, found = self._place(place)
         where = number(2, header) + number(3, offset) + number(4, length or found.length)
@@ -323,23 +328,27 @@ class _Rule:
 
     def _translate(self, kind: str, to: Any) -> None:
         """Give a connection another source address, or another destination."""
+        if isinstance(to.get("port"), dict):  # first, because its key needs the register of the address
+            self._map(to["port"]["map"], PORT, _THIRD_REGISTER)
         if isinstance(to["addr"], str):
             self._put(ip_address(to["addr"]).packed)
         else:
             self._map(to["addr"]["map"], IPV4 if to["family"] == "ip" else IPV6)
         where = number(3, _REGISTER)
-        if "port" in to:
+        if isinstance(to.get("port"), dict):
+            where += number(5, _THIRD_REGISTER)
+        elif "port" in to:
             self._put(_big(to["port"], 2), _SECOND_REGISTER)
             where += number(5, _SECOND_REGISTER)
         self._append("nat", number(1, _NAT[kind]) + number(2, FAMILIES[to["family"]]) + where)
 
-    def _map(self, content: Any, to: Type) -> None:
+    def _map(self, content: Any, to: Type, register: int = _REGISTER) -> None:
         """Load the value that a map has for a key. Without one, the rule does not match."""
         kind, pairs = self._load(content["key"]), content["data"]["set"]
         keys = [kind.encode(key, kind.length) for key, _ in pairs]
         encoded = {target: to.encode(target, to.length) for target in {value for _, value in pairs}}
         the_map = self._new_set(Members(kind, keys, to, [encoded[value] for _, value in pairs]))
-        self._append("lookup", the_map + number(2, _REGISTER) + number(3, _REGISTER))
+        self._append("lookup", the_map + number(2, _REGISTER) + number(3, register))
 
     # -- expressions of the kernel -------------------------------------------------------------------------
 

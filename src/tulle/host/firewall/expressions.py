@@ -38,6 +38,11 @@ def connection(key: str) -> Expression:
     return {"ct": {"key": key}}
 
 
+def tracked_destination(protocol: str, direction: str) -> Expression:
+    """The destination address of the "original" or "reply" packets of a connection, as they arrive."""
+    return {"ct": {"key": f"{protocol} daddr", "dir": direction}}
+
+
 def bits(where: Expression, mask: int) -> Expression:
     """The bits of a mark that are also in ``mask``."""
     return {"&": [where, mask]}
@@ -67,7 +72,7 @@ def hashed(fields: Sequence[Expression], below: int) -> Expression:
     return {"jhash": {"mod": below, "seed": 1, "expr": {"concat": list(fields)}}}
 
 
-def mapped(key: Expression, values: Mapping[int, str]) -> Expression:
+def mapped(key: Expression, values: Mapping[int, str] | Mapping[int, int]) -> Expression:
     """The value for a key. If there is none, the rule does not match."""
     return {"map": {"key": key, "data": any_of(list(values.items()))}}
 

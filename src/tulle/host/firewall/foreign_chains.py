@@ -14,10 +14,10 @@ from ipaddress import IPv4Network
 from typing import Any
 
 from tulle.host.firewall import default_verdict, nft
-from tulle.host.firewall.accepted_traffic import MARK, USER_CHAIN, AcceptedTraffic
+from tulle.host.firewall.accepted_traffic import LAST, MARK, UFW_DEFAULT_CHAINS, USER_CHAIN, AcceptedTraffic
 from tulle.host.firewall.default_verdict import Bridged, Step, drops_the_rest
 from tulle.host.firewall.expressions import ACCEPT, field, match, meta, prefix
-from tulle.host.firewall.marks import BRIDGED, FOR_HOST, OTHER_BRIDGE, PACKET, ROUTED, has
+from tulle.host.firewall.marks import BRIDGED, FOR_HOST, OTHER_BRIDGE, PACKET, PUBLISHED, ROUTED, has
 from tulle.host.firewall.nfnetlink import (
     APPEND,
     CHAIN_HOOK,
@@ -85,6 +85,17 @@ class Rule:
         return self._verdict()[1] == chain
 
     @property
+    def logs(self) -> bool:
+        """Whether it only logs packets."""
+        name, data = self.expressions[-1] if self.expressions else ("", b"")
+        target = text_of(dict(attributes(data)).get(1, b"")) if name == "target" else ""
+        return name == "log" or target in ("LOG", "NFLOG")
+
+    @property
+    def enters_ufw_default(self) -> bool:
+        return self._verdict()[1].startswith(UFW_DEFAULT_CHAINS)
+
+    @property
     def drops(self) -> bool:
         """Whether it drops or rejects the packets that it matches."""
         return self._verdict()[0] == DROP
@@ -134,7 +145,8 @@ class Rule:
 @dataclass(frozen=True, slots=True)
 class Chain:
     """A chain of another program. ``drops``: it drops all packets that no rule accepts, or, before routing,
-    any packets. ``blocks``: a rule before those of tulle drops all packets between containers."""
+    any packets. ``blocks``: a rule before those of tulle drops all packets between containers.
+    ``default_deny``: the handle of the first rule that drops the rest; empty if only the policy does."""
 
     family: int
     table: str
@@ -143,6 +155,7 @@ class Chain:
     drops: bool
     rules: tuple[Rule, ...]
     blocks: bool = False
+    default_deny: bytes = b""
 
     def __str__(self) -> str:
         return chain_name(self.family, self.table, self.name)
@@ -156,25 +169,34 @@ class Chain:
     def changes(self, wanted: dict[str, bytes], bridge: str) -> list[Message]:
         """The requests that replace tulle's rules in this chain; none if they are complete and in the right
         place. ``bridge``: that of tulle."""
-        start = _start(self.rules)
-        ours = [
-            number
-            for number, rule in enumerate(self.rules)
-            if rule.comment.startswith(MARK) or rule.accepts_all_on(bridge)
-        ]
-        if ours == list(range(start, start + len(wanted))) and wanted.keys() == {
-            self.rules[number].comment for number in ours
-        }:
+        ours = [rule for rule in self.rules if rule.comment.startswith(MARK) or rule.accepts_all_on(bridge)]
+        others = [rule for rule in self.rules if rule not in ours]
+        handles = [rule.handle for rule in others]
+        last = [comment for comment in wanted if comment.startswith(LAST)]
+        first = [comment for comment in wanted if comment not in last]
+        start = _start(others)
+        end = max(start, self._end(others))
+        actual = [rule.comment if rule in ours else rule.handle for rule in self.rules]
+        if actual == [*handles[:start], *first, *handles[start:end], *last, *handles[end:]]:
             return []
-        behind = attribute(RULE_POSITION, self.rules[start - 1].handle) if start else b""
-        flags = CREATE | (APPEND if start else 0)
+        behind = attribute(RULE_POSITION, handles[start - 1]) if start else b""
+        before = attribute(RULE_POSITION, handles[end]) if end < len(handles) else b""
+        first_flags, last_flags = CREATE | (APPEND if behind else 0), CREATE | (0 if before else APPEND)
         return [
-            *(self._message(NEWRULE, behind + rule, flags) for rule in reversed(wanted.values())),
-            *(
-                self._message(DELRULE, attribute(RULE_HANDLE, self.rules[position].handle), 0)
-                for position in ours
-            ),
+            *(self._message(NEWRULE, behind + wanted[comment], first_flags) for comment in reversed(first)),
+            *(self._message(NEWRULE, before + wanted[comment], last_flags) for comment in last),
+            *(self._message(DELRULE, attribute(RULE_HANDLE, rule.handle), 0) for rule in ours),
         ]
+
+    def _end(self, rules: Sequence[Rule]) -> int:
+        """Where the default deny begins, with the rules that log it."""
+        handles = [rule.handle for rule in rules]
+        end = handles.index(self.default_deny) if self.default_deny in handles else len(rules)
+        of_ufw = (number for number, rule in enumerate(rules[:end]) if rule.enters_ufw_default)
+        end = next(of_ufw, end)
+        while end and rules[end - 1].logs:
+            end -= 1
+        return end
 
     def _message(self, kind: int, body: bytes, flags: int) -> Message:
         place = attribute(TABLE, name_bytes(self.table)) + attribute(RULE_CHAIN, name_bytes(self.name))
@@ -203,6 +225,12 @@ def _foreign_chains(bridged: Bridged | None = None) -> list[Chain]:
             if message.family in _FAMILIES
             for chain in _chain(kernel, message, bridged)
         ]
+
+
+def default_denies() -> list[str]:
+    """The input and forward chains that drop what no rule accepts. Blocking. Raises OSError."""
+    chains = (chain for chain in _foreign_chains() if _FAMILIES[chain.family] != "bridge")
+    return [str(chain) for chain in chains if chain.drops and chain.hook in ("input", "forward")]
 
 
 def drops_output() -> bool:
@@ -263,10 +291,12 @@ def _forward(accepted: AcceptedTraffic) -> dict[str, list[nft.Command]]:
     if accepted.exposed:
         accepts |= _marked(f"out of {bridge}", OTHER_BRIDGE, coming, operator="!=")
     for network in accepted.exposed:
-        accepts[f"{MARK}into {network}"] = [going, match(field("ip", "daddr"), prefix(network)), *_END]
+        into = match(field("ip", "daddr"), prefix(network))
+        accepts |= _marked(f"into {network}", PUBLISHED, going, into, operator="!=")
     if accepted.routed:
         accepts |= _marked(f"routed from {bridge}", ROUTED, coming)
         accepts |= _marked(f"routed to {bridge}", ROUTED, going)
+        accepts |= _marked(f"{LAST.removeprefix(MARK)}{bridge}", PUBLISHED, going)
     return accepts
 
 
@@ -293,7 +323,9 @@ def _chain(kernel: NftSocket, message: Message, bridged: Bridged | None) -> Iter
         or (hook == "prerouting" and any(rule.drops for rule in rules))
     )
     first = rules[: _start(rules)] if bridged is not None and hook == "forward" else ()
-    yield Chain(message.family, table, name, hook, drops, rules, drops_the_rest(steps(first), read))
+    denying = (rule.handle for rule in rules if hook == "forward" and drops_the_rest(steps([rule]), read))
+    blocks = drops_the_rest(steps(first), read)
+    yield Chain(message.family, table, name, hook, drops, rules, blocks, next(denying, b""))
 
 
 def _rules(kernel: NftSocket, family: int, table: str, chain: str) -> tuple[Rule, ...]:

@@ -12,18 +12,20 @@ their rules have the priority before ours.
 
 import asyncio
 import hashlib
+import itertools
 import logging
-from collections.abc import Iterable, Mapping, Sequence
-from functools import lru_cache
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
-from typing import NamedTuple
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache, partial
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
+from typing import NamedTuple, TypeVar
 
 from tulle.host.containers.bridge import bridge_index
-from tulle.host.firewall import marks, nft
+from tulle.host.firewall import marks, nft, retry
 from tulle.host.firewall.expressions import (
     HAS_SOCKET,
     IS_LOCAL,
     RETURN,
+    any_of,
     field,
     hashed,
     mapped,
@@ -33,10 +35,11 @@ from tulle.host.firewall.expressions import (
 )
 from tulle.host.firewall.forwarding import Forwarding
 from tulle.host.firewall.owned_table import OwnedTable
+from tulle.host.firewall.source_routing import SourceRouting
 from tulle.host.firewall.table import Firewall
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink import requests as netlink
-from tulle.host.netlink.connections import Connection, forget_udp
+from tulle.host.netlink.connections import Connection, Place, forget_udp
 from tulle.host.netlink.host_addresses import all_addresses
 from tulle.host.netlink.requests import LOCAL_TABLE, Rtnl
 from tulle.host.reconcile.objects import KernelObject, Route, Sysctl, restore
@@ -46,9 +49,14 @@ from tulle.resources.ingress import Port, Target
 
 log = logging.getLogger(__name__)
 
+K = TypeVar("K")
+
 TABLE = "tulle-published"
 SHARES = 256
 """Connections are divided into so many equal shares, and each belongs to one container."""
+MIN_GROUP = 16
+"""So many ports with the same backends share their rules. Then a new backend changes two rules, not all."""
+_GROUP = "ports from "
 _PRIORITY = -99
 _PORTS, _HOOKS = "ports", ("prerouting", "output")
 FAMILIES = {4: "ip", 6: "ip6"}
@@ -65,25 +73,28 @@ Behind = Mapping[Port, frozenset[Target]]
 
 
 class Forward(NamedTuple):
-    """A port at an address of this host, and the containers behind it. With a ``number`` of ports from there
-    on, each leads to the same port of the containers."""
+    """A port or range at an address of this host, and its backends.
+
+    ``group``: instead of that port, several with the same backends, each with its port in the containers.
+    """
 
     port: Port
     targets: frozenset[Target]
     at: IPv4Address | IPv6Address
-    number: int = 1
+    group: tuple[tuple[int, int], ...] = ()
 
 
 @lru_cache(4096)
-def shares(targets: frozenset[Target]) -> Mapping[Target, Sequence[int]]:
-    """The share of each container. If one ends, only its own share moves to others."""
+def shares(targets: frozenset[Target], by_address: bool = False) -> Mapping[Target, Sequence[int]]:
+    """The share of each container. If one exits, only its own share moves to others.
+
+    ``by_address``: a container has the same share of all its ports. Version 0.6 divides each port anew.
+    """
     chosen = sorted(targets)
     if len(chosen) == 1:  # as for thousands of ports of one container
         return {chosen[0]: list(range(SHARES))}
-    weights = {
-        target: hashlib.shake_128(f"{target.address}:{target.port}".encode()).digest(4 * SHARES)
-        for target in chosen
-    }
+    seeds = {target: f"{target.address}:{0 if by_address else target.port}" for target in chosen}
+    weights = {target: hashlib.shake_128(seed.encode()).digest(4 * SHARES) for target, seed in seeds.items()}
     found: dict[Target, list[int]] = {target: [] for target in chosen}
     for number in range(SHARES if chosen else 0):
         place = slice(4 * number, 4 * number + 4)
@@ -98,8 +109,12 @@ class IngressTable:
     def __init__(self, firewall: Firewall, bridge: str) -> None:
         self._firewall = firewall
         self._bridge = bridge
-        self._table = OwnedTable(TABLE)
+        self._table = OwnedTable(TABLE, dynamic_sets=[retry.REFUSED])
+        self._source_routing = SourceRouting(bridge)
         self._lock = asyncio.Lock()
+        self.addresses: Sequence[IPv4Network | IPv6Network] = ()
+        """Ports open only at the host's addresses in these subnets, and at loopback; without any, at all."""
+        self._forwards: dict[str, Forward] = {}
         self.ports: Behind = {}
         self.draining: Behind = {}
         """Containers that get no new connections, but keep their open ones."""
@@ -122,8 +137,9 @@ class IngressTable:
         await self._firewall.set_publishes(self.adopted)
 
     def has_adopted(self, port: Port) -> bool:
-        """Whether the earlier daemon published this port."""
-        return _comment(port) in self._adopted_rules
+        """Whether the earlier daemon published this port. Groups and parts of ranges are not told apart."""
+        has_groups = any(comment.startswith(_GROUP) for comment in self._adopted_rules)
+        return has_groups or port.size > 1 or f"port {port}" in self._adopted_rules
 
     async def publish(
         self, ports: Behind, neighbours: Mapping[IPv4Address, str], draining: Behind | None = None
@@ -160,73 +176,115 @@ class IngressTable:
         self.neighbours = neighbours
         await asyncio.to_thread(self._load, ports)
         self.ports, self.adopted = ports, False
+        await self._source_routing.set_wanted(bool(ports))
         if not ports:
             await self._firewall.set_publishes(False)
 
     def _load(self, ports: Behind) -> None:
-        """Replace only the rules of changed ports if possible: a thousand ports take seconds."""
-        changed = _changed(self.ports, ports)
-        rules = (rule for forward in _forwards(ports, changed & ports.keys()) for rule in _rules(forward))
-        if ports and self._table.change_rules(set(map(_comment, changed)), rules):
-            return
-        forwards = _forwards(ports, ports)
-        try:
-            self._table.write(table(forwards, spares_programs=True) if ports else [])
-        except FileNotFoundError:  # the kernel cannot look for sockets, so only the daemon does
-            self._table.write(table(forwards))
+        """Replace only the rules that change, if possible."""
+        wanted = {_comment(forward): forward for forward in _grouped(ports)}
+        changed = _changed(self._forwards, wanted)
+        new = _in_each_family(wanted[comment] for comment in sorted(changed & wanted.keys()))
+        if not (
+            ports and self._table.change_rules(changed, (rule for forward in new for rule in _rules(forward)))
+        ):
+            whole = partial(table, _in_each_family(wanted.values()), addresses=self.addresses)
+            try:
+                self._table.write(whole(spares_programs=True) if ports else [])
+            except FileNotFoundError:  # the kernel cannot look for sockets, so only the daemon does
+                self._table.write(whole())
+        self._forwards = wanted
 
     async def differences(self, complete: bool) -> list[Difference]:
         """See ``reconciler.Part``."""
         if self.ports and interfaces.index_of(self._bridge) != self._index:
             return [Difference("firewall", "the ports that all hosts publish", "were removed", self._restore)]
-        return await self._table.differences(complete, self._restore) if self.ports else []
+        found = await self._table.differences(complete, self._restore) if self.ports else []
+        return found + await self._source_routing.differences(complete)
+
+    async def default_denies(self) -> list[str]:
+        """The firewall chains whose default deny published ports pass. Raises UserError."""
+        return await self._firewall.default_denies()
+
+    def is_gateway_of(self, address: IPv4Address) -> bool:
+        """Whether this address is in a container network whose gateway this host is."""
+        return any(address in network for network in self._firewall.routed.networks)
 
 
-def _changed(before: Behind, after: Behind) -> set[Port]:
-    return {port for port in {*before, *after} if before.get(port) != after.get(port)}
+def _changed(before: Mapping[K, object], after: Mapping[K, object]) -> set[K]:
+    return {key for key in {*before, *after} if before.get(key) != after.get(key)}
 
 
-def _comment(port: Port) -> str:
-    return f"port {port}"
+def _comment(forward: Forward) -> str:
+    return f"{_GROUP if forward.group else 'port '}{forward.port}"
 
 
-def _forwards(ports: Behind, some: Iterable[Port]) -> list[Forward]:
-    return [Forward(port, ports[port], at) for port in sorted(some) for at in ANY.values()]
+def _grouped(ports: Behind) -> Iterator[Forward]:
+    """A forward for each port with backends, or for each group of ports with the same ones."""
+    groups: dict[tuple[Port, frozenset[IPv4Address]], list[tuple[Port, int]]] = {}
+    for port, targets in sorted(ports.items(), key=lambda item: item[0]):
+        inner_ports = {target.port for target in targets}
+        if port.size == 1 and len(inner_ports) == 1:
+            key = port._replace(number=0), frozenset(target.address for target in targets)
+            groups.setdefault(key, []).append((port, inner_ports.pop()))
+        elif targets:
+            yield Forward(port, targets, ANY[4])
+    for members in groups.values():
+        if len(members) < MIN_GROUP:
+            yield from (Forward(port, ports[port], ANY[4]) for port, _ in members)
+        else:
+            first, _ = members[0]
+            yield Forward(first, ports[first], ANY[4], tuple((port.number, inner) for port, inner in members))
+
+
+def _in_each_family(forwards: Iterable[Forward]) -> list[Forward]:
+    return [
+        forward._replace(at=at)
+        for forward in forwards
+        for at in ([ip_address(forward.port.address)] if forward.port.address else ANY.values())
+    ]
 
 
 async def move_udp_clients(ports: Mapping[Port, Iterable[Target]], also_others: bool = False) -> None:
     """Let the rules decide again about clients of these ports that are not with these containers.
     ``also_others``: and about the clients of all other ports that were published.
 
-    The kernel leads a client of UDP to the same place for as long as it sends, also if that is a closed port.
+    Conntrack keeps a UDP flow at the same place for as long as it has packets, even if that is a closed port.
     """
-    right = {
-        port.number: {
-            (address, target.port)
-            for target in targets
-            for address in (target.address, with_prefix(target.address))
-        }
-        for port, targets in ports.items()
-        if port.protocol == "udp"
-    }
+    by_number: dict[int, list[Port]] = {}
+    for port in ports:
+        for number in port.numbers if port.protocol == "udp" else ():
+            by_number.setdefault(number, []).append(port)
+
+    def is_misdirected(outside: Place, inside: Place) -> bool | None:
+        """Whether a flow at this place of the host is with none of its backends; None: it is no port's."""
+        published = [
+            port for port in by_number.get(outside.port, ()) if port.is_open_at(str(outside.address))
+        ]
+        if not published:
+            return None
+        return not any(
+            inside.port == target.port + outside.port - port.number
+            and inside.address in (target.address, with_prefix(target.address))
+            for port in published
+            for target in ports[port]
+        )
 
     def work() -> None:
         own = all_addresses()
 
         def is_wrong(connection: Connection) -> bool:
-            if connection.asked.port in right and (
-                connection.asked.address in own or connection.asked.address.is_loopback
-            ):
-                return connection.answering not in right[connection.asked.port]
-            if connection.mark & marks.MASK == marks.ROUTED and connection.seen_as.port in right:
-                # A container has sent first. Its masqueraded flow takes the peer's packets for this port.
-                return connection.source not in right[connection.seen_as.port]
-            return also_others and connection.mark & marks.MASK == marks.PUBLISHED
+            mark, verdict = connection.mark & marks.MASK, None
+            if connection.asked.address in own or connection.asked.address.is_loopback:
+                verdict = is_misdirected(connection.asked, connection.answering)
+            elif mark == marks.ROUTED:  # a container sent first, and its flow takes the peer's packets
+                verdict = is_misdirected(connection.seen_as, connection.source)
+            return (also_others and mark == marks.PUBLISHED) if verdict is None else verdict
 
         forget_udp(is_wrong)
 
     try:
-        if right or also_others:
+        if by_number or also_others:
             await asyncio.to_thread(work)
     except OSError as error:
         log.warning("clients of published UDP ports stay where they are until they pause: %s", error)
@@ -272,33 +330,44 @@ def table(
     family: str = "inet",
     priority: int = _PRIORITY,
     spares_programs: bool = False,
+    addresses: Sequence[IPv4Network | IPv6Network] = (),
 ) -> list[nft.Command]:
     """The commands that replace a table. ``spares_programs``: a program that listens gets the clients
-    of other machines at once, also while no daemon runs."""
+    of other machines at once, even while no daemon runs. ``addresses``: see ``IngressTable``."""
     spared = [[match(field("ip", "daddr"), prefix(_LOOPBACK))]] if family != "ip6" else []
     spared += [[IS_LOCAL, HAS_SOCKET]] if spares_programs else []
     local = [IS_LOCAL, {"jump": {"target": _PORTS}}]
     rules = [rule for forward in forwards for rule in _rules(forward, family == "inet")]
     rules += [("prerouting", "", [*matches, RETURN]) for matches in spared]
-    rules += [(hook, "", local) for hook in _HOOKS]
+    subnets = [
+        [match(field(FAMILIES[subnet.version], "daddr"), prefix(subnet))]
+        for subnet in (*addresses, _LOOPBACK)
+    ]
+    rules += [(hook, "", [*only, *local]) for hook in _HOOKS for only in (subnets if addresses else [[]])]
     chains = [nft.Chain(_PORTS), *(nft.Chain(hook, hook, "nat", priority) for hook in _HOOKS)]
-    return nft.whole_table(name, chains, rules, family=family)
+    if name != TABLE:  # the ports of one container
+        return nft.whole_table(name, chains, rules, family=family)
+    return nft.whole_table(
+        name, [*chains, *retry.CHAINS], [*rules, *retry.common_rules()], [retry.SET], family
+    )
 
 
 def _rules(forward: Forward, is_inet: bool = True) -> Iterable[nft.Rule]:
     """One rule for all containers with the same port inside: the time that the kernel needs for a table grows
     with the square of its sets and maps."""
-    (protocol, first), family = forward.port, FAMILIES[forward.at.version]
-    ports = {"range": [first, first + forward.number - 1]} if forward.number > 1 else first
+    published, family = forward.port, FAMILIES[forward.at.version]
+    protocol = published.protocol
     arriving = [match(meta("nfproto"), f"ipv{forward.at.version}")] if is_inet else []
-    arriving.append(match(field(protocol, "dport"), ports))
+    arriving.append(match(field(protocol, "dport"), _numbers(forward)))
     if not forward.at.is_unspecified:
         arriving.append(match(field(family, "daddr"), str(forward.at)))
     elif forward.at.version == 6:
         arriving += [match(field(family, "daddr"), prefix(subnet), "!=") for subnet in _UNREACHABLE]
-    client = hashed([field(family, "saddr"), field(protocol, "sport")], SHARES)
+    client = hashed(
+        [field(family, "saddr"), *([] if published.affinity else [field(protocol, "sport")])], SHARES
+    )
     by_port: dict[int, dict[int, str]] = {}
-    for target, numbers in shares(forward.targets).items():
+    for target, numbers in shares(forward.targets, published.is_extended or bool(forward.group)).items():
         address = str(target.address if family == "ip" else with_prefix(target.address))
         by_port.setdefault(target.port, {}).update(dict.fromkeys(numbers, address))
     for port, addresses in by_port.items():
@@ -306,5 +375,29 @@ def _rules(forward: Forward, is_inet: bool = True) -> Iterable[nft.Rule]:
             "family": family,
             "addr": mapped(client, addresses) if len(forward.targets) > 1 else addresses[0],
         }
-        translation = {"dnat": to | ({"port": port} if forward.number == 1 else {})}
-        yield _PORTS, _comment(forward.port), [*arriving, *marks.publish(), translation]
+        yield (
+            _PORTS,
+            _comment(forward),
+            [*arriving, *marks.publish(), {"dnat": to | _new_port(forward, port)}],
+        )
+    if protocol == "tcp" and len(forward.targets) > 1 and (forward.at.version == 4 or published.address):
+        yield retry.rule_for(_numbers(forward), _comment(forward))  # for both IP versions
+
+
+def _numbers(forward: Forward) -> object:
+    """What the destination port is compared with."""
+    numbers = forward.port.numbers
+    if forward.group:
+        return any_of([number for number, _ in forward.group])
+    return {"range": [numbers[0], numbers[-1]]} if len(numbers) > 1 else numbers[0]
+
+
+def _new_port(forward: Forward, inner: int) -> dict[str, object]:
+    """The port of the DNAT, if the first port of a forward is ``inner`` in the containers."""
+    port = forward.port
+    if port.size == 1 and not forward.group:
+        return {"port": inner}
+    if port.size > 1 and inner == port.number:
+        return {}
+    pairs = forward.group or zip(port.numbers, itertools.count(inner))
+    return {"port": mapped(field(port.protocol, "dport"), dict(pairs))}

@@ -16,7 +16,7 @@ from functools import lru_cache
 from ipaddress import IPv4Network
 from pathlib import Path
 
-from tulle.host.firewall.accepted_traffic import MARK, USER_CHAIN, AcceptedTraffic
+from tulle.host.firewall.accepted_traffic import LAST, MARK, UFW_DEFAULT_CHAINS, USER_CHAIN, AcceptedTraffic
 from tulle.host.firewall.default_verdict import (
     ACCEPT,
     DROP,
@@ -27,7 +27,7 @@ from tulle.host.firewall.default_verdict import (
     Step,
     drops_the_rest,
 )
-from tulle.host.firewall.marks import BRIDGED, FOR_HOST, MASK, OTHER_BRIDGE, ROUTED
+from tulle.host.firewall.marks import BRIDGED, FOR_HOST, MASK, OTHER_BRIDGE, PUBLISHED, ROUTED
 
 _TABLES_IN_USE = Path("/proc/thread-self/net")
 _IPV4, _IPV6 = "iptables-legacy", "ip6tables-legacy"
@@ -105,6 +105,20 @@ def drops_output() -> bool:
         return False
 
 
+def default_denies() -> list[str]:
+    """The input and forward chains that drop what no rule accepts. Blocking. Raises IptablesRefused.
+
+    None while another program holds the lock of the tables.
+    """
+    try:
+        programs = [] if _is_locked() else filter(_is_used, _PROGRAMS)
+        tables = {program: _words(_run(program, "-S", timeout=_SHORT_TIMEOUT)) for program in programs}
+    except _Locked:
+        return []
+    hooks = "INPUT", "FORWARD"
+    return [f"{program} {hook}" for program, table in tables.items() for hook in hooks if _drops(table, hook)]
+
+
 def blocking(bridged: Bridged) -> list[str]:
     """The chains in which a rule before those of tulle drops all packets between containers. Blocking.
 
@@ -150,10 +164,12 @@ def accepts(accepted: AcceptedTraffic) -> list[Rule]:
         rules.append(
             ("-i", bridge, "-m", "mark", "!", "--mark", _text(OTHER_BRIDGE), *_end(f"out of {bridge}"))
         )
-    rules += [("-d", str(network), "-o", bridge, *_end(f"into {network}")) for network in networks]
+    unpublished = ("-m", "mark", "!", "--mark", _text(PUBLISHED))
+    rules += [("-d", str(subnet), "-o", bridge, *unpublished, *_end(f"into {subnet}")) for subnet in networks]
     if accepted.routed:
         rules.append(("-i", bridge, *_marked(ROUTED), *_end(f"routed from {bridge}")))
         rules.append(("-o", bridge, *_marked(ROUTED), *_end(f"routed to {bridge}")))
+        rules.append(("-o", bridge, *_marked(PUBLISHED), *_end(f"{LAST.removeprefix(MARK)}{bridge}")))
     return rules
 
 
@@ -166,19 +182,52 @@ def changes(listed: str, wanted: Sequence[Rule], chain: str = "FORWARD") -> list
     """
     words = _words(listed)
     rules = [rule[2:] for rule in words if rule[:2] == ("-A", chain)]
-    ours = [rule for rule in rules if _is_ours(rule)]
     if not _drops(words, chain):
         wanted = []
+    for_last, rules = _place_last(rules, [rule for rule in wanted if _is_last(rule)], chain, _by_chain(words))
+    ours = [rule for rule in rules if _is_ours(rule) and not _is_last(rule)]
+    wanted = [rule for rule in wanted if not _is_last(rule)]
     start = _start(rules)
     twice = len(set(ours)) < len(ours)  # loaded again from a file
     moved = [] if rules[start : start + len(ours)] == ours and not twice else ours
     there = [rule for rule in ours if rule not in moved]
     place = str(sum(rule not in moved for rule in rules[:start]) + 1)
     return [
+        *for_last,
         *(("-D", chain, *rule) for rule in moved),
         *(("-I", chain, place, *rule) for rule in reversed(wanted) if rule not in there),
         *(("-D", chain, *rule) for rule in there if rule not in wanted),  # last, so that no packet is dropped
     ]
+
+
+def _place_last(
+    rules: list[Rule], wanted: list[Rule], chain: str, chains: dict[str, list[Rule]]
+) -> tuple[list[Rule], list[Rule]]:
+    """The calls that put the ``wanted`` rules just before the default deny, and the chain after these."""
+
+    def read(name: str) -> Iterator[Step]:
+        return _steps(chains.get(name, ()), chain, chains)
+
+    def is_default_deny(rule: Rule) -> bool:
+        return rule[-1].startswith(UFW_DEFAULT_CHAINS) or drops_the_rest(_steps([rule], chain, chains), read)
+
+    others = [rule for rule in rules if not _is_last(rule)]
+    end = next(
+        (number for number, rule in enumerate(others) if wanted and is_default_deny(rule)), len(others)
+    )
+    while end and {"LOG", "NFLOG"} & {*others[end - 1]}:
+        end -= 1
+    end = max(end, _start(others))
+    while end < len(others) and _is_ours(others[end]):
+        end += 1
+    after = [*others[:end], *wanted, *others[end:]]
+    calls = [("-D", chain, *rule) for rule in rules if _is_last(rule)]
+    calls += [("-I", chain, str(end + 1), *rule) for rule in wanted]
+    return ([] if after == rules else calls), after
+
+
+def _is_last(rule: Rule) -> bool:
+    return any(word.startswith(LAST) for word in rule)
 
 
 @lru_cache(maxsize=8)

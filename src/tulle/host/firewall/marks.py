@@ -25,7 +25,11 @@ ROUTED = 0x1005
 OTHER_BRIDGE = 0x1006
 """For such packets to other bridges, whose own rules decide about them. No routing rule uses it."""
 PUBLISHED = 0x1014
-"""For packets to a container or a client that a host forwards, until they are routed."""
+"""For packets to a container or a VPN client that a host forwards, until they are routed. Those of external
+clients keep it in the forward chains, where the administrator's rules come first."""
+AWAITS_ROUTING = 0x1016
+"""Stands for ``PUBLISHED`` on arriving packets while other programs check their source: firewalld looks for
+the route back to the client with the packet's mark, and ``PUBLISHED`` routes to the bridge."""
 OF_HOST = 0x1015
 """For connections that programs of this host open to containers: see ``host_access``."""
 FOR_HOST = 0x1007

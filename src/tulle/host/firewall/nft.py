@@ -24,6 +24,7 @@ from tulle.host.firewall.encoder import (
     IPV4,
     IPV6,
     LINK_NAME,
+    PORT,
     Members,
     Type,
     encode_rule,
@@ -69,7 +70,13 @@ NO_NAME = "__set%d"
 
 _EXCLUSIVE = 0x200
 _HOOKS = {"ingress": 0, "prerouting": 0, "input": 1, "forward": 2, "output": 3, "postrouting": 4}
-_TYPES = {"ipv4_addr": IPV4, "ipv6_addr": IPV6, "ether_type": ETHER_TYPE, "ifname": LINK_NAME}
+_TYPES = {
+    "ipv4_addr": IPV4,
+    "ipv6_addr": IPV6,
+    "ether_type": ETHER_TYPE,
+    "ifname": LINK_NAME,
+    "inet_service": PORT,
+}
 _SET_FLAGS = {"interval": 4, "timeout": 0x10, "dynamic": 0x20}
 _LONGEST_COMMENT = 127
 _ANONYMOUS = 3

@@ -148,6 +148,12 @@ class Firewall:
         """Whether this host forwards packets of containers."""
         return bool(self._wanted.exposed or self.routed.networks or self._wanted.publishes)
 
+    async def default_denies(self) -> list[str]:
+        """The chains of other programs that would refuse clients by default. Raises UserError."""
+        with _explained():
+            found = await asyncio.to_thread(foreign_chains.default_denies)
+            return found + await asyncio.to_thread(legacy_iptables.default_denies)
+
     async def differences(self, complete: bool) -> list[Difference]:
         """See ``reconcile.reconciler.Part``."""
         return [*await self._own_differences(complete), *await self._blocked()]

@@ -8,6 +8,7 @@ from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.probes.listeners import Listener, find_listeners
 from tulle.host.probes.paused import is_paused
+from tulle.networks.ipv6 import with_prefix
 from tulle.trace.facts import Interface, PortUse
 
 
@@ -40,6 +41,7 @@ def describe(index: int, mac: str, other: IPv4Address, port: int | None, udp: bo
         gateway="" if route is None else route.get_attr("RTA_GATEWAY") or "",
         neighbour=neighbours.get(str(other)) or "",
         port="" if listeners is None else _use(listeners, own),
+        port_over_ipv6="" if listeners is None else _use_over_ipv6(listeners, own),
         listens_on=sorted({str(listener.address) for listener in listeners or ()}),
         paused=is_paused(),
     )
@@ -56,9 +58,22 @@ def _listeners(port: int, udp: bool) -> list[Listener] | None:
 
 
 def _use(listeners: list[Listener], own: list[IPv4Address]) -> PortUse:
+    return _state(
+        listeners, [listener for listener in listeners if listener.address in (IPv4Address(0), *own)]
+    )
+
+
+def _use_over_ipv6(listeners: list[Listener], own: list[IPv4Address]) -> PortUse:
+    own_ipv6 = list(map(with_prefix, own))
+    return _state(
+        listeners,
+        [listener for listener in listeners if listener.is_dual_stack or listener.address in own_ipv6],
+    )
+
+
+def _state(listeners: list[Listener], reachable: list[Listener]) -> PortUse:
     if not listeners:
         return "closed"
-    reachable = [listener for listener in listeners if listener.address in (IPv4Address(0), *own)]
     if not reachable:
         return "elsewhere"
     return "full" if all(listener.is_full for listener in reachable) else "open"

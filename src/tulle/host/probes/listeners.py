@@ -23,10 +23,11 @@ _LISTEN, _CLOSE = 10, 7
 
 class Listener(NamedTuple):
     """``address`` 0.0.0.0: it accepts IPv4 on all addresses. ``is_full``: no further connection is accepted
-    until the program takes those that wait."""
+    until the program takes those that wait. ``is_dual_stack``: it accepts IPv6 on all addresses, too."""
 
     address: IPv4Address | IPv6Address
     is_full: bool
+    is_dual_stack: bool = False
 
 
 def find_listeners(port: int, udp: bool) -> list[Listener]:
@@ -72,4 +73,4 @@ def _listener(body: bytes, port: int, udp: bool) -> Iterator[Listener]:
         address = address.ipv4_mapped or (
             IPv4Address(0) if address.is_unspecified and not only_ipv6 else address
         )
-    yield Listener(address, not udp and waiting > most)
+    yield Listener(address, not udp and waiting > most, family == socket.AF_INET6 and not any(source))

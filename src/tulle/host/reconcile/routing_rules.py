@@ -14,13 +14,13 @@ import msgspec
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Request, Rtnl
 
-_TO_TABLE, _GO_TO, _UNREACHABLE = 1, 2, 7
+TO_TABLE, _GO_TO, _UNREACHABLE = 1, 2, 7
 _INVERTED = 2
 """The flag of a rule for all packets that do not match it."""
 _LOCAL_TABLE = 255
 _LOWEST = 10
 """Rules with a lower priority stay before ours, which would not fit before them."""
-_OWN_TABLES = range(6783, 6790)
+OWN_TABLES = range(6783, 6790)
 """All routing tables of tulle."""
 _OTHER_PACKETS = ("FRA_FWMARK", "FRA_OIFNAME", "FRA_L3MDEV")
 """Selectors of rules that are not for packets from or to containers."""
@@ -82,7 +82,7 @@ class Rule(msgspec.Struct, frozen=True):
     def _action(self) -> int:
         if self.refused:
             return _UNREACHABLE
-        return _GO_TO if self.table is None else _TO_TABLE
+        return _GO_TO if self.table is None else TO_TABLE
 
     def _attributes(self) -> dict[str, Any]:
         ports = {"FRA_SPORT_RANGE": self.source_port, "FRA_DPORT_RANGE": self.destination_port}
@@ -156,7 +156,7 @@ def _is_general(found: Any) -> bool:
     """Whether a rule of another program can be for our packets, and ours can come before it."""
     if (found.get_attr("FRA_PRIORITY") or 0) < _LOWEST:
         return False
-    if found.get_attr("FRA_TABLE") in (_LOCAL_TABLE, *_OWN_TABLES):
+    if found.get_attr("FRA_TABLE") in (_LOCAL_TABLE, *OWN_TABLES):
         return False
     return bool(found["flags"] & _INVERTED) or not any(map(found.get_attr, _OTHER_PACKETS))
 

@@ -1,0 +1,57 @@
+"""Finds the hosts that do not open ports with a range, an address or affinity, because they run tulle 0.6.
+
+While such a port exists, each host is asked once after each of its starts. A host that does not confirm is
+asked again, and reported meanwhile.
+"""
+
+from collections.abc import Callable
+
+from tulle.core.node.rpc import Rpc
+from tulle.errors import UserError
+from tulle.host.checks import Check
+from tulle.mesh.mesh import Mesh
+from tulle.mesh.peername import PeerName
+from tulle.names.short_names import some_of
+from tulle.resources.ingress import Port
+
+SUBJECT = "ingress-extended-ports"
+INTERVAL = 5.0
+
+
+class OlderHosts:
+    """``extended`` returns the published ports in those forms."""
+
+    def __init__(self, rpc: Rpc, mesh: Mesh, extended: Callable[[], list[Port]]) -> None:
+        self._rpc, self._mesh, self._extended = rpc, mesh, extended
+        self._confirmed: dict[tuple[PeerName, int], bool] = {}
+        """By peer name and UID, which changes with each start."""
+        self.check = Check("the hosts that open port ranges", self._ask, INTERVAL)
+        rpc.serve(SUBJECT, self._confirm)
+
+    async def _confirm(self, _body: object) -> bool:
+        return True
+
+    async def _ask(self) -> None:
+        peers = self._mesh.peers() if self._extended() else {}
+        starts = [(name, peer.uid) for name, peer in peers.items() if name in self._mesh.routes.unicast_all]
+        self._confirmed = {
+            start: self._confirmed.get(start) or await self._confirms(start[0]) for start in starts
+        }
+
+    async def _confirms(self, host: PeerName) -> bool:
+        try:
+            return await self._rpc.call_for(host, SUBJECT, None, bool)
+        except UserError:  # reported by ``problems``
+            return False
+
+    def problems(self) -> list[str]:
+        hosts = sorted(
+            self._mesh.label(host) for (host, _), confirmed in self._confirmed.items() if not confirmed
+        )
+        ports = list(map(str, self._extended()))
+        if not hosts or not ports:
+            return []
+        return [
+            f"{some_of(hosts)} did not confirm opening {some_of(ports)}: ranges, addresses and affinity"
+            " need a version after 0.6; run `tulle upgrade`"
+        ]

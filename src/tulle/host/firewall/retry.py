@@ -1,0 +1,37 @@
+"""Lets a client try another backend if the chosen one refuses its connection.
+
+A stopping server closes its socket a moment before all hosts have heard of its stop signal. So the first
+reset that answers a client's SYN is dropped. Conntrack has forgotten the connection by then, and the SYN that
+the client repeats after a second goes to a current backend. A second reset passes, so a port that is really
+closed is still refused. This is for TCP ports with several backends; it is part of the table of ``ingress``.
+"""
+
+from tulle.host.firewall import marks, nft
+from tulle.host.firewall.expressions import ACCEPT, DROP, field, match, meta
+
+REFUSED = "refused"
+"""The set of the client ports that were refused a moment ago."""
+SET = nft.Set(REFUSED, "inet_service", (), {"flags": ["timeout", "dynamic"], "timeout": 5, "size": 65535})
+_HOOK, _PORTS, _RETRY = "forward", "refusals", "retry"
+CHAINS = nft.Chain(_RETRY), nft.Chain(_PORTS), nft.Chain(_HOOK, "forward", "filter", -10)
+_RST_ACK = 0x14
+
+
+def common_rules() -> list[nft.Rule]:
+    refusal = [match(field("tcp", "flags"), _RST_ACK), match(field("tcp", "sequence"), 0)]
+    client = field("tcp", "dport")
+    return [
+        (_HOOK, "", [*refusal, marks.has(marks.CONNECTION, marks.PUBLISHED), {"jump": {"target": _PORTS}}]),
+        (_RETRY, "", [match(client, f"@{REFUSED}"), ACCEPT]),
+        (_RETRY, "", [{"set": {"op": "update", "elem": client, "set": f"@{REFUSED}"}}, DROP]),
+    ]
+
+
+def rule_for(ports: object, comment: str) -> nft.Rule:
+    """``ports``: what the published port is compared with."""
+    published = {"ct": {"key": "proto-dst", "dir": "original"}}
+    return (
+        _PORTS,
+        comment,
+        [match(meta("l4proto"), "tcp"), match(published, ports), {"jump": {"target": _RETRY}}],
+    )

@@ -1,0 +1,168 @@
+"""Sends the replies of published ports through the uplink that the host's own replies would take.
+
+A host with several uplinks has routing rules like ``from 192.168.2.2 lookup 2``. A reply is routed while its
+source is still the container's address, so such a rule does not match. This module writes an nftables table
+that marks replies by the address that the client connected to, and a copy of each such rule for that mark.
+The mark exists only between the prerouting and forward hooks. Both work while no daemon runs.
+"""
+
+import asyncio
+import errno
+from collections.abc import Iterator
+from ipaddress import IPv4Address, IPv6Address, ip_network
+from typing import Any, NamedTuple
+
+from tulle.host.firewall import nft
+from tulle.host.firewall.dnat_rules import TRANSLATED
+from tulle.host.firewall.expressions import bits, connection, match, meta, put, tracked_destination
+from tulle.host.firewall.marks import PACKET
+from tulle.host.firewall.owned_table import OwnedTable
+from tulle.host.netlink import requests as netlink
+from tulle.host.netlink.host_addresses import all_addresses
+from tulle.host.netlink.interfaces import has_ipv6
+from tulle.host.netlink.requests import Request, Rtnl
+from tulle.host.reconcile.reconciler import Difference
+from tulle.host.reconcile.routing_rules import OWN_TABLES, TO_TABLE
+
+TABLE = "tulle-uplinks"
+MAX_ADDRESSES = 127
+_SHIFT = 24
+_MASK = MAX_ADDRESSES << _SHIFT
+"""The bits with the number of the address. Routing rules with this mask are tulle's."""
+_CHAINS = nft.Chain("marked", "prerouting", "filter", 310), nft.Chain("routed", "forward", "filter", -300)
+_OTHER_SELECTORS = (
+    "FRA_FWMARK",
+    "FRA_OIFNAME",
+    "FRA_DST",
+    "FRA_IP_PROTO",
+    "FRA_SPORT_RANGE",
+    "FRA_DPORT_RANGE",
+)
+_NOT_SUPPRESSED = 0xFFFFFFFF
+
+Address = IPv4Address | IPv6Address
+
+
+class _Copy(NamedTuple):
+    """A routing rule for the replies with this mark."""
+
+    family: int
+    priority: int
+    table: int
+    suppressed_prefix: int
+    mark: int
+
+    @classmethod
+    def of(cls, rule: Any, mark: int) -> "_Copy":
+        suppressed = rule.get_attr("FRA_SUPPRESS_PREFIXLEN")
+        suppressed = _NOT_SUPPRESSED if suppressed is None else suppressed
+        return cls(
+            rule["family"], rule.get_attr("FRA_PRIORITY") or 0, rule.get_attr("FRA_TABLE"), suppressed, mark
+        )
+
+    def request(self, kind: int, flags: int, bridge: str = "") -> Request:
+        attributes: list[tuple[str, Any]] = [
+            ("FRA_PRIORITY", self.priority),
+            ("FRA_TABLE", self.table),
+            ("FRA_SUPPRESS_PREFIXLEN", self.suppressed_prefix),
+            ("FRA_FWMARK", self.mark),
+            ("FRA_FWMASK", _MASK),
+            *([("FRA_IIFNAME", bridge)] if bridge else []),
+        ]
+        fields = {"family": self.family, "action": TO_TABLE}
+        return Request(kind, flags, fields, attributes, frozenset({errno.EEXIST, errno.ENOENT}))
+
+
+class SourceRouting:
+    """The table and the copies, while ports are published. A ``reconciler.Part``."""
+
+    def __init__(self, bridge: str) -> None:
+        self._bridge = bridge
+        self._table = OwnedTable(TABLE)
+        self._marks: dict[Address, int] | None = None
+        """What the table has; None until this daemon has written or removed it."""
+        self._is_wanted = False
+        self._lock = asyncio.Lock()
+
+    async def set_wanted(self, is_wanted: bool) -> None:
+        """Raises OSError."""
+        if is_wanted != self._is_wanted or self._marks is None:
+            self._is_wanted = is_wanted
+            await self._reconcile()
+
+    async def differences(self, complete: bool) -> list[Difference]:
+        """See ``reconciler.Part``."""
+        if not self._is_wanted or self._lock.locked():
+            return []
+        marks, wanted, actual = await asyncio.to_thread(_read)
+        if (marks, wanted) != (self._marks, actual):
+            what = "the routing rules for replies of published ports"
+            return [Difference("rule", what, "differed from those of the host", self._reconcile, True)]
+        return await self._table.differences(complete, self._reconcile)
+
+    async def _reconcile(self) -> None:
+        async with self._lock:
+            await asyncio.to_thread(self._write)
+
+    def _write(self) -> None:
+        marks, wanted, actual = _read()
+        if not self._is_wanted:
+            marks, wanted = {}, set()
+        flags = netlink.CREATE | netlink.EXCL
+        with Rtnl() as rtnl:
+            rtnl.send(
+                [copy.request(netlink.NEWRULE, flags, self._bridge) for copy in sorted(wanted - actual)]
+            )
+            self._table.write(nft.whole_table(TABLE, _CHAINS, _rules(self._bridge, marks)) if marks else [])
+            rtnl.send([copy.request(netlink.DELRULE, 0) for copy in actual - wanted])
+        self._marks = marks
+
+
+def remove() -> None:
+    """Remove the table and the copies. Blocking. Raises OSError."""
+    OwnedTable(TABLE).remove()
+    _, _, actual = _read()
+    with Rtnl() as rtnl:
+        rtnl.send([copy.request(netlink.DELRULE, 0) for copy in actual])
+
+
+def _read() -> tuple[dict[Address, int], set[_Copy], set[_Copy]]:
+    """The mark of each address with a rule, the copies that should exist, and those that do. Blocking."""
+    families = [netlink.FAMILY[version] for version in ((4, 6) if has_ipv6() else (4,))]
+    with Rtnl() as rtnl:
+        rules = [
+            rule
+            for family in families
+            for rule in rtnl.dump(Request(netlink.GETRULE, 0, {"family": family}, ()))
+        ]
+    ours = [rule for rule in rules if rule.get_attr("FRA_FWMASK") == _MASK]
+    by_source = list(filter(_selects_by_source, rules))
+    marks: dict[Address, int] = {}
+    wanted: set[_Copy] = set()
+    for address in sorted(all_addresses() if by_source else (), key=lambda address: address.packed):
+        for rule in by_source:
+            sources = ip_network((rule.get_attr("FRA_SRC"), rule["src_len"]), strict=False)
+            if address in sources and (address in marks or len(marks) < MAX_ADDRESSES):
+                wanted.add(_Copy.of(rule, marks.setdefault(address, (len(marks) + 1) << _SHIFT)))
+    return marks, wanted, {_Copy.of(rule, rule.get_attr("FRA_FWMARK")) for rule in ours}
+
+
+def _selects_by_source(rule: Any) -> bool:
+    """Whether a rule of the administrator chooses a table for all packets of the host from some addresses."""
+    return (
+        bool(rule["src_len"])
+        and rule["action"] == TO_TABLE
+        and not rule["flags"]
+        and rule.get_attr("FRA_TABLE") not in OWN_TABLES
+        and rule.get_attr("FRA_IIFNAME") in (None, "lo")
+        and not any(map(rule.get_attr, _OTHER_SELECTORS))
+    )
+
+
+def _rules(bridge: str, marks: dict[Address, int]) -> Iterator[nft.Rule]:
+    replies = [match(meta("iifname"), bridge), match(connection("direction"), "reply"), TRANSLATED]
+    other_bits = bits(PACKET, ~_MASK & 0xFFFFFFFF)
+    for address, mark in marks.items():
+        asked = tracked_destination("ip" if address.version == 4 else "ip6", "original")
+        yield "marked", "", [*replies, match(asked, str(address)), put(PACKET, {"|": [other_bits, mark]})]
+    yield "routed", "", [*replies, put(PACKET, other_bits)]

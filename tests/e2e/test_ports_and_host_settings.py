@@ -1,0 +1,120 @@
+"""Published ports respect the firewall, the routing rules and the address ranges of their hosts."""
+
+import socket
+from pathlib import Path
+
+import pytest
+
+from e2e.test_connection_tracking import CLIENT, CLIENT_6, backend, listening, outside_client, passes, publish
+from lab import Lab, firewalls, wait_until
+from lab.engines import EngineHost
+from lab.reach import ANSWERED, Echo, attempt, is_let_in
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def programs() -> Path:
+    return firewalls.unpack()
+
+
+def test_explicit_rules_of_ufw_and_fail2ban_win(lab: Lab, programs: Path) -> None:
+    host = lab.host(kind=EngineHost)
+    firewalls.start_ufw(host, programs)
+    host.launch()
+    client, web = outside_client(lab), backend(host, "web")
+    host.tulle("expose")  # adds a rule that accepts other traffic to containers
+
+    def is_blocked() -> bool:
+        return attempt(client, host.address, 443, wait=1) != ANSWERED
+
+    with Echo(web, 443):
+        publish([host], "443", "web")
+        assert is_let_in(client, host.address, 443)
+        wait_until(lambda: "passes the default deny of" in host.tulle("publish"))
+        assert "ip filter FORWARD" in host.json("publish")["ports"][0]["firewalls"]
+        rules = host.run("iptables", "-S", "FORWARD").stdout
+        assert rules.index("ufw-before-forward") < rules.index("published to") < rules.index("ufw-after")
+
+        firewalls.ufw(host, "route", "deny", "from", CLIENT)
+        assert is_blocked()
+        firewalls.ufw(host, "route", "delete", "deny", "from", CLIENT)
+        assert is_let_in(client, host.address, 443)
+
+        # What the action iptables-allports of fail2ban runs with chain=FORWARD.
+        for command in ("-N f2b-web", "-A f2b-web -j RETURN", "-I FORWARD -p tcp -j f2b-web"):
+            host.run("iptables", *command.split())
+        host.run("iptables", "-I", "f2b-web", "1", "-s", CLIENT, "-j", "REJECT")
+        wait_until(lambda: "tulle" in host.run("iptables", "-S", "FORWARD", "1").stdout)
+        assert is_blocked()
+
+
+@pytest.mark.parametrize("lab", ["46"], indirect=True)
+def test_firewalld_passes_ipv6_and_its_direct_rules_win(lab: Lab, programs: Path) -> None:
+    host = lab.host(kind=EngineHost)
+    firewalls.start_firewalld(host, programs)
+    host.launch()
+    client, web = outside_client(lab), backend(host, "web")
+    with Echo(web, 443):
+        publish([host], "443", "web")
+        assert all(is_let_in(client, address, 443) for address in host.addresses)
+        for family, source in (("ipv4", CLIENT), ("ipv6", CLIENT_6)):
+            rule = f"--direct --add-rule {family} filter FORWARD 0 -s {source} -j DROP"
+            firewalls.firewall_cmd(host, programs, *rule.split())
+        assert ANSWERED not in {attempt(client, address, 443, wait=1) for address in host.addresses}
+
+
+def test_source_routing_and_clients_in_the_container_range(lab: Lab) -> None:
+    (host,) = lab.network(1)
+    providers = [host.container(f"provider{number}") for number in (1, 2)]
+    for number, provider in enumerate(providers, 1):  # the client has the same address behind both
+        host.ip(
+            f"link add up{number} up type veth peer name eth0 netns {provider.name}",
+            f"address add 192.168.{number}.2/24 dev up{number}",
+        )
+        provider.ip(
+            "link set eth0 up",
+            f"address add 192.168.{number}.1/24 dev eth0",
+            "address add 198.51.100.7/32 dev lo",
+            f"route replace 192.168.{number}.2 dev eth0 src 198.51.100.7",
+        )
+    host.ip("route add default via 192.168.1.1", "route add default via 192.168.2.1 table 2")
+    host.tulle("network", "create", "shop", "--subnet", "10.61.0.0/24")
+    web, shop = backend(host, "web"), host.container("shop")
+    host.attach(shop, "--hostname", "shop", "--network", "shop")
+    publish([host], "443", "web")
+    publish([host], "8443", "shop.shop")
+    host.ip("rule add from 192.168.2.2 table 2")
+    with Echo(web, 443):
+        for number, provider in enumerate(providers, 1):
+            assert is_let_in(provider, f"192.168.{number}.2", 443)
+
+    providers[0].ip("address add 10.45.7.9/32 dev lo", "route replace 192.168.1.2 dev eth0 src 10.45.7.9")
+    for box, port, seen_as in ((web, 443, "169.254.53.54"), (shop, 8443, "10.45.7.9")):
+        with listening(box, port) as server, providers[0].socket(kind=socket.SOCK_STREAM) as end:
+            end.connect(("192.168.1.2", port))
+            inside, sender = server.accept()
+            with inside:
+                assert (sender[0], passes(inside, end)) == (seen_as, True)
+
+    host.tulle("reset", "--force")
+    host.end_of_daemon()
+    assert "fwmark" not in host.run("ip", "rule").stdout
+    assert "from 192.168.2.2 lookup 2" in host.run("ip", "rule").stdout
+    assert "tulle" not in host.run("nft", "list", "tables").stdout
+
+
+def test_a_default_route_through_an_exposed_host_applies_to_tcp(lab: Lab) -> None:
+    office, cloud = lab.network(2)
+    printer, box = office.container("printer"), cloud.container("box")
+    office.ip(
+        f"link add lan up type veth peer name eth0 netns {printer.name}", "address add 192.168.8.1/24 dev lan"
+    )
+    printer.ip("address add 192.168.8.2/24 dev eth0", "link set eth0 up")
+    cloud.attach(box, "--hostname", "box")
+    box.ip(f"route replace default via {office.tulle('expose').partition('/')[0]}")
+    with Echo(printer, 631), Echo(box, 443):
+        assert is_let_in(box, "192.168.8.2", 631)
+        assert is_let_in(box, "192.168.8.2", 631, udp=True)
+        publish([cloud], "443", "box")
+        assert is_let_in(outside_client(lab), cloud.address, 443)
