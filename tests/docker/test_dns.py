@@ -1,5 +1,6 @@
 """Containers find those of other hosts whatever DNS options they have, from their first query on."""
 
+import socket
 from collections.abc import Sequence
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -102,6 +103,20 @@ def test_an_attached_container_with_a_file_of_its_own(
         assert finds(one, "own", "far") == [str(far)]
     finally:
         one.docker("rm", "--force", "own")
+
+
+@pytest.mark.slow
+def test_docker_publishes_port_53_beside_tulle(joined: list[Engine], far: IPv4Address) -> None:
+    one, two = joined
+    one.run("pihole", "httpd", "-f", "-p", "53", options=["-p", "53:53", "-p", "53:53/udp"])
+    one.run("asker", options=["--network", "tulle"])
+    try:
+        with two.host.socket(kind=socket.SOCK_STREAM) as client:
+            wait_until(lambda: client.connect_ex((str(one.host.address), 53)) == 0, what="the port is open")
+        assert f"{far}" in one.inside("asker", "nslookup", "-type=a", "far.tulle.internal", "169.254.53.53")
+        assert one.host.run("dig", "+short", "@127.0.53.53", "far.tulle.internal").stdout.strip() == str(far)
+    finally:
+        one.docker("rm", "--force", "pihole", "asker")
 
 
 def test_a_trace_between_names_of_docker(joined: list[Engine], far: IPv4Address) -> None:
