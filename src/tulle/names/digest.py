@@ -17,7 +17,7 @@ _SIZE = 8
 
 
 class NamesDigest:
-    """See the module text."""
+    """A hash of each bucket of entries, updated with every change."""
 
     def __init__(self) -> None:
         self._buckets = [0] * BUCKETS

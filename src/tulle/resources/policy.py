@@ -1,4 +1,4 @@
-"""Rules of who may connect to a container: ``web:5432, backup``.
+"""Parses the allow rules of a container's network policy: ``web:5432, backup``.
 
 A rule names senders: containers by a name, addresses, or ``outside``. ``permits`` turns rules into what the
 kernel compares packets with (``host/bpf/rules.h``).

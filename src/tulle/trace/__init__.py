@@ -1,5 +1,5 @@
 """Finds out whether one container reaches another one, and if not, where its packets stop.
 
 ``facts`` is what hosts tell each other for this, ``diagnosis`` draws the conclusions. The daemon asks the
-hosts (``daemon/trace``) and sends the packets (``host/probes``).
+hosts (``features/trace``) and sends the packets (``host/probes``).
 """

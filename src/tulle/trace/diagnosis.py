@@ -171,7 +171,7 @@ def sending(way: Way) -> Iterator[Step]:
 
 
 def names(way: Way) -> Iterator[Step]:
-    """The name must lead to the end, in the container."""
+    """The name must resolve to the end, in the container."""
     found, wanted, start = way.names, way.wanted_name, way.start
     if found is None or not found.server or not (found.answered or start.is_connected):
         return
@@ -320,7 +320,7 @@ def clocks(way: Way) -> Iterator[Step]:
 
 
 def health(way: Way) -> Iterator[Step]:
-    """DNS leads to a container that is not ready only if there is no other with its name."""
+    """DNS returns a container that is not ready only if there is no other with its name."""
     end = way.end
     if end.place.is_unhealthy:
         text = "its health check has not passed, so its name leads to others if there are any"
@@ -337,7 +337,7 @@ def paused(way: Way) -> Iterator[Step]:
 
 
 def access_rules(way: Way) -> Iterator[Step]:
-    """The end may say who may connect to it."""
+    """The policy of the end may refuse the start."""
     end = way.end
     if way.on_one_network and end.refusal is not None:
         yield end.refusal

@@ -47,7 +47,7 @@ class Place(_Fact, frozen=True, kw_only=True):
 
     @property
     def is_unhealthy(self) -> bool:
-        """Whether its health check has not passed. Then DNS leads to others, if there are any."""
+        """Whether its health check has not passed. Then DNS returns others, if there are any."""
         return any(name.startswith(f"{UNHEALTHY}.") for name in self.names)
 
 

@@ -1,4 +1,4 @@
-"""A way from one container or host to another one, with all that was found out about it."""
+"""A path from one container or host to another one, with all that was found out about it."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -68,7 +68,7 @@ class End:
 
 @dataclass(frozen=True, kw_only=True)
 class Way:
-    """See the module.
+    """The facts about one traced path, from which ``diagnosis`` draws its conclusions.
 
     ``wanted_name``: the DNS name that the user gave for the end. ``answers``: those to packets from the
     start, or if its host could not be asked, to packets from the end (``returned``); None: nothing was sent.
@@ -146,7 +146,7 @@ class Way:
 
     @property
     def is_resolved(self) -> bool:
-        """Whether the name that the user gave leads to the end, or to others because that is not ready."""
+        """Whether the name that the user gave resolves to the end, or to others as the end is not ready."""
         if not self.wanted_name or self.names is None or not self.names.server:
             return True
         found, end = self.names.addresses, self.end.place

@@ -68,8 +68,8 @@ class Senders:
         return {key.address for key in keys if key.ip in network.range and key.origin not in strangers}
 
     def is_outside(self, network: Network, address: int) -> bool:
-        """Whether the packets of this address come from a host: it is that of a VPN client, of a host after
-        ``expose``, or of a machine that ``dns-add`` has named."""
+        """Whether the packets of this address come from a host: it belongs to a VPN client, to a host after
+        ``expose``, or to a machine that ``dns-add`` has named."""
         names, networks = self._node.names, self._node.networks
         keys = names.directory.at(address) if names is not None else []
         on_other_network = networks.strangers(network) if networks is not None and network.isolated else ()

@@ -1,4 +1,4 @@
-"""Asks hosts for typed answers about a trace."""
+"""Calls the RPC subjects ``trace-*`` of other hosts, and decodes their replies."""
 
 from typing import TypeVar
 

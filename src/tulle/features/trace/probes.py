@@ -160,7 +160,8 @@ class Probes:
     def _missing_rule(self, endpoint: Endpoint, probe: Probe) -> str:
         """The rule that would let the other end in; "" if the kernel does so."""
         allowed, other = self._rules.permits_at(endpoint), IPv4Address(probe.other)
-        protocol = PING if probe.port is None else UDP if probe.udp else TCP
+        transport = UDP if probe.udp else TCP
+        protocol = PING if probe.port is None else transport
         if allowed is None or accepts(allowed, probe.outside, other, protocol, probe.port or 0):
             return ""
         who = self._rules.senders.rule_for(endpoint.network, other, probe.outside)

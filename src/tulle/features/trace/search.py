@@ -145,7 +145,7 @@ def _from_names(report: Report, text: str) -> list[Place]:
 
 
 def _host(report: Report, text: str) -> Place | None:
-    """The host with this nickname, name or address, also if it cannot be reached."""
+    """The host with this nickname, name or address, even if it cannot be reached."""
     known = nicknames(report) | {member.name: member.nick_name for member in report.members}
     found = called(text, {peer: (peer, nickname) for peer, nickname in known.items()}) or _at(report, text)
     if not found:

@@ -1,4 +1,4 @@
-"""Traces the way between two containers or hosts of the network, from any host.
+"""Traces the path between two containers or hosts of the cluster, from any host.
 
 The hosts of both ends are asked what only they know, and that of the start sends packets from inside. If no
 answer comes, both watch where further packets stop. ``tulle.trace.diagnosis`` draws the conclusions.
@@ -55,7 +55,7 @@ MAX_NAMESAKES = 4
 
 
 class Tracer:
-    """See the module. ``report`` returns the current report of this host."""
+    """``report`` returns the current report of this host."""
 
     def __init__(
         self,
@@ -162,7 +162,7 @@ class Tracer:
         return max(ways, key=len, default=[])
 
     async def _with_command(self, report: Report, text: str, found: Found, others: Found) -> Found:
-        """Name the command that connects a container of Docker to the network of the other end."""
+        """Name the command that connects a Docker container to the network of the other end."""
         if not (found.peer and others.places):
             return found
         question = [text, others.places[0].network]

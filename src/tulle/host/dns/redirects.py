@@ -83,7 +83,7 @@ class Redirects:
         lease.renew()
         renewal = Check("the redirection of DNS in containers", partial(self._renew, lease), RENEWAL_INTERVAL)
         self._tasks.spawn(renewal.run(at_once=False))
-        # Listed now: the rules must go also if the container is detached before they were looked at.
+        # Listed now: the rules must go even if the container is detached before they were looked at.
         found = [endpoint for endpoint in await list_endpoints(self._bridge) if endpoint.container.reference]
         for endpoint in found:
             self._put(endpoint)

@@ -1,6 +1,6 @@
 """Tells systemd-resolved to ask tulle for the names in its domain, and for no others.
 
-The settings belong to the bridge, so they end with it, and those of other links and VPNs stay as they are.
+The settings belong to the bridge, so they end with it, and other links and VPNs stay as they are.
 The exception is ``FallbackDNS=``: before version 257, a DNS server on any link turns these servers off. So
 the bridge gets none while they are the only ones.
 """

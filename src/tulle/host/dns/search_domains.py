@@ -56,7 +56,7 @@ class SearchDomains:
         self._known: dict[Container, tuple[float, asyncio.Future[Domains]]] = {}
         """When they were read, and the result. Concurrent queries share it."""
         self._verdicts: dict[tuple[Container, bytes], tuple[float, asyncio.Future[bool]]] = {}
-        """Whether a name is that of a machine. Shared, so that A and AAAA queries get the same one."""
+        """Whether a machine has the name. Shared, so that A and AAAA queries get the same one."""
 
     async def answer(
         self, answers: Answers, query: bytes, client: Address, tcp: bool, ask: AskUpstream

@@ -136,7 +136,7 @@ class DnsServer:
         return searched or await ask(query)
 
     def _is_self(self, address: str) -> bool:
-        """Whether ``address`` is that of this server."""
+        """Whether this server has ``address``."""
         host, port = self.listen
         if address == FOR_HOST or port != self.upstream.port:
             return address == FOR_HOST

@@ -1,4 +1,4 @@
-"""The eBPF maps of who may connect to each container, and of what was refused (``bpf/rules.h``).
+"""The eBPF maps of each container's policy, and of what it has refused (``bpf/rules.h``).
 
 They continue without the daemon, like the programs that use them.
 """
