@@ -5,6 +5,7 @@ So statements merge in any order, and repeated old ones have no effect. Unknown 
 and forwarded too.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Set
 from typing import NamedTuple
 
@@ -26,7 +27,8 @@ MAX_BODY = {REVOCATION: 1 << 17, PASSWORD: 1 << 19, MEMORY: 1 << 22}
 
 DEFAULT_MAX_BODY = 16 * 1024
 MAX_BYTES, MAX_BYTES_EACH = 64 * 1024 * 1024, 8 * 1024 * 1024
-"""Maximum bytes of the statements of all hosts, and of each."""
+"""Maximum bytes of the statements of all hosts, and of each. A host has as many again for its removals: they
+stay for ever, and must not keep it from admitting new hosts."""
 
 _FORMAT = 1
 _CONTEXT = b"tulle statement 1"
@@ -111,6 +113,7 @@ class Statements:
         self.all: dict[Slot, Statement] = {}
         self.bytes_of: dict[bytes, int] = {}
         """The bytes of the statements of each signer."""
+        self._removal_bytes_of: Counter[bytes] = Counter()
         self.bytes = 0
 
     def __len__(self) -> int:
@@ -123,6 +126,11 @@ class Statements:
         """Whether it is later than the stored one, or there is none."""
         old = self.all.get(statement.place)
         return old is None or statement.order > old.order
+
+    def quota_used(self, statement: Statement) -> int:
+        """The bytes of its signer that count towards the same limit as this statement."""
+        removals = self._removal_bytes_of[statement.signer]
+        return removals if statement.kind == REMOVAL else self.bytes_of.get(statement.signer, 0) - removals
 
     def without(self, places: Set[Slot]) -> "Statements":
         """A copy without these."""
@@ -147,8 +155,10 @@ class Statements:
     def _count(self, statement: Statement, size: int) -> None:
         self.bytes += size
         self.bytes_of[statement.signer] = self.bytes_of.get(statement.signer, 0) + size
+        if statement.kind == REMOVAL:
+            self._removal_bytes_of[statement.signer] += size
         if not self.bytes_of[statement.signer]:
-            del self.bytes_of[statement.signer]
+            del self.bytes_of[statement.signer], self._removal_bytes_of[statement.signer]
 
 
 def _signed_part(statement: Statement) -> bytes:

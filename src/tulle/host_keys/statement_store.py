@@ -146,7 +146,7 @@ class StatementStore:
             return False
         old = self._statements.all.get(statement.place)
         size = statement.size - (old.size if old else 0)
-        if self._statements.bytes_of.get(statement.signer, 0) + size > MAX_BYTES_EACH:
+        if self._statements.quota_used(statement) + size > MAX_BYTES_EACH:
             self.log("warning", f"{self.label(statement.signer)} says too much about members; dropped")
             return False
         if not statement.is_genuine():

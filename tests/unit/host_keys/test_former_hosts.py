@@ -1,8 +1,12 @@
 """Removed hosts are forgotten, but never so that a member is lost."""
 
+import pytest
+
 from host_keys.members_lab import Lab
+from tulle.host_keys import statement_store
 from tulle.host_keys.former_hosts import DAY
-from tulle.host_keys.statement import ADMISSION
+from tulle.host_keys.statement import ADMISSION, REMOVAL
+from tulle.host_keys.statement_contents import Removal, write
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 
@@ -47,3 +51,17 @@ def test_of_removed_hosts_that_connect_the_others_one_is_kept() -> None:
     assert _members(lab, 1) == _members(lab, 2) == {1, 2}
     assert _admitted(lab, 1) == _admitted(lab, 2)
     assert len(_admitted(lab, 1)) == 3
+
+
+def test_many_removals_do_not_keep_a_host_from_admitting_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(statement_store, "MAX_BYTES_EACH", 4000)
+    lab = Lab(2)
+    lab.introduce()
+    for _ in range(30):
+        lab.hosts[1]._store.make_statement(REMOVAL, lab.rng.randbytes(32), write(Removal(0, 1)))
+    lab.settle(1)
+    assert len(lab.hosts[2]._store.of(REMOVAL)) < 30, "they have a limit too"
+    new_key = lab.rng.randbytes(32)
+    lab.hosts[1].admit(PeerName(77), new_key)
+    lab.settle(1)
+    assert lab.hosts[2].is_member(PeerName(77), new_key)
