@@ -1,10 +1,11 @@
 """Connections through published ports and gateways keep their path, whatever other connections do."""
 
+import errno
 import socket
 import struct
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from itertools import count, islice
+from itertools import count
 from typing import NamedTuple
 
 import pytest
@@ -224,19 +225,23 @@ def test_an_idle_connection_survives_others_and_a_full_table(lab: Lab) -> None:
         bound(web, socket.SOCK_DGRAM, 4002),
         Echo(web, 4001),
         connection_table(own) as (tracked, queue),
+        ExitStack() as stack,
     ):
         assert is_let_in(client, entrance.address, 4001)
         idle.connect((str(entrance.address), 4000))
-        inside = server.accept()[0]
-
-        def entries() -> dict[bytes, bytes]:
-            return dict(tracked.raw_items(connections.KEY.size, connections.VALUE.size))
+        inside = stack.enter_context(server.accept()[0])
 
         def fill(numbers: Iterator[int]) -> None:
             """Add established connections of other clients until the table is full."""
-            for number in islice(numbers, connections.MAX_CONNECTIONS - len(entries())):
-                key = connections.KEY.pack(number.to_bytes(16), bytes(8), b"", b"", socket.IPPROTO_TCP)
-                connections.add_established(tracked, queue, key, 1)
+            try:
+                while True:
+                    key = connections.KEY.pack(
+                        next(numbers).to_bytes(16), bytes(8), b"", b"", socket.IPPROTO_TCP
+                    )
+                    connections.add_established(tracked, queue, key, 1)
+            except OSError as error:
+                if error.errno != errno.E2BIG:
+                    raise
 
         def is_refused() -> bool:
             """Each new connection may still evict one that is not established."""
@@ -244,10 +249,11 @@ def test_an_idle_connection_survives_others_and_a_full_table(lab: Lab) -> None:
             return attempt(client, entrance.address, 4001) == SILENT
 
         flood(client, entrance, 4002, 70_000)
-        assert len(entries()) > 65_536, "more than version 0.6 could track"
+        others = dict(tracked.raw_items(connections.KEY.size, connections.VALUE.size))
+        assert len(others) > 65_536, "more than version 0.6 could track"
         assert passes(inside, idle)
 
-        numbers, others = count(), entries()
+        numbers = count()
         fill(numbers)
         assert is_let_in(client, entrance.address, 4001), "unanswered flows make room"
         established = tracked.get_raw(FIRST_FILLER, connections.VALUE.size)
@@ -260,7 +266,6 @@ def test_an_idle_connection_survives_others_and_a_full_table(lab: Lab) -> None:
         wait_until(lambda: is_refused() and "connection table is full" in own.view("status"), 120)
         assert is_let_in(client, own.address, 4001), "these need no entry"
         assert passes(inside, idle)
-        inside.close()
 
 
 @pytest.mark.slow
@@ -300,7 +305,11 @@ def test_outbound_flows_when_the_gateway_changes(lab: Lab) -> None:
         far.ip(f"link set to{host.number} up", f"address add 192.168.{host.number}.1/24 dev to{host.number}")
     box = backend(own, "box")
     with ExitStack() as stack:
-        server, flow = (stack.enter_context(bound(end, socket.SOCK_DGRAM, 5004)) for end in (far, box))
+        server, flow = (
+            stack.enter_context(far.socket()),
+            stack.enter_context(bound(box, socket.SOCK_DGRAM, 5004)),
+        )
+        server.bind((FAR, 5004))
         stack.enter_context(Echo(far, 5432))
         server.settimeout(1)
 

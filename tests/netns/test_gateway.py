@@ -484,8 +484,8 @@ RELEASED = {
     "8275bd49": (
         "tulle.host.containers.bridge",
         "tulle.host.firewall.table",
-        "tulle.host.firewall.ruleset",
-        "tulle.host.firewall.default_gateway",
+        "tulle.host.firewall.rules",
+        "tulle.host.firewall.gateway",
     ),
 }
 """Released versions, and their modules with the bridge, the firewall, its settings and the gateway."""
