@@ -46,7 +46,8 @@ def test_from_init_to_a_published_port(hosts: list[Host]) -> None:
     first.tulle("port", "add", "8443", "web:80")
     first.tulle("gateway", "add", "192.168.8.0/24", there["id"])
     second.tulle("policy", "add", web.reference, "outside:80")
-    assert first.json("port", "ls") == first.json("publish") != {"ports": []}
+    assert first.json("port", "ls") == first.json("publish")
+    assert first.json("publish")["ports"]
     assert first.json("gateway", "ls")["gateways"][0]["subnet"] == "192.168.8.0/24"
     assert first.json("policy", "ls")["containers"][0]["allow"] == ["outside:80"]
     first.tulle("port", "rm", "8443")

@@ -24,7 +24,7 @@ def test_containers_stay_connected(lab: Lab, options: tuple[str, ...]) -> None:
         host.launch(*options)
     web, kept, client, shop, db = map(one.container, ("web", "kept", "client", "shop", "db"))
     other = two.container("other")
-    taken = two.attach(other)
+    taken = two.attach(other, "--hostname", "other")
     assert one.attach(web, "--hostname", "web", "--rewrite-hosts") == taken
     stays, also = one.attach(kept, "10.40.0.5/12"), one.attach(client, "10.40.0.6/12")
     one.tulle("network", "create", "shop")

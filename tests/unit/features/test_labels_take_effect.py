@@ -42,7 +42,9 @@ KEYS = st.one_of(
     st.text(max_size=12).map("tulle{}".format),
 )
 VALUES = st.one_of(
-    st.sampled_from(["443:80", "22", "6783", "80;81", "web:80", "web:http", "true", "Host(`shop`)"]),
+    st.sampled_from(
+        ["443:80", "22", "443-445", "6783", "80;81", "web:80", "web:http", "true", "Host(`shop`)"]
+    ),
     st.text(min_size=1, max_size=20).filter(str.strip),
 )
 
@@ -93,7 +95,7 @@ def test_each_label_is_in_effect_or_reported(
         elif key == ALLOW and endpoints:
             assert policy.rules == () if policy.fault else policy.rules == parse_rules(value)
         elif key == PUBLISH and endpoints:
-            assert backend.unapplied or (backend.names and value not in ("22", "6783", "80;81"))
+            assert backend.unapplied or (backend.names and value not in ("22", "443-445", "6783", "80;81"))
         elif key == REPLICATED and endpoints:
             assert replicas or value.strip().lower() in ("true", "false", "yes", "no", "on", "off", "0", "1")
         else:

@@ -57,7 +57,9 @@ def desired_backend(
     if endpoint is None:
         reason = "publishes no port, because all its networks are internal"
         return Backend(unapplied=[Unapplied(subject, reason, "connect it to a network that is not")])
-    closed = [str(port) for port, _ in parse_ports(text) if not parts_outside(port, open_ports.closed())]
+    closed = [
+        str(port) for port, _ in parse_ports(text) if list(parts_outside(port, open_ports.closed())) != [port]
+    ]
     if closed and open_ports.allowed:  # a host that opens no port at all only runs backends
         reason = f"names {some_of(closed)}, which this host does not open"
         remedy = "choose another port, or add it to --published-ports unless tulle itself uses it"
