@@ -12,7 +12,6 @@ import msgspec
 
 from tulle.core.containers import inventory, port_mappings
 from tulle.core.containers.attachments import Attachments
-from tulle.core.containers.inventory import ContainerInfo
 from tulle.core.requests import Published
 from tulle.errors import UserError
 from tulle.host.store import Record
@@ -132,7 +131,6 @@ CORE_KINDS = (
         "attachment", lambda record: list(Attachments([record])), "a running container stays connected"
     ),
     RecordKind(inventory.KIND, json_of(inventory.ContainerInfo), "its runtime is asked again"),
-    RecordKind("container", json_of(ContainerInfo), "the container is read from its runtime again"),
     RecordKind(port_mappings.FORMER, json_of(list[Published]), "restart the container to publish its ports"),
     RecordKind("applied-settings", is_text),
 )
