@@ -49,6 +49,7 @@ KINDS = (
         key="targets",
         substitute=unchanged,
     ),
+    RecordKind("kubernetes", json_of(msgspec.Raw), "it is read from the API server again"),
     RecordKind("docker", is_text, key="socket"),
     RecordKind(
         network_records.KIND,
