@@ -291,6 +291,24 @@ def test_search_domains_hide_no_containers(serve: Serve, container: Space, optio
         file.parent.rmdir()
 
 
+def test_no_container_answers_for_a_service_of_kubernetes(serve: Serve, container: Space) -> None:
+    async def work(ports: Ports, _queries: RedirectedQueries) -> None:
+        await ports.connect(await find_container(container.reference), [IPv4Interface("10.32.0.5/12")])
+        for name in ("web", "web.shop.svc.cluster.local"):
+            assert await asyncio.to_thread(container.resolve, name) == [OWN]
+
+    file = NETNS_CONFIGURATION / container.name / "resolv.conf"
+    file.parent.mkdir(parents=True)
+    search = "shop.svc.cluster.local svc.cluster.local cluster.local"
+    file.write_text(f"search {search}\nnameserver {ENGINES}\noptions ndots:5\n")
+    try:
+        with other_server(container, ENGINES, OWN):
+            serve(work)
+    finally:
+        file.unlink()
+        file.parent.rmdir()
+
+
 def test_the_containers_of_all_hosts_are_found_where_docker_knows_those_of_one(
     serve: Serve, container: Space, asks: Callable[[str], None]
 ) -> None:
