@@ -41,6 +41,7 @@ class Senders:
         self._node, self._pump = node, pump
         self._unreconciled: dict[int, float] = {}
         """When the names of each address have changed, the latest last."""
+        self._maps: PolicyMaps | None = None
         self._snapshot_generation = -1
         self._next_snapshot = 0.0
 
@@ -102,8 +103,9 @@ class Senders:
     def follow(self, maps: PolicyMaps) -> None:
         """Notice changes of names from now on."""
         names = self._node.names
-        if names is not None and names.directory.changes is None:
-            names.directory.changes = set()
+        if names is not None and (names.directory.changes is None or maps is not self._maps):
+            self._maps = maps  # a data path that was created again can have empty maps
+            names.directory.changes = names.directory.changes or set()
             there = [*maps.named, *names.directory.named_addresses()]
             self._unreconciled = dict.fromkeys(there, time.monotonic())
 
@@ -124,6 +126,7 @@ class Senders:
     def reconcile(self, maps: PolicyMaps) -> None:
         """Tell the kernel which senders are known by now, and which are hosts. Raises OSError."""
         maps.set_hosts({mac_bytes(bridge_mac(peer)) for peer in self._node.mesh.peers()})
+        self.follow(maps)
         self._save_snapshot()
         names, limit = self._node.names, time.monotonic() - DEBOUNCE
         for address, since in list(islice(self._unreconciled.items(), _AT_ONCE)):
