@@ -4,10 +4,11 @@ import argparse
 import random
 import sys
 import time
+from contextlib import ExitStack
 
 from faults.checker import Checker
 from faults.cluster import Cluster
-from faults.faults import FAULTS, LostState
+from faults.faults import FAULTS, SEPARATING, Fault, LostState
 from lab import Lab
 
 DAEMONS = 6
@@ -35,18 +36,19 @@ def campaign(seed: int, minutes: float, password: str) -> int:
         f"faults: seed {seed}, {minutes:g} minutes, {'with' if password else 'without'} a password",
         flush=True,
     )
-    with Lab() as lab:
+    with Lab() as lab, ExitStack() as cleanup:
         cluster = Cluster(lab, rng, DAEMONS, password)
         rounds = 0
         try:
             cluster.start()
-            checker = Checker(cluster)
+            checker = Checker(cluster, cleanup)
             checker.check()
             until = time.monotonic() + minutes * 60
             while time.monotonic() < until:
                 rounds += 1
-                play(cluster, rng)
-                checker.check()
+                began = time.monotonic()
+                played = play(cluster, rng)
+                checker.check(began if any(isinstance(fault, SEPARATING) for fault in played) else None)
         except BaseException:
             print(lab.logs(), f"faults: round {rounds} of seed {seed} went wrong", sep="\n", flush=True)
             raise
@@ -57,7 +59,7 @@ def campaign(seed: int, minutes: float, password: str) -> int:
     return 0
 
 
-def play(cluster: Cluster, rng: random.Random) -> None:
+def play(cluster: Cluster, rng: random.Random) -> list[Fault]:
     """Some faults at once, with containers coming and going meanwhile; then all faults end."""
     chosen = [kind(cluster, rng) for kind in rng.sample(FAULTS, rng.randint(1, MAX_AT_ONCE))]
     # A daemon that is killed before it has written its state again starts as a new host, as it should.
@@ -73,6 +75,7 @@ def play(cluster: Cluster, rng: random.Random) -> None:
     finally:
         for fault in reversed(chosen):
             fault.end()
+    return chosen
 
 
 if __name__ == "__main__":

@@ -11,7 +11,8 @@ from collections import Counter
 from ipaddress import IPv4Address
 
 from faults.cluster import DATAGRAMS, Box, Cluster
-from faults.ways import Gateways
+from faults.new_connections import NewConnections
+from faults.open_connections import OpenConnections
 from lab.wait import wait_until
 
 REACHABLE_WITHIN = 5.0
@@ -30,22 +31,25 @@ _EVERY = 0.25
 class Checker:
     """Checks a cluster after each heal. ``slowest``: the longest that any pair was apart after one."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, cleanup: contextlib.ExitStack) -> None:
         self._cluster = cluster
-        self._ways = Gateways(cluster)
+        self._new = NewConnections(cluster)
+        self._open = OpenConnections(cluster, self._new.client, self._new.sites[-1], cleanup)
         self.slowest = 0.0
 
-    def check(self) -> None:
-        """Raises AssertionError."""
+    def check(self, apart_since: float | None = None) -> None:
+        """``apart_since``: when a fault began that separates hosts, if one did. Raises AssertionError."""
         began = time.monotonic()
         self._check_addresses()
         self._check_pairs(began)
         self._cluster.wait_for_daemons()
         self._cluster.lab.wait_connected(self._cluster.hosts, SETTLED_WITHIN)
         wait_until(self._names_are_right, SETTLED_WITHIN, "names", interval=0.5)
+        apart = 0.0 if apart_since is None else time.monotonic() - apart_since
         wait_until(self._status_is_right, SETTLED_WITHIN, "status", interval=0.5)
-        with self._ways.serving():
-            wait_until(self._ways.are_right, SETTLED_WITHIN, "ports, rules and gateways", interval=0.5)
+        with self._new.serving():
+            wait_until(self._new.are_right, SETTLED_WITHIN, "ports, rules and gateways", interval=0.5)
+        self._open.check(apart)
         self._check_addresses()
         self._check_logs()
 

@@ -55,6 +55,7 @@ class Box:
     name: str
     network: str
     role: str
+    is_permanent: bool = False
 
     @property
     def full_name(self) -> str:
@@ -111,7 +112,7 @@ class Cluster:
     def use(self) -> None:
         """One thing that a user does. That a command fails is allowed while there are faults."""
         host = self.rng.choice(self.hosts)
-        mine = [box for box in self.boxes if box.host is host]
+        mine = [box for box in self.boxes if box.host is host and not box.is_permanent]
         if host.process is None:
             time.sleep(0.1)
             return
@@ -140,6 +141,15 @@ class Cluster:
             container.delete()
             raise
         self.boxes.append(Box(host, container, IPv4Address(words[0].partition("/")[0]), name, network, role))
+
+    def add_permanent(self, host: FaultyHost) -> Box:
+        """A container on the shared network, without rules, that no user stops."""
+        name = f"box{next(self._numbers)}"
+        container = host.container(name)
+        address = host.attach(container, "--hostname", name).ip
+        container.ip("route add default via 169.254.53.53 dev tulle0 onlink")
+        self.boxes.append(Box(host, container, address, name, "", "", is_permanent=True))
+        return self.boxes[-1]
 
     def detach(self, box: Box) -> None:
         """Take a container off; it goes on running. If the command fails it may have its address or not."""

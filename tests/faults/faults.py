@@ -193,3 +193,5 @@ FAULTS = [
     LostState,
     Garbage,
 ]
+SEPARATING = (Partition, Killed, Frozen, FewFiles, Garbage)
+"""The faults during which a host may be unreachable for others."""

@@ -14,17 +14,17 @@ PORTS = dict(zip(NETWORKS, itertools.count(8001)))
 """The published port of each network."""
 
 
-class Gateways:
+class NewConnections:
     """A client outside, and a site behind the last hosts."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._client = cluster.lab.container("client")
-        cluster.lab.switch.plug(self._client, "eth0", "pclient")
-        self._client.ip(f"address add {CLIENT}/24 dev eth0")
+        self.client = cluster.lab.container("client")
+        cluster.lab.switch.plug(self.client, "eth0", "pclient")
+        self.client.ip(f"address add {CLIENT}/24 dev eth0")
         gateways = cluster.hosts[-GATEWAYS:]
-        for host in gateways:
-            site = host.container("site")
+        self.sites = [host.container("site") for host in gateways]
+        for host, site in zip(gateways, self.sites, strict=True):
             host.ip(
                 f"link add site type veth peer name eth0 netns {site.name}",
                 "address add 192.168.8.1/24 dev site",
@@ -50,7 +50,7 @@ class Gateways:
         boxes = self._cluster.boxes
         for network in {box.network for box in boxes if box.role == FRONT}:
             for host in self._cluster.hosts * 4:  # each attempt may go to another container
-                got = attempt(self._client, host.address, PORTS[network], wait=2)
+                got = attempt(self.client, host.address, PORTS[network], wait=2)
                 assert got == ANSWERED, f"port {PORTS[network]} of {host.short}: {got}"
         for sender, box in itertools.permutations(boxes, 2):
             if box.role and box.network == sender.network:
