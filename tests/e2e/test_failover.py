@@ -56,6 +56,7 @@ def test_drained_and_failed_hosts_get_no_new_connections(lab: Lab) -> None:
         observer.tulle("publish", "8081", "single")
         stack.enter_context(Echo(sites[first], 8081))
         observer.tulle("publish", "80", "web")
+        observer.tulle("publish", "8053:80/udp", "web")
         (gateway,) = observer.json("gateway", "--internet", "h2", "h3")["gateways"]
         assert gateway["hosts"] == ["h2", "h3"]
 
@@ -105,9 +106,14 @@ def test_drained_and_failed_hosts_get_no_new_connections(lab: Lab) -> None:
         served_by(first, second)
         leaves(client, FAR, first)
 
+        def udp_backend(source: int) -> str:
+            return ask(outside, observer.address, 8053, udp=True, source=source).partition(" ")[0]
+
+        source = next(port for port in range(20000, 20200) if udp_backend(port) == "h2")
         lab.switch.rules(*(f"ip {end} {first.address} ip protocol udp drop" for end in ("saddr", "daddr")))
         served_by(second)
         leaves(client, FAR, second)
+        wait_until(lambda: udp_backend(source) == "h3", 60, "the UDP flow has moved")
         assert gateways(observer)["internet"]["problems"] == {"h2": "it cannot be reached"}
         lab.switch.rules()
         served_by(first, second)

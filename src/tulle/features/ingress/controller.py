@@ -17,6 +17,7 @@ import msgspec
 from tulle.core.networks.isolated import IsolatedNetworks
 from tulle.core.node.runner import NodeRunner
 from tulle.errors import UserError
+from tulle.features.ingress.failed_backends import FailedBackends
 from tulle.host.checks import Check
 from tulle.host.containers.ports import Ports
 from tulle.host.firewall import marks
@@ -132,6 +133,7 @@ class IngressController:
         self._check = Check("the list of published ports", self._look, debounce=PAUSE)
         self._able: dict[PeerName, bool] = {}
         """The hosts whose containers can answer clients of others, also while they have no daemon."""
+        self._failed = FailedBackends()
         self._served: set[IPv4Address] = set()
         """Containers that may have connections."""
         self._answering: set[tuple[int, str, int, int]] = set()
@@ -359,6 +361,8 @@ class IngressController:
                 raise
             self._served.update(target.address for backends in running.values() for target in backends)
         await self._forget_ended()
+        if self._node.names is not None:
+            await self._failed.move_flows(self._node.names.directory, self._served, wanted)
 
     async def find_firewalls(self) -> None:
         """Look for the default denies that ``reports`` lists. Raises UserError."""
