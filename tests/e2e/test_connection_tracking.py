@@ -108,6 +108,12 @@ def test_one_client_port_connects_through_all_hosts(site: Site, ipv6: bool) -> N
             assert passes(end, inside, b"from %d" % number)
 
 
+def test_a_client_may_have_a_source_port_that_tulle_closes_for_containers(site: Site) -> None:
+    """NAT routers choose any port."""
+    with listening(site.web, 4000), bound(site.client, socket.SOCK_STREAM, 6783) as end:
+        assert end.connect_ex((str(site.others[0].address), 4000)) == 0
+
+
 def test_local_clients_of_different_hosts_use_the_same_port(site: Site) -> None:
     with ExitStack() as stack:
         server, pairs = stack.enter_context(listening(site.web, 4000)), []

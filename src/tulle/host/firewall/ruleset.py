@@ -231,7 +231,9 @@ def _closed(config: FirewallConfig, others: OtherHosts) -> list[Rule]:
     ]
     outwards = [match(meta("iifname"), config.bridge), match(meta("oifname"), config.bridge, "!=")]
     ports = match(field("th", "dport"), any_of([config.port, config.port + 1]))
+    replies = [marks.has(marks.CONNECTION, marks.PUBLISHED), match(connection("direction"), "reply")]
     rules += [
+        ("forward", "external clients with such source ports", [*outwards, TCP_UDP, ports, *replies, ACCEPT]),
         ("input", "other hosts", [TCP_UDP, ports, _FOR_HOST]),
         ("forward", "no control of others", [*outwards, TCP_UDP, ports, DROP]),
     ]
