@@ -182,11 +182,14 @@ def test_only_the_addresses_of_deleted_nodes_are_reclaimed(scene: Scene) -> None
     cluster.api("DELETE", "/api/v1/nodes/deleted")
     wait_until(lambda: not {"deleted", "weave"} & {*cluster.first.owners()}, 90, interval=1)
     assert {"unreachable", "plain"} <= {*cluster.first.owners()}
-    wait_until(
-        lambda: "deleted" not in cluster.api("GET", f"{CONFIG_MAPS}/tulle")["data"].values(), interval=1
-    )
     cluster.api("DELETE", "/api/v1/nodes/unreachable")
     cluster.first.tulle("rmpeer", "plain", "--force")
+    announcements = f"{CONFIG_MAPS}/tulle"
+    wait_until(
+        lambda: not {"deleted", "unreachable"} & {*cluster.api("GET", announcements)["data"].values()},
+        90,
+        interval=1,
+    )
 
 
 def test_replacing_all_nodes_at_once_does_not_split_the_address_space(scene: Scene) -> None:

@@ -146,11 +146,11 @@ class Nodes:
                 await self._remove(peer, announced[peer], found)
 
     async def _remove(self, peer: PeerName, node: str, found: KeyValues) -> None:
-        """The announcement stays until the copy of the ring has no ranges of the peer either."""
+        """The announcement stays while any ring may still give ranges to the peer: the copy, or the ring of
+        an owner that is unreachable now."""
+        owners = self._addresses.allocator.ring.owners
         members, copy = self._runner.node.members, registry.ring_in(found)
-        if peer in self._addresses.allocator.ring.owners or (
-            members is not None and peer in members.view.keys
-        ):
+        if peer in owners or (members is not None and peer in members.view.keys):
             taken = await self._addresses.takeover(format_name(peer), force=True)
             log.info(
                 "%s (%s) has left Kubernetes; reclaimed %d addresses",
@@ -158,7 +158,7 @@ class Nodes:
                 node,
                 taken.addresses,
             )
-        elif copy is None or peer not in copy.owners:
+        elif owners <= self._reachable() and (copy is None or peer not in copy.owners):
             await self._client.update(self._path, {registry.peer_entry(peer): None})
 
     def _reachable(self) -> set[PeerName]:
