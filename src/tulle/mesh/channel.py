@@ -18,9 +18,9 @@ NO_KEYS: Keys = frozenset()
 
 
 class Merged(NamedTuple):
-    """The keys in a payload, and those of them that changed our state.
+    """The keys in a payload, and the subset that changed our state.
 
-    ``outdated``: those whose state here is newer. The neighbour that sent them receives it. Channels need
+    ``outdated``: the keys whose local state is newer; that state is sent back to the neighbour. Channels need
     this for what the complete state and digests leave out, such as old removals.
     """
 
@@ -80,7 +80,7 @@ class Channel(Protocol):
 
 
 class OnlyUnicasts:
-    """A base for channels that share no state, and only have messages to single peers."""
+    """A base class for channels that share no state and only send unicasts."""
 
     def __init__(self) -> None:
         self.outbox: list[Outgoing] = []

@@ -17,7 +17,7 @@ class MeshConfig:
     - ``uid``: random, not zero, new for each process.
     - ``transports``: in order of preference.
     - ``short_id``: None to choose one at random.
-    - ``conn_limit``: the highest number of links.
+    - ``conn_limit``: the maximum number of links.
     - ``discovery``: also connect to peers that are known only from gossip.
     - ``trusted_subnets``: where frames are not encrypted if the other end agrees.
     - ``known_peers``: addresses of peers from the previous run.

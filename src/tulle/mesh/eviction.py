@@ -1,8 +1,8 @@
 """Chooses which neighbour is disconnected for a new host at the connection limit.
 
-Usually all hosts are configured to connect to the same few. If those refused everybody at their limit, later
-hosts could never join. So a host that has no other path to us replaces a neighbour that has one and stays
-reachable through other peers.
+Usually all hosts are configured to connect to the same few seed hosts. If these refused all connections at
+their limit, later hosts could never join. So a host that has no other path to us replaces a neighbour that
+has one and stays reachable through other peers.
 """
 
 from tulle.mesh.links.connection import Link
@@ -14,7 +14,7 @@ from tulle.mesh.topology.topology import Topology
 def dispensable(topology: Topology, links: LinkTable, newcomer: PeerName) -> Link | None:
     """The link to close for ``newcomer``; None if it has another path to us, or if no neighbour has one.
 
-    Chooses the neighbour with the most connections, and of several the one with the highest name.
+    Chooses the neighbour with the most connections; the highest peer ID breaks ties.
     """
     me, graph = topology.me.name, topology.graph
     if newcomer in graph.reach(me):

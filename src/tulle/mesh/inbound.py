@@ -32,7 +32,7 @@ from tulle.mesh.wire_protocol import (
 )
 
 MAX_REASON = 500
-"""Characters of the other end's closing message that are shown."""
+"""Maximum characters shown of the other end's closing message."""
 
 
 class Inbound:

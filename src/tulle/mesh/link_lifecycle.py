@@ -1,8 +1,8 @@
 """Turns TCP connections into links to peers, and closes them.
 
 The choice between two connections to one peer is made in a single step: ``LinkUp`` is emitted only for the
-one that is kept, after ``LinkDown`` for the one that it replaces. So state that is stored by peer always
-belongs to the current link.
+connection that is kept, after ``LinkDown`` for the connection that it replaces. So state that is stored by
+peer always belongs to the current link.
 """
 
 import math
@@ -45,7 +45,7 @@ SessionFactory = Callable[[bool, Mapping[str, str], bytes | None, bytes], Sessio
 DUPLICATE = "there is another connection to the same peer"
 
 _LATE_SECONDS = 1.0
-"""If ``tick`` is called so much too late, this host is overloaded, and data of peers may wait to be read."""
+"""If ``tick`` is this late, the host is overloaded, and data from peers may be waiting unread."""
 
 
 class LinkLifecycle:
@@ -189,7 +189,7 @@ class LinkLifecycle:
                 self._refuse_same_name(link, duplicate, now)
 
     def duplicate_used(self, duplicate: Link, now: Instant) -> None:
-        """The other end sends data on a duplicate, so it has closed the old link: replace that at once.
+        """The other end sends data on a duplicate, so it has closed the old link: replace that immediately.
 
         This happens when the peer's IP address has changed.
         """
@@ -199,7 +199,7 @@ class LinkLifecycle:
             self._replace(old, duplicate, now)
 
     def probe(self, link: Link, now: Instant) -> None:
-        """Container frames no longer arrive: ask whether the peer is still there. Only tulle peers answer."""
+        """Container frames no longer arrive: ask whether the peer is still there. Only tulle peers reply."""
         if link.hello is not None and link.hello.forwards_topology:
             assert link.peer is not None
             link.probe(now, self._patience.seconds(link.peer))
@@ -257,7 +257,7 @@ class LinkLifecycle:
         """Refuse a connection that was meant for another peer, if there is already a link to the peer that it
         found.
 
-        A private address from gossip can belong to one host at another site and to a different one here.
+        A private address from gossip can belong to one host at another site and to a different host here.
         """
         expected = self._connector.expected_peer(link.remote) if link.outbound else theirs.seeks
         found = theirs.name if link.outbound else self._config.name
@@ -293,7 +293,7 @@ class LinkLifecycle:
         self._wake(old)
 
     def _refuse_same_name(self, old: Link, twin: Link, now: Instant) -> None:
-        """Both processes run, so two hosts have the same name. The first one keeps its link."""
+        """Both processes are alive, so two hosts have the same peer ID. The first host keeps its link."""
         assert twin.peer is not None
         text = same_name_text(_host(old), _host(twin), twin.peer)
         if self._problems.note(ProblemKind.NAMES, text, now.mono):
@@ -426,7 +426,7 @@ class LinkLifecycle:
 
 
 def same_name_text(first: str, second: str, name: PeerName) -> str:
-    """The message for two hosts with the same name; both get the same text."""
+    """The message for two hosts with the same peer ID; both get the same text."""
     return f"{first} and {second} have the same name, {format_name(name)}: {RENAME}"
 
 

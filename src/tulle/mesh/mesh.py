@@ -37,20 +37,20 @@ from tulle.mesh.wire_protocol import Control, Message
 from tulle.mesh.wire_protocol.weave.session import WeaveSession
 
 MAX_HANDSHAKES = 64
-"""Inbound connections that are not links yet. For one more, the source with the most loses one. Known hosts
-may exceed this limit."""
+"""Maximum inbound connections that are not links yet. Beyond it, the source with the most such connections
+loses one. Known hosts may exceed this limit."""
 
 MAX_FROM_ONE = MAX_HANDSHAKES // 2
-"""How many of them may come from one source."""
+"""Maximum unfinished inbound connections from one source."""
 
 PULL_BYTES = 64 * 1024
-"""``pull`` returns a little more than this at most."""
+"""``pull`` stops encoding at this size, so it may return slightly more."""
 
 __all__ = ["Mesh", "MeshConfig"]
 
 
 class Mesh:
-    """One peer of the network. ``rng`` also generates keys, so a daemon must use ``SystemRandom``."""
+    """One peer of the cluster. ``rng`` also generates keys, so a daemon must use ``SystemRandom``."""
 
     def __init__(
         self, config: MeshConfig, rng: Random, session_factory: SessionFactory = WeaveSession
@@ -151,7 +151,7 @@ class Mesh:
     def dial_failed(
         self, target: Address, reason: str, now: Instant, failure: DialFailure = DialFailure.SILENT
     ) -> None:
-        """A Dial failed. The ``reason`` is for people."""
+        """A Dial failed. The ``reason`` is shown to users."""
         self._connector.dial_failed(target, reason, now, failure)
 
     def resolved(self, host: str, ips: Sequence[str], now: Instant) -> None:
@@ -269,9 +269,8 @@ class Mesh:
         self._connector.set_directly_reachable(peers, now)
 
     def set_local_ips(self, ips: Set[str], now: Instant, inside: Set[str] = frozenset()) -> None:
-        """Set this host's addresses, and behind which of them there is no other host. Links from other
-        addresses are replaced, and failed targets are retried.
-        """
+        """Set this host's addresses, and which of them have no other host behind them. Links from other
+        addresses are replaced, and failed targets are retried."""
         self._local_ips = frozenset(ips)
         for link in self._links.set_local_ips(ips):
             if not link.is_up:
@@ -279,26 +278,26 @@ class Mesh:
         self._connector.local_ips_changed(ips, inside, now)
 
     def forget_peer(self, peer: PeerName) -> None:
-        """This peer was removed from the network: do not dial it after a restart."""
+        """This peer was removed from the cluster: do not dial it after a restart."""
         self._connector.forget_peer(peer)
 
     def peer_left(self, peer: PeerName) -> None:
-        """This peer has left the network: do not look for it. Targets that a user has named are still tried,
-        but not reported.
-        """
+        """This peer has left the cluster: do not look for it. Targets that a user has configured are still
+        tried, but not reported."""
         self._connector.peer_left(peer)
 
     def leave(self, now: Instant) -> None:
-        """This host leaves the network: close all connections."""
+        """This host leaves the cluster: close all connections."""
         self._close_all([*self._links.all.values()], "it has left the network", now)
 
     def refuse(self, peers: Set[PeerName], now: Instant) -> None:
-        """These peers are not members of the network any more."""
+        """These peers are not members of the cluster any more."""
         for peer, link in [(peer, link) for peer, link in self._links.up.items() if peer in peers]:
             self._close_all([link], f"{self.label(peer)} is not a member of the network any more", now)
 
     def password_changed(self, now: Instant) -> None:
-        """End what rests on the old password: connections to peers without host keys, and handshakes."""
+        """Close everything that depends on the old password: connections to peers without host keys, and
+        handshakes."""
         links = [link for link in self._links.all.values() if link.session.peer_key is None or not link.is_up]
         self._close_all(links, "the password of the network was changed", now)
 
@@ -340,11 +339,11 @@ class Mesh:
         return self._connector.last_address(name)
 
     def answers(self, peer: PeerName) -> bool:
-        """Whether the host of a peer without a link has answered the last attempt to connect."""
+        """Whether the host of a peer without a link responded to the last connection attempt."""
         return self._connector.answers(peer)
 
     def public_address(self) -> str:
-        """An address at which the internet may reach this host, also through NAT; "" if none is known."""
+        """An address at which the internet may reach this host, possibly through NAT; "" if none is known."""
         seen = {link.hello.seen_ip for link in self._links.up.values() if link.hello is not None}
         found = sorted(
             ip for ip in {*self._local_ips, *seen} - {""} if ip_address(ip.partition("%")[0]).is_global
@@ -360,12 +359,12 @@ class Mesh:
         return self._connector.host_addresses()
 
     def nickname(self, name: PeerName) -> str:
-        """The nickname of this peer; empty if it is unknown."""
+        """The host name of this peer; empty if it is unknown."""
         peer = self._topology.peers.get(name)
         return peer.nickname if peer else ""
 
     def label(self, name: PeerName) -> str:
-        """Name and nickname of a peer, for people to read."""
+        """Peer ID and host name, for display."""
         return label(name, self.nickname(name))
 
     def natives(self) -> frozenset[PeerName]:
@@ -382,7 +381,7 @@ class Mesh:
         return self._problems.current(about, mono)
 
     def find_peer(self, text: str) -> PeerName:
-        """The peer with this name or nickname. Raises UserError if there is none, or more than one."""
+        """The peer with this peer ID or host name. Raises UserError if there is none, or more than one."""
         return find_peer(self._topology.peers, text)
 
     # -- internals ---------------------------------------------------------------------------------------

@@ -35,8 +35,8 @@ class Resolve(msgspec.Struct, frozen=True):
 class CloseLink:
     """Close this connection, which the mesh has already removed.
 
-    ``final_message`` are bytes that tell the other end the reason. Try for a moment to send them and what was
-    queued before. None: close at once.
+    ``final_message`` contains bytes that tell the other end the reason. Try for a moment to send them and
+    what was queued before. None: close immediately.
     """
 
     link: LinkId
@@ -107,7 +107,7 @@ class PeersGone(msgspec.Struct, frozen=True):
 
 
 class ShortIdChanged(msgspec.Struct, frozen=True):
-    """We have a new short id, because a peer with a lower name has the previous one."""
+    """We have a new short id, because a peer with a lower peer ID owns our previous short id."""
 
     short_id: int
 

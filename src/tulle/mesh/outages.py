@@ -1,17 +1,17 @@
 """Hosts without a daemon: what the others keep of them, and for how long.
 
 A daemon that dies or restarts leaves the mesh, but the containers of its host continue, and the kernels still
-transport their frames. So the others keep sending there, and answer the host's names.
+transport their frames. So the others keep sending there, and resolve the DNS names of the host.
 
 =============  =====  ======================================  ==============================================
 Time           s      What is kept so long                    Reason
 =============  =====  ======================================  ==============================================
 ``RECONNECT``  1      the place in the topology               connections often return at once
 ``NOTICE``     2      the hop to a neighbour, whatever the    neighbours notice an outage one after another;
-                      routes say                              until then, routes lead through that host
+                      routes say                              until then, routes pass through that host
 ``RESTART``    10     names while no frames come; paths that  a daemon restarts in less
                       only the kernels still use
-``SILENCE``    60     paths while no echo is answered; after  short interruptions of the network, and a
+``SILENCE``    60     paths while no echo is answered; after  short underlay outages, and a
                       our own restart, saved names and the    restart of all daemons, take less
                       search for former neighbours
 ``ABSENCE``    300    every advice to remove the host         machines restart in less
@@ -37,7 +37,7 @@ V = TypeVar("V")
 
 
 class Kept(Generic[V]):
-    """Something of each host, kept for so many seconds. Times are monotonic."""
+    """One value for each host, which expires after a fixed number of seconds. Times are monotonic."""
 
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds
@@ -45,22 +45,22 @@ class Kept(Generic[V]):
         self.values: dict[PeerName, V] = {}
 
     def put(self, host: PeerName, value: V, now: float) -> None:
-        """Keep this from now on."""
+        """Store a value and start its timer."""
         self.values[host] = value
         self._until[host] = now + self._seconds
 
     def renew(self, host: PeerName, now: float) -> None:
-        """Let the time begin again, if something is kept."""
+        """Restart the timer, if there is a value for this host."""
         if host in self._until:
             self._until[host] = now + self._seconds
 
     def drop(self, host: PeerName) -> V | None:
-        """Forget a host. Returns what was kept."""
+        """Remove a host, and return its value."""
         self._until.pop(host, None)
         return self.values.pop(host, None)
 
     def expire(self, now: float) -> list[V]:
-        """Forget the hosts whose time is over. Returns what was kept of them."""
+        """Remove the expired hosts, and return their values."""
         over = [host for host, until in self._until.items() if until <= now]
         return [value for host in over if (value := self.drop(host)) is not None]
 

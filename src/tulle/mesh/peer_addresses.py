@@ -1,8 +1,7 @@
 """Parses and formats the addresses of peers.
 
-People write IPv6 addresses in many ways, but each has one form here: the shortest, in lower case, with a
-zone only if it is valid on one link (``fe80::7%eth0``). An IPv4 address inside an IPv6 address is the IPv4
-address.
+An IPv6 address has many spellings, but one canonical form here: the shortest, in lower case, with a zone only
+if it is link-local (``fe80::7%eth0``). An IPv4-mapped address becomes the IPv4 address.
 """
 
 import re
@@ -19,7 +18,7 @@ _LABEL = r"[A-Za-z0-9_](?:[A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"
 _HOST = re.compile(rf"(?=.{{1,253}}\Z){_LABEL}(?:\.{_LABEL})*\.?\Z")
 _PORT = re.compile(r"[0-9]{1,5}\Z")
 _LIKE_A_PORT = re.compile(r"[^\[].*[^:]:6783\Z")
-"""An IPv6 address whose end looks like the port of peers."""
+"""An IPv6 address whose last group looks like the mesh port."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +67,7 @@ def parse_address(text: str) -> Address | None:
 
 
 def parse_host_address(text: str) -> Address | None:
-    """The same if packets to this address can reach another host, and only one."""
+    """Like ``parse_address``, but only for unicast addresses that can belong to another host."""
     address = parse_address(text)
     ip = None if address is None else ip_address(without_zone(address[0]))
     if ip is None or ip.is_unspecified or ip.is_loopback or ip.is_link_local or ip.is_multicast:
@@ -85,8 +84,8 @@ def format_address(address: Address) -> str:
 def encode_address(address: Address) -> str:
     """The address for gossip and storage: ``192.0.2.7:6783`` or ``2001:db8::7#6783``.
 
-    Versions that connect over IPv4 only ignore the second form, and would connect in vain to the usual one.
-    Weave Net ignores it for inbound connections.
+    Versions that connect over IPv4 only ignore the second form, and would connect in vain to the usual
+    bracketed form. Weave Net ignores it for inbound connections.
     """
     ip, port = address
     return f"{ip}#{port}" if ":" in ip else f"{ip}:{port}"
@@ -122,12 +121,12 @@ def without_zone(ip: str) -> str:
 
 
 def source(ip: str) -> str:
-    """What counts as one host in limits: an IPv4 address, or the /64 network of an IPv6 address."""
+    """What counts as one host in limits: an IPv4 address, or the /64 prefix of an IPv6 address."""
     return IPv6Address(ip).packed[:8].hex() if ":" in ip else ip
 
 
 def parse_ip_address(text: str) -> IPv4Address | IPv6Address | None:
-    """The address in its one form; None if it is invalid."""
+    """The address in canonical form; None if it is invalid."""
     try:
         address = ip_address(text)
     except ValueError:

@@ -10,7 +10,7 @@ class ConnectionSummary:
     """A connection as one of its ends describes it.
 
     ``address`` is "ip:port" of the other end: the dialled address of an outbound connection, the ephemeral
-    one of an inbound connection. It comes from the network, so it is printable, but may be invalid.
+    address of an inbound connection. It comes from another host, so it is printable, but may be invalid.
     ``established``: container frames pass, not only gossip.
     """
 

@@ -1,4 +1,4 @@
-"""Peer names: 48 bits, written like a MAC address."""
+"""Peer IDs (``PeerName``): 48 bits, written like a MAC address."""
 
 import re
 from collections.abc import Collection, Mapping
@@ -18,14 +18,14 @@ def format_name(name: PeerName) -> str:
 
 
 def bridge_mac(name: PeerName) -> str:
-    """The MAC address of a host's bridge: its name without the multicast bit."""
+    """The MAC address of a host's bridge: its peer ID without the multicast bit."""
     return format_name(PeerName(name & ~(1 << 40)))
 
 
 def parse_name(text: str) -> PeerName:
-    """The name written as six hex pairs, or shortened with one ``::`` as in ``::1`` and ``1::2``.
+    """Parse a peer ID written as six hex pairs, or shortened with one ``::`` as in ``::1`` and ``1::2``.
 
-    Raises ValueError for anything else, and for the all-zero name, which means "unknown".
+    Raises ValueError for anything else, and for the all-zero ID, which means "unknown".
     """
     head, gap, tail = text.partition("::")
     left = head.split(":") if head else []
@@ -43,7 +43,7 @@ def parse_name(text: str) -> PeerName:
 
 
 def called(text: str, hosts: Mapping[Host, Collection[str]]) -> list[Host]:
-    """The hosts with ``text`` among their names. Upper and lower case only count if several hosts match."""
+    """The hosts with ``text`` among their names. Case matters only if several hosts match."""
     folded = text.casefold()
     found = [host for host, names in hosts.items() if folded and folded in map(str.casefold, names)]
     return [host for host in found if text in hosts[host]] or found

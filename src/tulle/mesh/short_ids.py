@@ -1,7 +1,7 @@
 """Short ids: 12-bit numbers that identify peers in a VXLAN header.
 
-Each peer chooses one at random. If two peers choose the same, it belongs to the one with the lower name, and
-the other chooses again when it notices.
+Each peer chooses one at random. If two peers choose the same, it belongs to the peer with the lower peer ID,
+and the other chooses again when it notices.
 """
 
 from random import Random

@@ -92,9 +92,8 @@ class TopologyUpdates:
             self._self_changed(now)
 
     def receive(self, link: Link, payload: bytes, native_format: bool, now: Instant) -> None:
-        """Process descriptions from a neighbour, in the ``native_format`` or that of Weave Net. Raises
-        BadMessage.
-        """
+        """Process descriptions from a neighbour, in the ``native_format`` or Weave Net's format. Raises
+        BadMessage."""
         merge = self._topology_gossip.receive(link, payload, native_format, now)
         if merge.refused:
             self._emit(Log("warning", f"{describe(link)}: the peer reports more peers than the limit allows"))

@@ -39,9 +39,8 @@ class LinkView(msgspec.Struct, frozen=True):
 
 
 class TargetState(StrEnum):
-    """The state of an address that we connect to. ``IGNORED``: its host has left the network, or is only
-    reached over others, as this one lacks the IP version.
-    """
+    """The state of an address that we connect to. ``IGNORED``: its host has left the cluster, or is reached
+    only through other peers, because this host lacks its IP version."""
 
     WAITING = "waiting"
     CONNECTING = "connecting"
@@ -55,9 +54,9 @@ class TargetState(StrEnum):
 class DialFailure(StrEnum):
     """Why there is no connection.
 
-    ``CLOSED``: the host answers, but no daemon listens. ``REJECTED``: a daemon answers, and one of the two
+    ``CLOSED``: the host responds, but no daemon listens. ``REJECTED``: a daemon responds, and one of the two
     does not accept the other. ``ITSELF``: the address is this host itself. ``SILENT``: anything else, for
-    example no answer or a lost connection.
+    example a timeout or a lost connection.
     """
 
     CLOSED = "closed"
@@ -70,8 +69,9 @@ class TargetView(msgspec.Struct, frozen=True):
     """An address that we connect to.
 
     ``target`` is what the operator configured, or the address itself if it was discovered. ``reason`` says
-    why the last attempt failed, and ``failure`` says it for programs. ``retry_at`` (monotonic) is when the
-    next one is due, ``never`` that there will be none. ``peer`` is the peer that answered there last.
+    why the last attempt failed, and ``failure`` is its machine-readable category. ``retry_at`` (monotonic) is
+    when the next attempt is due, ``never`` that there will be none. ``peer`` is the peer that responded there
+    last.
     """
 
     target: str

@@ -5,17 +5,17 @@ from random import Random
 FIRST_SECONDS = 2.0
 FACTOR = 1.5
 MAX_SECONDS = 30.0
-"""The longest that two hosts wait for each other after the network between them works again."""
+"""The maximum time that two hosts take to reconnect after the underlay between them has recovered."""
 FAST_SECONDS = 0.25
 
 
 class Backoff:
     """The retry intervals of one target.
 
-    After a *fast* failure (the connection was refused at once) the first retries follow after 0.25, 0.5 and 1
-    s, so that hosts that start at the same time connect quickly. After that, and after slow failures, the
-    interval is 2 s and grows by half each time, up to ``max_seconds``. Jitter multiplies each interval by 0.5
-    to 1.5.
+    After a *fast* failure (the connection was refused immediately) the first retries follow after 0.25, 0.5
+    and 1 s, so that hosts that start at the same time connect quickly. After that, and after slow failures,
+    the interval is 2 s and grows by half each time, up to ``max_seconds``. Jitter multiplies each interval by
+    0.5 to 1.5.
     """
 
     def __init__(self, max_seconds: float = MAX_SECONDS) -> None:

@@ -3,12 +3,13 @@
 These are the targets that an operator configured and, with discovery, the addresses of known peers without a
 link. Each has a ``DialTarget`` with its own retry interval.
 
-A host may be reached over several networks. The way that a user has chosen last is preferred, then the others
-that users have chosen, then private networks. While the preferred address does not answer, another one is
-used. Each connection tells the other end how much its address is preferred, so that both keep the same one.
+A host may be reached at several addresses. The most recently configured address is preferred, then other
+configured addresses, then private addresses. While the preferred address is unreachable, another address is
+used. Each connection tells the other end how much its address is preferred, so that both keep the same
+connection.
 
 Both ends usually notice a missing link at the same moment. So that only one connects, the end with the higher
-name waits first. The rate of dials is limited, so that many hosts that start together do not exceed each
+peer ID waits first. The rate of dials is limited, so that many hosts that start together do not exceed each
 other's limit on new connections.
 """
 
@@ -36,9 +37,8 @@ from tulle.mesh.views import DialFailure, TargetState, TargetView
 DIAL_DELAY_SECONDS = 1.0
 DIAL_DELAY_SECONDS_PER_PEER = 0.05
 MAX_DIAL_DELAY_SECONDS = 5.0
-"""How long the end with the higher name waits for the other end to connect. The delay grows with the number
-of peers, since dials are rate-limited.
-"""
+"""How long the end with the higher peer ID waits for the other end to connect. The delay grows with the
+number of peers, since dials are rate-limited."""
 IPV4_HEAD_START_SECONDS = 0.05
 """If a host has addresses of both families, IPv6 is used only if it is faster by this time: its packets have
 larger headers, and fewer networks let them through.
@@ -60,7 +60,7 @@ _DIRECT_PATH_DELAY_SECONDS = 240.0
 _LOOPBACK = frozenset(("127.0.0.1", "::1"))
 
 _PUBLIC, _PRIVATE = 0, 1
-"""How much addresses are preferred that nobody has named."""
+"""The preference of addresses that no operator has configured."""
 
 _DIAL_BURST = 10
 _DIALS_PER_SECOND = 20
@@ -73,13 +73,13 @@ class _ConfiguredTarget:
         self.target = target
         self.preference = preference
         self.ips: tuple[str, ...] = (target.host,) if target.is_literal else ()
-        """Of a name that has addresses of both families, each host usually has one of each."""
+        """If a DNS name has IPv4 and IPv6 addresses, each host behind it usually has one of each."""
         self.error: str | None = None
         self.resolve_at = math.inf if target.is_literal else due
 
     @property
     def hosts(self) -> int:
-        """How many hosts have this name."""
+        """How many hosts are behind this DNS name."""
         if len(self.ips) < 2:
             return len(self.ips)
         over_ipv6 = sum(map(is_ipv6, self.ips))
@@ -105,13 +105,13 @@ class Connector:
         self._configured: dict[str, _ConfiguredTarget] = {}
         self._discovered: dict[PeerName, Address] = {}
         self._announced: dict[PeerName, tuple[Address, ...]] = {}
-        """Also of former neighbours, which are searched at these addresses, too."""
+        """Includes former neighbours, which are also dialled at these addresses."""
         self._reachable_directly: frozenset[PeerName] = frozenset()
         self._searched: frozenset[Address] = frozenset()
         self._known_peers = KnownPeers(config.known_peers)
         self._dial_targets: dict[Address, DialTarget] = {}
         self._left: set[PeerName] = set()
-        """Former neighbours that have left the network."""
+        """Former neighbours that have left the cluster."""
         self._last_errors: dict[PeerName, tuple[str, DialFailure]] = {}
         """Why the last inbound connection of each known peer ended, shown as the reason of the dials that
         follow.
@@ -125,9 +125,8 @@ class Connector:
     # -- configuration -----------------------------------------------------------------------------------
 
     def connect(self, texts: Sequence[str], replace: bool, now: Instant) -> None:
-        """Add targets, or replace all existing ones. They are preferred to all others, the first one most.
-        If one is invalid, raises UserError and changes nothing.
-        """
+        """Add targets, or replace all existing ones. They are preferred to all others, in the given order. If
+        a target is invalid, raises UserError and changes nothing."""
         targets = [parse_target(text) for text in texts]
         if replace:
             self._configured.clear()
@@ -164,12 +163,12 @@ class Connector:
         self._refresh(now)
 
     def forget_peer(self, peer: PeerName) -> None:
-        """This peer was removed from the network."""
+        """This peer was removed from the cluster."""
         self._known_peers.forget((), (peer,))
         self._refresh_at = self._tick_at = -math.inf
 
     def peer_left(self, peer: PeerName) -> None:
-        """This peer has left the network."""
+        """This peer has left the cluster."""
         self._left.add(peer)
         self.forget_peer(peer)
 
@@ -279,9 +278,8 @@ class Connector:
             self.refresh_soon(now)
 
     def local_ips_changed(self, ips: Set[str], inside: Set[str], now: Instant) -> None:
-        """Our IP addresses changed: retry failed targets and replace stale links. No other host is behind
-        those that are ``inside``.
-        """
+        """Our IP addresses changed: retry failed targets and replace stale links. ``inside``: the local
+        addresses with no other host behind them."""
         outside = {is_ipv6(ip) for ip in ips - _LOOPBACK - inside}
         self._own_families = outside or frozenset((False, True))
         for target in self._dial_targets.values():
@@ -293,13 +291,12 @@ class Connector:
     # -- dials -------------------------------------------------------------------------------------------
 
     def dial_target(self, address: Address) -> DialTarget | None:
-        """The attempts at this address."""
+        """The state of the connection attempts to this address."""
         return self._dial_targets.get(address)
 
     def is_overtaken(self, address: Address, now: Instant) -> bool:
-        """Whether this new connection is not needed, because one to the same host over the other family was
-        faster. If that one fails, this address is tried again.
-        """
+        """Whether this new connection is redundant because a connection to the same host over the other IP
+        version was faster. If the faster connection fails, this address is tried again."""
         target = self._dial_targets.get(address)
         if (
             target is None
@@ -337,7 +334,7 @@ class Connector:
         return max(named, default=_PRIVATE if ip_address(without_zone(address[0])).is_private else _PUBLIC)
 
     def _is_better(self, address: Address, peer: PeerName | None) -> bool:
-        """Whether a user prefers this address of a connected peer to the one that the link to it uses."""
+        """Whether a user prefers this address of a connected peer to the address of its current link."""
         link = None if peer is None else self._links.up.get(peer)
         if link is None or link.hello is None or link.hello.preference is None:
             return False
@@ -354,7 +351,7 @@ class Connector:
         return None if target is None or self.is_configured(address) else target.expected_peer
 
     def answers(self, peer: PeerName) -> bool:
-        """Whether a peer without a link has answered the last attempt, so that its host runs."""
+        """Whether a peer without a link responded to the last attempt, which shows that its host is up."""
         alive = (DialFailure.CLOSED, DialFailure.REJECTED)
         return any(
             dial_target.peer == peer and dial_target.failure in alive
@@ -512,9 +509,8 @@ class Connector:
         }
 
     def _spare_addresses(self) -> set[Address]:
-        """Other addresses of connected peers: those that they have announced, unless a user prefers them, and
-        those of names whose hosts are all connected.
-        """
+        """Unused addresses of connected peers: announced addresses, unless a user prefers them, and the
+        addresses of DNS names whose hosts are all connected."""
         linked_peers = self._announced.keys() & self._links.not_stale if self._announced else ()
         spare = {
             at
@@ -530,7 +526,7 @@ class Connector:
         return spare
 
     def _is_out_of_reach(self, address: Address) -> bool:
-        """Whether this host lacks the IP version of this address. Others reach that host for us, if any."""
+        """Whether this host lacks the IP version of this address. Other peers, if any, relay to that host."""
         return is_ipv6(address[0]) not in self._own_families and bool(self._links.not_stale)
 
     def _configured_addresses(self) -> list[Address]:

@@ -24,7 +24,7 @@ def discover(topology: Topology, linked: Container[PeerName], port: int) -> dict
     for name, texts in _reported_addresses(topology, configured).items():
         for text, outbound in texts:
             address = parse_address(text)
-            if address is None or "%" in address[0]:  # the name of an interface of another host
+            if address is None or "%" in address[0]:  # the zone is an interface of another host
                 continue
             if len(found) < MAX_ADDRESSES:
                 found.setdefault(address if outbound else (address[0], port), name)

@@ -2,11 +2,11 @@
 
 They are dialled in two cases:
 
-- After a restart, for ``SILENCE``. The other hosts' retry intervals have grown by then, so this host
-  connects to them instead of waiting.
-- When a peer is no longer in the topology, for ``SEARCH``. Two hosts that were only told the address
-  of a third one find each other again, even if the third one is gone. This ends if the connection is refused:
-  then no daemon is running there, and one that starts will connect by itself.
+- After a restart, for ``SILENCE``. The other hosts' retry intervals have grown by then, so this host connects
+  to them instead of waiting.
+- When a peer is no longer in the topology, for ``SEARCH``. Two hosts that were only told the address of a
+  third host find each other again, even if that host is gone. This ends if the connection is refused: then no
+  daemon is running there, and a daemon that starts will connect by itself.
 """
 
 import math
@@ -45,7 +45,7 @@ class KnownPeers:
             self._drop(oldest)
 
     def forget(self, addresses: Container[Address], peers: Container[PeerName]) -> None:
-        """Remove these addresses and peers, and save that at once."""
+        """Remove these addresses and peers, and save that immediately."""
         gone = [peer for peer, address in self.addresses.items() if address in addresses or peer in peers]
         for peer in gone:
             self._drop(peer)

@@ -27,12 +27,13 @@ class DialTarget:
         self.expected_peer = expected_peer
         """The peer that we look for there; None if any peer is accepted."""
         self.peer = expected_peer
-        """The peer that answered there last, until then the expected one."""
+        """The peer that last responded there; before any response, the expected peer."""
         self.error: str | None = None
         self.failure: DialFailure | None = None
-        """The kind of the ``error``."""
+        """The category of ``error``."""
         self.handshake_error: str | None = None
-        """Why the last handshake failed. The next one may end before it gets that far."""
+        """Why the last handshake failed. Kept because the next attempt may fail earlier, with a less useful
+        error."""
         self.gave_up = False
         self.link: Link | None = None
         self._dialled_at: float | None = None
@@ -77,9 +78,8 @@ class DialTarget:
         self._backoff.reset()
 
     def superseded(self, rng: Random, mono: float) -> None:
-        """Another connection to the same peer was preferred. This is no failure, and a retry is not
-        urgent.
-        """
+        """Another connection to the same peer was preferred. This is not a failure, and a retry is not
+        urgent."""
         self.release()
         self.error = self.failure = None
         self.due = mono + Backoff().wait(rng, fast=True)

@@ -1,9 +1,9 @@
 """Compares the state of channels between neighbours by digests, instead of sending complete states.
 
-A peer that receives a different digest sends what the other one may be missing. If the channel cannot tell
-from the short digest what that is, it asks for a detailed one first. What the peer itself is missing arrives
-when it sends its own digests. While changes are in flight, digests differ for no reason; ``DigestReplies``
-handles that.
+A peer that receives a different digest sends what the sender may be missing. If the channel cannot tell from
+the short digest what that is, it asks for a detailed one first. What the peer itself is missing arrives when
+it sends its own digests. While changes are in flight, digests differ although nothing was lost;
+``DigestReplies`` handles that.
 
 Channels without digests (``Comparable``) are compared by a hash of their complete state, and send all of it
 if that differs. An empty state has a digest too: that is how a host that missed everything asks for it.
@@ -66,7 +66,7 @@ class AntiEntropy:
             replies.reset()
 
     def queue_digests(self, channel: str, neighbours: Iterable[PeerName], now: Instant) -> list[PeerName]:
-        """Queue a digest for these neighbours. Returns those that need the complete state."""
+        """Queue a digest for these neighbours. Returns the neighbours that need the complete state."""
         if not _digest(self._channels[channel], False, now):
             return list(neighbours)
         need_state = []
@@ -83,7 +83,8 @@ class AntiEntropy:
     def _has_channel(self, neighbour: PeerHello, channel: str) -> bool:
         if neighbour.channels:
             return channel in neighbour.channels
-        # Versions up to 0.6 do not list their channels. They all have the large ones, which are comparable.
+        # Versions up to 0.6 do not list their channels. They all have the large channels, which are
+        # comparable.
         return _is_comparable(self._channels[channel])
 
     def encode(self, keys: Keys, now: Instant) -> list[GossipMessage]:

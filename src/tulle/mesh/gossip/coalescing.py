@@ -1,7 +1,7 @@
 """Combines changes of a channel before they are forwarded.
 
 When a cluster starts, each peer receives changes about every other peer on every channel. Forwarded one by
-one, they would cause hundreds of small messages between each two of hundreds of peers.
+one, they would cause hundreds of small messages between each pair of hundreds of peers.
 """
 
 import math
@@ -24,7 +24,7 @@ class Coalescing:
         self._waiting: dict[str, tuple[Keys, PeerName | None]] = {}
 
     def add(self, channel: str, keys: Keys, sender: PeerName, now: Instant) -> None:
-        """A neighbour sent changes. They are forwarded at once if there were none shortly before."""
+        """A neighbour sent changes. They are forwarded immediately if there were none shortly before."""
         if now.mono >= self._next_at.get(channel, -math.inf):
             self._forward_now(channel, keys, sender, now)
             return

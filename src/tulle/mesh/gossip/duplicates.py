@@ -1,9 +1,9 @@
 """Decides which copies of a broadcast are forwarded.
 
-If all peers have the same topology, each receives one copy. While a large cluster starts or reconnects they
-do not, and copies arrive over many paths, also in loops. If all of them were forwarded, one broadcast among a
-thousand peers could cause millions of messages per second. So only copies from one neighbour are forwarded:
-the first that sent one.
+If all peers have the same topology, each receives exactly one copy. While a large cluster starts or
+reconnects they do not, and copies arrive over many paths, also in loops. If all of them were forwarded, one
+broadcast among a thousand peers could cause millions of messages per second. So only copies from one
+neighbour are forwarded: the first that sent one.
 """
 
 from collections.abc import Container

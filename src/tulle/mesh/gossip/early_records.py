@@ -1,7 +1,7 @@
 """Limits the records of peers that are not in the topology yet.
 
-A channel may deliver a peer's record before the topology contains the peer. Any host can invent names, so the
-number of these records and their lifetime are limited.
+A channel may deliver a peer's record before the topology contains the peer. Any host can invent peer IDs, so
+the number of these records and their lifetime are limited.
 """
 
 import math
@@ -33,7 +33,7 @@ class EarlyRecords:
         return True
 
     def overdue(self, now: Instant) -> list[PeerName]:
-        """The peers whose time is over."""
+        """The peers whose records have expired."""
         self._until = {name: until for name, until in self._until.items() if name not in self.known}
         return [name for name, until in self._until.items() if now.mono >= until]
 

@@ -1,8 +1,8 @@
 """Decides when a new neighbour receives the complete state of all channels.
 
-When many hosts start at once, everybody has new neighbours, and most of the complete states would be the
-same. So between tulle peers they are delayed until no more new neighbours appear, but not for long. By then
-both ends know each other's neighbours, and leave out what these send themselves.
+When many hosts start concurrently, every peer has new neighbours, and most of the complete states would be
+the same. So between tulle peers they are delayed until no more new neighbours appear, but not for long. By
+then both ends know each other's neighbours, and leave out what those neighbours send themselves.
 """
 
 import math

@@ -1,28 +1,29 @@
-"""Which numbers the records of other hosts can have.
+"""Range checks for the numbers in gossiped records.
 
-Any member can send any number, by a fault or on purpose, and records travel from host to host. So an
-impossible one must neither stop a host nor win for ever: channels leave out the record.
+Any member can send any number, through a bug or on purpose, and records spread from host to host. An
+impossible number must neither crash a host nor win every later merge, so channels ignore such a record.
 """
 
 HIGHEST_VERSION = 3 << 31
-"""Versions count changes, so none gets that far. There is room for changes after each 32-bit number."""
+"""Versions count changes, so no real version gets this high. There is room for changes after each 32-bit
+number."""
 
 LAST_TIME = (1 << 32) - 1
 """The latest Unix time that a record can have, in the year 2106."""
 
 
 def is_version(number: int) -> bool:
-    """Whether so many changes are possible."""
+    """Whether this is a plausible version."""
     return 0 <= number <= HIGHEST_VERSION
 
 
 def next_version(version: int) -> int:
-    """The version of a change to a record with this one."""
+    """The version that a record gets when it changes."""
     return min(version + 1, HIGHEST_VERSION)
 
 
 def is_peer(number: int) -> bool:
-    """Whether a peer can have this name."""
+    """Whether this is a valid peer ID."""
     return 0 < number < 1 << 48
 
 

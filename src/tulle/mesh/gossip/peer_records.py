@@ -28,7 +28,8 @@ class Record(Protocol):
 
     @property
     def order(self) -> Any:
-        """The newer of two records has the greater one. Different ones of one version are ordered, too."""
+        """The sort key: the newer of two records has the greater key. Different records of one version are
+        ordered too."""
 
     def _replace(self, *, version: int) -> Self: ...
 
@@ -114,7 +115,7 @@ class PeerRecords(ABC, Generic[R]):
         old = self._records.get(name)
         if old is not None and record.order <= old.order:
             return False
-        if name == self._me:  # from an earlier run, or from a peer with our name
+        if name == self._me:  # from an earlier run, or from a peer with our peer ID
             self._put(name, record)
             self._announce(now)
             return False
@@ -124,7 +125,7 @@ class PeerRecords(ABC, Generic[R]):
         return True
 
     def _announce(self, now: Instant) -> None:
-        """Send our record if others have a different one, now or when the interval is over."""
+        """Send our record if others have a different copy, now or when the interval is over."""
         last, own = self._records.get(self._me), self._own
         if own is None or (last is not None and last == own._replace(version=last.version)):
             self._due = math.inf

@@ -1,8 +1,9 @@
-"""Remembers which records of a channel were removed.
+"""Tombstones: remembers which records of a channel were removed.
 
-A removal must outlive every copy of the record. Nobody knows how long hosts are away, and clocks differ, so
-the number of removals is limited, not their age. They do not count among the records, and only the latest are
-part of the complete state: who sends an old copy of a record receives its removal (``Merged.outdated``).
+A tombstone must outlive every copy of the record. Hosts can be offline for any length of time, and clocks
+differ, so tombstones are limited by number, not by age. They do not count towards a channel's record limit,
+and only the latest are part of the complete state: a peer that sends an old copy of a record gets the
+tombstone in reply (``Merged.outdated``).
 """
 
 from collections.abc import Hashable, Iterator
@@ -13,11 +14,11 @@ K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
 
 LATEST = 512
-"""The number of removals in the complete state."""
+"""The number of tombstones in the complete state."""
 
 
 class RemovedRecords(Generic[K, V]):
-    """What is known of each removed record, in the order of arrival."""
+    """The tombstone of each removed record, in order of arrival."""
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
@@ -30,11 +31,11 @@ class RemovedRecords(Generic[K, V]):
         return iter(self._known)
 
     def get(self, key: K) -> V | None:
-        """What is known of a record; None if it was not removed, or too long ago."""
+        """The tombstone of a record; None if the record was not removed, or too long ago."""
         return self._known.get(key)
 
     def add(self, key: K, value: V) -> K | None:
-        """A record was removed. Returns the oldest one if it was forgotten for this."""
+        """Add a tombstone. Returns the oldest entry if it was evicted to make room."""
         self._known.pop(key, None)
         self._known[key] = value
         if len(self._known) <= self._limit:
@@ -44,9 +45,10 @@ class RemovedRecords(Generic[K, V]):
         return oldest
 
     def drop(self, key: K) -> V | None:
-        """The record exists again, or nobody needs its removal. Returns what was known of it."""
+        """Remove and return a tombstone, because the record exists again or the tombstone is no longer
+        needed."""
         return self._known.pop(key, None)
 
     def latest(self) -> list[K]:
-        """Those in the complete state."""
+        """The tombstones that are part of the complete state."""
         return list(islice(reversed(self._known), LATEST))

@@ -273,7 +273,7 @@ class GossipRouter:
             )
 
     def _correct(self, link: Link, channel: str, outdated: Keys) -> None:
-        """Send our state of these keys to the neighbour that sent an older one."""
+        """Send our state of these keys to the neighbour that sent older state."""
         if outdated:
             link.queue.add_gossip(channel, outdated)
             self._wake(link)
@@ -288,7 +288,7 @@ class GossipRouter:
         """Log a message that cannot be read. Raise the error if it is a reason to end the connection.
 
         Neighbours pass on what they cannot read themselves, and send their state again after each connection.
-        So ending it would only separate hosts.
+        So closing the connection would only partition the cluster.
         """
         if isinstance(error, Incompatible):
             if isinstance(message, GossipMessage) or message.src == link.peer:

@@ -1,8 +1,8 @@
-"""Limits the rate of new inbound connections, so that their handshakes cost little processor time.
+"""Limits the rate of new inbound connections, so that their handshakes cost little CPU time.
 
-All hosts share one token bucket. A host that connects often may use only the upper part of it, and a
-stranger not the lowest part. So neither keeps out a host that connects now and then, and many strangers
-together do not keep out hosts that are known.
+All hosts share one token bucket. A host that connects often may use only the upper part of it, and an unknown
+host may not use the lowest part. So neither can starve a host that connects occasionally, and many unknown
+hosts together cannot starve known hosts.
 """
 
 from collections.abc import Callable
@@ -13,7 +13,7 @@ from tulle.mesh.token_bucket import TokenBucket
 PER_SECOND = 20
 BURST = 20
 _FOR_RARE, _FOR_KNOWN = 2 * BURST, BURST
-"""Tokens that are left for hosts that connect rarely, and for those of them that are known."""
+"""Tokens reserved for hosts that connect rarely, and for the known hosts among them."""
 
 RARE_BURST = 10
 RARE_PER_SECOND = 1
@@ -24,7 +24,8 @@ _MAX_SOURCES = 512
 
 
 class AcceptLimit:
-    """See the module. A *source* is an address as ``mesh.addresses.source`` returns it."""
+    """The shared token bucket, and the rate of each source. A *source* is an address as
+    ``mesh.peer_addresses.source`` returns it."""
 
     def __init__(self) -> None:
         self._all = TokenBucket(_FOR_RARE + BURST, PER_SECOND)
@@ -46,5 +47,5 @@ class AcceptLimit:
         return True
 
     def _has(self, reserved: int, mono: float) -> bool:
-        """Whether there is a token above the reserved ones."""
+        """Whether there is a token beyond the reserve."""
         return self._all.ready_at(mono, reserved + 1) <= mono

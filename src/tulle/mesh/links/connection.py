@@ -32,17 +32,17 @@ HANDSHAKE_SECONDS = 10.0
 HEARTBEAT_SECONDS = 30.0
 TIMEOUT_SECONDS = 60.0
 EXTRA_SECONDS = 5.0
-"""Additional time for a peer if this daemon itself was late, because the answer may wait to be read."""
+"""Additional time for a peer if this daemon itself was late, because the reply may be waiting unread."""
 
 SILENT_SECONDS = 1.0
-"""How long a peer whose frames have stopped may take to answer until it is searched at other addresses."""
+"""How long a peer whose frames have stopped may take to reply before it is dialled at other addresses."""
 
 DUPLICATE_SECONDS = 5.0
 NAME_CHECK_SECONDS = 3.0
-"""How long a tulle peer may take to answer whether its process still runs."""
+"""How long a tulle peer may take to confirm that its process is still running."""
 
 WEAVE_NAME_CHECK_SECONDS = HEARTBEAT_SECONDS + DUPLICATE_SECONDS
-"""The same for a Weave Net peer, which answers no requests, but sends heartbeats."""
+"""The same for a Weave Net peer, which ignores heartbeat requests, but sends heartbeats."""
 
 MAX_DEFERRED = 2048
 MAX_DEFERRED_BYTES = 4 * 1024 * 1024
@@ -82,9 +82,9 @@ class Link:
         self.preference = preference
         """How much the end that dialled prefers this address."""
         self.lost_address = False
-        """Our end has an address that this host no longer has."""
+        """The local address of this connection has been removed from the host."""
         self.silent = False
-        """The other end has not answered ``probe``."""
+        """The other end has not replied to ``probe``."""
         self._silent_at = math.inf
         self._deferred: list[Message] = []
         self._deferred_bytes = 0
@@ -107,7 +107,7 @@ class Link:
 
     @property
     def stale(self) -> bool:
-        """Whether nothing arrives, as far as we know. Such a link is kept until there is a replacement."""
+        """Whether the link seems dead. A stale link is kept until there is a replacement."""
         return self.lost_address or self.silent
 
     @property
@@ -147,7 +147,7 @@ class Link:
         self._deadline = now.mono + DUPLICATE_SECONDS
 
     def wait_for_name_check(self, now: Instant, seconds: float) -> None:
-        """Another process has the link to the peer of this name: wait until we know whether it still runs."""
+        """Another process with this peer ID has the link: wait until we know whether it is still running."""
         self.state = LinkState.DUPLICATE
         self.name_conflict = True
         self._deadline = now.mono + seconds
@@ -176,7 +176,7 @@ class Link:
         self.queue.add_message(HeartbeatRequest())
 
     def extend(self, now: Instant) -> bool:
-        """Wait longer for the peer, once for each time that it is silent. Returns False if that was done."""
+        """Extend the peer's timeout, once per period of silence. Returns False if it was already extended."""
         if self._extended_at >= self.last_heard:
             return False
         self._extended_at = now.mono

@@ -35,11 +35,11 @@ SEEKS = "Seeks"
 """The name of the peer to which the dialling end wants to connect."""
 
 FROM, SEES = "From", "Sees"
-"""The IP addresses of the connection from the perspective of the sender: its own, and that of the other
-end."""
+"""The IP addresses of the connection as the sender sees them: its own address, then the other end's."""
 
 _IPV6 = "IPv6"
-"""The sender transports container frames over IPv6, too. Others are only connected over IPv4."""
+"""The sender transports container frames over IPv6, too. Peers without this feature are connected only over
+IPv4."""
 
 _PORT = "Port"
 """The ``--port`` of the sender."""
@@ -53,8 +53,8 @@ class PeerHello(msgspec.Struct, frozen=True):
     """The features of the other end. ``trusted``: it trusts the address of this host.
 
     ``seeks``: the peer to which it wants to connect; None: any. ``own_ip`` and ``seen_ip``: its own address
-    and that of this host, from its perspective; "" if unknown. ``port``: its ``--port``; None if unknown.
-    ``ipv6``: frames can go over IPv6. ``preference``: see ``PREFERENCE``; None if it knows no such thing.
+    and this host's address, from its perspective; "" if unknown. ``port``: its ``--port``; None if unknown.
+    ``ipv6``: frames can go over IPv6. ``preference``: see ``PREFERENCE``; None if it does not send one.
     ``channels``: see ``CHANNELS``; empty for Weave Net and versions up to 0.6, which do not list them.
     """
 
@@ -144,7 +144,7 @@ def read_features(values: Mapping[str, str]) -> PeerHello:
 
 
 def check_identity(config: MeshConfig, theirs: PeerHello) -> None:
-    """Raise Unacceptable if the other end is this host, or another one with the same name."""
+    """Raise Unacceptable if the other end is this host, or another host with the same peer ID."""
     if theirs.name != config.name:
         return
     if theirs.uid == config.uid:
@@ -158,7 +158,7 @@ def check_identity(config: MeshConfig, theirs: PeerHello) -> None:
 def check_family(theirs: PeerHello, remote_ip: str) -> None:
     """Raise Unacceptable if the connection runs over IPv6, and the other end can send frames only over IPv4.
 
-    A connection without frames would keep both ends from making a better one.
+    A connection without frames would keep both ends from opening a working connection.
     """
     if ":" in remote_ip and not theirs.ipv6:
         raise Unacceptable(f"peer {shown(theirs.nickname)} runs a version that needs IPv4")

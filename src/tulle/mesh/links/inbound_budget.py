@@ -1,6 +1,6 @@
 """Limits how many bytes of gossip each host may send.
 
-Parsing a message takes time in proportion to its size. Complete states of the largest networks stay far below
+Parsing a message takes time in proportion to its size. Complete states of the largest clusters stay far below
 these limits.
 """
 

@@ -1,8 +1,8 @@
 """How long to wait for a peer whose container frames have stopped, before its connection is closed.
 
-If the same process returns after that, it was not dead but slow, or the network was interrupted. A new
+If the same process returns after that, it was not dead but slow, or the underlay was interrupted. A new
 connection costs an overloaded host a handshake and the complete state of all channels, which would make its
-next answer later. So it gets twice the time then.
+next reply even later. So it gets twice the time then.
 """
 
 from tulle.mesh.peername import PeerName
@@ -13,7 +13,7 @@ _MAX_PEERS = 1024
 
 
 class Patience:
-    """The time for each peer. ``uid`` identifies its process."""
+    """The timeout of each peer. ``uid`` identifies the peer's process."""
 
     def __init__(self) -> None:
         self._given_up: dict[PeerName, int] = {}
@@ -23,7 +23,7 @@ class Patience:
         return self._seconds.get(peer, SECONDS)
 
     def gave_up(self, peer: PeerName, uid: int) -> None:
-        """A connection was closed because this process did not answer in time."""
+        """A connection was closed because this process timed out."""
         if len(self._given_up) >= _MAX_PEERS:
             self._given_up.clear()
             self._seconds.clear()

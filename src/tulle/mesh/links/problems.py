@@ -11,7 +11,7 @@ RESTART_SECONDS = 30.0
 """After a restart, other peers may still send descriptions from our previous run for this long."""
 
 MAX_REMEMBERED = 32
-"""Problems of each kind."""
+"""The limit for each kind of problem."""
 
 RENAME = (
     "if one machine is a copy of the other, leave the original alone; on the copy, stop tulle, remove its"
@@ -23,7 +23,7 @@ _UNKNOWN_HOST = "another host has our name"
 
 class ProblemKind(Enum):
     """What a problem is about. ``STRANGERS``: machines that cannot join, for example with another password.
-    Anybody can cause these."""
+    Any unauthenticated host can cause these."""
 
     NAMES = auto()
     TERMS = auto()
@@ -49,8 +49,7 @@ class Problems:
 
     def foreign_description(self, mono: float) -> None:
         """A description of ourselves arrived that we did not send: from our previous run, or from a host with
-        our name.
-        """
+        our peer ID."""
         if self._foreign_since is None:
             self._foreign_since = mono
         if mono - self._foreign_since > RESTART_SECONDS:
@@ -60,7 +59,8 @@ class Problems:
     def current(self, about: ProblemKind, mono: float) -> list[str]:
         """The recent problems of this kind, oldest first.
 
-        The general message about another host with our name is left out if a more specific one is known.
+        The general message about another host with our peer ID is left out if a more specific message is
+        known.
         """
         seen = self._seen.items()
         texts = [text for (kind, text), at in seen if kind is about and mono - at < MEMORY_SECONDS]

@@ -21,10 +21,10 @@ class Survivor(Enum):
 def choose_survivor(old: Link, new: Link) -> Survivor:
     """Choose between two connections to one peer so that both ends choose the same.
 
-    The connection to the preferred address is kept, otherwise the one with the lower connection UID; if these
-    are equal, neither is. If the peers' UIDs differ, they are different processes with one name, and the
-    choice depends on whether the old one still runs. A stale connection is always replaced; the other end
-    notices by itself.
+    The connection to the preferred address is kept, otherwise the connection with the lower connection UID;
+    if these are equal, neither is. If the peers' UIDs differ, they are different processes with one peer ID,
+    and the choice depends on whether the old process is still running. A stale connection is always replaced;
+    the other end notices by itself.
     """
     assert old.hello is not None
     assert new.hello is not None
@@ -68,7 +68,7 @@ class LinkTable:
     def set_local_ips(self, ips: Set[str]) -> list[Link]:
         """Find the connections from addresses that are not in ``ips`` (our addresses), and return them.
 
-        Addresses that are valid on one link only are not in ``ips``.
+        Link-local addresses are not in ``ips``.
         """
         for link in self._all.values():
             link.lost_address = "%" not in link.local[0] and link.local[0] not in ips
@@ -76,7 +76,7 @@ class LinkTable:
         return [link for link in self._all.values() if link.lost_address]
 
     def update_stale(self) -> None:
-        """Some links are stale now, or no longer."""
+        """Update the cached set of stale links after a link has become stale or recovered."""
         self._stale = {peer for peer, link in self._up.items() if link.stale}
 
     def add(self, link: Link) -> None:

@@ -1,8 +1,8 @@
 """Computes the broadcast trees of container frames.
 
-Each source has a tree, which a breadth-first search finds that expands each level in ascending order of peer
-names. So a peer's parent is the one with the lowest name among its neighbours that are one hop nearer to the
-source. Every peer computes the same trees, of which it needs only its own position.
+Each source has a tree, found by a breadth-first search that expands each level in ascending order of peer
+IDs. So a peer's parent has the lowest ID among its neighbours that are one hop nearer to the source. Every
+peer computes the same trees, of which it needs only its own position.
 
 Sets of peers are the bits of integers (see ``graph``), and all distances are computed together. A search for
 each source would take seconds with a thousand peers, whenever two of them connect.
@@ -67,9 +67,8 @@ class BroadcastTrees:
         return NOT_IN_TREE
 
     def nearest(self, start: frozenset[PeerName], candidates: frozenset[PeerName]) -> PeerName | None:
-        """The candidate that is nearest to ``start``, of several the lowest: the parent of a leaf next to
-        them.
-        """
+        """The candidate nearest to ``start``; the lowest peer ID breaks ties. It is the parent of a leaf next
+        to the candidates."""
         wanted = self._mask(candidates)
         found = (reached & wanted for reached in self._search(self._mask(start)))
         return self._lowest(next(filter(None, found), 0))
@@ -186,7 +185,7 @@ class BroadcastTrees:
         return by_child
 
     def _mask(self, names: frozenset[PeerName]) -> int:
-        """Those of the peers that we can reach, as a set of bits."""
+        """The reachable subset of these peers, as a bit set."""
         mask = self._masks.get(names)
         if mask is None:
             known = (bit for name in names if (bit := self._bit(name)) is not None)

@@ -1,7 +1,7 @@
 """Compares the topology of two neighbours by digests.
 
 In a large mesh, complete descriptions every 30 seconds would be most of the traffic of an idle peer. A digest
-of their versions is enough if nothing was lost. A peer that receives a different one replies with all
+of their versions is enough if nothing was lost. A peer that receives a different digest replies with all
 descriptions, unless the difference is only a change in flight. What it is missing itself arrives when it
 sends its own digest. Weave Net peers always receive complete descriptions.
 """
@@ -42,7 +42,8 @@ class DigestReplies:
     def must_reply(self, neighbour: PeerName, quiet: bool, now: float) -> bool:
         """Whether to reply to a neighbour whose digest differs from ours.
 
-        If there were changes recently (not ``quiet``), only the second different digest in a row counts.
+        If there were changes recently (not ``quiet``), only the second different digest in a row gets a
+        reply.
         """
         self._replied_at = {
             peer: at for peer, at in self._replied_at.items() if at > now - REPLY_INTERVAL_SECONDS

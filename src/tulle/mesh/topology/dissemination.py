@@ -130,9 +130,8 @@ class TopologyGossip:
         self._schedule_for_all(news, None, now)
 
     def receive(self, sender: Link, payload: bytes, native_format: bool, now: Instant) -> Merge:
-        """Process descriptions from a neighbour, in the ``native_format`` or that of Weave Net. Raises
-        BadMessage.
-        """
+        """Process descriptions from a neighbour, in the ``native_format`` or Weave Net's format. Raises
+        BadMessage."""
         peers = self._descriptions.decode(payload) if native_format else decode_topology(payload)
         before = {peer.name: self._topology.peers.get(peer.name) for peer in peers}
         merge = self._topology.merge(peers)
@@ -166,8 +165,8 @@ class TopologyGossip:
     def payloads(
         self, link: Link, keys: frozenset[PeerName] | None, native_format: bool, now: Instant
     ) -> list[bytes]:
-        """The messages for a neighbour: all descriptions (``keys`` None), or those of these peers that it
-        does not have.
+        """The messages for a neighbour: all descriptions (``keys`` None), or the descriptions in ``keys``
+        that it lacks.
 
         Peers that are known only by name are included if they are in ``keys``: the neighbour replies with
         their descriptions.
@@ -188,9 +187,8 @@ class TopologyGossip:
         return payloads
 
     def queue_initial_state(self, link: Link) -> None:
-        """Queue the descriptions for a new neighbour, except those of its own neighbours, which send them
-        themselves.
-        """
+        """Queue the descriptions for a new neighbour, leaving out its own neighbours, which describe
+        themselves to it."""
         hello = link.hello
         if hello is None or not hello.forwards_topology:
             link.queue.add_full(CHANNEL)
@@ -253,11 +251,11 @@ class TopologyGossip:
     def _send_newer(
         self, sender: Link, outdated: Iterable[PeerName], received: Iterable[PeerSummary], now: Instant
     ) -> None:
-        """Send our newer descriptions to a neighbour with outdated ones, unless it receives them anyway.
+        """Send our newer descriptions to a neighbour with outdated copies, unless it receives them anyway.
 
         It does if they are recent, or if it is connected to the described peer. But it needs ours if it has
-        the description of another process (an earlier run that it takes for the newer one), or if it asked
-        for it.
+        the description of another process (an earlier run that it mistakes for the current run), or if it
+        asked for it.
         """
         if sender.peer is None or not sender.is_up:
             return

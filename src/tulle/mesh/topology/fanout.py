@@ -1,8 +1,8 @@
 """Decides which neighbours receive a change of the topology from us.
 
 tulle peers that are connected to the sender of a change receive it from the sender. Each of the others
-receives it from two peers that have it; everybody computes the same two. Weave Net peers follow no such rule,
-so changes from them go to all tulle peers, and changes for them to random ones.
+receives it from two peers that have it; every peer computes the same two. Weave Net peers follow no such
+rule, so changes from them go to all tulle peers, and changes for them to random neighbours.
 """
 
 from collections.abc import Iterable
@@ -58,9 +58,8 @@ class Fanout:
         return peer.neighbours if peer else set()
 
     def not_neighbours_of(self, name: PeerName, names: Iterable[PeerName]) -> frozenset[PeerName]:
-        """Those of ``names`` that are not connected to this peer, so that it does not receive their
-        descriptions from them.
-        """
+        """The peers in ``names`` that are not connected to this peer, and so do not send it their
+        descriptions directly."""
         return frozenset(names) - self.neighbours_of(name)
 
     def _is_our_turn(self, neighbour: PeerName, candidates: int) -> bool:

@@ -3,8 +3,8 @@
 Each peer has a bit, and its connections are an integer with the bits of its neighbours. A search in a full
 mesh of hundreds of peers then takes only hundreds of integer operations.
 
-``listed`` has all connections that a peer reports. ``mutual`` has those that both ends report as established,
-which are the ones that carry container frames.
+``listed`` has all connections that a peer reports. ``mutual`` has the connections that both ends report as
+established; only these carry container frames.
 """
 
 from collections.abc import Iterable, Iterator

@@ -1,4 +1,4 @@
-"""Finds a peer by name or nickname."""
+"""Finds a peer by peer ID or host name."""
 
 from collections.abc import Mapping
 
@@ -8,12 +8,12 @@ from tulle.mesh.peername import PeerName, called, format_name, parse_name
 
 
 def label(name: PeerName, nickname: str) -> str:
-    """A peer for people to read: name, and nickname if it has one."""
+    """A peer for display: its peer ID, and its host name if known."""
     return f"{format_name(name)}({nickname})" if nickname else format_name(name)
 
 
 def find_peer(peers: Mapping[PeerName, PeerSummary], text: str) -> PeerName:
-    """The peer with this name or nickname. Raises UserError if there is none, or more than one."""
+    """The peer with this peer ID or host name. Raises UserError if there is none, or more than one."""
     try:
         name = parse_name(text)
     except ValueError:

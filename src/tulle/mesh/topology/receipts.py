@@ -59,7 +59,7 @@ class Receipts:
         self._holders[name] = self._holders.get(name, 0) & ~self._mask(neighbour)
 
     def missing(self, neighbour: PeerName | None, names: Iterable[PeerName]) -> list[PeerName]:
-        """Those of ``names`` whose description this neighbour may not have, in the same order."""
+        """The peers in ``names`` whose description this neighbour may lack, in the same order."""
         mask, holders = self._mask(neighbour), self._holders
         return [name for name in names if not holders.get(name, 0) & mask]
 

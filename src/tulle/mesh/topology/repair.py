@@ -1,4 +1,4 @@
-"""Requests missing descriptions of peers, and corrects wrong ones about ourselves."""
+"""Requests missing descriptions of peers, and corrects wrong descriptions of this peer."""
 
 import math
 from collections.abc import Callable
@@ -62,7 +62,7 @@ class SelfCorrections:
     """Decides when to send our own description again after others sent a wrong one.
 
     After a restart, one correction is enough: others still had the description from our previous run. If two
-    hosts have the same name, they correct each other for ever, so the interval grows.
+    hosts have the same peer ID, they correct each other for ever, so the interval grows.
     """
 
     def __init__(self) -> None:
@@ -71,7 +71,7 @@ class SelfCorrections:
         self._next_at = -math.inf
 
     def contradicted(self, mono: float) -> None:
-        """Somebody sent a description of us that is not ours."""
+        """A peer sent a description of us that is not ours."""
         if mono > self._next_at + 2 * MAX_CORRECTION_SECONDS:
             self._interval = 0.0
         if self.due == math.inf:

@@ -1,7 +1,7 @@
 """Computes routes to peers, and the broadcast trees of gossip.
 
-Both come from a breadth-first search in which each level is expanded in ascending order of peer names, and
-the parent of a peer is the one that reaches it first. So all peers with the same topology compute the same
+Both come from a breadth-first search in which each level is expanded in ascending order of peer IDs, and the
+parent of a peer is the peer that reaches it first. So all peers with the same topology compute the same
 broadcast trees, and each peer receives exactly one copy.
 """
 

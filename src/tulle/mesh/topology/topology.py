@@ -1,11 +1,11 @@
-"""The descriptions of all peers, which merge.
+"""The topology CRDT: the latest description of each peer.
 
 Each peer describes itself and increases the version with each change. The description with the higher
 (version, uid) is kept, so merging is commutative, associative and idempotent, and messages may be repeated,
 reordered or lost.
 
 A peer that was restarted begins at version 0 with a new uid. When it receives the description from its
-previous run, or another one that it did not send, it continues with a higher version.
+previous run, or another description that it did not send, it continues with a higher version.
 
 Peers that others list, but that have not described themselves yet, are placeholders (uid and version 0).
 Unreachable peers are removed (``collect_garbage``).
@@ -24,10 +24,10 @@ from tulle.mesh.short_ids import ShortIds
 from tulle.mesh.topology.graph import Graph
 
 MAX_PEERS = 4096
-"""The highest number of peers: the number of short ids."""
+"""The maximum number of peers: the number of short ids."""
 
 MAX_CONNECTIONS = 250_000
-"""The highest number of connections of all peers together: a full mesh of 500."""
+"""The maximum number of connections of all peers together: a full mesh of 500."""
 
 
 class Merge(msgspec.Struct, frozen=True):
@@ -102,7 +102,7 @@ class Topology:
         for theirs in update:
             ours = self._peers.get(theirs.name)
             if theirs is ours or not is_version(theirs.version):
-                continue  # nobody has counted that far, and the host itself could not correct it
+                continue  # an impossible version, which the host itself could not override
             if theirs.name == self._name:
                 self_conflict |= self._override_foreign(theirs)
             elif ours is None or supersedes(theirs, ours):
@@ -164,9 +164,8 @@ class Topology:
         return tuple(gone)
 
     def _override_foreign(self, theirs: PeerSummary) -> bool:
-        """Increase our version above that of a description of us that we did not send. False if that is not
-        necessary.
-        """
+        """Increase our version beyond a description of us that we did not send. False if that is not
+        necessary."""
         me = self.me
         foreign = theirs.uid != me.uid and theirs.version >= me.version
         if not (foreign or theirs.version > me.version) or theirs.version == HIGHEST_VERSION:

@@ -13,7 +13,7 @@ from tulle.mesh.peername import PeerName
 
 
 class Heartbeat(msgspec.Struct, frozen=True):
-    """Shows that the sender runs."""
+    """Shows that the sender is alive."""
 
 
 class Control(msgspec.Struct, frozen=True):
@@ -51,7 +51,7 @@ class UnicastMessage(msgspec.Struct, frozen=True):
 
 
 class HeartbeatRequest(msgspec.Struct, frozen=True):
-    """Requests a heartbeat. Only tulle peers answer."""
+    """Requests a heartbeat. Only tulle peers reply."""
 
 
 class CloseReason(msgspec.Struct, frozen=True):

@@ -22,7 +22,7 @@ BARE_CONTROL = (1, 2, 3)
 """Tags of control messages of old peers, which have only one transport, and do not send its index."""
 
 ENQUIRY, CLOSE_REASON = 0x65, 0x66
-"""Tags of tulle. Weave Net ignores unknown tags."""
+"""Tags that only tulle uses. Weave Net ignores unknown tags."""
 
 MAX_CHANNEL_NAME = 128
 MAX_REASON = 1024

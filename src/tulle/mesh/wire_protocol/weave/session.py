@@ -105,7 +105,7 @@ class WeaveSession:
         return taken
 
     def _check_prefix(self) -> None:
-        """Reject another protocol immediately, because the other end may wait for an answer."""
+        """Reject another protocol immediately, because the other end may wait for a reply."""
         if self._step == self._read_header:
             seen = bytes(self._received[: len(PREFIX)])
             if not PREFIX.startswith(seen):
