@@ -1,4 +1,4 @@
-"""The addresses in use on this host, by holder: a container, or another name."""
+"""The addresses in use on this host, by holder: a container, or another identifier."""
 
 from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
@@ -26,7 +26,7 @@ class Allocations:
         return self._by_address.get(address)
 
     def of(self, ident: str, subnet: IPv4Network | None = None) -> list[IPv4Interface]:
-        """The addresses of a holder, oldest first: all, or those in ``subnet``."""
+        """The addresses of a holder, oldest first: all, or only the addresses in ``subnet``."""
         held = self._by_ident.get(ident, {}).values()
         return [interface for interface in held if subnet is None or interface.network == subnet]
 
@@ -39,7 +39,7 @@ class Allocations:
         self._by_ident.setdefault(ident, {})[address] = interface
 
     def drop(self, ident: str, address: IPv4Address | None) -> list[IPv4Interface]:
-        """Remove one or all (None) addresses of a holder. Returns the removed ones."""
+        """Remove one or all (None) addresses of a holder. Returns the removed addresses."""
         held = self._by_ident.get(ident, {})
         gone = [int(address)] if address is not None else list(held)
         dropped = [held.pop(released) for released in gone if released in held]

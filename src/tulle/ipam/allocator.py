@@ -1,12 +1,12 @@
-"""Allocates addresses on one peer, and shares with the others who owns which part of the range.
+"""Allocates addresses on one peer, and gossips which peer owns which part of the range.
 
 Inside ranges that this peer owns, allocating, claiming and releasing send no message. The other peers are
-asked only when something is missing: the first division, free space, or an address that another peer owns.
-Such requests wait. They are retried whenever the ring changes, and every few seconds. ``pending_requests``
-chooses the address for each request: the lowest free one, and released ones last.
+asked only when something is missing: the first ring, free space, or an address that another peer owns. Such
+requests wait. They are retried whenever the ring changes, and every few seconds. ``pending_requests`` chooses
+the address for each request: the lowest free address, and recently released addresses last.
 
-Call ``collect`` after every other call. It returns records, and answers that depend on them. When the records
-are on disk, call ``written``, which puts the messages that depend on them into ``outbox``.
+Call ``collect`` after every other call. It returns records, and responses that depend on them. When the
+records are on disk, call ``written``, which puts the messages that depend on them into ``outbox``.
 """
 
 import math
@@ -44,7 +44,7 @@ TICK = 5.0
 """Seconds between retries of waiting requests."""
 
 FREE_COUNT_INTERVAL = 30.0
-"""Seconds between corrections of our free counts in the ring, unless they are needed at once."""
+"""Seconds between corrections of our free counts in the ring, unless they are needed immediately."""
 
 FREE_COUNT_TOLERANCE = 0.25
 """Free counts with at most this relative error are corrected less often: they only tell others whom to ask
@@ -55,7 +55,8 @@ SMALL_CORRECTION_INTERVAL = 600.0
 
 
 class Allocator:
-    """See the module text. ``restored`` are the stored records, in any order."""
+    """One peer's allocator, and the IPAM gossip channel. ``restored`` are the stored records, in any
+    order."""
 
     name = "IPallocation"
 
@@ -92,7 +93,8 @@ class Allocator:
     # -- requests of this host
 
     def allocate(self, ticket: int, ident: str, subnet: IPv4Network, now: Instant) -> None:
-        """Allocate a free address of the subnet, the same one for the same ident. Done(IPv4Interface)."""
+        """Allocate a free address of the subnet, always the same address for the same ident.
+        Done(IPv4Interface)."""
         try:
             check_subnet(subnet, self.config.allocation_range)
         except UserError as problem:
@@ -123,16 +125,16 @@ class Allocator:
         self._begin_request(ticket, Claim(ident, interface, in_use, inherited), now)
 
     def prime(self, ticket: int, now: Instant) -> None:
-        """Wait until the range is divided, and start the division if needed. Done(None)."""
+        """Wait until there is a ring, and start the IPAM bootstrap if needed. Done(None)."""
         self._begin_request(ticket, Prime(), now)
 
     def cancel(self, ticket: int) -> None:
-        """Drop a request without an answer."""
+        """Drop a request without a response."""
         self._pending.cancel(ticket)
         self._takeovers.cancel(ticket)
 
     def lookup(self, ident: str, subnet: IPv4Network | None = None) -> list[IPv4Interface]:
-        """The addresses of a container, oldest first; only those of the subnet if one is given."""
+        """The addresses of a container, oldest first; limited to the subnet if one is given."""
         return self._owned.allocations.of(ident, subnet)
 
     def holder(self, address: IPv4Address) -> str | None:
@@ -140,7 +142,7 @@ class Allocator:
         return self._owned.allocations.holder(int(address)) or self._pending.claimant(int(address))
 
     def set_isolated(self, subnets: Iterable[IPv4Network]) -> None:
-        """Allocate the addresses of these subnets only to those who ask for one of them."""
+        """Allocate addresses in these subnets only for requests that specify the subnet."""
         whole = self.config.allocation_range
         self._owned.isolated = sorted(network_range(subnet) for subnet in subnets if subnet.subnet_of(whole))
 
@@ -176,7 +178,7 @@ class Allocator:
         return self._owned.first_free(within)
 
     def release(self, ident: str, address: IPv4Address | None, now: Instant) -> list[IPv4Interface]:
-        """Release one address, or all of a container. Returns the released ones."""
+        """Release one address, or all of a container. Returns the released addresses."""
         released = self._owned.release(ident, address)
         if released:
             self._pending.retry(now)
@@ -210,7 +212,7 @@ class Allocator:
 
     @property
     def leaving(self) -> bool:
-        """Whether this host hands over its ranges, or has done so."""
+        """Whether this host is handing over its ranges, or has done so."""
         return self._handover.started
 
     def required_settings(self) -> tuple[RequiredSetting, ...]:
@@ -219,32 +221,33 @@ class Allocator:
 
     @property
     def ring(self) -> Ring:
-        """Who owns which range, as far as this peer knows."""
+        """Which peer owns which range, as far as this peer knows."""
         return self._owned.ring
 
     def find_peer(self, text: str) -> PeerName | None:
-        """Find an owner of ranges by name or nickname, also one that is long gone.
+        """Find an owner of ranges by peer ID or host name, even if it is long gone.
 
-        Raises UserError if several have that nickname.
+        Raises UserError if several have that host name.
         """
         return self._directory.find(text, self._owned.ring.owners)
 
     def unreachable_owners(self) -> Mapping[PeerName, float]:
-        """Since when each unreachable owner has been so at least, on this run's monotonic clock."""
+        """The latest time since which each unreachable owner is known to be unreachable, on this run's
+        monotonic clock."""
         return self._directory.unreachable_owners
 
     def nickname(self, peer: PeerName) -> str:
-        """The host name of a peer, also of an owner that is long gone; "" if unknown."""
+        """The host name of a peer, even of an owner that is long gone; "" if unknown."""
         return self._directory.nickname(peer)
 
     # -- what the node knows
 
     def ask_who_answers(self, answers: Callable[[PeerName], bool]) -> None:
-        """Set how to find out whether the host of an unreachable peer answers."""
+        """Set the function that tells whether the host of an unreachable peer still responds."""
         self._directory.answers = answers
 
     def expect_voters(self, named: int, own: int, found: frozenset[PeerName], missing: int = 0) -> None:
-        """Set who must take part in the first division, see ``Election.expect_voters``."""
+        """Set which peers must take part in the IPAM bootstrap; see ``Election.expect_voters``."""
         if self._election.expect_voters(named, own, found, missing):
             self._next_tick = 0.0
 
@@ -255,7 +258,7 @@ class Allocator:
         now: Instant,
         natives: frozenset[PeerName] = frozenset(),
     ) -> None:
-        """Set the peers reachable over any number of hops, nicknames, and the peers that run tulle."""
+        """Set the peers reachable over any number of hops, host names, and the peers that run tulle."""
         reachable -= {self.config.peer}
         self._directory.update(reachable, nicknames, now.mono)
         self._directory.track_owners(self._owned.ring.owners, now.mono)
@@ -288,7 +291,7 @@ class Allocator:
         return Merged(STATE, STATE if self._owned.ring is not before else NO_KEYS)
 
     def digest(self, fine: bool, now: Instant) -> bytes:
-        """See ``mesh.channel.Comparable``. Coarse and fine digest are both that of the ring."""
+        """See ``mesh.channel.Comparable``. Both the coarse and the fine digest are the ring's digest."""
         if self._journal.dirty or not (fine or self._owned.divided):
             return b""
         return self._owned.ring.digest
@@ -361,7 +364,7 @@ class Allocator:
         return min(due, self._owned.startup_grace.deadline)
 
     def collect(self) -> list[Event]:
-        """Records to save, then log lines and answers."""
+        """Records to save, then log lines and responses."""
         called = self._directory.names_to_store(self._owned.ring.owners)
         if called is not None:
             self._journal.save(NAMES, NAMES_KEY, nicknames_record(called))

@@ -12,9 +12,9 @@ _MAX_PREFIX = 30
 
 @dataclass(frozen=True, slots=True)
 class Consensus:
-    """Divide the range when a majority of ``quorum_of`` peers agree on the participants.
+    """Create the first ring when a majority of ``quorum_of`` peers agree on the participants.
 
-    None: the peers named at launch and this one, see ``Allocator.expect_voters``.
+    None: the peers named at launch and this peer, see ``Allocator.expect_voters``.
     """
 
     quorum_of: int | None = None
@@ -22,14 +22,14 @@ class Consensus:
 
 @dataclass(frozen=True, slots=True)
 class Seed:
-    """Divide the range among these peers at once. All of them must be given the same list."""
+    """Divide the range among these peers immediately. All of them must be given the same list."""
 
     peers: tuple[PeerName, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Observer:
-    """Take no part in dividing the range; ask the peers that do."""
+    """Take no part in the IPAM bootstrap; get the ring from the peers that do."""
 
 
 Bootstrap = Consensus | Seed | Observer
@@ -66,7 +66,7 @@ class IpamConfig:
 
 
 def network_range(network: IPv4Network) -> Range:
-    """All addresses of a network."""
+    """All addresses of a subnet."""
     start = int(network.network_address)
     return Range(start, start + network.num_addresses)
 

@@ -1,4 +1,4 @@
-"""Nicknames and reachability of the other peers."""
+"""Host names and reachability of the other peers."""
 
 from collections.abc import Callable, Iterable, Mapping, Set
 
@@ -9,11 +9,11 @@ from tulle.mesh.outages import ABSENCE
 from tulle.mesh.peername import PeerName, called, format_name
 
 MAX_LEARNED = MAX_NICKNAMES // 2
-"""Nicknames learned from peers. Together with those of the mesh they must fit into one message."""
+"""Host names learned from peers. Together with the mesh's names they must fit into one message."""
 
 
 class Directory:
-    """Nicknames from the mesh and, for owners that are gone, from other peers and from the disk."""
+    """Host names from the mesh and, for owners that are gone, from other peers and from the disk."""
 
     def __init__(self, me: PeerName) -> None:
         self._me = me
@@ -24,18 +24,18 @@ class Directory:
         self._stored_owners: frozenset[PeerName] = frozenset()
         self.reachable: frozenset[PeerName] = frozenset()
         self.answers: Callable[[PeerName], bool] = lambda _: False
-        """Whether the host of an unreachable peer answers, so that it is not gone."""
+        """Whether the host of an unreachable peer still responds, which shows that it is not gone."""
         self._away_since: dict[PeerName, float] = {}
         self._started_at: float | None = None
         self.unreachable_owners: dict[PeerName, float] = {}
-        """When this run first saw that each of them is an owner and unreachable."""
+        """When this run first saw each owner as unreachable."""
 
     def nicknames(self, owners: frozenset[PeerName]) -> dict[PeerName, str]:
-        """Nicknames to send: of peers in the mesh, and of owners that are gone. The mesh has the newest."""
+        """Host names to send: of peers in the mesh, and of owners that are gone. The mesh has the newest."""
         return {peer: text for peer, text in self._learned.items() if peer in owners} | self._mesh_names
 
     def nicknames_of_absent(self, owners: frozenset[PeerName]) -> dict[PeerName, str]:
-        """Nicknames that the mesh does not send by itself: of owners that are gone, and our own."""
+        """Host names that the mesh does not send by itself: of owners that are gone, and our own."""
         told = {*(owners - self.reachable), self._me}
         return {peer: text for peer in sorted(told) if (text := self.nickname(peer))}
 
@@ -56,7 +56,7 @@ class Directory:
         }
 
     def learn(self, nicknames: Mapping[PeerName, str]) -> None:
-        """Add nicknames that another peer sent."""
+        """Add host names that another peer sent."""
         if nicknames.items() <= self._learned.items():
             return
         for peer, text in nicknames.items():
@@ -65,12 +65,12 @@ class Directory:
                 self._changed = True
 
     def restore(self, nicknames: Mapping[PeerName, str]) -> None:
-        """Set the stored nicknames of owners."""
+        """Set the stored host names of owners."""
         self._stored = {peer: clean_nickname(text) for peer, text in nicknames.items()}
         self.learn(self._stored)
 
     def names_to_store(self, owners: frozenset[PeerName]) -> dict[PeerName, str] | None:
-        """Nicknames of these owners to store; None if the stored ones are current."""
+        """Host names of these owners to store; None if the stored names are current."""
         if not self._changed and owners is self._stored_owners:
             return None
         self._changed, self._stored_owners = False, owners
@@ -81,7 +81,7 @@ class Directory:
         return names
 
     def forget(self, names: Iterable[PeerName], owners: frozenset[PeerName]) -> None:
-        """Forget these peers. Owners of ranges keep their nicknames, because messages still name them."""
+        """Forget these peers. Owners of ranges keep their host names, because messages still mention them."""
         for name in set(names) - owners:
             self._away_since.pop(name, None)
             self._learned.pop(name, None)
@@ -90,7 +90,7 @@ class Directory:
     def advice(self, away: Iterable[PeerName], mono: float) -> str:
         """How to free the addresses of these unreachable peers; "" if they may only be restarting.
 
-        After our own start, nobody knows since when they are away.
+        After our own start, we do not know how long they have been unreachable.
         """
         if self._started_at is None:
             self._started_at = mono
@@ -102,22 +102,22 @@ class Directory:
         return f"if {subject} gone for good, {commands} frees the addresses"
 
     def known(self, peer: PeerName) -> bool:
-        """Whether the peer is this one or reachable."""
+        """Whether the peer is this host or is reachable."""
         return peer == self._me or peer in self.reachable
 
     def nickname(self, peer: PeerName) -> str:
-        """The peer's nickname; "" if unknown."""
+        """The peer's host name; "" if unknown."""
         return self._mesh_names.get(peer) or self._learned.get(peer, "")
 
     def label(self, peer: PeerName | None) -> str:
-        """The peer as messages name it: ``h1 (02:00:00:00:00:01)``; "nobody" for None."""
+        """The peer as shown in messages: ``h1 (02:00:00:00:00:01)``; "nobody" for None."""
         if peer is None:
             return "nobody"
         nickname = self.nickname(peer)
         return f"{nickname} ({format_name(peer)})" if nickname else format_name(peer)
 
     def find(self, text: str, among: frozenset[PeerName]) -> PeerName | None:
-        """Find a peer by name or nickname. Raises UserError if the nickname is not unique."""
+        """Find a peer by peer ID or host name. Raises UserError if the host name is not unique."""
         found = sorted(called(text, {peer: (format_name(peer), self.nickname(peer)) for peer in among}))
         if len(found) > 1:
             names = ", ".join(map(format_name, found))

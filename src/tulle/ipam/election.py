@@ -1,17 +1,17 @@
-"""Creates the first ring: by consensus, from seeds, or by asking other peers.
+"""The IPAM bootstrap, which creates the first ring by consensus, from seeds, or by asking other peers.
 
 It starts when an address is first needed, so that peers started together have met by then. Proposals are
 repeated until there is a ring, because gossip may be lost and proposals may compete. With the first ring the
 election ends for good.
 
 Without ``consensus=N``, only the votes of the peers named at launch count, and each peer may have been given
-others. One that was given none divides the range alone, and those that were launched with it cannot know. So
-a peer first needs the votes of all that were named, also before it votes for a stranger. Then every quorum
-includes the peer that was launched first. A named peer may be gone for good, so after ``PATIENCE`` a majority
-is enough.
+a different list. A peer that was given none creates the ring alone, and the peers that were launched with its
+address cannot know that. So a peer first needs the votes of all named peers, even before it votes for a peer
+outside its list. Then every quorum includes the peer that was launched first. A named peer may be gone for
+good, so after ``PATIENCE`` a majority is enough.
 
-To avoid competing proposals, only the reachable peer with the lowest name proposes, and the others ask it to.
-As it may be an observer, twice as many peers may propose at each repetition.
+To avoid competing proposals, only the reachable peer with the lowest peer ID proposes, and the others ask it
+to. Since that peer may be an observer, twice as many peers may propose at each repetition.
 
 What our acceptor promised and accepted is stored, under its uid, before it is sent. A restarted process
 continues as the same acceptor. So no vote counts twice, and no promise is forgotten as long as the disk
@@ -29,14 +29,14 @@ from tulle.ipam.paxos import Claims, Elector, NodeId
 from tulle.mesh.peername import PeerName
 
 REPEAT = 5.0
-"""Seconds until an unanswered proposal or question is repeated (plus a random 0 to 50 %)."""
+"""Seconds until an unanswered proposal or request is repeated (plus a random 0 to 50 %)."""
 
 MAX_SILENCE = 2
 """After so many proposals without the votes of the peers named at launch, they count as observers."""
 
 PATIENCE = 30.0
-"""Seconds, from the first message or request, in which all peers named at launch must vote: busy hosts take
-longer to connect than others to vote."""
+"""Seconds, from the first message or request, during which all peers named at launch must vote. Busy hosts
+may take longer to connect than other hosts take to vote."""
 
 
 class Step(msgspec.Struct, frozen=True):
@@ -76,15 +76,16 @@ class Election:
         self._named = self._missing = 0
         self._patient_until: float | None = None
         self._observers: set[PeerName] = set()
-        """Peers that told us of neither a ring nor a vote. Silent ones may have a ring."""
+        """Peers that told us of neither a ring nor a vote. Silent peers may have a ring."""
         self._withheld = False
         """Whether we have waited for our voters before, and proposed then if it was our turn."""
 
     def expect_voters(self, named: int, own: int, found: frozenset[PeerName], missing: int = 0) -> bool:
-        """Set how many addresses were named at launch, how many of these are our own, who answered there, and
-        at how many nobody has yet.
+        """Set how many addresses were named at launch, how many of these are our own, which peers responded
+        there, and how many addresses have not responded yet.
 
-        Fewer addresses later never lower the majority. True if a waiting proposal should be repeated at once.
+        Fewer addresses later never lower the majority. True if a waiting proposal should be repeated
+        immediately.
         """
         if self.elector.voters is None:
             return False
@@ -99,13 +100,13 @@ class Election:
         return self.started
 
     def _update_quorum(self) -> None:
-        """All that were named, and later a majority."""
+        """Require all named peers at first, and later a majority."""
         voters = self.elector.voters
         everybody = 0 if voters is None or not self.elector.patient else len(voters) + 1 + self._missing
         self.elector.quorum = max(self._majority, everybody)
 
     def _is_patience_over(self, now: Instant) -> bool:
-        """Whether the time for the votes of all has just ended. It starts with the first call."""
+        """Whether the wait for all votes has just ended. The wait starts with the first call."""
         if self._patient_until is None:
             self._patient_until = now.mono + PATIENCE
         if not self.elector.patient or now.mono < self._patient_until:
@@ -183,7 +184,8 @@ class Election:
         return self._vote(reachable) if self.elector.update(claims) or is_over else NOTHING
 
     def _vote(self, reachable: Set[PeerName]) -> Step:
-        """Vote if we may. Otherwise we wait for our voters. They may wait for us, so one of us proposes."""
+        """Vote if we may. Otherwise we wait for our voters. They may wait for us, so one of the waiting peers
+        proposes."""
         if not self.can_vote:
             return NOTHING
         if self.elector.vote():

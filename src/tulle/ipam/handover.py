@@ -1,6 +1,6 @@
-"""Gives all ranges of this peer to another one when the host leaves.
+"""Gives all ranges of this peer to another peer when the host leaves.
 
-Several hosts may leave at once and hand their ranges to each other. A leaving host passes on whatever it
+Several hosts may leave concurrently and hand their ranges to each other. A leaving host passes on whatever it
 receives, but not to peers that were seen to give everything away too. It stays until all others have sent a
 ring that includes its handover: that ring contains whatever they gave it before, and they give it nothing
 afterwards.
@@ -26,7 +26,8 @@ MAX_ASKED = 64
 
 
 class HandoverResult(msgspec.Struct, frozen=True):
-    """Result of leaving. ``recipient`` got the ranges; None if no peer is reachable, and they keep our name.
+    """Result of leaving. ``recipient`` got the ranges; None if no peer is reachable, and this peer remains
+    their owner.
 
     ``confirmed``: the recipient knows of them, or there was nothing to give.
     """
@@ -66,7 +67,7 @@ class Handover:
         self.started = False
 
     def start(self, ticket: int, now: Instant) -> None:
-        """Give everything away; the answer comes through the journal."""
+        """Give everything away; the response comes through the journal."""
         self.started = True
         self._tickets.append(ticket)
         self._departed.clear()

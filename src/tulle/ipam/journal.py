@@ -1,7 +1,7 @@
 """Delays messages until the records that they depend on are on disk.
 
-So nobody learns of anything that a crash could undo. ``node.write_ahead`` saves the records, and delays the
-answers in the same way.
+So no peer learns of anything that a crash could undo. ``node.write_ahead`` saves the records, and delays the
+responses in the same way.
 """
 
 from tulle.errors import UserError
@@ -12,7 +12,7 @@ from tulle.mesh.channel import Outgoing
 
 
 class Journal:
-    """New records, answers and messages of one allocator."""
+    """New records, responses and messages of one allocator."""
 
     def __init__(self) -> None:
         self.outbox: list[Outgoing] = []
@@ -29,8 +29,8 @@ class Journal:
     def dirty(self) -> bool:
         """Whether a part of our state is not on disk yet; then nothing of it may be sent.
 
-        Allocations on this host do not count: on a slow disk there is always a new one, and they are not sent
-        to others.
+        Allocations on this host do not count: on a slow disk one is always pending, and they are not sent to
+        others.
         """
         return any(kind != HELD for kind in (*self._collected, *(kind for kind, _ in self._records)))
 
@@ -55,7 +55,7 @@ class Journal:
         self._unsent.append(message)
 
     def collect(self) -> list[Event]:
-        """Records to save, then log lines and answers, which depend on them."""
+        """Records to save, then log lines and responses, which depend on them."""
         events: list[Event] = [Save(kind, key, value) for (kind, key), value in self._records.items()]
         events += self._events
         self._collected.update(kind for kind, _ in self._records)

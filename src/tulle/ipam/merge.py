@@ -1,9 +1,9 @@
-"""Merges rings by a rule that always succeeds.
+"""The merge function of the ring CRDT, which resolves every conflict.
 
 A ring is a map from token to entry. For each token one entry wins, by a total order:
 
 1. the higher version,
-2. at equal versions the lower peer name,
+2. at equal versions the lower peer ID,
 3. between copies of one peer's entry the lower free count.
 
 Free counts are then lowered to the sizes of their arcs. Tokens are never removed. So the merge is a join:
@@ -39,7 +39,7 @@ def check_compatible(mine: Ring, theirs: Ring) -> None:
 
 
 def repairing_merge(mine: Ring, theirs: Ring) -> Repaired:
-    """Join two rings; see the module text. Raises RingMismatch."""
+    """Join two rings by the total order of their entries. Raises RingMismatch."""
     check_compatible(mine, theirs)
     if theirs.entries == mine.entries and (mine.seeds or not theirs.seeds):
         return Repaired(mine, frozenset())

@@ -62,8 +62,9 @@ class OwnedRanges:
         return bool(self.ring.entries)
 
     def first_free(self, within: Range) -> int | None:
-        """The address to allocate in a range: the lowest one that was not released lately, or else the one
-        that was released first. One of an isolated network only if the range lies in that."""
+        """The address to allocate in a range: the lowest address that was not released recently, or else the
+        address that was released first. An isolated network's address is chosen only if the range lies inside
+        that network."""
         others = [isolated for isolated in self.isolated if isolated.clip(within) != within]
         pieces = subtract([within], others)
         untouched = (run.start for piece in pieces for run in self._untouched.free_runs(piece))
@@ -106,7 +107,7 @@ class OwnedRanges:
     def merge(self, theirs: Ring) -> tuple[list[Range], bool]:
         """Merge another peer's ring. Raises RingMismatch.
 
-        Returns the ranges lost, and whether the merged ring has other owners than theirs.
+        Returns the ranges lost, and whether the merged ring has different owners from the peer's ring.
         """
         merged, contested = repairing_merge(self.ring, theirs)
         self.startup_grace.end()

@@ -4,13 +4,13 @@ Every node keeps, for every known node, the highest proposal that it promised to
 it accepted last. These claims only grow, so they merge like other gossip. A proposal is chosen when a quorum
 has accepted values with the same origin. The value is a list of peers.
 
-An acceptor is a peer name and a uid, because a node that lost its promises must not be taken for the one that
-made them. A node that kept them (see ``own_claims``) continues under its old uid. Quorums count peer names,
-so an acceptor and its successor on the same host are never two votes.
+An acceptor is a peer ID and a uid, because a node that lost its promises must not be mistaken for the
+acceptor that made them. A node that kept them (see ``own_claims``) continues under its old uid. Quorums count
+peer IDs, so an acceptor and its successor on the same host are never two votes.
 
 If the nodes count different ``voters``, two quorums may have no node in common. So a node follows a proposer
-that is none of its voters only after a quorum of these does. If the voters of each node are earlier nodes,
-every quorum then includes the first one.
+that is not among its voters only after a quorum of its voters does. If the voters of each node are earlier
+nodes, every quorum then includes the first node.
 """
 
 from collections.abc import Iterable, Mapping
@@ -22,7 +22,7 @@ from tulle.mesh.peername import UNKNOWN_PEER, PeerName
 MAX_ROUND = 0xFFFF_FFFF
 
 MAX_ELECTORS = 4096
-"""Limit for stored and sent acceptors: nobody reads more."""
+"""Limit for stored and sent acceptors: no peer reads more."""
 
 
 class NodeId(NamedTuple):
@@ -76,7 +76,7 @@ class Elector:
         self.voters: frozenset[PeerName] | None = None
         """Whose votes count besides our own; None: everybody's."""
         self.patient = True
-        """Whether we wait for our voters before we follow a proposer that is none of them."""
+        """Whether we wait for our voters before we follow a proposer that is not among them."""
         self.claims: dict[NodeId, Claims] = {} if own is None else {me: own}
 
     @property
@@ -95,7 +95,7 @@ class Elector:
         return len(self._counted([self.me, *self.claims]))
 
     def propose(self) -> None:
-        """Start a ballot above all known ones. ``vote`` then continues it."""
+        """Start a ballot above all known ballots. ``vote`` then continues it."""
         last = max((claims.promise.round for claims in self.claims.values()), default=0)
         ballot = Proposal(min(last + 1, MAX_ROUND), self.me)
         self._set_own(replace(self.claims.get(self.me, NO_CLAIMS), promise=ballot))
@@ -126,7 +126,7 @@ class Elector:
 
     @property
     def withholds(self) -> bool:
-        """Whether there is a higher proposal than the one that we follow."""
+        """Whether there is a higher proposal than the proposal that we follow."""
         mine = self.claims.get(self.me, NO_CLAIMS).promise
         return any(claims.promise > mine for claims in self.claims.values())
 
@@ -144,7 +144,8 @@ class Elector:
         return tuple(sorted(set(values[chosen[0]]))) if chosen else None
 
     def _own_consensus(self) -> tuple[PeerName, ...] | None:
-        """The same if nodes count different votes: only the proposer knows whose votes it needs."""
+        """``consensus`` for nodes that count different votes: only the proposer knows whose votes it
+        needs."""
         own = self.claims.get(self.me, NO_CLAIMS)
         if not own.accepted.round or (own.accepted.proposer != self.me and self.quorum > 1):
             return None

@@ -1,4 +1,4 @@
-"""Chooses the address for each request, and keeps those that must wait until space is available."""
+"""Chooses the address for each request, and queues the requests that must wait until space is available."""
 
 from ipaddress import IPv4Interface, IPv4Network
 
@@ -28,7 +28,7 @@ def check_subnet(subnet: IPv4Network, allocation_range: IPv4Network) -> None:
 
 
 class PendingRequests:
-    """Requests by ticket. Answers go to the journal."""
+    """Requests by ticket. Responses go to the journal."""
 
     def __init__(
         self, owned: OwnedRanges, space_requests: SpaceRequests, journal: Journal, directory: Directory
@@ -37,13 +37,13 @@ class PendingRequests:
         self._journal, self._directory = journal, directory
         self.waiting: dict[int, Request] = {}
         self._added: dict[int, float] = {}
-        """When those requests arrived, on the monotonic clock."""
+        """When the waiting requests arrived, on the monotonic clock."""
         self._explained: dict[int, str] = {}
         """The advice that was logged for them."""
         self._closed: UserError | None = None
 
     def add(self, ticket: int, request: Request, now: Instant) -> None:
-        """Answer the request, or keep it until it can be answered."""
+        """Complete the request, or queue it until it can be completed."""
         if self._closed is not None:
             self._journal.refuse(ticket, self._closed)
         elif not self._try(ticket, request, now):
@@ -63,7 +63,7 @@ class PendingRequests:
         )
 
     def cancel(self, ticket: int) -> None:
-        """Drop a request without an answer."""
+        """Drop a request without a response."""
         self.waiting.pop(ticket, None)
         self._added.pop(ticket, None)
         self._explained.pop(ticket, None)
@@ -78,7 +78,7 @@ class PendingRequests:
         self._explained.clear()
 
     def retry(self, now: Instant) -> None:
-        """Answer the requests that can be answered now, oldest first."""
+        """Complete the requests that can be completed now, oldest first."""
         for ticket, request in list(self.waiting.items()):
             if self._try(ticket, request, now):
                 self.cancel(ticket)

@@ -1,12 +1,13 @@
 """Obtains some address space before the first container needs it.
 
-A host that joins after the first division owns nothing, and others may own nothing in the default subnet.
+A host that joins after the IPAM bootstrap owns nothing, and others may own nothing in the default subnet.
 Such a host asks for a little space while others have plenty. It asks for little, because space that it never
 uses is lost to all if the host disappears.
 
 The *reserve*, which stands for all isolated networks, is small, and a host needs a good part of it to start
 containers during a partition. So a host gets a starter share, and its fair share with its first container.
-Once unreachable hosts own much of the reserve, newcomers take only crumbs, and ask when they need more.
+Once unreachable hosts own much of the reserve, newcomers take only a few addresses, and ask when they need
+more.
 """
 
 import math
@@ -21,15 +22,15 @@ MIN_SPARE = 16
 """Only arcs with this many free addresses in the subnet are asked for some."""
 
 MAX_REQUEST = 256
-"""Most addresses to ask for; the giver keeps half of them."""
+"""Maximum number of addresses to ask for; the giver keeps half of them."""
 
 DELAY_FACTOR = 1e-4
-"""The first question waits up to this many seconds times the cube of the number of peers: all peers ask, each
-gift is sent to all, and handling it takes longer the more there are. So large clusters send no more messages
-per second than small ones."""
+"""The first request waits up to this many seconds times the cube of the number of peers: all peers ask, each
+transfer is sent to all, and handling it takes longer the more there are. So large clusters send no more
+messages per second than small clusters."""
 
 MIN_RETRY, MAX_RETRY = 5.0, 60.0
-"""Seconds until the next question; the time doubles with each one, up to the maximum."""
+"""Seconds until the next request; the delay doubles each time, up to the maximum."""
 
 SHARE_CHECK = 30.0
 """Seconds after the start until we check once whether our share is fair, when we know our peers."""
@@ -68,7 +69,7 @@ class Prefetch:
         self._preferred = subnet if spare is None else Range(subnet.start, spare.start)
         self._waits_for_container = fair and not self._has_containers
         self._is_growing = False
-        """Whether the starter share is about to be replaced by the fair one."""
+        """Whether the starter share is about to be replaced by the fair share."""
         self.due = math.inf
         self._retry_delay = MIN_RETRY
         self._share_check = 0.0 if fair else math.inf

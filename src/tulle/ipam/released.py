@@ -1,7 +1,7 @@
-"""The addresses that this host has released lately, which it allocates last.
+"""The addresses that this host has released recently, which it allocates last.
 
 Other hosts learn of a release with a delay, and not at all during a partition. Until then, their policies and
-DNS answers would take a new container with that address for the old one.
+DNS answers would mistake a new container with that address for the old container.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -12,7 +12,7 @@ from tulle.ipam.journal import Journal
 from tulle.ipam.stored_addresses import RELEASED, released_record
 
 MAX_RELEASED = 1024
-"""Older ones are forgotten, so that the addresses in use stay close together."""
+"""Older releases are forgotten, so that the addresses in use stay close together."""
 
 
 class ReleasedAddresses:
@@ -24,14 +24,14 @@ class ReleasedAddresses:
         self._numbers = count(max(restored.values(), default=0) + 1)
 
     def __iter__(self) -> Iterator[int]:
-        """The oldest first."""
+        """Iterate, oldest first."""
         return iter(self._sequence)
 
     def __contains__(self, address: int) -> bool:
         return address in self._sequence
 
     def add(self, address: int) -> int | None:
-        """Remember an address. Returns the one that is forgotten for it, if any."""
+        """Remember an address. Returns the address that was evicted to make room, if any."""
         self._sequence.pop(address, None)
         self._sequence[address] = number = next(self._numbers)
         self._journal.save(RELEASED, str(IPv4Address(address)), released_record(number))
@@ -46,7 +46,8 @@ class ReleasedAddresses:
             self._journal.save(RELEASED, str(IPv4Address(address)), None)
 
     def last(self, candidates: Iterable[IPv4Address]) -> Iterator[IPv4Address]:
-        """The candidates in the order of allocation: the released ones last, the oldest of them first."""
+        """The candidates in the order of allocation: released addresses last, and among them the oldest
+        first."""
         postponed = {}
         for address in candidates:
             if (number := self._sequence.get(int(address))) is None:

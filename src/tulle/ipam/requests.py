@@ -45,7 +45,7 @@ class Claim(msgspec.Struct, frozen=True):
 
 
 class Prime(msgspec.Struct, frozen=True):
-    """Wait until the range is divided."""
+    """Wait until there is a ring."""
 
 
 Request = Allocate | Claim | Prime

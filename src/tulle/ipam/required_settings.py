@@ -1,6 +1,6 @@
 """Settings that all hosts must share to keep addresses unique.
 
-Hosts with different ranges, or whose ranges were divided separately, could allocate the same addresses, and
+Hosts with different ranges, or that bootstrapped IPAM separately, could allocate the same addresses, and
 their rings can never be merged. So they refuse each other in the handshake.
 """
 
@@ -24,7 +24,7 @@ OTHER_DIVISION = (
 
 
 def required_settings(ring: Ring) -> tuple[RequiredSetting, ...]:
-    """The range, and after it was divided, a digest of the peers among which it was divided first."""
+    """The range and, once there is a ring, a digest of its seeds."""
     ours = written(ring.range)
     of_range = RequiredSetting(RANGE_FEATURE, ours, OTHER_RANGE.replace("{ours}", ours))
     if not ring.seeds:
@@ -33,7 +33,7 @@ def required_settings(ring: Ring) -> tuple[RequiredSetting, ...]:
 
 
 def other_range(mine: Range, theirs: Range) -> str:
-    """The message about a ring with another range."""
+    """The error message for a ring with a different range."""
     return OTHER_RANGE.replace("{theirs}", written(theirs)).replace("{ours}", written(mine))
 
 
@@ -44,6 +44,6 @@ def written(piece: Range) -> str:
 
 
 def _digest(ring: Ring) -> str:
-    """A digest of the peers among which the range was divided first."""
+    """A digest of the seeds: the peers that owned the first ring."""
     names = b"".join(seed.to_bytes(6, "big") for seed in ring.seeds)
     return blake2b(names, digest_size=8).hexdigest()

@@ -10,7 +10,7 @@ from tulle.mesh.peername import format_name
 def resume(previous: Restored, config: IpamConfig, owned: OwnedRanges, journal: Journal) -> None:
     """Restore the stored ring if it still fits, or begin with the seeds; log what does not fit.
 
-    An unreadable ring is not created again: others have parts of it, and a second division would never merge
+    An unreadable ring is not created again: others have parts of it, and a second bootstrap would never merge
     with theirs.
     """
     for problem in previous.problems:

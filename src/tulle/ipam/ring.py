@@ -1,8 +1,8 @@
-"""The ring: who owns which part of the address range.
+"""The ring CRDT: which peer owns which part of the address range.
 
-Sorted *tokens* cut the range into arcs. The arc of a token reaches to the next token (from the last one
-around to the first) and belongs to the peer in the token's entry. Only the owner changes an entry, and raises
-its version each time, so the higher version is the newer one. Tokens are never removed.
+Sorted *tokens* cut the range into arcs. The arc of a token reaches to the next token (the last arc wraps
+around) and belongs to the peer in the token's entry. Only the owner changes an entry, and raises its version
+each time, so the higher version is newer. Tokens are never removed.
 
 Rings are immutable; every change makes a new ring. Addresses are integers, ends are exclusive.
 """
@@ -23,7 +23,7 @@ TAKEOVER_STEP = 100
 MAX_VERSION = 0xFFFF_FFFF
 
 MAX_ENTRIES = 1 << 17
-"""Longer rings are refused: no real network divides its range so far, and every peer has to store it."""
+"""Longer rings are refused: no real cluster divides its range so far, and every peer has to store it."""
 
 
 class Range(NamedTuple):
@@ -70,12 +70,12 @@ class Arc(NamedTuple):
 
 
 class RingInvalid(Exception):
-    """Entries that are no valid ring; the text says which rule they break."""
+    """Entries that are not a valid ring; the text says which rule they break."""
 
 
 @dataclass(frozen=True)
 class Ring:
-    """Owners of ``[start, end)``. Without entries the range is not divided yet.
+    """Owners of ``[start, end)``. Without entries IPAM is not bootstrapped yet.
 
     ``seeds`` are the peers among which the range was first divided. Rings with different seeds were made
     independently and can never be merged.
@@ -131,7 +131,7 @@ class Ring:
                 )
 
     def arcs(self, owner: PeerName | None = None) -> Iterator[Arc]:
-        """Entries with their ranges, by token: all, or those of one owner."""
+        """Entries with their ranges, by token: all, or only one owner's."""
         last = len(self.entries) - 1
         for index, entry in enumerate(self.entries):
             if owner is not None and entry.peer != owner:
@@ -148,7 +148,7 @@ class Ring:
         return (bisect_right(self.tokens, address) - 1) % len(self.entries)
 
     def owner(self, address: int) -> PeerName | None:
-        """The owner of the address; None outside the range or before the division."""
+        """The owner of the address; None outside the range or before the bootstrap."""
         if not self.entries or address not in self.range:
             return None
         return self.entries[self.index_of(address)].peer
@@ -177,7 +177,7 @@ class Ring:
         return replace(self, entries=tuple(entries))
 
     def divide(self, peers: Iterable[PeerName]) -> "Ring":
-        """First division: halve the range and the sorted peers recursively until each peer has a part."""
+        """The first ring: halve the range and the sorted peers recursively until each peer has a part."""
         names = tuple(sorted(set(peers)))
         pieces = _halve(self.range, names)
         return replace(self, entries=tuple(pieces), seeds=names)

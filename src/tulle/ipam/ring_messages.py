@@ -23,7 +23,7 @@ STATE: Keys = frozenset({"state"})
 """The only key of this channel."""
 
 RING_QUERY: Keys = frozenset({"question"})
-"""Key of an empty state, with which a peer asks others to propose a division of the range."""
+"""Key of an empty state, with which a peer asks others to propose the first ring."""
 
 
 class MessageHandler:
@@ -39,7 +39,7 @@ class MessageHandler:
         self.space_requests = SpaceRequests(owned.me, rng, self.request_space)
 
     def encode_all(self, now: Instant) -> bytes:
-        """Our state, with all nicknames."""
+        """Our state, with all host names."""
         return weave.encode_state(self._state(self._nicknames()), self._owned.me, now.wall)
 
     def encode(self, keys: Keys, now: Instant) -> bytes:
@@ -60,7 +60,7 @@ class MessageHandler:
         return self._encoded
 
     def request_division(self, now: Instant) -> None:
-        """Start or repeat the first division if there is no ring."""
+        """Start or repeat the IPAM bootstrap if there is no ring."""
         if not self._owned.divided:
             self._apply(self._election.start(now, self._directory.reachable))
 
@@ -81,9 +81,9 @@ class MessageHandler:
             self._apply(self._election.asked(now, self._directory.reachable - {sender}))
 
     def handle_space_request(self, wanted: Range, to: PeerName, now: Instant) -> None:
-        """Answer a request for space: give some or deny it, and send our ring in any case.
+        """Respond to a request for space: give some or deny it, and send our ring in any case.
 
-        While our own ring may be outdated we do not answer; the peer asks again.
+        While our own ring may be outdated we do not respond; the peer asks again.
         """
         if not self._owned.divided or to == self._owned.me:
             return
@@ -108,7 +108,7 @@ class MessageHandler:
         self.request_space(peer, Range(beyond, beyond + 1), now)
 
     def is_about_ring(self, wanted: Range) -> bool:
-        """Whether a request for space is one of ``request_ring``."""
+        """Whether a request for space was sent by ``request_ring``."""
         return wanted.clip(self._owned.allocation_range).size <= 0
 
     def send_in_use(self, to: PeerName, addresses: Iterable[int], now: Instant) -> None:

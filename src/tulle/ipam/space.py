@@ -1,7 +1,7 @@
 """Free and used addresses in the ranges that this peer owns.
 
 An address is free if it is owned and not in use. A range can be lost and come back while its addresses stay
-in use. Addresses in use are sorted, so a binary search passes any number of adjacent ones.
+in use. Addresses in use are sorted, so a binary search skips any number of adjacent addresses.
 """
 
 from bisect import bisect_left, bisect_right, insort

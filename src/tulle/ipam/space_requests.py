@@ -1,8 +1,8 @@
 """Asks other peers for address space.
 
 For each wanted range one peer is asked at a time, chosen at random among the reachable owners and weighted by
-their free counts. After a denial the next one is asked. A request has failed when every owner has denied it.
-While an owner is unreachable or has not answered, it stays open.
+their free counts. After a denial the next owner is asked. A request has failed when every owner has denied
+it. While an owner is unreachable or has not responded, the request stays open.
 """
 
 from collections.abc import Callable
@@ -14,10 +14,10 @@ from tulle.ipam.ring import Range, Ring
 from tulle.mesh.peername import PeerName
 
 TIMEOUT = 5.0
-"""Seconds to wait for an answer before asking again, because messages can be lost."""
+"""Seconds to wait for a response before asking again, because messages can be lost."""
 
 TULLE_TIMEOUT = 1.0
-"""The same for peers that run tulle, which answer at once."""
+"""The same for peers that run tulle, which respond immediately."""
 
 _FORGET = 60.0
 
@@ -67,7 +67,7 @@ class SpaceRequests:
                 query.asked = None
 
     def fulfilled(self, wanted: Range) -> None:
-        """An address of this range was found: the next request starts from the beginning, and at once."""
+        """An address of this range was found: the next request starts from the beginning, and immediately."""
         self._queries.pop(wanted, None)
 
     def forget_denials(self, now: Instant) -> None:

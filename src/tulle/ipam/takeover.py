@@ -1,22 +1,22 @@
 """Takes over the ranges of a peer that is gone (rmpeer).
 
 A takeover by mistake makes two peers allocate the same addresses, which no protocol can repair. And no peer
-can know whether another one is gone for good: a host that is cut off is as silent as one that is off, and its
-containers also run without the daemon. So the ranges of a peer are taken only with ``force``, by which the
-operator confirms it. Without it, the error names the risks.
+can know whether another peer is gone for good: a host that is cut off is as silent as a host that is powered
+off, and its containers keep running without the daemon. So the ranges of a peer are taken only with
+``force``, by which the operator confirms it. Without it, the error lists the risks.
 
 Every other peer is first asked for its ring, because it may have got space from the lost peer that we do not
-know of. Owners that do not answer are named, before as a warning and afterwards in the result.
+know of. Owners that do not respond are listed, beforehand as a warning and afterwards in the result.
 
-The question is a request for space outside the whole range. Nobody owns any there, so every peer, also one of
-Weave Net, answers with a denial and its ring.
+The ring is fetched with a request for space outside the whole range. Nobody owns any there, so every peer,
+even a Weave Net peer, responds with a denial and its ring.
 
 Addresses of the lost peer that containers elsewhere use go to the hosts of these containers: a host that
-starts again with an empty disk and a new name still runs its containers. Peers that run tulle send these
+starts again with an empty disk and a new peer ID still runs its containers. Peers that run tulle send these
 addresses before their ring.
 
-Two peers may remove the same one at once. So the ranges go not to the peer that asks but to a recipient that
-every peer computes alike from the owners that answered.
+Two peers may remove the same peer concurrently. So the ranges go not to the peer that asks but to a recipient
+that every peer computes alike from the owners that responded.
 """
 
 from collections.abc import Callable, Iterable
@@ -32,10 +32,10 @@ from tulle.ipam.ring import Range
 from tulle.mesh.peername import PeerName
 
 OTHERS_TIMEOUT = 1.0
-"""Seconds that peers without ranges have to answer; they may have no address management at all."""
+"""Seconds that peers without ranges have to respond; they may have no address management at all."""
 
 OWNERS_TIMEOUT = 5.0
-"""Seconds that owners have to answer."""
+"""Seconds that owners have to respond."""
 
 
 class TakenOver(msgspec.Struct, frozen=True):
@@ -63,7 +63,7 @@ class _PendingTakeover:
 
 
 class Takeovers:
-    """Takeovers that wait for answers."""
+    """Takeovers that wait for responses."""
 
     def __init__(
         self,
@@ -87,7 +87,7 @@ class Takeovers:
         self._closed: UserError | None = None
 
     def start(self, ticket: int, peer: PeerName, force: bool, now: Instant) -> None:
-        """Begin; the answer comes through the journal."""
+        """Begin; the response comes through the journal."""
         if peer == self._owned.me:
             self._journal.refuse(ticket, UserError("this host cannot remove itself; use 'tulle reset' on it"))
             return
@@ -142,7 +142,7 @@ class Takeovers:
         self._finish_due(now)
 
     def cancel(self, ticket: int) -> None:
-        """Drop a takeover without an answer."""
+        """Drop a takeover without a response."""
         self._pending = [takeover for takeover in self._pending if takeover.ticket != ticket]
 
     def close(self, reason: UserError) -> None:
@@ -164,7 +164,8 @@ class Takeovers:
         )
 
     def _recipient(self, takeover: _PendingTakeover, unasked: Iterable[PeerName]) -> PeerName:
-        """The peer that gets the ranges. It depends on few things, because peers may know different ones."""
+        """The peer that gets the ranges. It depends on few things, because peers may have different
+        knowledge."""
         owners = self._owned.ring.owners.difference(unasked, {takeover.peer})
         return min(owners, key=lambda owner: owner ^ takeover.peer, default=self._owned.me)
 
@@ -172,7 +173,7 @@ class Takeovers:
         return sorted(self._owned.ring.owners - self._reachable - {peer, self._owned.me})
 
     def _refuse_without_force(self, takeover: _PendingTakeover) -> bool:
-        """Refuse the takeover of an owner without ``force``, and name the risks."""
+        """Refuse the takeover of an owner without ``force``, and list the risks."""
         text = "" if takeover.force else self.risks(takeover.peer)
         if text:
             self._journal.refuse(takeover.ticket, UserError(text, 409))
@@ -202,6 +203,6 @@ class Takeovers:
             self._ownership_changed(now)
 
     def _users(self, takeover: _PendingTakeover) -> dict[int, PeerName]:
-        """Which peer uses which address; if two use the same one, the lower peer name wins."""
+        """Which peer uses which address; if two use the same address, the lower peer ID wins."""
         users = {**takeover.in_use, self._owned.me: self._in_use()}
         return {address: peer for peer in sorted(users, reverse=True) for address in users[peer]}

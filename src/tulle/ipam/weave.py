@@ -20,11 +20,11 @@ from tulle.mesh.wire_protocol.weave import gob
 MAX_NICKNAMES = 1 << 14
 _NICKNAME_LENGTH = 255
 _USUAL_BYTES = 1 << 16
-"""Larger states are not cached, so that nobody can fill the memory with them."""
+"""Larger states are not cached, so that no peer can exhaust memory with them."""
 _U32 = 0xFFFF_FFFF
 
 MAX_IN_USE = 1 << 12
-"""Addresses in one InUse message. Further ones are requested later."""
+"""Addresses in one InUse message. Further addresses are requested later."""
 
 _NAME_SLICE = gob.Slice(gob.UINT, "[]mesh.PeerName")
 _NODE = gob.Struct("", (("Name", gob.UINT), ("UID", gob.UINT)))
@@ -73,7 +73,7 @@ class SpaceRequest(msgspec.Struct, frozen=True):
 
 
 class RingUpdate(msgspec.Struct, frozen=True):
-    """The sender's state, as an answer."""
+    """The sender's state, as a response."""
 
     state: State
 
@@ -220,7 +220,7 @@ def _read_nicknames(value: Mapping[int, str]) -> dict[PeerName, str]:
 
 
 def clean_nickname(text: str) -> str:
-    """A nickname that is safe to print: without control characters, and of limited length."""
+    """A host name that is safe to print: without control characters, and of limited length."""
     short = text[:_NICKNAME_LENGTH]
     return short if short.isprintable() else "".join(filter(str.isprintable, short))
 
