@@ -1,4 +1,4 @@
-"""Says who admitted a host, for users."""
+"""Reports which host admitted each member, for display."""
 
 from typing import NamedTuple
 
@@ -9,7 +9,7 @@ from tulle.host_keys.statement_contents import Admission
 
 
 class Origin(NamedTuple):
-    """``by``: the key of the host that admitted another one. ``at``: the second since 1970; 0: not known."""
+    """``by``: the key of the admitting host. ``at``: Unix time in seconds; 0 if unknown."""
 
     by: bytes
     at: int
@@ -17,7 +17,8 @@ class Origin(NamedTuple):
 
 
 def origins(statements: Statements, seniority: Seniority) -> dict[bytes, Origin]:
-    """Who admitted each host first. Hosts that meet admit each other, but only the senior one counts here."""
+    """Which host first admitted each host. Hosts that meet admit each other, but only the senior host's
+    admission is reported."""
     found: dict[bytes, Origin] = {}
     admissions = contents(statements, ADMISSION, Admission)
     known = {signed.slot for signed, _ in admissions}

@@ -1,4 +1,4 @@
-"""The gossip channel for the members of the network and its password.
+"""The gossip channel for the members of the cluster and its password.
 
 Hosts publish signed statements (``statement``, ``statement_contents``), from which every host computes the
 same members (``members``). Peers that do not know this channel forward it unread.
@@ -45,10 +45,10 @@ from tulle.mesh.peername import PeerName, format_name
 
 MIN_INTERVAL, MAX_INTERVAL = 0.2, 60.0
 """Minimum and maximum seconds between two descriptions of this host. The interval grows while another host
-uses the same key, because each replaces the description of the other."""
+uses the same key, because each replaces the other's description."""
 
 MAX_EVIDENCE, MAX_SIGNED = 24 * 1024, 200
-"""Bytes for revocations in the evidence, and what a statement has besides its body."""
+"""Maximum bytes of revocations in the evidence, and the overhead of a statement besides its body."""
 
 OLD_PASSWORD = (
     "the password that this host was launched with is not the current one and is ignored: the host is known"
@@ -68,7 +68,7 @@ NOT_JOINED = (
 
 
 class ThisHost(msgspec.Struct, frozen=True):
-    """``password``: the one at launch; None: the host joined with an invitation.
+    """``password``: the password given at launch; None: the host joined with a join token.
 
     ``joins``: it was launched to connect to others, which were there before.
     """
@@ -82,7 +82,7 @@ class ThisHost(msgspec.Struct, frozen=True):
 
 
 class MembersChannel:
-    """The channel "tulle-members"; implements ``Membership``. ``records`` are those of earlier runs."""
+    """The channel "tulle-members"; implements ``Membership``. ``records`` were saved by earlier runs."""
 
     name = "tulle-members"
 
@@ -141,13 +141,13 @@ class MembersChannel:
     def has_joined(self) -> bool:
         """Whether this host was not invited, or has heard of the inviting host since.
 
-        Before that, it may know the password of an earlier network.
+        Before that, it may know the password of an earlier cluster.
         """
         return self._me.invitation is None or self._me.invitation.key in self.view.descriptions
 
     @property
     def problem(self) -> str:
-        """Why this host is no member, and what to do; "" if it is one."""
+        """Why this host is not a member, and what to do; "" if it is one."""
         own = self.own.public
         if self.is_revoked(own):
             return (
@@ -162,7 +162,7 @@ class MembersChannel:
         )
 
     def refuses(self, name: PeerName, key: bytes) -> str:
-        """Why a host with this name and key may not connect; "" if it may."""
+        """Why a host with this peer ID and key may not connect; "" if it may."""
         view = self.view
         if key in view.sets.revoked:
             return f"{self._store.label(key)} was revoked by {self._revoker(key)}: {READMIT}"
@@ -197,33 +197,35 @@ class MembersChannel:
         return key in self.view.present and self.view.keys.get(name, key) == key
 
     def has_key(self, name: PeerName) -> bool:
-        """Whether this name belongs to a key. Then hosts without a key may not use it."""
+        """Whether this peer ID belongs to a key. Then hosts without a key may not use it."""
         return name in self.view.keys
 
     @property
     def invitation(self) -> Invitation | None:
-        """The invitation of this host, until it was admitted with it and knows the password."""
+        """The join token of this host, until it was admitted with it and knows the password."""
         invitation = self._me.invitation
         if invitation is None or (self.changed_password and self._was_admitted_with(invitation.proof.public)):
             return None
         return invitation
 
     def invited_by(self, invitation: bytes, key: bytes) -> bytes:
-        """The host key of the member that created the invitation with this public key.
+        """The host key of the member that created the join token with this public key.
 
         b"" if it is unknown, has expired or was used by a host with another key.
         """
         return self._invitations.inviter(invitation, key)
 
     def admit(self, name: PeerName, key: bytes, invitation: bytes = b"") -> None:
-        """Admit a host that has proved the password, or this invitation."""
+        """Admit a host that has proved the password or this join token."""
         store, sets = self._store, self.view.sets
         removed = times_removed(store.statements, sets.members, key)
         wall = int(store.now.wall)
         inviter = self.invited_by(invitation, key) if invitation else b""
         if self.own.public in self.view.present:
             after, knew = marks(sets.revoked), sets.knew
-        else:  # this host may accept an old password, so its word must not count when it is a member again
+        # this host may accept an old password, so this admission must not take effect when it is a member
+        # again
+        else:
             after, knew = b"", b""
         admission = Admission(int(name), after, invitation, knew, wall, removed, inviter)
         store.make_statement(ADMISSION, key, write(admission), version=wall)
@@ -243,9 +245,10 @@ class MembersChannel:
     def receive_evidence(self, statements: bytes, sender: bytes) -> None:
         """Store the ``evidence`` of the host with the key ``sender``; may be empty. Raises BadMessage.
 
-        The sender is not authenticated yet, so only admissions by members are accepted. If the sender is no
-        member here, revocations are accepted that make it one: those of the host that has revoked it. If
-        this host is no member then, it believes them when it was launched to join that network again.
+        The sender is not authenticated yet, so only admissions by members are accepted. If the sender is not
+        a member here, revocations that restore its membership are accepted too: revocations of the host that
+        revoked it. If these would end this host's own membership, it accepts them only if it was launched to
+        rejoin that cluster.
         """
         said = decode(statements) if statements else []
         for statement in said:
@@ -286,19 +289,19 @@ class MembersChannel:
         self._values = values
 
     def published(self, peer: PeerName, purpose: str) -> bytes | None:
-        """The value that the member with this name has published; None if there is none."""
+        """The value that the member with this peer ID has published; None if there is none."""
         host = self.view.descriptions.get(self.view.keys.get(peer, b""))
         return None if host is None else host.values.get(purpose)
 
     # -- operators -------------------------------------------------------------------------------------------
 
     def rotate(self, password: bytes) -> None:
-        """Change the password of all hosts. Raises UserError if this host is no member."""
+        """Change the password of all hosts. Raises UserError if this host is not a member."""
         self._must_be_member()
         self._passwords.change(password)
 
     def revoking(self, key: bytes, since: float | None = None, owner: HostKey | None = None) -> Revoking:
-        """Prepare to revoke the host with this key, and what it did ``since`` then. Raises UserError."""
+        """Prepare to revoke the host with this key, and what it did after ``since``. Raises UserError."""
         return Revoking(self._store, key, since, owner)
 
     def revoke(
@@ -306,7 +309,7 @@ class MembersChannel:
     ) -> None:
         """Revoke the host with this key, and change the password. Raises UserError.
 
-        See ``revoking``. With the ``owner`` key, this counts whoever has revoked whom.
+        See ``revoking``. With the ``owner`` key, the revocation is valid regardless of other revocations.
         """
         revoking = self.revoking(key, since, owner)
         if not revoking.is_allowed:
@@ -338,7 +341,7 @@ class MembersChannel:
         self._store.learn()
 
     def invite(self, seconds: int, now: Instant) -> Invitation:
-        """Create an invitation for one new host. Raises UserError if this host is no member."""
+        """Create a join token for one new host. Raises UserError if this host is not a member."""
         self._must_be_member()
         if self.view.password is None:
             self._passwords.change(
@@ -347,7 +350,7 @@ class MembersChannel:
         return self._invitations.invite(self._me.name, seconds, now)
 
     def check_invitation_limit(self, now: Instant) -> None:
-        """Raise UserError if ``invite`` would replace an invitation that is still open."""
+        """Raise UserError if ``invite`` would replace a join token that is still open."""
         if self._invitations.is_full(now):
             raise UserError(
                 f"this host has {MAX_INVITATIONS} open invitations, which is the limit; use one of them, wait"
@@ -356,18 +359,18 @@ class MembersChannel:
             )
 
     def remove(self, name: PeerName) -> None:
-        """Remove a host that no longer exists or has lost its key, until somebody admits it again."""
+        """Remove a host that no longer exists or has lost its key, until a member admits it again."""
         key = self.view.keys.get(name)
         if key is not None and key != self.own.public and self._store.is_member:
             self._remove(key)
 
     def outranks(self, key: bytes) -> bool:
-        """Whether the host with this key joined before this one, so that it could revoke this one."""
+        """Whether the host with this key joined before this host, and so wins if they revoke each other."""
         rank = self._store.seniority.rank
         return rank(key) < rank(self.own.public)
 
     def origins(self) -> dict[bytes, Origin]:
-        """Who admitted each host."""
+        """Which host admitted each host."""
         return origins(self._store.statements, self._store.seniority)
 
     def _remove(self, key: bytes) -> None:
@@ -378,7 +381,7 @@ class MembersChannel:
         store.make_statement(REMOVAL, key, write(removal))
 
     def leave(self) -> None:
-        """Publish that this host leaves the network."""
+        """Publish that this host leaves the cluster."""
         self._left = True
         self._publish_host()
         self._remove(self.own.public)
@@ -443,7 +446,7 @@ class MembersChannel:
         return Merged(self._store.known(said), fresh)
 
     def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
-        """Handle a request of another member, or its answer. Raises BadMessage."""
+        """Handle another member's request or response. Raises BadMessage."""
         message = decode_request(payload)
         self._passwords.receive(message, src)
         self._learning.receive(message, src)
@@ -452,7 +455,8 @@ class MembersChannel:
 
     @property
     def _asks_to_join(self) -> bool:
-        """Whether this host was launched with an invitation, or with another password than it knows."""
+        """Whether this host was launched with a join token, or with a password that differs from the stored
+        password."""
         return self.invitation is not None or self._me.password not in (None, self.password)
 
     def _revoker(self, key: bytes) -> str:
@@ -460,7 +464,7 @@ class MembersChannel:
 
     @property
     def _answer(self) -> str:
-        """What to do if only hosts that joined later have locked this one out; "" otherwise."""
+        """Advice for the operator if this host was revoked only by hosts that joined later; "" otherwise."""
         own, rank = self.own.public, self._store.seniority.rank
         by = [
             revocation.by
@@ -489,7 +493,7 @@ class MembersChannel:
         return Host(int(self._me.name), self._me.nickname, self.view.changes, self._left, values)
 
     def _host_due(self) -> float:
-        """When to publish the description; never if the published one is current."""
+        """When to publish the description; never if the published description is current."""
         known = self.view.descriptions.get(self.own.public) == self._host()
         return math.inf if known else self._published_at + self._interval
 

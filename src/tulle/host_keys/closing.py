@@ -1,7 +1,8 @@
-"""Closes an open network: the state with which each host starts again as a member.
+"""Converts an unauthenticated cluster into an encrypted cluster (``tulle lock``).
 
-The host that closes it admits all others, and makes a password that only they can read. They joined in the
-order of its list, whatever they say about themselves.
+Computes the state with which each host restarts as a member. The initiating host admits all others, and
+creates a password that only they can read. Their seniority is the order of its list, whatever they say about
+themselves.
 """
 
 from collections.abc import Mapping, Sequence
@@ -21,7 +22,8 @@ from tulle.mesh.peername import PeerName
 
 
 class Closing(msgspec.Struct, frozen=True, array_like=True):
-    """How one host closes the network. The first of ``hosts`` has written this: name and key of each.
+    """The message that converts the cluster. ``hosts``: the peer ID and key of each host; the first is the
+    author.
 
     ``at``: its clock in milliseconds. ``statements``: see the channel "tulle-members".
     """
@@ -34,7 +36,7 @@ class Closing(msgspec.Struct, frozen=True, array_like=True):
 def close(
     me: ThisHost, others: Mapping[PeerName, bytes], rng: Random, now: Instant
 ) -> tuple[Closing, list[Save]]:
-    """What to tell the other hosts, by name and key, and the state of this one."""
+    """What to tell the other hosts, by peer ID and key, and this host's own state."""
     at, hosts = int(now.wall * 1000), {me.name: me.key.public, **others}
     channel = _begin(me, list(hosts.values()), at, rng, now)
     for name, key in others.items():
@@ -45,7 +47,7 @@ def close(
 
 
 def join(me: ThisHost, closing: Closing, rng: Random, now: Instant) -> list[Save]:
-    """The state of this host after another one has closed the network. Raises BadMessage."""
+    """The state of this host after another host has encrypted the cluster. Raises BadMessage."""
     keys = [key for _, key in closing.hosts]
     if me.key.public not in keys or any(len(key) != PUBLIC_SIZE for key in keys):
         raise BadMessage("this host is not in the list of members")
@@ -60,7 +62,7 @@ def join(me: ThisHost, closing: Closing, rng: Random, now: Instant) -> list[Save
 
 
 def follow(me: ThisHost, known: Mapping[PeerName, bytes], rng: Random, now: Instant) -> list[Save]:
-    """The state of this host if others have closed the network while it was away.
+    """The state of this host if others encrypted the cluster while it was offline.
 
     It admits the hosts whose keys it has ``known``, and receives the password from them.
     """

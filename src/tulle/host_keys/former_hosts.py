@@ -1,7 +1,7 @@
 """Finds removed hosts of which only the removal must be remembered.
 
 Each host finds the members by following admissions from itself. So a removed host's admissions can be dropped
-unless they are what connects the remaining hosts, as those of the first host often do.
+unless they are what connects the remaining hosts, as the first host's admissions often do.
 """
 
 from collections import deque
@@ -12,11 +12,11 @@ from tulle.host_keys.statement import ADMISSION, HOST, INVITATION, REMOVAL, Slot
 from tulle.host_keys.statement_contents import Removal
 
 DAY = 86_400.0
-"""Seconds. What a host did on the day before it was revoked is doubtful, so others can still undo it."""
+"""Seconds. What a host did on the day before it was revoked is suspect, so others can still undo it."""
 
 
 def removed_hosts(statements: Statements, gone: Iterable[bytes]) -> set[bytes]:
-    """Those of the ``gone`` hosts that have a removal, and said nothing that must stay, like a password."""
+    """The ``gone`` hosts that have a removal and published nothing that must be kept, such as a password."""
     removed = {signed.slot for signed, found in contents(statements, REMOVAL, Removal) if found.number}
     candidates = removed.intersection(gone)
     if not candidates:
@@ -27,7 +27,8 @@ def removed_hosts(statements: Statements, gone: Iterable[bytes]) -> set[bytes]:
 
 
 def without_connectors(statements: Statements, removed: Set[bytes], present: Set[bytes]) -> set[bytes]:
-    """The ``removed`` hosts without those that are needed to lead from each other host to all the rest."""
+    """The ``removed`` hosts, except for those needed to connect the remaining hosts by chains of
+    admissions."""
     if not present:
         return set()
     admitted: dict[bytes, list[bytes]] = {}

@@ -1,7 +1,7 @@
 """Authenticates two hosts with keys.
 
 The messages are encrypted after a key exchange (X25519). Each end sends its host key, and signs all earlier
-messages, including the protocol versions that both offered. So nobody between them can change a message or
+messages, including the protocol versions that both offered. So no man in the middle can change a message or
 impersonate an end.
 
     dialling end                        accepting end
@@ -10,10 +10,10 @@ impersonate an end.
     Decision                      ->
                                   <-    Decision, if the dialling end requests a password exchange
 
-If an end has ever admitted the other one, it also sends evidence: statements that prove its own membership.
+If an end has ever admitted the other end, it also sends evidence: statements that prove its own membership.
 The other end may not have received them yet, or may have received a revocation by a revoked host. If then
 both know each other as members, the handshake is complete. Otherwise both must prove that they know the
-password. An invited host proves its invitation instead, and authenticates the network with evidence that
+password. An invited host proves its join token instead, and authenticates the cluster with evidence that
 begins with the host that invited it.
 """
 
@@ -56,10 +56,10 @@ _MALFORMED = "the handshake is malformed"
 
 
 class Introduction(msgspec.Struct, tag=1, omit_defaults=True):
-    """Name and host key of the sender. ``knows``: it knows the receiver as a member.
+    """Peer ID and host key of the sender. ``knows``: it knows the receiver as a member.
 
-    ``invited`` is a signature that proves the ``invitation``. ``path_secret``: the sender derives the keys of
-    paths from a secret of their own, which it can forget; version 0.3.3 does not.
+    ``invited`` is a signature that proves the ``invitation``. ``path_secret``: the sender derives path keys
+    from a separate secret, which it can forget; version 0.3.3 does not.
     """
 
     name: bytes
@@ -127,9 +127,9 @@ class Handshake:
         self._inviter = b""
         """The host key of the member that has invited the other end; b"": it is not invited."""
         self.invitation = b""
-        """The invitation that the other end has proved."""
+        """The join token that the other end has proved."""
         self.peer: tuple[PeerName, bytes] | None = None
-        """Name and host key of the other end, after its introduction."""
+        """Peer ID and host key of the other end, after its introduction."""
         self.key: bytes | None = None
         """The secret of this connection, after the handshake. After a password exchange, the other end has it
         only if it knows the password."""
@@ -145,7 +145,7 @@ class Handshake:
         return self._send(self._introduction()) if self._outbound else b""
 
     def receive(self, sealed: bytes) -> bytes:
-        """Process a message, and return the answer. Raises BadMessage or Refused."""
+        """Process a message, and return the reply. Raises BadMessage or Refused."""
         body = self._opener.open(sealed)
         try:
             message = _ANY.decode(body)
@@ -220,27 +220,27 @@ class Handshake:
         self.invitation = message.invitation
 
     def _knows(self) -> bool:
-        """Whether the other end is a member, is invited by one, or is this host itself."""
+        """Whether the other end is a member, was invited by a member, or is this host itself."""
         if self.peer is None:
             return False
         is_self = self.peer == (self._name, self._members.own.public)
         return is_self or bool(self._inviter) or self._members.is_member(*self.peer)
 
     def _evidence(self) -> bytes:
-        """Also for a former member, which may have heard only what a revoked host says."""
+        """Evidence is sent even to a former member, which may have heard only from a revoked host."""
         return b"" if self.peer is None else self._members.evidence(self._inviter or self.peer[1])
 
     # -- decisions ---------------------------------------------------------------------------------------
 
     def _answer_introduction(self, theirs: Introduction) -> bytes:
-        """The answer of the dialling end to the introduction."""
+        """The dialling end's reply to the introduction."""
         if theirs.knows and self._knows():
             return self._finish(Decision(knows=True))
         self._exchange = self._begin_exchange()
         return self._send(Decision(self._knows(), self._evidence(), self._exchange.message))
 
     def _answer_decision(self, theirs: Decision) -> bytes:
-        """The answer of the accepting end to the decision of the dialling end."""
+        """The accepting end's reply to the dialling end's decision."""
         if not theirs.exchange:
             return self._finish_known()
         if theirs.knows and self._knows():
@@ -257,7 +257,7 @@ class Handshake:
         return self._finish(None, self._exchange.finish(theirs.exchange))
 
     def _begin_exchange(self) -> "PasswordExchange":
-        # Imported here because it takes 50 ms, and is only necessary for hosts that are no members.
+        # Imported here because it takes 50 ms, and is only necessary for hosts that are not members.
         from tulle.host_keys.password_exchange import PasswordExchange
 
         assert self.peer is not None
@@ -280,7 +280,7 @@ class Handshake:
         return self._finish(None)
 
     def _finish(self, last: Decision | None, proven: bytes = b"") -> bytes:
-        """Compute the secrets, and forget what they follow from.
+        """Compute the secrets, and forget their inputs.
 
         ``proven``: the result of the password exchange.
         """

@@ -1,4 +1,4 @@
-"""The interface between the handshake of two hosts and the members of the network."""
+"""The interface between the handshake of two hosts and the members of the cluster."""
 
 from typing import Protocol
 
@@ -8,19 +8,19 @@ from tulle.mesh.peername import PeerName
 
 
 class Membership(Protocol):
-    """The members of the network, which are identified by their keys."""
+    """The members of the cluster, which are identified by their keys."""
 
     own: HostKey
 
     @property
     def password(self) -> bytes | None:
-        """The current password; None: the network has no password, and does not use host keys."""
+        """The current password; None: the cluster has no password, and does not use host keys."""
 
     def password_for(self, name: PeerName, key: bytes) -> bytes | None:
-        """The password to prove to a host with this name and key, which does not know this host."""
+        """The password to prove to a host with this peer ID and key, which does not know this host."""
 
     def refuses(self, name: PeerName, key: bytes) -> str:
-        """Why a host with this name and key may not connect; "" if it may."""
+        """Why a host with this peer ID and key may not connect; "" if it may."""
 
     def is_revoked(self, key: bytes) -> bool:
         """Whether the host with this key was revoked, as far as is known here."""
@@ -29,26 +29,26 @@ class Membership(Protocol):
         """Whether this key was admitted, so that no password is needed."""
 
     def has_key(self, name: PeerName) -> bool:
-        """Whether this name belongs to a key. Then hosts without a key may not use it."""
+        """Whether this peer ID belongs to a key. Then hosts without a key may not use it."""
 
     @property
     def invitation(self) -> Invitation | None:
-        """The invitation of this host, until it knows the password."""
+        """The join token of this host, until it knows the password."""
 
     def invited_by(self, invitation: bytes, key: bytes) -> bytes:
-        """The host key of the member that created the invitation with this public key.
+        """The host key of the member that created the join token with this public key.
 
         b"" if it is unknown, has expired or was used by a host with another key.
         """
 
     def admit(self, name: PeerName, key: bytes, invitation: bytes = b"") -> None:
-        """Admit a host that has proved the password, or this invitation."""
+        """Admit a host that has proved the password, or this join token."""
 
     def evidence(self, key: bytes) -> bytes:
-        """Statements that prove to the host with this key that this one is a member; at most 32 KB.
+        """Statements that prove to the host with this key that this host is a member; at most 32 KB.
 
-        The other host may not have received the admission of this one yet, or it may have received a
-        revocation by a host that is revoked itself. b"" for strangers and revoked hosts.
+        The other host may not have received this host's admission yet, or it may have received a revocation
+        by a host that is revoked itself. b"" for unknown and revoked hosts.
         """
 
     def revocation(self, key: bytes) -> bytes:

@@ -46,7 +46,7 @@ class HostKey:
         return signed[:crypto_sign_BYTES]
 
     def common_secret(self, public: bytes) -> bytes | None:
-        """The shared secret (32 bytes) with the holder of another key; None if that is no valid key."""
+        """The shared secret (32 bytes) with the holder of another key; None if that is not a valid key."""
         try:
             return crypto_scalarmult(
                 crypto_sign_ed25519_sk_to_curve25519(self._secret),

@@ -1,7 +1,7 @@
-"""The invitation that a new host receives: the name and key of the inviting host, and a secret.
+"""The join token that a new host receives: the peer ID and key of the inviting host, and a secret.
 
-The secret is the seed of a key pair. Other hosts receive only the public key, so they cannot use the
-invitation.
+The secret is the seed of a key pair. Other hosts receive only the public key, so they cannot use the join
+token.
 """
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
@@ -28,8 +28,8 @@ _SIZE = _NAME_SIZE + _KEY_SIZE + SECRET_SIZE + _CHECK_SIZE
 
 @dataclass(frozen=True, slots=True)
 class Invitation:
-    """``inviter`` and ``key`` are the name and host key of the inviting host, which authenticate the
-    network."""
+    """``inviter`` and ``key`` are the peer ID and host key of the inviting host, which authenticate the
+    cluster."""
 
     inviter: PeerName
     key: bytes
@@ -37,7 +37,7 @@ class Invitation:
 
     @property
     def proof(self) -> "HostKey":
-        """The key pair that proves the invitation."""
+        """The key pair that proves the join token."""
         from tulle.host_keys.host_key import (
             HostKey,
         )  # imported here, because `launch` only checks the text and should start quickly
@@ -45,13 +45,13 @@ class Invitation:
         return HostKey.from_seed(sha256(b"tulle invitation 1" + self.secret).digest())
 
     def token(self) -> str:
-        """The invitation as text."""
+        """The join token as text."""
         data = name_bytes(self.inviter) + self.key + self.secret
         return _BEGINNING + urlsafe_b64encode(data + _check(data)).decode()
 
 
 def parse_invitation(text: str) -> Invitation:
-    """Parse the text of an invitation. Raises UserError."""
+    """Parse the text of a join token. Raises UserError."""
     try:
         data = urlsafe_b64decode("".join(text.split()).strip(_QUOTES).removeprefix(_BEGINNING))
     except (Error, ValueError):

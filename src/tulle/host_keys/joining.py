@@ -1,4 +1,4 @@
-"""Asks a member who joined when, and answers the hosts that this one has admitted."""
+"""Transfers seniority to new hosts: asks a member when each host joined, and responds to admitted hosts."""
 
 import math
 from collections.abc import Collection
@@ -14,11 +14,11 @@ from tulle.mesh.channel import Unicast
 from tulle.mesh.peername import PeerName
 
 PAUSE, LONGEST_PAUSE = 5.0, 80.0
-"""Seconds between two questions. The pause doubles each time, as the other host may be as new as this one."""
+"""Seconds between two requests. The pause doubles each time, as the other host may be as new as this host."""
 
 
 class LearnSeniority:
-    """See the module text."""
+    """Requests the join times until this host knows them, and serves them to other hosts."""
 
     def __init__(self, store: StatementStore) -> None:
         self._store = store
@@ -27,7 +27,8 @@ class LearnSeniority:
         self._asked = b""
 
     def tick(self, now: Instant, peers: Collection[PeerName]) -> None:
-        """Ask the first reachable host that this one has admitted. That host has proved the password, too."""
+        """Ask the first reachable host that this host has admitted. That host has proved the password,
+        too."""
         if now.mono < self._ask_at:
             return
         store, view = self._store, self._store.view
@@ -49,7 +50,7 @@ class LearnSeniority:
         return self._ask_at
 
     def receive(self, message: requests.Message | None, src: PeerName) -> None:
-        """Answer a question, or believe the answer of the host that was asked."""
+        """Respond to a request, or accept the response of the host that was asked."""
         store = self._store
         seniority, own = store.seniority, store.own
         if isinstance(message, requests.SeniorityQuestion) and message.key in store.view.present:
@@ -63,6 +64,6 @@ class LearnSeniority:
                 store.changed(sets=True)
 
     def _answers(self, key: bytes) -> bool:
-        """Whether this is a member whose version knows the question."""
+        """Whether this is a member whose version supports the request."""
         host = self._store.view.descriptions.get(key)
         return host is not None and JOINED_VALUE in host.values

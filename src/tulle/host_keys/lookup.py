@@ -1,4 +1,4 @@
-"""Finds hosts by nickname, name or fingerprint."""
+"""Finds hosts by host name, peer ID or fingerprint."""
 
 from tulle.errors import UserError
 from tulle.host_keys.host_key import fingerprint
@@ -7,7 +7,7 @@ from tulle.mesh.peername import PeerName, called, format_name
 
 
 def find_host(view: View, text: str) -> bytes:
-    """The key of the host with this nickname, name or fingerprint; members first. Raises UserError."""
+    """The key of the host with this host name, peer ID or fingerprint; members first. Raises UserError."""
     if not text.strip():
         raise UserError("name a host; `tulle status members` lists them")
     for keys in (view.present, view.hosts.keys() - view.present):
@@ -23,7 +23,8 @@ def find_host(view: View, text: str) -> bytes:
 
 
 def find_member(view: View, text: str) -> PeerName | None:
-    """The name of the member with this nickname, name or fingerprint; None if there is not exactly one."""
+    """The peer ID of the member with this host name, peer ID or fingerprint; None if there is not exactly
+    one."""
     members = {key: _names(view, key) for key in view.present if key in view.hosts}
     found = {view.hosts[key].name for key in called(text, members)}
     return found.pop() if len(found) == 1 else None

@@ -1,8 +1,8 @@
-"""Computes the members of the network, their names and the password from all statements.
+"""Computes the members of the cluster, their names and the password from all statements.
 
-Members are the hosts that members have admitted, without those that were revoked or removed since. All hosts
-compute the same from the same statements, in whatever order these arrive. ``revocations`` decides which
-revocations are valid.
+Members are the hosts that members have admitted, except hosts that were revoked or removed since. All hosts
+compute the same result from the same statements, in whatever order these arrive. ``revocations`` decides
+which revocations are valid.
 """
 
 from collections.abc import Iterable, Mapping, Sequence, Set
@@ -48,10 +48,10 @@ T = TypeVar("T", bound=msgspec.Struct)
 
 
 class MemberSets(NamedTuple):
-    """``known``: all hosts that were ever admitted. ``members``: without revoked and excluded ones.
+    """``known``: all hosts that were ever admitted. ``members``: without revoked and excluded hosts.
 
-    ``revoked``: each revoked host and the one that revoked it. ``overruled``: the same for members whose
-    revocation is void. ``in_force``: the valid revocations, with the marks of those who count after each.
+    ``revoked``: each revoked host and its revoker. ``overruled``: the same for members whose revocation is
+    void. ``in_force``: the valid revocations, with the marks of the hosts that are trusted after each.
     ``confirmed``: see ``confirmed_revocations``.
     """
 
@@ -64,7 +64,7 @@ class MemberSets(NamedTuple):
 
     @property
     def knew(self) -> bytes:
-        """What a statement says that was made with this knowledge."""
+        """The ``knew`` field for a statement that is made in this state."""
         return b"".join(sorted(revocation.id for revocation in self.in_force))
 
     def is_informed(self, knew: Set[bytes]) -> bool:
@@ -73,7 +73,8 @@ class MemberSets(NamedTuple):
 
 
 class KnownHost(msgspec.Struct, frozen=True):
-    """The name and nickname of a host, from its own description, or else from its admission or revocation."""
+    """The peer ID and host name of a host, from its own description, or else from its admission or
+    revocation."""
 
     name: PeerName
     nickname: str
@@ -83,9 +84,9 @@ class View(msgspec.Struct, frozen=True):
     """The result of all statements. Hosts are identified by their keys.
 
     ``hosts`` are all known hosts, ``descriptions`` has their own descriptions. ``present`` are the members
-    that have not left or been removed, ``keys`` has the key of the member with each name. ``password`` is the
-    current one with its generation; None if it was never changed, or if revoked hosts know every published
-    one. ``changes`` is a digest of the revocations and the password; b"" if there are none.
+    that have not left or been removed, ``keys`` has the key of the member with each peer ID. ``password`` is
+    the current one with its generation; None if it was never changed, or if revoked hosts know every
+    published password. ``changes`` is a digest of the revocations and the password; b"" if there are none.
     """
 
     sets: MemberSets
@@ -98,7 +99,7 @@ class View(msgspec.Struct, frozen=True):
 
     @property
     def former_members(self) -> frozenset[PeerName]:
-        """The names of former members, except of those that have left themselves."""
+        """The peer IDs of former members, except hosts that left voluntarily."""
         left = {key for key, host in self.descriptions.items() if host.gone}
         lost = self.hosts.keys() & (self.sets.known - self.present - left)
         return frozenset(self.hosts[key].name for key in lost) - self.keys.keys()
@@ -110,7 +111,7 @@ class View(msgspec.Struct, frozen=True):
 
 
 def contents(statements: Statements, kind: int, content: type[T]) -> list[tuple[Statement, T]]:
-    """The statements of a kind with their decoded contents, without invalid ones."""
+    """The statements of a kind with their decoded contents, without invalid statements."""
     return [
         (statement, found)
         for statement in statements.of(kind)
@@ -187,13 +188,14 @@ def compute_view(sets: MemberSets, statements: Statements, seniority: Seniority)
 
 
 def revocation_of(statement: Statement, content: Revocation) -> Revoked:
-    """What a statement says, as ``revocations`` needs it."""
+    """The content of a revocation statement, in the form that ``revocations`` uses."""
     stay, knew = frozenset(split(content.stay)), frozenset(split(content.knew))
     return Revoked(statement.signer, statement.slot, stay, knew)
 
 
 def reachable(start: bytes, admissions: Iterable[Admitted], without: bytes = b"") -> set[bytes]:
-    """This host and all that it has admitted, directly or indirectly; not by the word of ``without``."""
+    """This host and all hosts that it has admitted, directly or indirectly, ignoring admissions by
+    ``without``."""
     by_host: dict[bytes, list[bytes]] = {}
     for admission in admissions:
         if admission.by != without:

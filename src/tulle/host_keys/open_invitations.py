@@ -1,7 +1,7 @@
-"""The invitations that this host accepts.
+"""The join tokens that this host accepts.
 
-All members receive an invitation, so any of them can admit the invited host. The inviting host signs when it
-ends. The admission names the invitation that was used.
+All members receive a join token, so any of them can admit the invited host. The inviting host signs its
+expiry time. The admission records the join token that was used.
 """
 
 import math
@@ -16,27 +16,30 @@ from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 
 TOLERANCE = 600
-"""Seconds by which the clocks of two hosts may differ, for invitations that were made while one was away."""
+"""Seconds by which the clocks of two hosts may differ, for join tokens that were made while a host was
+offline."""
 
 MAX_NUMBER = 64
-"""Maximum number of open invitations of one host. The command refuses more; see ``is_full``."""
+"""Maximum number of open join tokens of one host. The command refuses more; see ``is_full``."""
 
 
 class OpenInvitations:
-    """``records`` are those of earlier runs."""
+    """The unexpired join tokens. ``records`` were saved by earlier runs."""
 
     def __init__(self, store: StatementStore, records: Iterable[tuple[str, str, bytes]]) -> None:
         self._store = store
         self._received_at = dict(restored_received(records))
-        """When each was received, by the wall clock; earlier for those made while this host was away."""
+        """When each was received, by the wall clock; earlier for tokens created while this host was
+        offline."""
         self._ends: Mapping[bytes, float] = {}
-        """When each expires, by the monotonic clock. Expired ones stay as long as their statements."""
+        """When each expires, by the monotonic clock. Expired tokens stay as long as their statements."""
         self._now = -math.inf
         self.just_made: set[Slot] = set()
-        """Invitations that arrived when they were made. Their time begins now, whatever the clocks say."""
+        """Join tokens that arrived right after they were created. Their lifetime starts now, whatever the
+        clocks say."""
 
     def invite(self, name: PeerName, seconds: int, now: Instant) -> Invitation:
-        """Create an invitation for one host. ``name`` is that of this host."""
+        """Create a join token for one host. ``name`` is this host's peer ID."""
         store = self._store
         invitation = Invitation(name, store.own.public, store.rng.randbytes(SECRET_SIZE))
         open_until = self._own_open(now)
@@ -50,11 +53,11 @@ class OpenInvitations:
         return invitation
 
     def is_full(self, now: Instant) -> bool:
-        """Whether another invitation would replace one that a host can still use."""
+        """Whether another join token would replace a token that a host can still use."""
         return len(self._own_open(now)) >= MAX_NUMBER
 
     def _own_open(self, now: Instant) -> dict[bytes, float]:
-        """When each usable invitation of this host expires, by its slot."""
+        """When each usable join token of this host expires, by its slot."""
         store = self._store
         admissions = (read(statement, Admission) for statement in store.of(ADMISSION))
         used = {admission.invitation for admission in admissions if admission is not None}
@@ -73,13 +76,13 @@ class OpenInvitations:
             return b""
         view = self._store.view
         for statement, offer in self._offers():
-            # A revoked host may know older invitations.
+            # A revoked host may know older join tokens.
             if offer.public == invitation and view.sets.is_informed(known_revocations(offer)):
                 return statement.signer if statement.signer in view.present else b""
         return b""
 
     def update(self, now: Instant) -> None:
-        """Start the time of new invitations, and remove those without a statement."""
+        """Start the lifetime of new join tokens, and remove tokens without a statement."""
         self._now = now.mono
         offers = {offer.public: (statement.place, offer) for statement, offer in self._offers()}
         for public in self._received_at.keys() - offers.keys():
@@ -88,7 +91,7 @@ class OpenInvitations:
         ends = {}
         for public, (place, offer) in offers.items():
             if public not in self._received_at:
-                late = offer.end and place not in self.just_made  # versions up to 0.3.3 do not say the end
+                late = offer.end and place not in self.just_made  # versions up to 0.3.3 send no expiry time
                 begun = min(now.wall, offer.end + TOLERANCE - offer.seconds) if late else now.wall
                 self._received_at[public] = max(begun, 0.0)
                 self._store.events.append(received_record(public, self._received_at[public]))
@@ -102,7 +105,7 @@ class OpenInvitations:
         self._now = now.mono
 
     def next_deadline(self) -> float:
-        """When the next one expires, by the monotonic clock."""
+        """When the next token expires, by the monotonic clock."""
         return min((end for end in self._ends.values() if end > self._now), default=math.inf)
 
     def _offers(self) -> list[tuple[Statement, Offer]]:
@@ -113,7 +116,7 @@ class OpenInvitations:
         ]
 
     def _was_used(self, invitation: bytes, key: bytes) -> bool:
-        """Whether another host than the one with this key has used the invitation."""
+        """Whether a host with a different key has used the join token."""
         admissions = (
             (statement, read(statement, Admission))
             for statement in self._store.of(ADMISSION)

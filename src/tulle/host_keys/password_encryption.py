@@ -19,7 +19,7 @@ _SHARE = sealing.KEY_SIZE + sealing.OVERHEAD
 
 
 class Passwords:
-    """Has the keys of the passwords that this host can read. ``keys``: those received from other hosts."""
+    """Has the keys of the passwords that this host can read. ``keys``: keys received from other hosts."""
 
     def __init__(self, own: HostKey, rng: Random, keys: Iterable[tuple[bytes, bytes]] = ()) -> None:
         self._own = own

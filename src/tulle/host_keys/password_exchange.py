@@ -1,8 +1,8 @@
 """Proves that both ends know the same password, without revealing it (SPAKE2).
 
-An attacker can test one guess with each exchange, and none with a recording. The protocol is that of the
-package ``spake2``. Its arithmetic in Python takes 70 ms, and the time depends on the secrets. So libsodium is
-used here, which takes 2 ms in constant time.
+An attacker can test one guess with each exchange, and none with a recording. The protocol comes from the
+``spake2`` package, whose arithmetic in Python takes 70 ms, and the time depends on the secrets. So libsodium
+is used here, which takes 2 ms in constant time.
 """
 
 from collections.abc import Callable

@@ -19,13 +19,13 @@ ASK_AFTER, ASK_PAUSE = 0.5, 2.0
 
 REPLACE_AFTER, REPLACE_STEP = 0.5, 1.0
 """Seconds until the first member replaces a password that a revoked host knows, and the additional delay of
-each further member. So usually only the first one does it."""
+each further member. So usually only the first member does it."""
 
 _MAX_STEPS = 20
 
 
 class PasswordManager:
-    """``given``: the password at launch; None: the host joined with an invitation."""
+    """``given``: the password at launch; None: the host joined with a join token."""
 
     def __init__(
         self,
@@ -48,8 +48,9 @@ class PasswordManager:
     def password(self) -> bytes:
         """The current password for new hosts.
 
-        If revoked hosts know every published password, it is a random one that nobody knows. A host that is
-        no longer a member uses the password at launch, which may admit it again, unless it was revoked.
+        If revoked hosts know every published password, it is a random password that no other host knows. A
+        host that is no longer a member uses the password at launch, which may admit it again, unless it was
+        revoked.
         """
         view = self._store.view
         if self._store.own.public in view.sets.revoked:
@@ -61,10 +62,11 @@ class PasswordManager:
         return self.changed or self._unknown_password
 
     def password_for(self, is_member: bool) -> bytes:
-        """The password to prove to another host that does not know this one.
+        """The password to prove to another host that does not know this host.
 
-        If this host knows that one as a member, it may have been excluded or removed without hearing of it.
-        Then its user may have launched it with a newer password than it knows, so both are tried in turn.
+        If this host knows the other host as a member, this host may have been excluded or removed without
+        hearing of it. Then its user may have launched it with a newer password than it knows, so both are
+        tried in turn.
         """
         if not is_member:
             return self.password
@@ -113,7 +115,7 @@ class PasswordManager:
         return min(self._ask_at, self._replace_at)
 
     def receive(self, message: requests.Message | None, src: PeerName) -> None:
-        """Handle a request of another member for a password, or its answer."""
+        """Handle another member's password request or response."""
         view = self._store.view
         if isinstance(message, requests.Question) and message.key in view.sets.members:
             share = self._passwords.share(message.ident, message.key)

@@ -1,4 +1,4 @@
-"""Messages between two members: requests for a password that one cannot read, or for who joined when."""
+"""Unicasts between members: requests for a password that the sender cannot read, or for join times."""
 
 import msgspec
 
@@ -13,7 +13,7 @@ _FORMAT = 1
 
 
 class Question(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """``key``: the host key of the sender, for which the answer is encrypted."""
+    """``key``: the host key of the sender, for which the response is encrypted."""
 
     ident: bytes
     key: bytes

@@ -18,7 +18,7 @@ _REVOCATION_KEY = re.compile(rf"{REVOCATION}/([0-9a-f]{{64}})/([0-9a-f]{{64}})")
 
 
 FOLLOWING = Save(JOINED, "following", b"")
-"""This host has followed others into a closed network, and may not know the password yet."""
+"""This host has followed others into an encrypted cluster, and may not know the password yet."""
 
 
 def statement_record(place: Slot, statement: Statement | None) -> Save:
@@ -33,12 +33,12 @@ def password_key_record(ident: bytes, key: bytes) -> Save:
 
 
 def received_record(invitation: bytes, wall: float | None) -> Save:
-    """The record of the time at which an invitation was received, by the wall clock; None deletes it."""
+    """The record of the time at which a join token was received, by the wall clock; None deletes it."""
     return Save(RECEIVED, invitation.hex(), None if wall is None else str(int(wall)).encode())
 
 
 def joined_record(key: str, value: bytes) -> Save:
-    """What this host remembers of another one; see ``Seniority``."""
+    """What this host remembers of another host; see ``Seniority``."""
     return Save(JOINED, key, value)
 
 
@@ -67,22 +67,23 @@ def restored_password_keys(records: Iterable[tuple[str, str, bytes]]) -> Iterato
 
 
 def is_closed(records: Iterable[tuple[str, str, bytes]]) -> bool:
-    """Whether this host was in a closed network in an earlier run, and needs no password at launch."""
+    """Whether this host was in an encrypted cluster in an earlier run, and needs no password at launch."""
     saved = list(records)
     followed = any((kind, key) == (FOLLOWING.kind, FOLLOWING.key) for kind, key, _ in saved)
-    # By the keys, so that a damaged record cannot turn encryption off.
+    # Decided by the record keys alone, so that a damaged value cannot turn encryption off.
     return followed or any(kind == STATEMENT and key.startswith(f"{PASSWORD}/") for kind, key, _ in saved)
 
 
 def stored_revocations(records: Iterable[tuple[str, str, bytes]]) -> Iterator[Slot]:
-    """Who has revoked whom, by the keys of the records, so including those whose values are damaged."""
+    """Which host revoked which, read from the record keys, so that records with damaged values are
+    included."""
     for kind, key, _ in records:
         if kind == STATEMENT and (found := _REVOCATION_KEY.fullmatch(key)):
             yield Slot(REVOCATION, bytes.fromhex(found[1]), bytes.fromhex(found[2]))
 
 
 def restored_received(records: Iterable[tuple[str, str, bytes]]) -> Iterator[tuple[bytes, float]]:
-    """The stored times at which invitations were received."""
+    """The stored times at which join tokens were received."""
     for kind, invitation, wall in records:
         if kind == RECEIVED and wall.isdigit() and len(invitation) == 2 * PUBLIC_SIZE:
             yield bytes.fromhex(invitation), float(wall)

@@ -1,10 +1,10 @@
-"""Decides which revocations are valid, and who counts after them.
+"""Decides which revocations are valid, and which hosts are trusted after them.
 
-- A revocation lists the hosts that stay. Another host counts only if one that counts has admitted it since,
-  knowing of the revocation. So it does not help to claim that something was said before.
-- What a host says that does not count is void, revocations included. But a revocation names the earlier ones,
-  and whom these have revoked stays revoked.
-- If hosts revoke each other, that by the senior one is valid (``Seniority``).
+- A revocation lists the hosts that stay trusted. Any other host is trusted only if a trusted host has
+  admitted it since, knowing of the revocation. So backdating a statement does not help an attacker.
+- Statements of an untrusted host are void, including its revocations. But a revocation lists the earlier
+  revocations, and their targets stay revoked.
+- If hosts revoke each other, the senior host's revocation is valid (``Seniority``).
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -15,11 +15,11 @@ from tulle.host_keys.statement import REVOCATION, Slot
 from tulle.host_keys.statement_contents import Marks, action_id, mark
 
 MAX_EACH, MAX_TOGETHER = 200, 600
-"""Maximum number of revocations by one host, and by all. An admission has room for the names of all."""
+"""Maximum number of revocations by one host, and in total. An admission has room for all their ids."""
 
 
 class Admitted(NamedTuple):
-    """The host ``by`` has admitted another one. ``knew``: the latest revocations that it knew."""
+    """The host ``by`` has admitted another host. ``knew``: the latest revocations that it knew."""
 
     by: bytes
     key: bytes
@@ -27,7 +27,7 @@ class Admitted(NamedTuple):
 
 
 class Revoked(NamedTuple):
-    """The host ``by`` has revoked another one. ``stay``: marks of the hosts that remain."""
+    """The host ``by`` has revoked another host. ``stay``: marks of the hosts that remain."""
 
     by: bytes
     key: bytes
@@ -36,17 +36,18 @@ class Revoked(NamedTuple):
 
     @property
     def id(self) -> bytes:
-        """What others name if they knew of this revocation. Version 0.3.3 names the mark of its victim."""
+        """The id that other statements list if their author knew of this revocation. Version 0.3.3 lists the
+        revoked host's mark instead."""
         return action_id(Slot(REVOCATION, self.by, self.key))
 
 
 def _counted(
     revocation: Revoked, revocations: Sequence[Revoked], admissions: Sequence[Admitted], owner: bytes
 ) -> Marks:
-    """The marks of the hosts that count after this revocation."""
+    """The marks of the hosts that are trusted after this revocation."""
     victim = mark(revocation.key)
     found: set[bytes] = {mark(owner), mark(revocation.by), *revocation.stay - {victim}}
-    names = {revocation.id, victim}  # who names one of these knew of the revocation
+    names = {revocation.id, victim}  # an author that lists one of these knew of the revocation
     size = 0
     while size < len(found) + len(names):
         size = len(found) + len(names)
@@ -64,9 +65,10 @@ def _counted(
 
 
 def considered(made: Iterable[Revoked], rank: Callable[[bytes], Any]) -> list[Revoked]:
-    """The revocations that matter: a limited number, by each host and together, those by senior hosts first.
+    """The revocations that matter: limited per host and in total, senior hosts first.
 
-    So a stolen host with thousands of keys cannot keep the others busy, or leave them no room.
+    So a compromised host with thousands of keys cannot exhaust the other hosts' CPU, or crowd out their
+    revocations.
     """
     ordered = sorted(made, key=lambda revocation: (rank(revocation.by), rank(revocation.key)))
     by_host = (islice(theirs, MAX_EACH) for _, theirs in groupby(ordered, lambda revocation: revocation.by))
@@ -76,9 +78,9 @@ def considered(made: Iterable[Revoked], rank: Callable[[bytes], Any]) -> list[Re
 def valid_revocations(
     made: Iterable[Revoked], admissions: Iterable[Admitted], rank: Callable[[bytes], Any], owner: bytes
 ) -> dict[Revoked, Marks]:
-    """The valid ones, with the marks of those who count after each.
+    """The valid revocations, each with the marks of the hosts that are trusted after it.
 
-    ``rank``: the lower, the more senior. The ``owner`` key always counts.
+    ``rank``: lower is more senior. The ``owner`` key is always trusted.
     """
     left = sorted(made, key=lambda revocation: (rank(revocation.by), revocation.key))
     informed = [admission for admission in admissions if admission.knew]
@@ -98,9 +100,10 @@ def valid_revocations(
 
 
 def confirmed_revocations(made: Iterable[Revoked], valid: Mapping[Revoked, Marks]) -> list[Revoked]:
-    """Void ones whose victims stay revoked, because who made them void knew them and left them in force.
+    """Void revocations whose targets stay revoked, because the host that voided them knew of them and left
+    them in force.
 
-    Only the victim counts: the author can change the rest later.
+    Only the target matters: the author can change the rest later.
     """
     void = {invalid.id: invalid for invalid in made if invalid not in valid}
     found: set[bytes] = set()

@@ -1,4 +1,4 @@
-"""What it means to revoke one host: which others are excluded with it, and which come back.
+"""Computes the effects of revoking a host: which hosts are excluded with it, and which are restored.
 
 An *excluded* host is not revoked: it must be admitted again, and may keep its key.
 """
@@ -16,10 +16,10 @@ from tulle.host_keys.statement_store import StatementStore
 
 
 class Revoking:
-    """The revocation of the host with this key, and of what it did ``since`` this second since 1970.
+    """The revocation of the host with this key, and of what it did after ``since`` (Unix time).
 
-    None: during the last day. If this host joined by its word, too, all others stay then, because that may be
-    the whole network. ``owner``: the owner key, if it is used.
+    ``since`` None means the last day. In that case, if this host was also admitted through the revoked host,
+    all other hosts stay, because they may be the whole cluster. ``owner``: the owner key, if it is used.
     """
 
     def __init__(self, store: StatementStore, key: bytes, since: float | None, owner: HostKey | None) -> None:
@@ -77,30 +77,31 @@ class Revoking:
             for statement, found in contents(store.statements, ADMISSION, Admission)
         ]
         self.guests = self._present - reachable(own, admitted, without=key)
-        """Hosts that joined by the word of this one alone."""
+        """Hosts that were admitted only through the revoked host."""
         older = {
             admission.by for admission in admitted if admission.key == own and rank(admission.by) < rank(own)
         }
         doubtful = math.inf if since is None and older == {key} else recent
         self.excluded = {guest for guest in self.guests if joined(guest) >= doubtful}
-        """Those of them that joined so late. They must be admitted again."""
+        """The ``guests`` that joined after ``since``. They must be admitted again."""
         self.restored = self._present - self.excluded - store.view.present
-        """Hosts that are members again, because this one had revoked or removed them."""
+        """Hosts that are members again, because the revoked host had revoked or removed them."""
         self.kept_out = {
             revocation.key
             for revocation in self._sets.confirmed.union(self._sets.in_force)
             if revocation.by == key
         }
-        """Hosts that this one has revoked, and that stay so."""
+        """Hosts that the revoked host had revoked, and that stay revoked."""
 
     def _has_new_key(self, removed: bytes) -> bool:
-        """Whether another host has the name of this one now."""
+        """Whether the revoked host's peer ID now belongs to another key."""
         now = self._store.view
         return now.keys.get(now.hosts[removed].name, self._key) not in (self._key, removed)
 
     @property
     def is_allowed(self) -> bool:
-        """Whether this host is a member or has the owner key, or outranks the one that has shut it out."""
+        """Whether this host is a member or has the owner key, or outranks the host that revoked or excluded
+        it."""
         members = self._sets.members if self._key in self._rebels else self._store.view.present
         return self._owner is not None or self._store.own.public in members
 

@@ -1,16 +1,16 @@
-"""Which host was there first: its word counts if hosts revoke each other, or use the same name.
+"""Tracks which host joined first. The senior host wins if hosts revoke each other or use the same peer ID.
 
-Nobody may say later that it joined earlier. So each host remembers when it first heard of another one. In the
-first minutes of a network all hosts believe what the others say about themselves. A host that joins later
-asks a member that has admitted it.
+No host may backdate its join time. So each host remembers when it first heard of another host. In the first
+minutes of a cluster all hosts believe what the others say about themselves. A host that joins later asks a
+member that has admitted it.
 
-The clocks of two hosts are not compared: a new host says that it joined after those that it meets first, and
-the others put it after all that they have known for some time.
+The clocks of two hosts are not compared: a new host says that it joined after the hosts that it meets first,
+and the others put it after all hosts that they have known for some time.
 
 A machine without a clock battery may start in 1970. When its clock is set, it corrects the time of its first
 start; others always accept a later time.
 
-The **owner key** outranks all hosts. It is the one that the first host has announced.
+The **owner key** outranks all hosts. The valid owner key is the key that the first host announced.
 """
 
 import math
@@ -26,7 +26,7 @@ from tulle.host_keys.statement_contents import Host, action_id
 from tulle.instant import Instant
 
 SETTLING = 600_000
-"""Milliseconds after its first start during which a host believes when others say that they have joined."""
+"""Milliseconds after its first start during which a host trusts the join times that other hosts claim."""
 
 JOINED_VALUE, OWNER_VALUE = "joined", "owner"
 """What hosts publish: the time of their first start, and the owner key. All times are in milliseconds."""
@@ -42,9 +42,9 @@ _OWNER, _SETTLED = "owner", "settled"
 
 
 class Memory(msgspec.Struct, frozen=True, array_like=True):
-    """What a host tells one that it has admitted: when each host joined, and the owner key.
+    """What a host tells a host that it has admitted: when each host joined, and the owner key.
 
-    ``at``: its clock, for the times of revocations and removals; 0: versions up to 0.5.0 do not say it.
+    ``at``: its clock, for the times of revocations and removals; 0: versions up to 0.5.0 do not send it.
     """
 
     owner: bytes
@@ -53,7 +53,7 @@ class Memory(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Seniority:
-    """``joins``: this host was launched to join others. ``records`` are those of earlier runs."""
+    """``joins``: this host was launched to join others. ``records`` were saved by earlier runs."""
 
     def __init__(self, own: bytes, joins: bool, records: Iterable[tuple[str, str, bytes]]) -> None:
         self._own = own
@@ -63,25 +63,25 @@ class Seniority:
         self._settled = any(key == _SETTLED for key, _ in saved)
         self.events: list[Save] = []
         self._heard: dict[bytes, float] = {}
-        """When this run heard first of a host, by the monotonic clock."""
+        """When this run first heard of a host, by the monotonic clock."""
         self._first_start: Instant | None = None
-        """Only in the run in which it happened."""
+        """Set only during the run of the first start."""
         self._is_new = joins and self._joined.keys() <= {own}
 
     def rank(self, key: bytes) -> tuple[float, bytes]:
-        """The lower, the more senior."""
+        """Lower is more senior."""
         return (-1, b"") if key == self.owner else (self._joined.get(key, math.inf), key)
 
     def joined(self, key: bytes) -> float:
-        """The second since 1970 at which this host heard of a host or what it did; 0: earlier or never."""
+        """The Unix time at which this host heard of a host or what it did; 0: earlier or never."""
         return self._joined.get(key, 0) / 1000
 
     def is_settled(self, wall: float) -> bool:
-        """Whether this host knows who was there first."""
+        """Whether this host knows which host joined first."""
         return self._settled or wall * 1000 >= self._joined.get(self._own, math.inf) + SETTLING
 
     def begin_with(self, hosts: Iterable[bytes]) -> None:
-        """An older version has left these members, and did not remember when they joined."""
+        """Import members from an older version, which did not record join times."""
         if not self._joined:
             for key in hosts:
                 self._remember(key, 0)
@@ -104,14 +104,15 @@ class Seniority:
         return True
 
     def settle(self, order: Sequence[bytes], at: int) -> None:
-        """These hosts have begun the network at this time, in this order. What others say does not count."""
+        """These hosts founded the cluster at this time, in this order. Other claims are ignored."""
         for number, key in enumerate(order):
             self._remember(key, at + number)
         self._settled = True
         self.events.append(joined_record(_SETTLED, b""))
 
     def first(self, descriptions: Mapping[bytes, Host]) -> bytes:
-        """The host that joined first, also if others have revoked it; the next one if it has left itself."""
+        """The host that joined first, even if others have revoked it; the next host if it left
+        voluntarily."""
         left = {key for key, host in descriptions.items() if host.gone}
         hosts = (key for key in self._joined if len(key) == PUBLIC_SIZE and key not in left)
         return min(hosts, key=self.rank, default=self._own)
@@ -142,7 +143,7 @@ class Seniority:
         return len(self.events) > begun
 
     def _earliest(self, now: Instant) -> int:
-        """When a host can have joined of which this one has not heard before; 0: at any time."""
+        """The earliest plausible join time of a previously unknown host; 0: any time."""
         if not self.is_settled(now.wall):
             return 0
         new = {key for key, heard in self._heard.items() if now.mono < heard + SETTLING / 1000}
@@ -164,11 +165,11 @@ class Seniority:
             self.events.append(joined_record(_OWNER, key))
 
     def memory(self, wall: float) -> bytes:
-        """All that this host remembers, for one that it has admitted."""
+        """All that this host remembers, for a host that it has admitted."""
         return msgspec.msgpack.encode(Memory(self.owner, self._joined, int(wall * 1000)))
 
     def adopt(self, memory: bytes, wall: float) -> None:
-        """Believe a member that has admitted this host."""
+        """Adopt the join times from a member that has admitted this host."""
         try:
             found = msgspec.msgpack.decode(memory, type=Memory)
         except (msgspec.MsgspecError, ValueError, RecursionError):

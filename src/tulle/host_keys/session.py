@@ -72,7 +72,7 @@ class HostKeySession:
         self._to_send = b""
         self._handshake: Handshake | None = None
         self._rest: weave.WeaveSession | MessageStream | None = None
-        """Processes all bytes of an old peer, or for others those after the handshake."""
+        """Processes all bytes from an old peer, or the bytes after the handshake from any other peer."""
 
     @property
     def session_key(self) -> bytes | None:
@@ -144,7 +144,7 @@ class HostKeySession:
             self._to_send += self._handshake.start()
 
     def _use_version_2(self) -> None:
-        """Use version 2. If the other end is no peer at all, that session raises the error."""
+        """Use version 2. If the other end is not a peer at all, that session raises the error."""
         password = self._members.password
         if password is None:
             raise BadMessage(NEEDS_PASSWORD)
@@ -188,7 +188,7 @@ class HostKeySession:
         return heard
 
     def _check_name(self, text: str) -> None:
-        """Check the name in the features, and admit the host if it is no member yet."""
+        """Check the name in the features, and admit the host if it is not a member yet."""
         if self._handshake is None:
             self._check_old_peer(text)
             return
@@ -200,7 +200,7 @@ class HostKeySession:
             self._members.admit(name, key, self._handshake.invitation)
 
     def _check_old_peer(self, text: str) -> None:
-        """Reject a peer with the old version if its name belongs to a host with a key."""
+        """Reject a peer with the old version if its peer ID belongs to a host with a key."""
         try:
             name = parse_name(text)
         except ValueError:

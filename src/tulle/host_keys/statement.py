@@ -1,8 +1,8 @@
-"""Signed statements of hosts about the members of the network.
+"""Signed statements of hosts about the members of the cluster.
 
 Only its signer can create or replace a statement: of two for the same ``slot``, the later version is valid.
-So statements merge in any order, and repeated old ones have no effect. Unknown kinds of statements are stored
-and forwarded too.
+So statements merge in any order, and replayed old statements have no effect. Unknown kinds of statements are
+stored and forwarded too.
 """
 
 from collections import Counter
@@ -27,8 +27,8 @@ MAX_BODY = {REVOCATION: 1 << 17, PASSWORD: 1 << 19, MEMORY: 1 << 22}
 
 DEFAULT_MAX_BODY = 16 * 1024
 MAX_BYTES, MAX_BYTES_EACH = 64 * 1024 * 1024, 8 * 1024 * 1024
-"""Maximum bytes of the statements of all hosts, and of each. A host has as many again for its removals: they
-stay for ever, and must not keep it from admitting new hosts."""
+"""Maximum bytes of the statements of all hosts, and of each. A host has a second quota of the same size for
+its removals: they stay for ever, and must not keep it from admitting new hosts."""
 
 _FORMAT = 1
 _CONTEXT = b"tulle statement 1"
@@ -38,7 +38,7 @@ _OVERHEAD = 200
 
 
 class Slot(NamedTuple):
-    """Identifies a statement. A later one with the same kind, signer and slot replaces it."""
+    """Identifies a statement. A later statement with the same kind, signer and slot replaces it."""
 
     kind: int
     signer: bytes
@@ -62,12 +62,12 @@ class Statement(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def order(self) -> tuple[int, bytes]:
-        """Of two statements for the same ``place``, the greater one is valid."""
+        """Of two statements for the same ``place``, the statement with the greater key is valid."""
         return self.version, self.body
 
     @property
     def size(self) -> int:
-        """Its bytes, approximately."""
+        """Its approximate size in bytes."""
         return len(self.body) + _OVERHEAD
 
     def is_genuine(self) -> bool:
@@ -123,7 +123,7 @@ class Statements:
         return [statement for place, statement in self.all.items() if place.kind == kind]
 
     def is_newer(self, statement: Statement) -> bool:
-        """Whether it is later than the stored one, or there is none."""
+        """Whether it is later than the stored statement, or there is none."""
         old = self.all.get(statement.place)
         return old is None or statement.order > old.order
 
@@ -141,7 +141,7 @@ class Statements:
         return copy
 
     def put(self, statement: Statement) -> None:
-        """Store it, and remove the one that it replaces."""
+        """Store it, and remove the statement that it replaces."""
         self.drop(statement.place)
         self.all[statement.place] = statement
         self._count(statement, statement.size)

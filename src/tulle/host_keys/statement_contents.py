@@ -35,7 +35,7 @@ class Host(msgspec.Struct, frozen=True, array_like=True):
     """The description of the signer; the slot is empty.
 
     ``received`` is the digest of the revocations and password that it has received. ``gone``: it has left the
-    network. ``values``: see ``MembersChannel.publish``.
+    cluster. ``values``: see ``MembersChannel.publish``.
     """
 
     name: int
@@ -46,12 +46,12 @@ class Host(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Admission(msgspec.Struct, frozen=True, array_like=True):
-    """The signer admits the host whose key is the slot, because it has proved the password or an invitation.
+    """The signer admits the host whose key is the slot, because it has proved the password or a join token.
 
     ``after``: marks of the hosts that were revoked before, for version 0.3.3 and earlier. ``invitation``: the
-    public key of the invitation, if one was used. ``knew``: the ids of the valid revocations that the signer
-    knew (``revocations``). ``at``: the second since 1970. ``removals``: how often the host was removed.
-    ``inviter``: the key of the host that created the invitation.
+    public key of the join token, if one was used. ``knew``: the ids of the valid revocations that the signer
+    knew (``revocations``). ``at``: Unix time in seconds. ``removals``: how often the host was removed.
+    ``inviter``: the key of the host that created the join token.
     """
 
     name: int
@@ -64,9 +64,9 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Offer(msgspec.Struct, frozen=True, array_like=True):
-    """An invitation with this public key. One host that proves it may be admitted.
+    """A join token with this public key. One host that proves it may be admitted.
 
-    Each host accepts it for ``seconds`` after it has received this statement, and at most until the second
+    Each host accepts it for ``seconds`` after it has received this statement, and at most until the Unix time
     ``end``. ``after`` and ``knew``: see ``Admission``.
     """
 
@@ -90,12 +90,12 @@ class Revocation(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Removal(msgspec.Struct, frozen=True, array_like=True):
-    """The host whose key is the slot has left or was removed, until somebody admits it again.
+    """The host whose key is the slot has left or was removed, until a member admits it again.
 
     ``number`` counts the times.
 
-    Versions up to 0.3.3 have no number. Theirs is valid until the host publishes a description with a version
-    above ``version``.
+    Versions up to 0.3.3 have no number. Their removal is valid until the host publishes a description with a
+    version above ``version``.
     """
 
     version: int
@@ -144,7 +144,7 @@ def _decoded(statement: Statement, kind: type[msgspec.Struct]) -> msgspec.Struct
 
 
 def _dated(found: msgspec.Struct) -> msgspec.Struct:
-    """The same, without a time that no clock shows."""
+    """The same content, with an impossible time removed."""
     if isinstance(found, Admission) and not is_time(found.at):
         return msgspec.structs.replace(found, at=0)
     if isinstance(found, Offer) and not is_time(found.end):

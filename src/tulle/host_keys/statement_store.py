@@ -1,7 +1,8 @@
 """Stores all statements of this and other hosts.
 
-Only hosts that somebody has admitted have room here. If all room is used, the statements of the hosts that
-joined last are dropped first. So nobody can keep out what older hosts say, with however many keys.
+Only hosts that have been admitted may store statements. If the store is full, the statements of the hosts
+that joined last are dropped first. So an attacker cannot crowd out the statements of senior hosts, however
+many keys it has.
 """
 
 import math
@@ -97,7 +98,7 @@ class StatementStore:
         return self._statements.of(kind)
 
     def label(self, key: bytes) -> str:
-        """The nickname and fingerprint of a host, for messages."""
+        """The host name and fingerprint of a host, for messages."""
         if key == self.seniority.owner:
             return "the owner key"
         host = self.view.hosts.get(key)
@@ -110,7 +111,8 @@ class StatementStore:
     # -- statements ------------------------------------------------------------------------------------------
 
     def receive(self, statements: Iterable[Statement]) -> Keys:
-        """Store received statements. Returns the keys of those that are new, and must be forwarded."""
+        """Store received statements. Returns the keys of the statements that are new and must be
+        forwarded."""
         fresh: set[Slot] = set()
         known = {self.seniority.owner, *self.sets.known}
         waiting = [*self._early.values(), *statements]
@@ -168,9 +170,9 @@ class StatementStore:
     def make_statement(
         self, kind: int, slot: bytes, body: bytes, version: int = 0, signer: HostKey | None = None
     ) -> None:
-        """Sign and publish a statement. It replaces the earlier one of the signer for the same slot.
+        """Sign and publish a statement. It replaces the signer's earlier statement for the same slot.
 
-        ``version``: at least this one. ``signer``: this host by default.
+        ``version``: the minimum version. ``signer``: this host by default.
         """
         signer = signer or self.own
         version = max(version, self.next_version(Slot(kind, signer.public, slot)))
@@ -193,10 +195,11 @@ class StatementStore:
             self._sets = None
 
     def clean(self) -> None:
-        """Forget passwords that a later one has replaced, and removed hosts that no other member depends on.
+        """Forget passwords that a later password has replaced, and removed hosts that no other member depends
+        on.
 
         What remains of a removed host is its removal, so it cannot return unnoticed. This waits for a day,
-        because a stolen host may have removed it.
+        because a compromised host may have removed it.
         """
         for statement in self.of(PASSWORD):
             if self._is_old_password(statement):
@@ -220,7 +223,7 @@ class StatementStore:
         after = compute_members(self.own.public, rest, self.seniority)
         if after.members - hosts == self.sets.members - hosts and after.revoked == self.sets.revoked:
             return hosts
-        # After a revocation, only the admissions that knew of it count, and a removed host has made one.
+        # After a revocation, only the admissions that knew of it are valid, and a removed host has made one.
         return with_one_partner(self._statements, removed)
 
     def learn(self) -> None:
@@ -245,7 +248,7 @@ class StatementStore:
         return encode(known[place] for place in sorted(known.keys() & keys))
 
     def known(self, statements: Iterable[Statement]) -> Keys:
-        """The keys of those of these statements for which this host has one too."""
+        """The subset of these statement keys that this host also has a statement for."""
         return frozenset(statement.place for statement in statements) & self._statements.all.keys()
 
     def _is_old_password(self, statement: Statement) -> bool:
