@@ -4,7 +4,8 @@ import msgspec
 
 
 class Save(msgspec.Struct, frozen=True):
-    """Write this record to disk, or delete it if the value is None. All of a batch are one transaction."""
+    """Write this record to disk, or delete it if the value is None. All saves of a batch are one
+    transaction."""
 
     kind: str
     key: str

@@ -1,7 +1,7 @@
 """HKDF with SHA-256 (RFC 5869).
 
-It uses the standard library, because the package ``cryptography`` takes 9 MB of memory, which networks
-without a password do not need.
+It uses the standard library, because the package ``cryptography`` takes 9 MB of memory, which unauthenticated
+clusters do not need.
 """
 
 import hmac
