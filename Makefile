@@ -32,7 +32,7 @@ demo-kubernetes: ## a Kubernetes cluster of three nodes, a NetworkPolicy and a l
 	  PATH="$$programs:$$PATH" $(PYTHON) demo/kubernetes_demo.py
 
 # Tests that need the kernel mostly wait, so there are more processes than processors.
-test: ## all tests except the slow ones, within 10 minutes (as root; otherwise those that need root are skipped)
+test: ## unit, simulator and kernel tests, and each feature end to end, within 5 minutes (as root; otherwise those that need root are skipped)
 	@scripts/setup test
 	@$(PYTHON) -m pytest -q -n 4 -m "not slow" $(TESTS)
 
@@ -40,7 +40,7 @@ test-fresh: ## the last commit as `make test` finds it on a fresh Debian 12 (as 
 	@scripts/setup package
 	@scripts/test-fresh
 
-test-slow: ## the Docker tests, and others that take long (as root)
+test-slow: ## all other end-to-end and Docker tests, and the simulator's scenarios (as root)
 	@scripts/setup test
 	@$(PYTHON) -m pytest -q -n 4 -m slow tests
 

@@ -1,7 +1,7 @@
 """Rules of the whole suite: which tests need a kernel, who may skip, and how hypothesis behaves.
 
-Tests under ``netns``, ``e2e`` and ``docker`` need root and network namespaces; of each directory one runs
-at a time. Elsewhere they are skipped with the reason; with ``CI=true`` such a skip is a failure, unless the
+Tests under ``netns``, ``e2e`` and ``docker`` need root and network namespaces.
+Elsewhere they are skipped with the reason; with ``CI=true`` such a skip is a failure, unless the
 kernel itself lacks the feature (see ``lab.probe``).
 """
 
@@ -15,8 +15,10 @@ import hypothesis
 import pytest
 
 from lab import Lab, machine, probe
+from smoke import SMOKE_TESTS
 
 _CI = os.environ.get("CI") == "true"
+_SMOKE = {test for tests in SMOKE_TESTS.values() for test in tests}
 _KERNEL_DIRECTORIES = {"netns", "e2e", "docker", "compose"}
 
 collect_ignore = ["kubernetes"]  # see make test-kubernetes
@@ -36,7 +38,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         parts = item.path.relative_to(here).parts if item.path.is_relative_to(here) else ()
         if parts and parts[0] in _KERNEL_DIRECTORIES:
             item.add_marker(pytest.mark.netns)
-        if parts and parts[0] == "docker":
+        is_smoke = item.nodeid.removeprefix("tests/").partition("[")[0] in _SMOKE
+        if parts and parts[0] in ("e2e", "docker") and not is_smoke:
             item.add_marker(pytest.mark.slow)
 
 

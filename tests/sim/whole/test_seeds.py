@@ -60,6 +60,7 @@ RUNS = [
 """Without those that are known to fail: see docs/measurements.md."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "seed"), RUNS)
 def test_scenarios_succeed(name: str, seed: int) -> None:
     assert run(SCENARIOS[name], seed).failure == ""

@@ -1,0 +1,36 @@
+"""The end-to-end tests of ``make test``: one or more for each feature, with real daemons.
+
+All other tests in ``e2e`` and ``docker`` are slow, so a new one never makes ``make test`` longer.
+"""
+
+SMOKE_TESTS = {
+    "core": (
+        "e2e/test_first_network.py::test_two_commands_bring_up_a_network",
+        "e2e/test_daemon_death.py::test_a_new_daemon_takes_over_without_losing_a_packet",
+        "e2e/test_partition.py::test_one_of_five_is_cut_off_and_nothing_clashes",
+        "e2e/test_encryption.py::test_nothing_readable_leaves_a_host",
+        "e2e/test_podman.py::test_podman_with_cni",
+    ),
+    "discovery": ("e2e/test_names.py::test_attached_containers_find_each_other_by_name",),
+    "drain": ("e2e/test_failover.py::test_drained_and_failed_hosts_get_no_new_connections",),
+    "gateways": (
+        "e2e/test_sites_and_exits.py::test_an_isolated_network_leaves_through_one_host",
+        "e2e/test_clients.py::test_a_laptop_reaches_containers_by_name",
+    ),
+    "host_access": ("e2e/test_host_access.py::test_each_host_reaches_a_container",),
+    "ingress": (
+        "e2e/test_ports_of_all_hosts.py::test_a_client_reaches_containers_through_each_host",
+        "docker/test_publish_label.py::test_a_label_opens_a_port_on_all_hosts",
+    ),
+    "labels": ("docker/test_publish_label.py::test_what_is_not_in_effect_is_reported",),
+    "map": ("e2e/test_map.py::test_only_the_link_opens_the_page",),
+    "membership": ("e2e/test_command_line.py::test_from_init_to_a_published_port",),
+    "network_settings": (
+        "docker/test_network_settings.py::test_the_gateway_address_is_the_host_of_each_container",
+    ),
+    "policy": ("e2e/test_rules.py::test_only_who_is_named_may_connect",),
+    "trace": ("e2e/test_trace.py::test_a_healthy_way_from_every_host",),
+    "traefik": ("e2e/test_podman_labels.py::test_a_label_opens_a_port_on_all_hosts",),
+    "traffic": ("e2e/test_traffic.py::test_each_host_knows_the_partners_of_its_containers",),
+}
+"""By directory of ``tulle.features``. Kubernetes needs other programs: see ``make test-kubernetes``."""
