@@ -105,7 +105,6 @@ def test_an_attached_container_with_a_file_of_its_own(
         one.docker("rm", "--force", "own")
 
 
-@pytest.mark.slow
 def test_docker_publishes_port_53_beside_tulle(joined: list[Engine], far: IPv4Address) -> None:
     one, two = joined
     one.run("pihole", "httpd", "-f", "-p", "53", options=["-p", "53:53", "-p", "53:53/udp"])

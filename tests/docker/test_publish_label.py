@@ -153,7 +153,6 @@ def compose_labels(service: str, one_off: bool = False) -> list[str]:
     return [f"--label=com.docker.compose.{label}" for label in labels]
 
 
-@pytest.mark.slow
 def test_one_off_and_stopping_containers_are_clients_but_no_backends(pair: list[Engine]) -> None:
     one, two = pair
     serve(two, "store", "--label", "tulle.allow=app:8080")
@@ -176,7 +175,6 @@ def test_one_off_and_stopping_containers_are_clients_but_no_backends(pair: list[
     one.docker("rm", "-f", "task", "shop-app-1", "shop-app-2")
 
 
-@pytest.mark.slow
 def test_what_is_not_in_effect_is_reported(pair: list[Engine]) -> None:
     one, two = pair
     serve(one, "slip", "--label", "tulle.alow=web", "--label", f"{LABEL}=22")

@@ -25,7 +25,6 @@ def use_released(host: Host, commit: str, monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(host, "environment", lambda: released)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("released", ["31844bc", "8275bd49"])
 def test_containers_of_all_kinds_keep_their_connection(
     released: str, monkeypatch: pytest.MonkeyPatch

@@ -8,8 +8,6 @@ from contextlib import closing
 from ipaddress import IPv4Address
 from typing import Any
 
-import pytest
-
 from e2e.test_ports_of_all_hosts import Answering, ask
 from e2e.test_sites_and_exits import go_back
 from lab import Container, Host, Lab, wait_until
@@ -91,7 +89,6 @@ def test_a_laptop_reaches_containers_by_name(lab: Lab) -> None:
     wait_until(lambda: not laptop.pings(address, wait=1), 60, "it is locked out")
 
 
-@pytest.mark.slow
 def test_a_client_with_the_same_docker_subnet_and_a_gateway_that_is_away(lab: Lab) -> None:
     one, two = closed_network(lab, GatewayHost, GatewayHost)
     one.tulle("network", "create", "--subnet", "172.18.0.0/16", "shop")
@@ -113,7 +110,6 @@ def test_a_client_with_the_same_docker_subnet_and_a_gateway_that_is_away(lab: La
     assert "VPN client carl: none of its gateways works" in one.view("status")
 
 
-@pytest.mark.slow
 def test_one_host_is_enough(lab: Lab) -> None:
     """Short, as it also runs with the kernel's WireGuard, in a guest of scripts/test-kernels."""
     (one,) = closed_network(lab, GatewayHost)
@@ -123,7 +119,6 @@ def test_one_host_is_enough(lab: Lab) -> None:
     reach_each_other(laptop, "anna", box, "web")
 
 
-@pytest.mark.slow
 def test_a_policy_allows_a_laptop_by_its_name_or_address(lab: Lab) -> None:
     one, two = closed_network(lab, GatewayHost, GatewayHost)
     db, address = started(two, "db", "--allow", "anna:5432")
@@ -139,7 +134,6 @@ def test_a_policy_allows_a_laptop_by_its_name_or_address(lab: Lab) -> None:
         assert is_let_in(laptop, address, 5433)
 
 
-@pytest.mark.slow
 def test_a_laptop_reaches_no_other_network_with_the_same_subnet(lab: Lab) -> None:
     one, two = hosts = closed_network(lab, GatewayHost, Host)
     started(one, "first")  # the hosts divide the addresses
@@ -164,7 +158,6 @@ def test_a_laptop_reaches_no_other_network_with_the_same_subnet(lab: Lab) -> Non
     assert "tulle-" not in one.run("nft", "list", "tables").stdout
 
 
-@pytest.mark.slow
 def test_a_laptop_changes_its_gateway(lab: Lab) -> None:
     one, two, three = hosts = closed_network(lab, GatewayHost, GatewayHost, Host)
     one.tulle("network", "create", "shop")
@@ -230,7 +223,6 @@ def test_a_laptop_changes_its_gateway(lab: Lab) -> None:
     assert not any(form in content for content in stored for form in (key.encode(), b64decode(key)))
 
 
-@pytest.mark.slow
 def test_revoking_a_host_revokes_its_clients(lab: Lab) -> None:
     one, two = closed_network(lab, GatewayHost, Host)
     box, address = started(one, "web")
@@ -255,7 +247,6 @@ def test_revoking_a_host_revokes_its_clients(lab: Lab) -> None:
     wait_until(lambda: not one.run("ip", "route", "show", "dev", "tulle-wg").stdout)
 
 
-@pytest.mark.slow
 def test_an_open_network_has_no_clients(lab: Lab) -> None:
     (one,) = lab.network(1)
     assert "`tulle lock`" in one.refuses("client", "add", "anna").stderr
@@ -263,7 +254,6 @@ def test_an_open_network_has_no_clients(lab: Lab) -> None:
     assert "there is no client anna" in one.refuses("client", "rm", "anna").stderr
 
 
-@pytest.mark.slow
 def test_a_laptop_is_outside_for_the_rules_of_containers(lab: Lab) -> None:
     hosts = one, _ = closed_network(lab, GatewayHost, GatewayHost)
     laptop = Laptop(lab)

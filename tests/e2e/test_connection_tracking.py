@@ -219,7 +219,6 @@ def flood(client: Container, host: Host, port: int, flows: int) -> None:
             raw.sendto(ip + struct.pack("!4H", 2000 + number % 50_000, port, 8, 0), (str(host.address), 0))
 
 
-@pytest.mark.slow
 def test_an_idle_connection_survives_others_and_a_full_table(lab: Lab) -> None:
     entrance, own = lab.network(2)
     web, client = backend(own, "web"), outside_client(lab)
@@ -274,7 +273,6 @@ def test_an_idle_connection_survives_others_and_a_full_table(lab: Lab) -> None:
         assert passes(inside, idle)
 
 
-@pytest.mark.slow
 def test_connections_through_a_host_with_0_6_survive_its_upgrade(lab: Lab) -> None:
     new, old = hosts = [lab.host(), released_host(lab, "f3a613d3")]
     new.launch()
@@ -296,7 +294,6 @@ def test_connections_through_a_host_with_0_6_survive_its_upgrade(lab: Lab) -> No
         assert all(passes(inside, end) for end, inside in pairs)
 
 
-@pytest.mark.slow
 def test_outbound_flows_when_the_gateway_changes(lab: Lab) -> None:
     """UDP follows the gateway, even after a late reply. TCP stays with a gateway that works."""
     own, first, second = hosts = lab.network(3)

@@ -5,7 +5,6 @@ import threading
 import time
 from contextlib import ExitStack
 
-import pytest
 from reported import forget_peers, saved_peers
 
 from lab import Host, Lab, receive_all, wait_until
@@ -20,7 +19,6 @@ def attached(host: Host) -> set[str]:
     return {line.strip() for line in host.tulle("ps").splitlines() if line.strip()}
 
 
-@pytest.mark.slow
 def test_traffic_goes_on_without_the_daemon(lab: Lab) -> None:
     one, two = lab.network(2)
     here, there = one.container("a"), two.container("b")
@@ -55,7 +53,6 @@ def all_listen(host: Host, group: str, hosts: list[Host]) -> bool:
     return bool(lines) and all(other.short in lines[0] for other in hosts)
 
 
-@pytest.mark.slow
 def test_no_multicast_is_lost_when_a_daemon_ends(lab: Lab) -> None:
     """Neither from its host nor to it, though its neighbours notice one after the other."""
     hosts = lab.network(3)
@@ -103,7 +100,6 @@ def test_a_new_daemon_takes_over_without_losing_a_packet(lab: Lab) -> None:
         assert answered >= sent - 1  # the last one may be on its way
 
 
-@pytest.mark.slow
 def test_killed_in_the_middle_of_attaching(lab: Lab) -> None:
     one, two = lab.network(2)
     others = {two.attach(two.container(f"other{number}")).ip for number in range(3)}
@@ -134,7 +130,6 @@ def test_kill_and_restart_keep_addresses_and_names(lab: Lab) -> None:
     assert one.attach(one.container("new")).ip != address
 
 
-@pytest.mark.slow
 def test_names_stay_known_when_several_daemons_are_away(lab: Lab) -> None:
     """One is killed, another one restarts meanwhile; then all restart at the same moment."""
     one, two, three = hosts = lab.network(3)
@@ -183,7 +178,6 @@ def test_a_rebooted_host_reaches_a_host_without_a_daemon(lab: Lab) -> None:
     assert served.pings(own)
 
 
-@pytest.mark.slow
 def test_a_restarted_daemon_finds_the_relay_to_a_host_without_a_daemon(lab: Lab) -> None:
     one, two, three = hosts = lab.network(3)
     client = one.container("client")
@@ -227,7 +221,6 @@ def test_a_container_that_vanished_meanwhile_is_forgotten(lab: Lab) -> None:
     assert gone.name not in one.tulle("status", "dns")
 
 
-@pytest.mark.slow
 def test_a_frozen_daemon_does_not_stop_the_others(lab: Lab) -> None:
     one, two, three = lab.network(3)
     one.attach(one.container("first"))
@@ -248,7 +241,6 @@ def test_resume_finds_the_peers_of_the_last_run(lab: Lab) -> None:
     lab.wait_connected([one, two])
 
 
-@pytest.mark.slow
 def test_hosts_that_are_told_of_nobody_find_each_other_again(lab: Lab) -> None:
     one, two = lab.network(2)
     for host in (one, two):

@@ -132,7 +132,6 @@ def test_datagrams_that_were_recorded_forged_or_cut_short_change_nothing(line: l
     assert all(link["State"] == "established" for link in links)
 
 
-@pytest.mark.slow
 def test_a_revoked_host_exchanges_nothing_more(lab: Lab) -> None:
     """Also not by the tunnels of before, which kernels go on using when a daemon ends."""
     trusting = ("--trusted-subnets", "10.99.0.0/24")

@@ -2,8 +2,6 @@
 
 import subprocess
 
-import pytest
-
 from lab import Host, Lab, wait_until
 
 
@@ -24,7 +22,6 @@ def test_an_exposed_host_is_reached_and_reaches(pair: list[Host]) -> None:
     wait_until(lambda: not two.knows("gate"), what="the name is gone")
 
 
-@pytest.mark.slow
 def test_an_exposed_host_does_not_connect_subnets_and_bridges(lab: Lab) -> None:
     one, two = lab.make_hosts(2)
     one.launch("--password", "secret")

@@ -5,8 +5,6 @@ import os
 import socket
 from contextlib import ExitStack
 
-import pytest
-
 from e2e.test_ports_of_all_hosts import Answering, ask
 from e2e.test_released_version import released_host
 from e2e.test_sites_and_exits import FAR, gateways, leaves, routed, site_behind, warnings
@@ -42,7 +40,6 @@ def count_packets(site: Container) -> None:
     )
 
 
-@pytest.mark.slow
 def test_drained_and_failed_hosts_get_no_new_connections(lab: Lab) -> None:
     observer, first, second = hosts = lab.network(3)
     outside, client = lab.host(), routed(observer, "client")
@@ -119,7 +116,6 @@ def test_drained_and_failed_hosts_get_no_new_connections(lab: Lab) -> None:
         served_by(first, second)
 
 
-@pytest.mark.slow
 def test_a_drain_names_the_hosts_that_ignore_it(lab: Lab) -> None:
     new, old = lab.host(), released_host(lab, "f3a613d3")
     new.begin_launch()
@@ -133,7 +129,6 @@ def test_a_drain_names_the_hosts_that_ignore_it(lab: Lab) -> None:
     assert gateways(new)["internet"]["through"] == "h1", "the last gateway stays"
 
 
-@pytest.mark.slow
 def test_egress_keeps_its_gateway_through_a_restart_and_a_damaged_database(lab: Lab) -> None:
     own, gateway = lab.make_hosts(2)
     gateway.begin_launch()

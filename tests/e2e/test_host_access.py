@@ -64,7 +64,6 @@ def test_each_host_reaches_a_container(lab: Lab) -> None:
     server.close()
 
 
-@pytest.mark.slow
 def test_isolated_containers_are_not_reached(lab: Lab) -> None:
     one = lab.hosts[0]
     one.tulle("network", "create", "cellar")
@@ -79,7 +78,6 @@ def test_isolated_containers_are_not_reached(lab: Lab) -> None:
     server.close()
 
 
-@pytest.mark.slow
 def test_other_machines_in_the_range_of_containers(lab: Lab, router: Container) -> None:
     one = lab.hosts[0]
     box = one.container("twin")
@@ -99,7 +97,6 @@ def test_other_machines_in_the_range_of_containers(lab: Lab, router: Container) 
         server.close()
 
 
-@pytest.mark.slow
 def test_beside_a_vpn_for_everything_and_a_firewall(lab: Lab) -> None:
     """With the rules of wg-quick, and chains that drop what they do not know."""
     one, two, _ = lab.hosts
@@ -127,7 +124,6 @@ def test_beside_a_vpn_for_everything_and_a_firewall(lab: Lab) -> None:
     server.close()
 
 
-@pytest.mark.slow
 def test_without_a_daemon_after_damage_and_after_a_reset(lab: Lab) -> None:
     one, two, three = lab.hosts
     box = two.container("db")
@@ -163,7 +159,6 @@ def test_the_line_for_resolv_conf(tmp_path: Path) -> None:
         assert host.report()["DNS"]["Upstream"] == [ROUTER], "it does not ask itself"
 
 
-@pytest.mark.slow
 def test_a_container_with_the_address_of_a_machine_is_reported() -> None:
     with Lab() as own:
         host, machine = own.make_hosts(2)

@@ -87,7 +87,6 @@ def pair(lab: Lab) -> tuple[Host, Container, str]:
     return one, here, far
 
 
-@pytest.mark.slow
 def test_what_others_change_is_restored(pair: tuple[Host, Container, str]) -> None:
     one, here, far = pair
     port = json.loads(shell(one, "ip -j link show master tulle type veth"))[0]["ifname"]
@@ -113,7 +112,6 @@ def test_what_others_change_is_restored(pair: tuple[Host, Container, str]) -> No
     assert "Traceback" not in one.log.read_text()
 
 
-@pytest.mark.slow
 def test_a_program_that_insists_is_reported_and_left_alone(lab: Lab) -> None:
     (one,) = lab.network(1)
     insisting = "while :; do ip addr del 169.254.53.53/32 dev tulle 2>/dev/null; sleep 0.1; done"
@@ -123,7 +121,6 @@ def test_a_program_that_insists_is_reported_and_left_alone(lab: Lab) -> None:
     assert one.log.read_text().count(said) == 1
 
 
-@pytest.mark.slow
 def test_dockers_nftables_backend_may_rewrite_its_chain(lab: Lab) -> None:
     """Docker 29 does so for each container that starts or stops on one of its bridges."""
     (host,) = lab.network(1)

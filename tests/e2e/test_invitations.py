@@ -2,15 +2,12 @@
 
 import shlex
 
-import pytest
-
 from lab import Lab, wait_until
 from lab.families import also_over_ipv6
 from tulle.host_keys.invitation import Invitation
 from tulle.mesh.peername import PeerName
 
 
-@pytest.mark.slow
 @also_over_ipv6
 def test_an_invited_host_needs_neither_the_password_nor_the_inviting_host(lab: Lab) -> None:
     inviting, other, new, thief = lab.make_hosts(4)

@@ -28,7 +28,6 @@ def established(host: Host) -> str:
     return " ".join(link["Address"] for link in links if link["State"] == "established")
 
 
-@pytest.mark.slow
 def test_a_zone_is_a_part_of_an_address(lab: Lab) -> None:
     """Hosts on one switch need no addresses but those that their kernels make."""
     one, two = lab.make_hosts(2)
@@ -42,7 +41,6 @@ def test_a_zone_is_a_part_of_an_address(lab: Lab) -> None:
     wait_until(lambda: here.pings(address), what="a ping across")
 
 
-@pytest.mark.slow
 def test_when_one_family_fails_the_other_takes_over(lab: Lab) -> None:
     one, two = hosts = [lab.host(families="46") for _ in range(2)]
     one.launch()
@@ -59,7 +57,6 @@ def test_when_one_family_fails_the_other_takes_over(lab: Lab) -> None:
         lab.heal()
 
 
-@pytest.mark.slow
 def test_hosts_behind_firewalls_find_a_direct_path(lab: Lab) -> None:
     """Both firewalls let in only answers, so neither host can connect to the other."""
     relay, one, two = lab.host(families="6"), lab.host(families="6"), lab.host(families="6")
@@ -79,7 +76,6 @@ def test_hosts_behind_firewalls_find_a_direct_path(lab: Lab) -> None:
     assert here.pings(address)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("program", ["ip6tables-nft", "ip6tables-legacy"])
 def test_a_firewall_that_drops_by_default_lets_other_hosts_in(lab: Lab, program: str) -> None:
     one, two = hosts = [lab.host(families="6") for _ in range(2)]
@@ -93,7 +89,6 @@ def test_a_firewall_that_drops_by_default_lets_other_hosts_in(lab: Lab, program:
     wait_until(lambda: "fastdp" in one.view("connections"), what="tunnels")
 
 
-@pytest.mark.slow
 def test_frames_take_the_other_family_if_only_they_are_blocked(lab: Lab) -> None:
     one, two = lab.host(families="46"), lab.host(families="46")
     lab.switch.rules("ether type ip6 meta l4proto udp drop")

@@ -62,7 +62,6 @@ def test_containers_stay_connected(lab: Lab, options: tuple[str, ...]) -> None:
     wait_until(lambda: connected(one, two) and other.pings("web"), what="the host stays in its new network")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("delay", [0.0, 0.5, 2.0])
 def test_a_killed_daemon_is_in_one_of_the_two_networks(lab: Lab, delay: float) -> None:
     one, two = lab.make_hosts(2)
@@ -87,7 +86,6 @@ def test_a_killed_daemon_is_in_one_of_the_two_networks(lab: Lab, delay: float) -
         wait_until(lambda: other.pings("web", wait=1), 60, "the host moves when it is asked again")
 
 
-@pytest.mark.slow
 def test_a_kill_while_addresses_are_changed(lab: Lab) -> None:
     """Addresses that others use are also replaced after a restart."""
     one, two, three = lab.make_hosts(3)
@@ -112,7 +110,6 @@ def test_a_kill_while_addresses_are_changed(lab: Lab) -> None:
     assert other.addresses() == [taken]
 
 
-@pytest.mark.slow
 def test_a_network_that_both_sides_have_becomes_one(lab: Lab) -> None:
     one, two = lab.make_hosts(2)
     containers = {}
@@ -132,7 +129,6 @@ def test_a_network_that_both_sides_have_becomes_one(lab: Lab) -> None:
         wait_until(lambda name=name: containers["c0-h2"].pings(name, wait=1), what=f"h2 reaches {name}")
 
 
-@pytest.mark.slow
 def test_an_invitation_replaces_another_password(lab: Lab) -> None:
     one, two = lab.make_hosts(2)
     one.launch("--password", "first")
@@ -149,7 +145,6 @@ def test_an_invitation_replaces_another_password(lab: Lab) -> None:
     assert "established" in one.view("connections")
 
 
-@pytest.mark.slow
 def test_nothing_changes_if_the_other_network_does_not_answer(lab: Lab) -> None:
     one, two, three = lab.make_hosts(3)
     one.launch()
@@ -166,7 +161,6 @@ def test_nothing_changes_if_the_other_network_does_not_answer(lab: Lab) -> None:
     assert "this host is in a network with" in str(three.refuses("join", one.address))
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(bool(missing()), reason=missing())
 @pytest.mark.parametrize("kind", [PodmanHost, NewPodmanHost], ids=["cni", "netavark"])
 def test_containers_of_podman_move_with_their_host(lab: Lab, kind: type[PodmanHost]) -> None:

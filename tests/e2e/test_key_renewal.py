@@ -117,7 +117,6 @@ class MessageStream:
         return True
 
 
-@pytest.mark.slow
 def test_no_datagram_is_lost_or_doubled_as_time_renews_the_keys(pair: Pair, tmp_path: Path) -> None:
     with Wiretap(pair.hosts[0], "eth0") as wire:
         talk = MessageStream(pair)

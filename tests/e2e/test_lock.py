@@ -80,7 +80,6 @@ def test_a_network_is_closed_while_containers_talk(lab: Lab) -> None:
     wait_until(lambda: boxes[2].pings(addresses[0]), what="a ping from the host that was off")
 
 
-@pytest.mark.slow
 def test_both_sides_of_a_partition(lab: Lab) -> None:
     one, two, other = lab.network(3)
     for host in (one, two, other):
@@ -96,7 +95,6 @@ def test_both_sides_of_a_partition(lab: Lab) -> None:
     wait_closed([one, two, other])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("victim", [0, 1], ids=["the first host", "another host"])
 def test_a_daemon_is_killed_meanwhile(lab: Lab, victim: int) -> None:
     """Either all stay in the open network, or all are in the closed one."""
@@ -112,7 +110,6 @@ def test_a_daemon_is_killed_meanwhile(lab: Lab, victim: int) -> None:
     wait_until(lambda: are_closed(hosts) or are_open(hosts), 120, "the hosts are in one network")
 
 
-@pytest.mark.slow
 def test_a_host_that_is_killed_just_after_it_has_joined_follows(lab: Lab) -> None:
     """It has saved nothing yet that it saves with a delay."""
     one, late = lab.make_hosts(2)
@@ -134,7 +131,6 @@ def are_open(hosts: list[Host]) -> bool:
     return all(host.view("connections").count(" established fastdp ") == len(hosts) - 1 for host in hosts)
 
 
-@pytest.mark.slow
 def test_a_host_that_cannot_be_a_member_is_named(lab: Lab) -> None:
     """Without --force nothing happens. Somebody who is left out cannot follow."""
     one, two, guest = lab.make_hosts(3)
@@ -157,7 +153,6 @@ def test_a_host_that_cannot_be_a_member_is_named(lab: Lab) -> None:
     assert names == [one.short, two.short]
 
 
-@pytest.mark.slow
 def test_a_host_behind_a_relay_becomes_a_member_and_weave_net_does_not(lab: Lab) -> None:
     one, relay, far, theirs = lab.make_hosts(4)
     lab.cut(one, far)

@@ -23,7 +23,6 @@ def begin_map(host: Host, **variables: str) -> tuple[str, list[str], "subprocess
     return lines[0], lines[1:], process
 
 
-@pytest.mark.slow
 def test_the_page_follows_the_network(lab: Lab) -> None:
     """Hosts tell of themselves, and one behind a partition is shown as such."""
     if program() is None:
@@ -52,7 +51,6 @@ def test_the_page_follows_the_network(lab: Lab) -> None:
         assert browser.console == []
 
 
-@pytest.mark.slow
 def test_only_the_link_opens_the_page(lab: Lab) -> None:
     """Other users of the machine can reach the port, but do not know the secret."""
     (one,) = lab.network(1)

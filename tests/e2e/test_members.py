@@ -5,14 +5,11 @@ import os
 import signal
 import socket
 
-import pytest
-
 from lab import Lab, wait_until
 
 PASSWORD = "the-first-one"
 
 
-@pytest.mark.slow
 def test_a_new_password_interrupts_nothing_and_a_revoked_host_is_out(lab: Lab) -> None:
     one, two, three = lab.network(3, "--password", PASSWORD)
     boxes = [host.container("box") for host in (one, two, three)]
@@ -59,7 +56,6 @@ def test_a_new_password_interrupts_nothing_and_a_revoked_host_is_out(lab: Lab) -
     assert answered >= sent - 1, "only the last answer may be on its way: new passwords interrupt nothing"
 
 
-@pytest.mark.slow
 def test_frames_of_a_revoked_host_are_refused_at_once_in_trusted_subnets(lab: Lab) -> None:
     """Its daemon does not hear of it, and its kernel goes on sending. Nothing there is encrypted."""
     hosts = one, two, stolen = lab.make_hosts(3)

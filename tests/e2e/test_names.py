@@ -105,7 +105,6 @@ def test_another_dns_server_has_port_53_of_the_host(lab: Lab) -> None:
     assert box.resolve("www.example") == [IPv4Address("192.0.2.1")]
 
 
-@pytest.mark.slow
 def test_port_53_stays_free_for_other_dns_servers(lab: Lab) -> None:
     """For a published port, for Docker's port mapping, and for a server that starts later."""
     host, client = lab.make_hosts(2)
@@ -138,7 +137,6 @@ def test_port_53_stays_free_for_other_dns_servers(lab: Lab) -> None:
     check_both_servers()
 
 
-@pytest.mark.slow
 def test_queries_are_refused_at_once_without_a_daemon(lab: Lab) -> None:
     """So that clients turn to their next server without a timeout."""
     (host,) = lab.network(1)
@@ -150,7 +148,6 @@ def test_queries_are_refused_at_once_without_a_daemon(lab: Lab) -> None:
             client.recv(512)
 
 
-@pytest.mark.slow
 def test_a_machine_and_a_container_with_the_same_name(lab: Lab) -> None:
     host, office = lab.make_hosts(2)
     records = ("--local=/example/", "--host-record=db.corp.example,192.0.2.80")

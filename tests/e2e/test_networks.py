@@ -3,13 +3,10 @@
 import json
 import socket
 
-import pytest
-
 from lab import Container, Lab, wait_until
 from network_numbers import two_with_one_number
 
 
-@pytest.mark.slow
 def test_a_network_is_there_on_all_hosts_and_apart_from_the_others(lab: Lab) -> None:
     one, two = lab.network(2)
     one.ip("address add 10.77.0.1/16 dev lo")
@@ -69,7 +66,6 @@ def test_a_network_is_there_on_all_hosts_and_apart_from_the_others(lab: Lab) -> 
     wait_until(lambda: two.json("network", "ls") == {"networks": []})
 
 
-@pytest.mark.slow
 def test_a_network_has_addresses_on_each_side_of_a_partition(lab: Lab) -> None:
     """Also where nobody owns a part of the range that stands for the upper half of its subnet."""
     one, two = lab.network(2)
@@ -93,7 +89,6 @@ def test_a_network_has_addresses_on_each_side_of_a_partition(lab: Lab) -> None:
     wait_until(lambda: one.tulle("network", "ls") == two.tulle("network", "ls"), what="both know the same")
 
 
-@pytest.mark.slow
 def test_networks_that_got_one_number_during_a_partition_are_apart_afterwards(lab: Lab) -> None:
     """One of them gets another number, while its containers run and their connections go on."""
     one, two = lab.network(2)
@@ -139,7 +134,6 @@ def _mac(container: Container) -> str:
     return shown.split()[2]
 
 
-@pytest.mark.slow
 def test_on_the_shared_network_an_address_is_its_containers_alone(lab: Lab) -> None:
     one, two = lab.network(2)
     db, client, thief = one.container("db"), two.container("client"), two.container("thief")

@@ -31,7 +31,6 @@ def short_ids(hosts: list[Host]) -> list[Mapping[str, int]]:
     return [{peer["Name"]: peer["ShortID"] for peer in host.report()["Router"]["Peers"]} for host in hosts]
 
 
-@pytest.mark.slow
 def test_three_hosts_with_one_short_id_and_a_relay_that_is_frozen(lab: Lab) -> None:
     one, two, three = hosts = lab.make_hosts(3)
     lab.cut(one, three)

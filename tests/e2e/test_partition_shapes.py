@@ -5,7 +5,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from ipaddress import IPv4Address, IPv4Interface
 
-import pytest
 from reported import Promises, disagreement, judge, settled
 
 from lab import Host, Lab, wait_until
@@ -72,7 +71,6 @@ def the_same_simulated(plan: Plan) -> None:
     plan.do(NoErrors())
 
 
-@pytest.mark.slow
 def test_the_simulator_says_that_every_operation_succeeds_in_every_shape() -> None:
     for seed in range(3):
         assert run(Scenario("shapes", "", (), the_same_simulated, 0), seed).failure == ""
@@ -142,7 +140,6 @@ def agree(components: list[list[Host]], promises: Mapping[Host, Promises]) -> bo
     return True
 
 
-@pytest.mark.slow
 def test_real_daemons_in_every_shape(lab: Lab) -> None:
     hosts = launched(lab)
     users = [User(host) for host in hosts]

@@ -64,7 +64,6 @@ def test_answers_that_are_no_json(host: PluginHost, answer: Answering) -> None:
     assert host.cni_error("ADD", "{}", **ADD)["msg"] == 'no room in "C:\\data"'
 
 
-@pytest.mark.slow
 def test_a_daemon_that_never_answers(host: PluginHost, answer: Answering) -> None:
     answer(b"")
     assert "in time" in host.cni_error("ADD", "{}", **ADD)["msg"]

@@ -166,7 +166,6 @@ def test_containers_on_isolated_networks(hosts: list[Host]) -> None:
     server.close()
 
 
-@pytest.mark.slow
 def test_a_host_whose_firewall_forwards_nothing(hosts: list[Host]) -> None:
     client, (one, two, _) = hosts[0].client, hosts  # type: ignore[attr-defined]
     one.nft("table inet others { chain forward { type filter hook forward priority 0; policy drop; }; }")
@@ -243,7 +242,6 @@ def test_connections_continue_while_one_daemon_is_down(hosts: list[Host]) -> Non
             assert end.recv(100) == b"me too"
 
 
-@pytest.mark.slow
 def test_ports_work_while_daemons_are_down(hosts: list[Host]) -> None:
     client = hosts[0].client  # type: ignore[attr-defined]
     box = hosts[1].container("api")
@@ -273,7 +271,6 @@ def test_reset_removes_the_ports(hosts: list[Host]) -> None:
         wait_until(lambda host=host: "tulle" not in host.run("nft", "list", "tables").stdout)
 
 
-@pytest.mark.slow
 def test_a_host_does_not_become_a_router_between_its_networks(lab: Lab) -> None:
     host = lab.host()
     host.run("sysctl", "-qw", "net.ipv4.ip_forward=0")

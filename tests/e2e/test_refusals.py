@@ -11,7 +11,6 @@ def connection_lines(host: Host) -> str:
     return host.view("connections")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("theirs", "reasons"),
     [
@@ -64,7 +63,6 @@ def test_two_daemons_with_one_name(lab: Lab) -> None:
     assert one.tulle("status")
 
 
-@pytest.mark.slow
 def test_reasons_are_seen_at_both_ends(lab: Lab) -> None:
     """A third host under the name of the second, then beyond the limit, and one that is its own target."""
     one, two = lab.network(2, "--no-discovery", "--conn-limit", "1")

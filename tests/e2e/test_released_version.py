@@ -41,7 +41,6 @@ def released_host(lab: Lab, commit: str = RELEASED) -> ReleasedHost:
     return host
 
 
-@pytest.mark.slow
 def test_the_way_back_to_the_first_version(lab: Lab) -> None:
     """With the commands of docs/operations.md, and a password, which that version has instead of keys."""
     page = (ROOT / "docs" / "operations.md").read_text()
@@ -65,7 +64,6 @@ def test_the_way_back_to_the_first_version(lab: Lab) -> None:
     assert old.attach(old.container("after")).ip != address
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("lab", ["46"], indirect=True, ids=["both families"])
 @pytest.mark.parametrize("secret", [(), ("--password", PASSWORD)], ids=["open", "encrypted"])
 def test_a_host_of_the_released_version_and_its_upgrade(lab: Lab, secret: tuple[str, ...]) -> None:
@@ -102,7 +100,6 @@ def test_a_host_of_the_released_version_and_its_upgrade(lab: Lab, secret: tuple[
     assert answered >= sent - 1, "the upgrade of one host interrupts no other"
 
 
-@pytest.mark.slow
 def test_an_upgraded_host_denies_no_name_before_it_has_heard_of_it(lab: Lab) -> None:
     new, old = lab.host(), released_host(lab)
     new.launch()
@@ -141,7 +138,6 @@ def exchange(client: Container, server: Container, address: IPv4Address) -> None
             here.sendto(bytes(1300), (str(address), 5000))
 
 
-@pytest.mark.slow
 def test_busy_hosts_lose_nothing_when_one_is_upgraded(lab: Lab) -> None:
     """The other one goes on to offer a lane."""
     old, new = (released_host(lab, WITH_LANES) for _ in range(2))
@@ -166,7 +162,6 @@ def test_busy_hosts_lose_nothing_when_one_is_upgraded(lab: Lab) -> None:
     assert answered >= sent - 1
 
 
-@pytest.mark.slow
 def test_members_stay_while_hosts_are_upgraded_one_by_one(lab: Lab) -> None:
     old = [released_host(lab, WITH_LANES) for _ in range(3)]
     one, two, outcast = old

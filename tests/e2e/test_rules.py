@@ -93,7 +93,6 @@ def test_only_who_is_named_may_connect(hosts: list[Host]) -> None:
     assert "no problems" in one.view("status")
 
 
-@pytest.mark.slow
 def test_a_closed_network_is_opened_step_by_step(hosts: list[Host]) -> None:
     one, two = hosts
     place = Place(hosts, "--closed")
@@ -139,7 +138,6 @@ def test_a_closed_network_is_opened_step_by_step(hosts: list[Host]) -> None:
     assert "names no port from 1 to 65535" in str(one.refuses("allow", "store", "web:http"))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("shared", [False, True], ids=["isolated", "shared"])
 def test_rules_come_and_go_while_packets_flow(hosts: list[Host], shared: bool) -> None:
     one, two = hosts
@@ -174,7 +172,6 @@ def test_rules_come_and_go_while_packets_flow(hosts: list[Host], shared: bool) -
         wait_until(lambda: is_answered(0.2))
 
 
-@pytest.mark.slow
 def test_outside_is_what_hosts_send(hosts: list[Host]) -> None:
     one, two = hosts
     place, client = Place(hosts, shared=True), one.lab.host()
@@ -208,7 +205,6 @@ def test_outside_is_what_hosts_send(hosts: list[Host]) -> None:
         host.tulle("hide")
 
 
-@pytest.mark.slow
 def test_groups_follow_the_same_rules(hosts: list[Host]) -> None:
     one, two = hosts
     place, group = Place(hosts), ("239.1.2.3", 5353)
@@ -227,7 +223,6 @@ def test_groups_follow_the_same_rules(hosts: list[Host]) -> None:
     assert "REFUSED" not in one.tulle("allow", listener.reference)
 
 
-@pytest.mark.slow
 def test_status_names_a_way_past_the_rules(hosts: list[Host]) -> None:
     one, _ = hosts
     place = Place(hosts)
@@ -238,7 +233,6 @@ def test_status_names_a_way_past_the_rules(hosts: list[Host]) -> None:
     one.tulle("detach", "--network", place.network, box.reference)
 
 
-@pytest.mark.slow
 def test_rules_outlast_the_daemon_its_devices_and_its_state(lab: Lab) -> None:
     hosts = one, two = lab.network(2)
     place = Place(hosts, shared=True)
@@ -293,7 +287,6 @@ def attach_passing_program(host: Host, veth: str, direction: Direction) -> None:
         os.close(program)
 
 
-@pytest.mark.slow
 def test_programs_of_other_tools_do_not_skip_the_policy(hosts: list[Host]) -> None:
     one, _ = hosts
     place = Place(hosts)
@@ -327,7 +320,6 @@ def port_of(host: Host, box: Container) -> str:
     return host.inside(lambda: socket.if_indextoname(int(index)))
 
 
-@pytest.mark.slow
 def test_a_host_that_enforces_no_rules_is_named(lab: Lab) -> None:
     one, old = lab.host(), released_host(lab)
     one.launch()

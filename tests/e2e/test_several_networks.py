@@ -1,7 +1,5 @@
 """Hosts that reach each other over more than one network."""
 
-import pytest
-
 from lab import Host, Lab, wait_until
 from lab.switch import Switch
 
@@ -41,7 +39,6 @@ def test_the_network_that_is_named_is_used_and_another_one_while_it_fails(lab: L
     assert here.pings(address)
 
 
-@pytest.mark.slow
 def test_a_vpn_through_the_container_network_is_no_path(lab: Lab) -> None:
     """Some VPNs look for endpoints by themselves, and find the addresses of exposed hosts."""
     one, two, three = lab.network(3)

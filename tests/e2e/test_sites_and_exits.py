@@ -108,7 +108,6 @@ def test_an_isolated_network_leaves_through_one_host(lab: Lab, servers: ExitStac
     leaves(shop, FAR_6, one)
 
 
-@pytest.mark.slow
 def test_a_gateway_whose_way_out_is_dead_gives_way(lab: Lab, servers: ExitStack) -> None:
     one, two, three = lab.network(3)
     sites = {host: site_behind(host, servers) for host in (two, three)}
@@ -142,7 +141,6 @@ def test_a_gateway_whose_way_out_is_dead_gives_way(lab: Lab, servers: ExitStack)
     assert gateways(one)["fd08::/64"]["problems"] == {"h2": "its link there is down"}
 
 
-@pytest.mark.slow
 def test_gateways_stay_while_daemons_are_down(lab: Lab, servers: ExitStack) -> None:
     one, two = lab.make_hosts(2)
     two.launch()
@@ -178,7 +176,6 @@ def test_gateways_stay_while_daemons_are_down(lab: Lab, servers: ExitStack) -> N
     leaves(box, FAR, two)
 
 
-@pytest.mark.slow
 def test_what_cannot_work_is_refused_or_named(lab: Lab) -> None:
     (one,) = lab.network(1)
     one.tulle("network", "create", "--internal", "quiet")
@@ -204,7 +201,6 @@ def test_what_cannot_work_is_refused_or_named(lab: Lab) -> None:
     wait_until(lambda: "gateway" not in warnings(one))
 
 
-@pytest.mark.slow
 def test_a_gateway_goes_back_to_an_older_version(lab: Lab, servers: ExitStack) -> None:
     new, old = lab.host(), released_host(lab, "e2aedc0d")
     old.upgraded = True
@@ -230,7 +226,6 @@ def test_a_gateway_goes_back_to_an_older_version(lab: Lab, servers: ExitStack) -
     wait_until(lambda: "lookup 678" not in old.run("ip", "rule").stdout)
 
 
-@pytest.mark.slow
 def test_no_packet_leaves_otherwise_while_the_tunnel_is_restored(lab: Lab, servers: ExitStack) -> None:
     one, two = lab.network(2)
     site, _ = (site_behind(host, servers) for host in (one, two))
@@ -249,7 +244,6 @@ def test_no_packet_leaves_otherwise_while_the_tunnel_is_restored(lab: Lab, serve
     assert "counter packets 0 " in site.run("nft", "list", "ruleset").stdout
 
 
-@pytest.mark.slow
 def test_ports_rules_and_gateways_together(lab: Lab) -> None:
     """Without commands, as it also runs in the slow guests of scripts/test-kernels."""
     one, two = lab.network(2)

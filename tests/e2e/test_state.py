@@ -92,7 +92,6 @@ def test_few_files_and_many_idle_clients(lab: Lab) -> None:
     assert one.attach(late) != address
 
 
-@pytest.mark.slow
 def test_with_a_full_disk_no_share_changes_hands(lab: Lab) -> None:
     one, two = lab.make_hosts(2)
     lab.small_state(one, 4096)
@@ -126,7 +125,6 @@ def test_a_host_that_has_given_its_addresses_away_says_so(lab: Lab) -> None:
     one.attach(one.container("box"))
 
 
-@pytest.mark.slow
 def test_a_read_only_disk(lab: Lab) -> None:
     one = lab.host()
     lab.small_state(one, 2048)
@@ -181,7 +179,6 @@ def test_the_daemon_starts_although_every_record_is_damaged(lab: Lab) -> None:
     wait_until(lambda: not client.pings(address, wait=1), what="the policy fails closed")
 
 
-@pytest.mark.slow
 def test_a_host_with_addresses_keeps_its_name_range_and_bridge(lab: Lab) -> None:
     one, _ = lab.network(2)
     box = one.container("box")

@@ -57,7 +57,6 @@ def test_metrics_and_json_of_a_connection_that_works_and_then_does_not(lab: Lab)
     wait_until(lambda: "it may be restarting" in one.view("status"), what="no advice to remove it")
 
 
-@pytest.mark.slow
 def test_a_group_may_look_but_change_nothing(lab: Lab) -> None:
     lab.directory.chmod(0o711)
     host = lab.host()

@@ -86,7 +86,6 @@ def test_only_ipv6_fails(net: Net) -> None:
     wait_until(lambda: "IPv6" not in remarks(net.trace()), what="both work again")
 
 
-@pytest.mark.slow
 def test_a_full_range_and_a_revoked_host(lab: Lab) -> None:
     one, two = lab.network(2, "--password", "a-long-secret", "--ipalloc-range", "10.50.0.0/29")
     web, db = one.container("web"), two.container("db")
@@ -102,7 +101,6 @@ def test_a_full_range_and_a_revoked_host(lab: Lab) -> None:
     says(two, "h2 was locked out of the network", "db", "web")
 
 
-@pytest.mark.slow
 def test_hosts_that_did_not_join(lab: Lab) -> None:
     one, other, alone = lab.make_hosts(3)
     one.launch("--password", "a-long-secret")
@@ -268,7 +266,6 @@ def test_common_faults(net: Net, fault: Fault, query: dict[str, Any], problem: s
     check(net, fault, query, problem)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "query", "problem"),
     [
@@ -324,7 +321,6 @@ def check(net: Net, fault: Fault, query: dict[str, Any], problem: str) -> None:
     wait_until(healthy, 60, "the way works again")
 
 
-@pytest.mark.slow
 def test_two_projects_with_the_same_service_names(lab: Lab) -> None:
     one, two = lab.network(2)
 

@@ -4,8 +4,6 @@ import json
 import socket
 import threading
 
-import pytest
-
 from lab import Container, Host, Lab, wait_until
 from lab.families import also_over_ipv6
 
@@ -77,7 +75,6 @@ def changes(host: Host, transport: str) -> int:
     return int(float(line.removeprefix(sample)))
 
 
-@pytest.mark.slow
 @also_over_ipv6
 def test_a_blocked_port_moves_traffic_to_the_sleeve_and_back(lab: Lab) -> None:
     one, two = lab.network(2)
@@ -125,7 +122,6 @@ def test_a_peer_with_another_port_gets_the_sleeve_and_both_ends_say_why(lab: Lab
         wait_until(lambda: f"fastdp: the peer uses {ports}" in host.view("connections"))  # noqa: B023
 
 
-@pytest.mark.slow
 def test_a_transport_that_one_end_has_turned_off_is_named_at_both(lab: Lab) -> None:
     one, two = lab.make_hosts(2)
     one.launch("--no-fastdp")

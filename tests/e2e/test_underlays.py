@@ -204,7 +204,6 @@ def each_hears_each_once(network: Network, frames: int = 10) -> bool:
     return all(one.keys() == sent for one in heard)
 
 
-@pytest.mark.slow
 def test_all_pairs_talk_by_the_transports_there_are(network: Network) -> None:
     wait_until(lambda: all_pairs_talk(network), 60, "all pairs ping")
     for link in LINKS:

@@ -34,7 +34,6 @@ def test_a_removed_interface_is_made_again(lab: Lab, device: str) -> None:
     assert "Traceback" not in one.log.read_text()
 
 
-@pytest.mark.slow
 def test_a_bridge_removed_while_no_daemon_runs(lab: Lab) -> None:
     one, two = two_boxes(lab)
     here, there = f"{one.name}-here", f"{two.name}-there"
@@ -45,7 +44,6 @@ def test_a_bridge_removed_while_no_daemon_runs(lab: Lab) -> None:
     wait_until(lambda: reaches(one, here, there), 30, "containers on two hosts reach each other")
 
 
-@pytest.mark.slow
 def test_interfaces_removed_while_no_daemon_runs(lab: Lab) -> None:
     """A new container with the name of one that has ended gets none."""
     one, two = lab.network(2)
@@ -93,7 +91,6 @@ def test_an_attachment_that_lacks_its_last_step_is_completed(lab: Lab) -> None:
     wait_until(lambda: box.pings(there), what="it is on the network")
 
 
-@pytest.mark.slow
 def test_another_interface_name_is_for_new_containers_only(lab: Lab) -> None:
     (one,) = lab.network(1)
     old, new = one.container("old"), one.container("new")

@@ -4,8 +4,6 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-import pytest
-
 from lab import Host, Lab, wait_until
 from lab.host import tulle_program
 
@@ -21,7 +19,6 @@ def launch(host: Host, wrapper: Sequence[str], *arguments: object) -> None:
     host.wait_ready()
 
 
-@pytest.mark.slow
 def test_containers_reach_each_other_through_user_space(lab: Lab) -> None:
     """The one without permission relays between the one without the library and an ordinary host."""
     one, two, three = hosts = lab.make_hosts(3)

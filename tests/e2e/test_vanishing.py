@@ -3,7 +3,6 @@
 import socket
 from ipaddress import IPv4Address
 
-import pytest
 from reported import saved_peers
 
 from lab import Container, Host, Lab, wait_until
@@ -105,7 +104,6 @@ def take_over(box: Container, address: str) -> None:
         wire.send(announcement(IPv4Address(address), mac))
 
 
-@pytest.mark.slow
 def test_whoever_may_still_have_containers_is_removed_only_by_force(lab: Lab) -> None:
     """Behind a cut, behind a firewall that answers in its place, and where only the daemon has ended."""
     one, two, three = lab.network(3)
@@ -138,7 +136,6 @@ def test_removing_a_dead_peer_frees_its_share(lab: Lab) -> None:
     assert one.owners() == {one.short}
 
 
-@pytest.mark.slow
 def test_hosts_that_vanish_leave_addresses_for_others_and_are_removed_together(lab: Lab) -> None:
     first, lost = lab.network(2)
     first.attach(first.container("seed"))
@@ -178,7 +175,6 @@ def owned_of_reserve(observer: Host, owner: Host) -> int:
     return sum(max(0, min(token + size, end) - max(token, start)) for token, size in arcs)
 
 
-@pytest.mark.slow
 def test_nobody_sends_anything_to_a_peer_that_was_removed_anywhere(lab: Lab) -> None:
     """Its containers run, and others have their addresses now; one host knows it by old tables only."""
     one, two, three = hosts = lab.network(3)
@@ -197,7 +193,6 @@ def test_nobody_sends_anything_to_a_peer_that_was_removed_anywhere(lab: Lab) -> 
     assert boxes[0].pings(addresses[1])
 
 
-@pytest.mark.slow
 def test_hosts_that_gave_each_other_up_exchange_nothing(lab: Lab) -> None:
     """Their kernels would answer each other for ever, with nobody left to end it."""
     one, two = lab.network(2)

@@ -177,7 +177,6 @@ def test_a_new_password_interrupts_nothing_and_a_revoked_key_leaves_every_kernel
     assert transports(one) == transports(two) == {"wireguard"}
 
 
-@pytest.mark.slow
 def test_a_rebooted_host_reaches_a_host_without_a_daemon(lab: Lab) -> None:
     one, two, three = hosts = lab.network(3, "--password", PASSWORD)
     served = three.container("db")
