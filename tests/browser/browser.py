@@ -77,7 +77,7 @@ class Browser:
         text = bytearray()
         while not text.endswith(b"\0"):
             if not (byte := self._process.stdout.read(1)):
-                raise BrowserError("the browser has ended")
+                raise BrowserError("the browser has exited")
             text += byte
         answer: dict[str, Any] = json.loads(text[:-1])
         return answer

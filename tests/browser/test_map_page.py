@@ -79,7 +79,7 @@ def test_a_network_with_problems_and_strange_names(browser: Browser, serve: Serv
     browser.open(address)
     browser.wait("document.querySelector('.host')")
     assert browser.run(SUMMARY) == "2 of 3 hosts connected, 7 containers, 1 problem"
-    assert browser.run("document.querySelector('#problems code').textContent") == "tulle rmpeer --force h3"
+    assert browser.run("document.querySelector('#problems code').textContent") == "tulle host rm --force h3"
     assert browser.run("document.querySelector('img')") is None
     browser.run(search("10.32.0.9"))
     assert browser.run(CHIPS) == [f"{MARKUP} h1"]
@@ -88,7 +88,7 @@ def test_a_network_with_problems_and_strange_names(browser: Browser, serve: Serv
     daemon.show(small())
     browser.wait(f"{SUMMARY} === '3 hosts connected, 8 containers, no problems'")
     daemon.show(small(lossy={(0, 2)}))
-    lossy = "h1 – h3: the network between them loses many packets"
+    lossy = "h1 – h3: the underlay between them loses many packets"
     browser.wait(f"document.getElementById('problems').innerText === '{lossy}'")
     assert browser.run("document.querySelector('img')") is None
     assert browser.console == []

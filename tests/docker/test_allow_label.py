@@ -114,9 +114,9 @@ def test_labels_of_images_and_wrong_ones_open_nothing(engine: Engine) -> None:
     for name in ("greedy", "odd"):
         wait_until(lambda name=name: attempt(guest, address_of(engine, name), 443) == RESET)
     status = host.view("status")
-    assert f"the label {LABEL} of greedy is that of the image, and does not count" in status
+    assert f"the label {LABEL} of greedy is inherited from the image, and is ignored" in status
     assert f"the rules of odd allow nobody, because its label {LABEL} is wrong: 'guest:https'" in status
-    assert "Docker's -p or another network leads past those of odd (eth" in status
+    assert "Docker's -p or another network bypasses the policy of odd (eth" in status
     engine.run("side", options=["--network", "container:kind", "-l", f"{LABEL}=web"])
     wait_until(lambda: f"the label {LABEL} of side has no effect" in host.view("status"))
     engine.docker("rm", "-f", "side", "greedy", "kind", "odd")
@@ -182,12 +182,12 @@ def test_an_open_network_does_not_pass_for_a_closed_one(lab: Lab) -> None:
     wait_until(lambda: engine.host.json("network", "ls")["networks"][0]["hosts"], what="it is in use")
     engine.docker("network", "rm", "shop")
     engine.docker("network", "create", "-d", "tulle", "-o", "tulle.closed=true", "shop")
-    with pytest.raises(CommandFailed, match="is open on other hosts, and cannot become closed"):
+    with pytest.raises(CommandFailed, match="is not default-deny on other hosts, and cannot change"):
         engine.run("db", options=["--network", "shop"])
-    wait_until(lambda: "cannot become closed" in engine.host.view("status"))
+    wait_until(lambda: "is not default-deny" in engine.host.view("status"))
     engine.docker("rm", "db")
     engine.docker("network", "rm", "shop")
-    wait_until(lambda: "cannot become closed" not in engine.host.view("status"))
+    wait_until(lambda: "is not default-deny" not in engine.host.view("status"))
 
 
 def test_the_rules_of_attach_also_count_on_networks_of_docker(engine: Engine) -> None:

@@ -302,7 +302,7 @@ def test_docker_does_not_wait_for_a_daemon_that_died(joined: list[Engine]) -> No
     one.host.kill()
     one.docker("kill", "goes")
     said = refusal(one, "run", "--network", "tulle", IMAGE, "true")
-    assert "tulle is not running on this host; start it with `tulle launch`" in said
+    assert "tulle is not running on this host; start it with `tulle up`" in said
     wait_reached(two, "far", stays)
     one.stop()
     one.start()
@@ -334,7 +334,7 @@ def test_endpoints_outlive_the_daemon_and_a_crash_of_docker(joined: list[Engine]
     wait_resolved(two, "far", "kept", kept)
     wait_until(lambda: one.inside("kept", "cat", "/sys/class/net/tulle0/mtu") == "1250", what="its new MTU")
     logged = one.host.log.read_text()[before:]
-    assert "another program" not in logged
+    assert "another process" not in logged
     endpoint = one.inspect("kept")["NetworkSettings"]["Networks"]["tulle"]["EndpointID"]
     one.host.ip(f"link delete te{endpoint[:12]}")
     wait_reached(one, "kept", far)

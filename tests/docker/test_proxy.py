@@ -124,7 +124,7 @@ def test_an_address_that_cannot_be_had_ends_the_start(client: Client) -> None:
     assert status == 125
     assert "10.32.8.8" in said
     assert client("logs", "late") == ""
-    wait_until(lambda: client.engine.pid("late") == 0, 60, "it has ended")
+    wait_until(lambda: client.engine.pid("late") == 0, 60, "it has exited")
     client("rm", "--force", "holder", "late")
 
 

@@ -82,7 +82,7 @@ def test_the_label_of_an_image_opens_nothing(pair: list[Engine]) -> None:
     serve(one, "modest", "--label", f"{LABEL}=8201:8080")
     wait_until(lambda: read(one.host, one.host, 8201) == "modest")
     assert "8200/tcp" not in one.host.tulle("publish")
-    assert "it is that of the image, which does not count" in one.host.log.read_text()
+    assert "it is inherited from the image, so it is ignored" in one.host.log.read_text()
 
 
 def test_a_label_that_cannot_be_read_is_named(pair: list[Engine]) -> None:
@@ -97,7 +97,9 @@ def test_a_port_that_two_names_want(pair: list[Engine]) -> None:
     wait_until(lambda: read(two.host, two.host, 8300) == "tock")
     serve(two, "tick", "--label", f"{LABEL}=8300:8080")
     for engine in pair:
-        wait_until(lambda engine=engine: "leads to tock, but tick published it" in engine.host.view("status"))
+        wait_until(
+            lambda engine=engine: "forwards to tock, but tick published it" in engine.host.view("status")
+        )
         wait_until(lambda engine=engine: read(engine.host, one.host, 8300) == "tock")
     one.docker("rm", "-f", "tock")
     wait_until(lambda: read(one.host, one.host, 8300) == "tick")

@@ -86,7 +86,7 @@ def test_a_laptop_reaches_containers_by_name(lab: Lab) -> None:
     add(one, "ben")
     assert "is a client that is not connected" in one.refuses("trace", "ben", "web").stdout
     assert two.json("client", "rm", "anna")["name"] == "anna"
-    wait_until(lambda: not laptop.pings(address, wait=1), 60, "it is locked out")
+    wait_until(lambda: not laptop.pings(address, wait=1), 60, "it is expelled")
 
 
 def test_a_client_with_the_same_docker_subnet_and_a_gateway_that_is_away(lab: Lab) -> None:
@@ -249,7 +249,7 @@ def test_revoking_a_host_revokes_its_clients(lab: Lab) -> None:
 
 def test_an_open_network_has_no_clients(lab: Lab) -> None:
     (one,) = lab.network(1)
-    assert "`tulle lock`" in one.refuses("client", "add", "anna").stderr
+    assert "`tulle cluster encrypt`" in one.refuses("client", "add", "anna").stderr
     assert "cannot be the name of a client" in one.refuses("client", "add", "anna.\n[Peer]").stderr
     assert "there is no client anna" in one.refuses("client", "rm", "anna").stderr
 

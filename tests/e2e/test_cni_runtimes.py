@@ -241,7 +241,7 @@ def test_a_mac_address_that_another_container_got_is_no_wish(one: PluginHost) ->
     former, box = one.container("former"), one.container("box")
     result = Runtime(one).call("ADD", former, "former")
     setting = one.run("cat", "/proc/sys/net/ipv4/conf/tulle/route_localnet").stdout
-    assert setting == "1\n", "otherwise it would be restored, and another program blamed"
+    assert setting == "1\n", "otherwise it would be restored, and another process blamed"
     again = Runtime(one).call("ADD", box, "box", {"mac": result["interfaces"][0]["mac"]})
     assert again["interfaces"][0]["mac"] != result["interfaces"][0]["mac"]
     assert box.pings(former.addresses()[0].ip)
@@ -265,7 +265,7 @@ def test_errors_and_a_daemon_that_is_down(one: PluginHost) -> None:
     one.kill()
     for command, code in (("ADD", 11), ("STATUS", 50)):
         failed = one.cni_error(command, plugin, **{**place, "NETNS": f"/run/netns/{later.name}"})
-        assert (failed["code"], "tulle launch" in failed["msg"]) == (code, True)
+        assert (failed["code"], "tulle up" in failed["msg"]) == (code, True)
     assert one.cni("DEL", plugin, **place) is None
     box.delete()  # what a runtime does next
     one.relaunch()

@@ -75,7 +75,7 @@ def test_status_says_how_frames_travel_and_why_not_better(line: list[Host]) -> N
     assert f"encrypted   {transport}" in text
     assert "must be encrypted" in text
     assert ("this host's kernel has no WireGuard" in text) is (transport == "sleeve")
-    assert "does not use the fastest carrier" not in one.tulle("status")
+    assert "does not use the fastest transport" not in one.tulle("status")
 
 
 def test_trust_of_one_side_alone_changes_nothing(line: list[Host]) -> None:

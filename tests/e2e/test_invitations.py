@@ -24,7 +24,9 @@ def test_an_invited_host_needs_neither_the_password_nor_the_inviting_host(lab: L
     wait_until(lambda: here.pings(address), what="a ping to the invited host")
     assert " encrypted" in new.view("connections")
     thief.launch(*words)
-    wait_until(lambda: "run `tulle invite`" in thief.view("connections"), what="a second host is refused")
+    wait_until(
+        lambda: "run `tulle host invite`" in thief.view("connections"), what="a second host is refused"
+    )
     new.stop()
     new.launch()
     wait_until(lambda: here.pings(address), what="a ping after a restart without any option")
@@ -50,11 +52,11 @@ def test_the_first_host_of_a_closed_network(lab: Lab) -> None:
 def test_the_peers_of_an_invitation_were_not_copied(lab: Lab) -> None:
     (one,) = lab.make_hosts(1)
     one.launch("--invitation", Invitation(PeerName(1), bytes(32), bytes(16)).token())
-    assert "`tulle connect HOST` connects it" in one.view("status")
-    assert "`tulle connect HOST` connects it" in str(one.refuses("rotate"))
+    assert "`tulle host connect HOST` connects it" in one.view("status")
+    assert "`tulle host connect HOST` connects it" in str(one.refuses("rotate"))
 
 
 def test_without_a_password_nobody_needs_an_invitation(lab: Lab) -> None:
     (one,) = lab.make_hosts(1)
     one.launch()
-    assert "needs no invitation" in str(one.refuses("invite"))
+    assert "needs no join token" in str(one.refuses("invite"))

@@ -48,7 +48,7 @@ def test_containers_stay_connected(lab: Lab, options: tuple[str, ...]) -> None:
     assert f"new address: web: {taken.ip} -> {new.ip}" in said
     assert f"{new.ip}\tweb.tulle.internal web" in web.run("cat", "/etc/hosts").stdout
     assert connected(one, two)
-    assert "this host is in a network with" in str(one.refuses("join", two.address))
+    assert "this host is in a cluster with" in str(one.refuses("join", two.address))
     assert other.addresses() == [taken]
     wait_until(lambda: other.resolve("web") == [new.ip], what="the name of the container has followed")
     assert other.pings("web")
@@ -100,7 +100,7 @@ def test_a_kill_while_addresses_are_changed(lab: Lab) -> None:
     one.attach(web, taken, "--hostname", "web")
     three.freeze()  # so it does not say whether the address is free
     command = one.start_tulle("join", two.address)
-    wait_until(lambda: "is in the network of" in one.log.read_text(), 60, "the host has arrived")
+    wait_until(lambda: "is in the cluster of" in one.log.read_text(), 60, "the host has arrived")
     one.kill()
     command.kill()
     three.thaw()
@@ -158,7 +158,7 @@ def test_nothing_changes_if_the_other_network_does_not_answer(lab: Lab) -> None:
     assert one.attach(one.container("new")).network == address.network
     three.launch(two.address, "--password", "secret")
     lab.wait_connected([two, three])
-    assert "this host is in a network with" in str(three.refuses("join", one.address))
+    assert "this host is in a cluster with" in str(three.refuses("join", one.address))
 
 
 @pytest.mark.skipif(bool(missing()), reason=missing())

@@ -27,7 +27,7 @@ def are_closed(hosts: list[Host]) -> bool:
 
 
 def wait_closed(hosts: list[Host]) -> None:
-    wait_until(lambda: are_closed(hosts), 90, "all are in the closed network")
+    wait_until(lambda: are_closed(hosts), 90, "all are in the encrypted cluster")
 
 
 def knows(host: Host, all_hosts: list[Host]) -> bool:
@@ -58,7 +58,7 @@ def test_a_network_is_closed_while_containers_talk(lab: Lab) -> None:
     wait_until(
         lambda: "off, follows" not in str(one.refuses("lock")), what="a host that has left is no member"
     )
-    assert "--yes closes the network" in str(one.refuses("lock"))
+    assert "--yes encrypts the cluster" in str(one.refuses("lock"))
     assert "there is no other host" in str(one.refuses("lock", "--yes", "--without", "nobody"))
     assert one.short in str(off.refuses("lock")), "it knows the others now"
     off.stop()
@@ -69,7 +69,7 @@ def test_a_network_is_closed_while_containers_talk(lab: Lab) -> None:
     wait_until(lambda: not can_be_read(one, stream), what="encrypted pings")
     sent, answered = stream.stop()
     assert sent - answered <= 1
-    assert "is closed already" in str(two.refuses("lock", "--yes"))
+    assert "is encrypted already" in str(two.refuses("lock", "--yes"))
     assert "outdated" in one.view("members"), "the host that is off is a member, too"
 
     stranger = lab.host()

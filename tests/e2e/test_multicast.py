@@ -58,7 +58,7 @@ def make_line(lab: Lab) -> Line:
     wait_until(lambda: all(boxes[0].pings(address) for address in addresses), 60, "the ends ping")
     expected = [["fastdp"], ["fastdp", "sleeve"], ["sleeve"] * 2]
     wait_until(
-        lambda: [transports(host) for host in hosts[:3]] == expected, what="the best carriers are used"
+        lambda: [transports(host) for host in hosts[:3]] == expected, what="the best transports are used"
     )
     line = Line(lab, hosts, boxes)
     # What is lost while the mesh forms comes with the next round of gossip, half a minute later.

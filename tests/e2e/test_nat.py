@@ -165,7 +165,7 @@ def test_the_frames_of_hopeless_pairs_do(sites: Sites) -> None:
 
 def test_people_see_how_each_peer_is_reached(sites: Sites) -> None:
     for other, ways in (("cone", ["direct"]), ("sym2", ["relayed", "trying"])):
-        wait_until(lambda: sites.way("sym1", other) in ways, TIMEOUT, f"the way to {other}")  # noqa: B023
+        wait_until(lambda: sites.way("sym1", other) in ways, TIMEOUT, f"the path to {other}")  # noqa: B023
     lines = sites.hosts["sym1"].view("connections").splitlines()
     direct = next(line for line in lines if "(cone)" in line)
     relayed = next(line for line in lines if "(sym2)" in line)

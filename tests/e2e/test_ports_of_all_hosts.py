@@ -132,7 +132,7 @@ def test_programs_of_a_host_keep_their_ports(hosts: list[Host]) -> None:
     hosts[0].tulle("publish", "8080", "shop:80")
     wait_until(lambda: ask(client, hosts[2].address, 8080).startswith("shop"))
     wait_until(lambda: ask(client, hosts[0].address, 8080).startswith("a program"))
-    taken = f"the program {Path('/proc/self/comm').read_text().strip()} has it"
+    taken = f"in use by {Path('/proc/self/comm').read_text().strip()}"
     assert taken in hosts[0].tulle("publish")
     assert f"8080/tcp leads to shop on other hosts, but not here: {taken}" in hosts[0].view("status")
     own.close()

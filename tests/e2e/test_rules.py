@@ -111,7 +111,7 @@ def test_a_closed_network_is_opened_step_by_step(hosts: list[Host]) -> None:
             ]
             (problem,) = (step for step in steps if step["status"] == "problem")
             assert problem["text"] == "accepts nobody"
-            assert f"`tulle allow store {rule}` on {one.short}" in problem["advice"]
+            assert f"`tulle policy add store {rule}` on {one.short}" in problem["advice"]
         said = notes(one, "allow", "store", "web:5432/tcp")
         assert f"store also runs on {two.short}, where nothing was changed" in said
         assert attempt(web, address, 5432, wait=20) == ANSWERED
@@ -193,7 +193,7 @@ def test_outside_is_what_hosts_send(hosts: list[Host]) -> None:
             assert "accepts only outside:80" in traced
             assert is_let_in(host, address, 80), "its programs, without an address on the network"
             assert is_reset(host, address, 81)
-            assert "`tulle allow site outside:81`" in str(two.refuses("trace", host.short, "site:81"))
+            assert "`tulle policy add site outside:81`" in str(two.refuses("trace", host.short, "site:81"))
             host.tulle("expose")
             assert is_let_in(host, address, 80)
             assert is_reset(host, address, 81)
@@ -227,9 +227,9 @@ def test_status_names_a_way_past_the_rules(hosts: list[Host]) -> None:
     one, _ = hosts
     place = Place(hosts)
     box, _ = place.start(one, "leaky", "--allow", "nobody")
-    assert "leads past" not in one.view("status")
+    assert "bypasses the policy" not in one.view("status")
     box.ip("link add side type veth peer name beside", "address add 192.0.2.1/24 dev side")
-    wait_until(lambda: "another network leads past those of leaky (side)" in one.view("status"))
+    wait_until(lambda: "another network bypasses the policy of leaky (side)" in one.view("status"))
     one.tulle("detach", "--network", place.network, box.reference)
 
 

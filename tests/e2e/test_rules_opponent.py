@@ -237,7 +237,7 @@ def test_neither_names_nor_addresses_of_others_help(hosts: list[Host]) -> None:
         assert is_let_in(thief, address, PORT), "nothing else was in its way"
 
 
-@pytest.mark.parametrize("options", [(), ("--closed",)], ids=["with rules", "on a closed network"])
+@pytest.mark.parametrize("options", [(), ("--closed",)], ids=["with rules", "on a default-deny network"])
 def test_no_packet_arrives_while_a_container_is_connected(
     hosts: list[Host], options: tuple[str, ...]
 ) -> None:

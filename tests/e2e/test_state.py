@@ -118,7 +118,7 @@ def test_a_host_that_has_given_its_addresses_away_says_so(lab: Lab) -> None:
     one, _ = lab.network(2, "--ipalloc-init", "consensus=2")
     one.tulle("prime")
     assert one.http("DELETE", "/peer")[0] < 300
-    assert "allocates no addresses; `tulle reset` finishes that" in one.view("status")
+    assert "allocates no addresses; `tulle cluster leave` finishes that" in one.view("status")
     one.stop()
     one.relaunch()
     assert "allocates no addresses" not in one.view("status")

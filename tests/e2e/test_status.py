@@ -40,7 +40,9 @@ def test_metrics_and_json_of_a_connection_that_works_and_then_does_not(lab: Lab)
     assert connection["Peer"] == peer
     for metric in ("mtu_bytes", "rtt_seconds", "sent_bytes_total", "received_packets_total"):
         wait_until(lambda: scrape(one).get(f"tulle_connection_{metric}", {}).get(peer, 0) > 0, what=metric)  # noqa: B023
-    wait_until(lambda: scrape(one)["tulle_connection_degraded"] == {peer: 0}, what="the best carrier is used")
+    wait_until(
+        lambda: scrape(one)["tulle_connection_degraded"] == {peer: 0}, what="the best transport is used"
+    )
     found = scrape(one)
     assert found["tulle_connection_established"] == {peer: 1}
     assert found["weave_flows"][""] >= 2

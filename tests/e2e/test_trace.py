@@ -73,7 +73,7 @@ def test_different_networks_and_names_of_others(net: Net) -> None:
     one.attach(cart, "--network", "shop", "--hostname", "cart")
     apart = "h1 → h3: cart is on the network shop and db is on the shared network; networks are isolated"
     wait_until(lambda: problems(net.trace("cart", "db", at=2)) == [apart], what=apart)
-    assert "tulle attach --network shop" in remarks(net.trace("cart", "db", at=2))
+    assert "tulle container attach --network shop" in remarks(net.trace("cart", "db", at=2))
     server = one.report()["DNS"]["Upstream"][0]
     said = f"web: does not find the name example.org: the DNS server {server} does not answer"
     wait_until(lambda: problems(net.trace("web", "example.org", at=1)) == [said], what=said)
@@ -97,8 +97,8 @@ def test_a_full_range_and_a_revoked_host(lab: Lab) -> None:
     assert "no address is free" in two.refuses("attach", last.reference).stderr
     says(two, "all addresses of the network are in use", "db", last.reference)
     one.tulle("revoke", "h2")
-    says(one, "h2 was locked out of the network", "web", "db")
-    says(two, "h2 was locked out of the network", "db", "web")
+    says(one, "h2 was expelled from the cluster", "web", "db")
+    says(two, "h2 was expelled from the cluster", "db", "web")
 
 
 def test_hosts_that_did_not_join(lab: Lab) -> None:
@@ -280,7 +280,7 @@ def test_common_faults(net: Net, fault: Fault, query: dict[str, Any], problem: s
         (rules(web, "inet", "input", "ip saddr {db} drop"), {}, "web: the answers arrive, but are dropped"),
         (blocked_port, PORT, "db: a firewall closes port 80"),
         (rules(first, "inet", "input", "udp dport 53 drop"), {}, "web: gets no answer from the DNS server"),
-        (listener("--bind", "127.0.0.1"), PORT, "the program listens only on 127.0.0.1"),
+        (listener("--bind", "127.0.0.1"), PORT, "the application listens only on 127.0.0.1"),
         (partition, {}, "db: no host that can be reached has"),
         (on_the_switch("ip saddr {h1} ip daddr {h3} drop / ip saddr {h3} ip daddr {h1} drop"), {}, ""),
         (on_the_switch("udp dport 6784 ip saddr {h1} drop"), {}, ""),

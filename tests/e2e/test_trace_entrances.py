@@ -63,7 +63,12 @@ def test_it_agrees_with_what_a_client_gets(hosts: list[Host]) -> None:
     with box.socket(kind=socket.SOCK_STREAM) as server:
         server.bind(("0.0.0.0", 9005))
         server.listen(64)
-        says(one, "fd99::50", "api:8005", lines=["port 9005 is closed: the program listens only on 0.0.0.0"])
+        says(
+            one,
+            "fd99::50",
+            "api:8005",
+            lines=["port 9005 is closed: the application listens only on 0.0.0.0"],
+        )
         one.tulle("allow", box.reference, f"{CLIENT}:9005")
         says(one, CLIENT, "api:8005", lines=["port 9005 is open"], reached=True)
         says(one, "10.99.0.51", "api:8005", lines=["outside:9005"])
@@ -73,7 +78,13 @@ def test_from_a_host(hosts: list[Host]) -> None:
     _, two = hosts
     box = two.container("db")
     two.attach(box, "--hostname", "db")
-    says(two, "h1", "db", lines=["^h1 .*without `tulle expose`", "^h1 → h2", "^db .*answers"], reached=True)
+    says(
+        two,
+        "h1",
+        "db",
+        lines=["^h1 .*without `tulle daemon expose`", "^h1 → h2", "^db .*answers"],
+        reached=True,
+    )
     says(two, "h1", "db:5432", lines=["port 5432 is closed: nothing listens"])
     box.nft("table inet closed { chain input { type filter hook input priority 0; policy drop; }; }")
     says(two, "h1", "db", lines=["gets no answer from db"])
@@ -87,7 +98,7 @@ def test_through_a_gateway() -> None:
         one, two = lab.network(2)
         box = one.container("box")
         one.attach(box, "--hostname", "box")
-        says(two, "box", "192.168.8.7", lines=["only ways within this network"])
+        says(two, "box", "192.168.8.7", lines=["only paths within the cluster"])
         one.tulle("gateway", "192.168.8.0/24", "h2")
         says(two, "box", "192.168.8.7", lines=["does not use the gateway for 192.168.8.7: it has no route"])
         box.ip("route add default via 169.254.53.53")

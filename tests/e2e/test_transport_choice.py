@@ -92,7 +92,7 @@ def test_a_blocked_port_moves_traffic_to_the_sleeve_and_back(lab: Lab) -> None:
         wait_until(lambda host=host: transport(host) == "established sleeve", what="the sleeve carries")
     wait_until(lambda: "fastdp: no answer from the peer on UDP port 6784" in one.view("connections"))
     wait_until(lambda: "path-mtu=1500" in one.view("connections"), what="the path's MTU")
-    wait_until(lambda: "does not use the fastest carrier" in one.view("status"))
+    wait_until(lambda: "does not use the fastest transport" in one.view("status"))
     wait_until(lambda: changes(one, "sleeve") > before, what="the change is counted")
     assert transfer.goes_on()
     wait_until(lambda: superframe(here) < 65_000, what="packets that fit the sleeve")

@@ -44,7 +44,10 @@ def test_without_systemd(debian_packages: tuple[Path, Path]) -> None:
         assert "start the daemon with `tulle daemon run`" in refused(machine, "tulle enable")
         machine.sh("tulle launch")
         ping = attach_two(machine)
-        assert "run `tulle stop`, then launch it again" in machine.sh(f"apt-get install -y {second}").stdout
+        assert (
+            "run `tulle daemon stop`, then launch it again"
+            in machine.sh(f"apt-get install -y {second}").stdout
+        )
         machine.sh(ping)
         assert "2 containers stay connected" in machine.sh("apt-get purge -y tulle").stdout
         machine.sh(ping)

@@ -100,4 +100,4 @@ def test_programs_that_stand_still(box: Namespace, tmp_path: Path) -> None:
     freeze(program)
     wait_until(lambda: box.inside(is_paused), what="it stands still")
     box.start("sleep", "100")
-    wait_until(lambda: not box.inside(is_paused), what="another program runs")
+    wait_until(lambda: not box.inside(is_paused), what="another process runs")

@@ -274,7 +274,7 @@ def test_a_container_that_vanishes_midway_leaves_nothing(
         write(settings)
 
     monkeypatch.setattr(veth.sysctl, "write", vanish)
-    with pytest.raises(UserError, match="has ended"):
+    with pytest.raises(UserError, match="has exited"):
         run(attach(target, [ONE], wiring))
     assert ports(host) == []
 

@@ -160,11 +160,11 @@ class Client:
             return NotRunning(f"the daemon is not running (nothing answers on {self.path}); {advice}")
         if isinstance(error, PermissionError):
             return UserError(
-                f"only root may use {self.path}; run this command as root (`launch --status-group` allows"
+                f"only root may use {self.path}; run this command as root (`tulle set --status-group` allows"
                 " others to read the status)"
             )
         if isinstance(error, TimeoutError):
             return UserError(f"the daemon did not answer within {timeout:.0f} s; see its log")
         if isinstance(error, OSError) and error.strerror and not isinstance(error, ConnectionError):
             return UserError(f"cannot connect to the daemon at {self.path}: {error.strerror.lower()}")
-        return UserError("the daemon ended or failed before it answered; see its log")
+        return UserError("the daemon exited or failed before it answered; see its log")

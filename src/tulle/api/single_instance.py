@@ -70,7 +70,7 @@ def find() -> RunningDaemon | None:
 def already_running(daemon: RunningDaemon | None) -> UserError:
     """The error for a launch while another daemon runs."""
     elsewhere = daemon and daemon.socket not in (None, DEFAULT_SOCKET)
-    stop = f"`tulle --socket {daemon.socket} stop`" if daemon and elsewhere else "`tulle stop`"
+    stop = f"`tulle --socket {daemon.socket} stop`" if daemon and elsewhere else "`tulle daemon stop`"
     return UserError(
         f"a daemon is already running ({daemon or 'it is just starting'}), and a host can have only one;"
         f" to launch with other options, stop it first: {stop}",

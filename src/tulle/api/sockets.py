@@ -153,5 +153,5 @@ def _remove_stale(path: str) -> None:
 
 def _cannot_listen(where: str, error: OSError) -> UserError:
     reason = (error.strerror or str(error)).lower()
-    hint = "; another program has it" if error.errno == errno.EADDRINUSE else ""
+    hint = "; another process has it" if error.errno == errno.EADDRINUSE else ""
     return UserError(f"cannot listen on {where}: {reason}{hint}", 409 if hint else 400)

@@ -77,7 +77,7 @@ WORDS_HELP = (
     multiple=True,
     metavar="WHO[:PORT]",
     type=CheckedText("rules", parse_rules),
-    help="Let only these connect to it, see `allow`. Repeatable.",
+    help="Let only these connect to it, see `policy`. Repeatable.",
 )
 @NETWORK
 @WORDS

@@ -139,4 +139,4 @@ def _detach(child: "subprocess.Popen[bytes]") -> None:
 def _final_message(child: "subprocess.Popen[bytes]", log: str) -> str:
     assert child.stdout is not None
     words = child.stdout.read().decode(errors="replace").strip()
-    return words or f"the daemon ended with status {child.returncode}; its log is {log}"
+    return words or f"the daemon exited with status {child.returncode}; its log is {log}"

@@ -139,6 +139,6 @@ def _proxy(session: Session) -> str:
         addresses = []
     if not addresses:
         raise UserError(
-            "the Docker API proxy is not running: `launch` did not find Docker, or was run with --no-proxy"
+            "the Docker API proxy is not running: the daemon did not find Docker, or was run with --no-proxy"
         )
     return client_address(addresses, os.environ)

@@ -30,7 +30,7 @@ class Flag(NamedTuple):
 
 FLAGS = (
     Flag("password", "TEXT", "Encrypt and authenticate; the same on all hosts. Prefer --password-file."),
-    Flag("invitation", "TEXT", "Join with an invitation instead of the password; see `invite`."),
+    Flag("invitation", "TEXT", "Use a join token instead of the password; see `host invite`."),
     Flag(
         "trusted_subnets",
         "CIDR,...",
@@ -54,14 +54,12 @@ FLAGS = (
     ),
     Flag("no_bypass", None, "Send all frames through the bridge, so that packet filters see them; slower."),
     Flag("no_host_access", None, "Do not route this host's own connections and DNS queries to containers."),
-    Flag(
-        "no_pm_qos", None, "Save power: let processors sleep while the daemon carries frames; more latency."
-    ),
+    Flag("no_pm_qos", None, "Save power: let CPUs sleep while the daemon carries frames; more latency."),
     Flag("mtu", "BYTES", "MTU of the containers' interfaces.", str(DEFAULT_MTU)),
     Flag(
         "ipalloc_init",
         "MODE",
-        "How the first hosts divide the range: consensus[=N], seed=MAC,... or observer.",
+        "IPAM bootstrap, in which the first hosts divide the range: consensus[=N], seed=MAC,... or observer.",
         "consensus",
     ),
     Flag(
@@ -100,7 +98,9 @@ FLAGS = (
     ),
     Flag("plugin_v2", None, "Run as a managed Docker plugin, for swarm networks."),
     Flag("no_proxy", None, "Do not start the Docker API proxy."),
-    Flag("published_ports", "PORTS", "Ports of this host that `tulle publish` may use.", "80,443,1024-65535"),
+    Flag(
+        "published_ports", "PORTS", "Ports of this host that `tulle port add` may use.", "80,443,1024-65535"
+    ),
     Flag(
         "published_addresses",
         "CIDRS",

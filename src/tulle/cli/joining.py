@@ -95,9 +95,9 @@ def _move(
     move = _wait(session.client)
     if move["state"] != "done":
         reason = move["reason"] or "see the log of the daemon"
-        raise UserError(f"the other network cannot be reached, and nothing has changed: {reason}")
+        raise UserError(f"the other cluster cannot be reached, and nothing has changed: {reason}")
     _change_service(session, peers, other_password=bool(password or invitation))
-    inform(f"this host is in the network of {' '.join(peers)} now")
+    inform(f"this host is in the cluster of {' '.join(peers)} now")
     for line in move["changed"]:
         inform(f"new address: {line}")
     return list(move["changed"])

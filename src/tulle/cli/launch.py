@@ -26,7 +26,7 @@ class Launch(click.Command):
         for param in self.params:
             once = isinstance(param, click.Option) and not (param.multiple or param.is_flag)
             if once and sum(given[name] for name in param.opts) > 1:
-                note(f"note: {param.opts[0]} is given more than once, and only the last value counts")
+                note(f"note: {param.opts[0]} is given more than once, and only the last value applies")
         return super().parse_args(ctx, words)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -70,11 +70,11 @@ def launch(personality: Personality) -> click.Command:
             *unsupported_options(),
         ],
         help=(
-            "Start the daemon without a service, for example under another supervisor.\n\n"
-            "Each PEER is HOST or HOST:PORT of a host in the network; one is enough, the daemon finds the"
-            " others. The command returns when the daemon is ready. A new host needs --password-file or"
-            " --invitation: without them, the cluster is unauthenticated and unencrypted.\n\n"
-            f"Most options can also be set by a variable: {personality.environment}_PORT is --port."
+            "Start the daemon without a service, for example under another supervisor.\n\nEach PEER is HOST"
+            " or HOST:PORT of a host in the cluster; one is enough, the daemon finds the others. The"
+            " command returns when the daemon is ready. A new host needs --password-file or --invitation:"
+            " without them, the cluster is unauthenticated and unencrypted.\n\nMost options can also be set"
+            f" by a variable: {personality.environment}_PORT is --port."
         ),
     )
 
@@ -115,7 +115,8 @@ def _guarded(personality: Personality) -> Callable[..., None]:
             raise click.UsageError(f"{_origin(ctx, error.flag, personality)}: {error.text}", ctx) from None
         if isinstance(options.http_addr, TcpAddress) and not options.http_addr.local_only:
             note(
-                f"note: whoever can reach {options.http_addr} controls this daemon; keep others away from it"
+                f"note: anyone who can reach {options.http_addr} controls this daemon; keep others away"
+                " from it"
             )
         _launch(session, flags, options.log_path, foreground)
 

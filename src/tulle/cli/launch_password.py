@@ -71,7 +71,7 @@ def _report_lost_settings(ctx: click.Context, session: Session, flags: Mapping[s
     by_hand = session.personality is TULLE and session.socket == DEFAULT_SOCKET
     if by_hand and not encrypted and is_set(_content(SETTINGS), PASSWORD):
         raise UserError(
-            f"the password in {SETTINGS} is for the service: start that with `tulle enable`, or give the"
+            f"the password in {SETTINGS} is for the service: start that with `tulle up`, or give the"
             " password with --password-file"
         )
 

@@ -30,7 +30,7 @@ def stop(session: Session) -> None:
 
 
 @click.command()
-@click.option("--force", is_flag=True, help="Also if no other host can take over the addresses.")
+@click.option("--force", is_flag=True, help="Even if no other host can take over the addresses.")
 @pass_session
 def reset(session: Session, force: bool) -> None:
     """Leave the cluster, hand this host's addresses to other hosts, and remove everything from this machine.
@@ -63,9 +63,9 @@ def _prepare_next_boot(password: str) -> None:
         settings = SETTINGS.read_bytes()
     if password and not is_set(settings, PASSWORD):
         stop_at_boot()
-        note("the service tulle does not start at boot any more; `tulle init` and `tulle enable` change that")
+        note("the service tulle does not start at boot any more; `tulle init` and `tulle join` change that")
     else:
-        note("the service tulle still starts at boot, as a new host; `tulle disable` ends that")
+        note("the service tulle still starts at boot, as a new host; `tulle down` ends that")
 
 
 def _clean_up(session: Session) -> None:

@@ -17,7 +17,7 @@ PAUSE, PATIENCE = 0.2, 30.0
 @click.command()
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @click.option("--without", multiple=True, metavar="HOST", help="Leave this host outside. Repeatable.")
-@click.option("--force", is_flag=True, help="Also if hosts would stay outside that cannot be members.")
+@click.option("--force", is_flag=True, help="Even if hosts would stay outside that cannot be members.")
 @click.option(
     "--trusted-subnets",
     default="",
@@ -45,7 +45,7 @@ def lock(
     if as_json:
         say_json(locked)
     else:
-        inform("the network is closed; `tulle add` and `tulle invite` let further hosts in")
+        inform("the cluster is encrypted; `tulle host add` and `tulle host invite` admit further hosts")
 
 
 def _confirm(found: Any) -> None:
@@ -64,8 +64,8 @@ def _confirm(found: Any) -> None:
             for line in hosts:
                 note(f"  {line}")
     if not sys.stdin.isatty():
-        raise UserError("nothing was changed: without a terminal, --yes closes the network")
-    if not click.confirm("close the network?", err=True):
+        raise UserError("nothing was changed: without a terminal, --yes encrypts the cluster")
+    if not click.confirm("encrypt the cluster?", err=True):
         raise UserError("nothing was changed")
 
 

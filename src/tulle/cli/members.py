@@ -21,7 +21,7 @@ def _common(command: Callable[..., Any]) -> Callable[..., Any]:
     """The options of ``rotate`` and ``revoke``."""
     for option in (
         json_option(),
-        click.option("--force", is_flag=True, help="Also if that disconnects hosts that have no key."),
+        click.option("--force", is_flag=True, help="Even if that disconnects hosts that have no key."),
         click.option(
             "--password-file",
             metavar="FILE",
@@ -50,8 +50,8 @@ def rotate(session: Session, password_file: str | None, force: bool, as_json: bo
 @click.option(
     "--since",
     metavar="TIME",
-    help="What HOST did since then does not count: 2026-01-31, 2026-01-31T14:00, or 30m, 2h, 7d ago."
-    "  [default: 1d; on a terminal, the command asks]",
+    help="What HOST did since then is ignored: 2026-01-31, 2026-01-31T14:00, or 30m, 2h, 7d ago.  [default:"
+    " 1d; on a terminal, the command asks]",
 )
 @click.option(
     "--owner-key", metavar="FILE", help="Sign with the owner key in a file, too; -: standard input."
@@ -111,12 +111,10 @@ def _ask_since(session: Session, host: str) -> str | None:
     guests, excluded = found.get("guests", []), found.get("excluded", [])
     if not guests and not excluded:
         return None
-    note(
-        f"joined by the word of {host} alone: {', '.join([*excluded, *guests])} (`status members` says when)"
-    )
-    note(f"locked out too by default: {', '.join(excluded) or 'none of them'}")
+    note(f"admitted only by {host}: {', '.join([*excluded, *guests])} (`status members` says when)")
+    note(f"expelled too by default: {', '.join(excluded) or 'none of them'}")
     text: str = click.prompt(
-        "or lock out those that joined since (2h, 2026-01-31)", default="as above", err=True
+        "or expel those that joined since (2h, 2026-01-31)", default="as above", err=True
     )
     return None if text == "as above" else text
 
@@ -161,23 +159,21 @@ def _tell(answer: dict[str, Any], as_json: bool, *, revoked: str = "") -> None:
             inform("Until then, the revoked host can still exchange traffic with their containers.")
     if answer.get("senior"):
         inform(
-            f"{revoked} joined before this host, so whoever has it can lock out this one instead. Against"
-            " that, repeat the command on a host that joined earlier, or with --owner-key."
+            f"{revoked} joined before this host, so an attacker who has it can expel this one instead."
+            " Against that, repeat the command on a host that joined earlier, or with --owner-key."
         )
     if answer.get("excluded"):
-        inform(
-            f"Locked out too, because they joined by the word of {revoked}: {', '.join(answer['excluded'])}"
-        )
-        inform("To admit one of them again, launch it with the new password or an invitation.")
+        inform(f"Expelled too, because they were admitted by {revoked}: {', '.join(answer['excluded'])}")
+        inform("To admit one of them again, launch it with the new password or a join token.")
     for found, text in (
-        ("guests", "These joined by its word and stay; `revoke` them if they should not"),
+        ("guests", "These were admitted by it and stay; `host revoke` them if they should not"),
         ("restored", "Members again, because it had revoked or removed them"),
     ):
         if answer.get(found):
             inform(f"{text}: {', '.join(answer[found])}")
     if answer.get("kept_out"):
         inform(
-            f"Still locked out, because {revoked} had revoked them: {', '.join(answer['kept_out'])}. To bring"
+            f"Still expelled, because {revoked} had revoked them: {', '.join(answer['kept_out'])}. To bring"
             " them back, repeat the command on this host with --since TIME, from before that."
         )
     if answer["disconnected"]:

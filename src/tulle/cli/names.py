@@ -64,7 +64,7 @@ def dns_remove(session: Session, hostname: str | None, words: tuple[str, ...]) -
     with may_be_missing(session):
         if not session.client.post("dns", "remove", body=body)["removed"]:
             raise UserError(
-                "nothing was removed: this host has registered no such name; `status dns` lists all", 404
+                "nothing was removed: this host has registered no such name; `dns ls` lists all", 404
             )
 
 
@@ -79,7 +79,7 @@ def dns_lookup(session: Session, name: str, as_json: bool) -> None:
         say_json(answer)
     with may_be_missing(session):
         if not answer["addresses"]:
-            raise UserError(f"no live container has the name {name}; `status dns` lists the names", 404)
+            raise UserError(f"no live container has the name {name}; `dns ls` lists the names", 404)
     if not as_json:
         say("\n".join(answer["addresses"]))
 

@@ -67,7 +67,7 @@ def _report_failures(client: Client, peers: Sequence[str]) -> None:
         time.sleep(0.2)
     for peer, why in states.items():
         if why:
-            note(f"note: {peer} cannot be reached: {why}. This is tried again; `forget` ends that")
+            note(f"note: {peer} cannot be reached: {why}. This is tried again; `host forget` ends that")
         elif parse_target(peer).is_literal and any(map(_works, _connections(client, peer))):
             note(f"note: connected to {peer}, which is preferred to other addresses of the same host")
 
@@ -235,7 +235,7 @@ def _checked_hosts(client: Client, peers: Sequence[str]) -> list[str]:
             which = f"several hosts are called {peer}" if hosts else f"there is no host {peer!r}"
             raise UserError(f"{which}; `status ipam` lists all with their names. Nothing was changed")
         if hosts[0] == report["Router"]["Name"]:
-            raise UserError(f"{peer} is this host, which only `reset` removes. Nothing was changed")
+            raise UserError(f"{peer} is this host, which only `cluster leave` removes. Nothing was changed")
         found.setdefault(hosts[0], peer)
     return [*found.values()]
 

@@ -112,8 +112,8 @@ def _note_rules(session: Session, name: str, network: str, protocol: str, port: 
         if container["network"] == network and not is_open:
             note(
                 f"{container['name']} on {container['host']} refuses its clients, as it accepts"
-                f" {format_rules(rules)};"
-                f" run `tulle allow {name} {OUTSIDE}:{port}` there, or add that to its label {LABEL}"
+                f" {format_rules(rules)}; run `tulle policy add {name} {OUTSIDE}:{port}` there, or add that"
+                f" to its label {LABEL}"
             )
 
 

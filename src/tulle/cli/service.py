@@ -38,7 +38,7 @@ _SETTING = r"""^[ \t]*{}[ \t]*=[ \t]*(?:(["'])[^=]*?\1|(?:.*\\\n)*).*$"""
 
 
 @click.command()
-@click.option("--invitation", metavar="TEXT", help="Join with an invitation; `invite` prints the command.")
+@click.option("--invitation", metavar="TEXT", help="Use a join token; `host invite` prints the command.")
 @shared_options
 @click.argument("peers", nargs=-1, metavar="[PEER...]")
 @click.option(
@@ -91,7 +91,7 @@ def enable(
         )
     pid = session.client.pid()
     if pid is not None and _systemctl("is-active", "--quiet", _UNIT).returncode:
-        how = "run `tulle stop`" if _has_our_files(pid) else "remove its container"
+        how = "run `tulle daemon stop`" if _has_our_files(pid) else "remove its container"
         raise UserError(
             f"a daemon that this service did not start is running (process {pid}); {how} first "
             "(containers stay connected)"
@@ -271,8 +271,8 @@ def _check_is_free(session: Session) -> None:
     """Raise UserError if this host is in an open network, which an invitation to another one does not end."""
     if session.client.pid() is not None and not session.client.get_json("report")["Router"]["Encryption"]:
         raise UserError(
-            "this host has an open network already: `tulle join --invitation TEXT PEER...` moves it to the"
-            " other one, and its containers stay connected"
+            "this host is in an unauthenticated cluster already: `tulle join --invitation TEXT PEER...`"
+            " moves it to the other one, and its containers stay connected"
         )
 
 
@@ -287,7 +287,7 @@ def _wait_for_admission(session: Session) -> None:
             change_settings({"TULLE_INVITATION": None})
             return
         time.sleep(_PAUSE)
-    note("no host of the network has admitted this one yet; `tulle status` says why")
+    note("no host of the cluster has admitted this one yet; `tulle status` says why")
 
 
 def _checked_settings(changes: Mapping[str, str | None]) -> bytes:

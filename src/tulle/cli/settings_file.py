@@ -112,7 +112,7 @@ def read_settings(data: bytes) -> Settings:
         ignored = _why_ignored(key)
         problem = ignored or value.problem or _unexpected(key, text)
         if not problem and settings.variables.get(key, "") not in ("", text):
-            problem = f"{key} is set a second time, and only this one counts; remove one of them"
+            problem = f"{key} is set a second time, and only this one applies; remove one of them"
         if problem:
             settings.problems.append(Problem(line, problem))
         if not ignored:

@@ -216,7 +216,7 @@ def _facts(cluster: CustomCluster, outcome: Outcome, took: float) -> Rows:
     return [
         ("Hosts", str(cluster.peers)),
         ("Virtual time", f"{outcome.seconds:.0f} s, computed in {took:.0f} s ({outcome.events:,} events)"),
-        ("Time to converge: after the start, and after the last fault", settled or "-"),
+        ("Time to converge: after the start, and after the last failure", settled or "-"),
         (
             "Containers started",
             f"{outcome.granted}, {local} of them without a message, 99 % within {slowest}",

@@ -71,7 +71,7 @@ UNUSED_VARIABLES = {
     "WEAVE_CONTAINER_NAME": "the daemon runs on the host, not in a container",
     "WEAVE_DOCKER_ARGS": "the daemon runs on the host, not in a container",
     "WEAVE_NO_BRIDGED_FASTDP": IGNORED["--no-bridged-fastdp"].why,
-    "WEAVE_VERSION": "no image is pulled; the version is that of this program",
+    "WEAVE_VERSION": "no image is pulled; the version is this program's",
 }
 """Environment variables of Weave Net that are ignored with a note."""
 

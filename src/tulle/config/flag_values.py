@@ -93,7 +93,9 @@ def bootstrap(text: str) -> Bootstrap:
         if len(set(peers)) != len(peers):
             raise UserError(f"{text!r} names a peer twice")
         return Seed(peers)
-    raise UserError(f"{text!r} is not a way to start; use consensus, consensus=3, seed=NAME,NAME or observer")
+    raise UserError(
+        f"{text!r} is not an IPAM bootstrap mode; use consensus, consensus=3, seed=NAME,NAME or observer"
+    )
 
 
 def host_address(text: str) -> str:

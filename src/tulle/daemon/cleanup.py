@@ -49,7 +49,7 @@ def remove_state(options: LaunchOptions) -> None:
         Path(options.state_dir, file).unlink(missing_ok=True)
     if (files := installed_files(options.plugin_name, options.socket)) is not None:
         files.remove()
-    log.info("left the network; nothing of it remains on this machine")
+    log.info("left the cluster; nothing of it remains on this machine")
 
 
 async def remove_unused(options: LaunchOptions) -> int:

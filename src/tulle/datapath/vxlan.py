@@ -332,11 +332,11 @@ class VxlanTransport:
         heard = path.heartbeats.heard is not None
         if path.neighbour.native and path.echoes.small_passes:
             return (
-                f"packets of full size ({self._mtu} bytes) do not pass, small ones do: the MTU of the network"
-                " between is too small (see --mtu)"
+                f"packets of full size ({self._mtu} bytes) do not pass, small ones do: the MTU of the"
+                " underlay is too small (see --mtu)"
             )
         if heard and not path.was_established:
-            return f"frames from the peer arrive, ours do not: UDP port {port} is blocked on the way there"
+            return f"frames from the peer arrive, ours do not: UDP port {port} is blocked on the path to it"
         if path.echoes.answers_late:
             return OVERLOADED
         if path.heartbeats.acknowledged and not path.neighbour.native:

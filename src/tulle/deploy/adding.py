@@ -75,7 +75,7 @@ class Network:
         address = self.address(caller) or "HOST"
         if not self._client.get_json("report")["Router"]["Encryption"]:
             return f"run `tulle join {address}` there"
-        return f"run `tulle join --invitation TEXT {address}` there, with the text of `tulle invite`"
+        return f"run `tulle join --invitation TEXT {address}` there, with the text of `tulle host invite`"
 
     def invite(self, caller: str) -> dict[str, str | None]:
         """The settings with which a new host joins; None removes one. ``caller``: see Survey."""
@@ -159,10 +159,10 @@ def _update(shell: Shell, package: Package, network: Network, seen: Survey, tell
         raise UserError("a daemon runs there in a container: remove that first, or leave it as it is")
     if not network.knows(seen.name):
         raise UserError(
-            f"it belongs to another network. To move it with its containers, {network.way_in(seen.caller)}"
+            f"it belongs to another cluster. To move it with its containers, {network.way_in(seen.caller)}"
         )
     if not network.wait_for(seen.name):
-        raise UserError("it belongs to this network, but is not connected; `tulle status` there says why")
+        raise UserError("it belongs to this cluster, but is not connected; `tulle status` there says why")
     if seen.program != PROGRAM:
         return "connected already"
     with _UPGRADES:

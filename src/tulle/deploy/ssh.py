@@ -103,7 +103,7 @@ class Shell:
         said = done.stderr.decode(errors="replace").strip().splitlines()
         lines = [line.strip() for line in said if not line.startswith(_NO_REASON)]
         full = [line for line in lines if _FULL in line]  # others may follow, which do not say why
-        return Failed([*lines, *full][-1] if lines else f"a command ended with status {done.returncode}")
+        return Failed([*lines, *full][-1] if lines else f"a command exited with status {done.returncode}")
 
 
 class SshShell(Shell):

@@ -57,8 +57,8 @@ def check(seen: Survey, package: Package) -> None:
     """Raise UserError if the package cannot work on a host."""
     if seen.machine != package.machine:
         raise UserError(
-            f"it has another processor ({seen.machine}) than this package ({package.machine}): run this on a"
-            " host like it, or give a package for it with --package"
+            f"it has another CPU architecture ({seen.machine}) than this package ({package.machine}): run"
+            " this on a host like it, or give a package for it with --package"
         )
     if not seen.libc:
         raise UserError("it has no GNU C library, which the package needs")
@@ -69,8 +69,8 @@ def check(seen: Survey, package: Package) -> None:
         )
     if not seen.has_systemd:
         raise UserError(
-            "it does not use systemd: install the package there, and let its supervisor run `tulle launch"
-            " --foreground`"
+            "it does not use systemd: install the package there, and let its supervisor run `tulle daemon"
+            " run --foreground`"
         )
     if not seen.can_unpack:
         raise UserError("it has neither tar nor Python to unpack the package: install tar and gzip there")

@@ -52,7 +52,7 @@ def _notes(path: Path, data: bytes | None, seed: bytes | None, saved: bytes | No
         return [f"the key of this host, {path}, {what}; it was restored from the copy in the state file"]
     return [
         f"the key of this host, {path}, {what}, and there is no copy, so this host has a new key; if other"
-        " hosts refuse it, run `tulle forget --key` with its name on one of them"
+        " hosts refuse it, run `tulle host forget --key` with its name on one of them"
     ]
 
 

@@ -52,18 +52,18 @@ MAX_EVIDENCE, MAX_SIGNED = 24 * 1024, 200
 
 OLD_PASSWORD = (
     "the password that this host was launched with is not the current one and is ignored: the host is known"
-    " by its key. To change the password of all hosts, run `tulle rotate --password-file FILE`. To move"
-    " this host to another network, run `tulle reset` first"
+    " by its key. To change the password of all hosts, run `tulle cluster rotate --password-file FILE`. To"
+    " move this host to another cluster, run `tulle cluster leave` first"
 )
 
 READMIT = (
-    "to admit it again, run `tulle reset --force` on it, and launch it with the current password or an"
-    " invitation"
+    "to admit it again, run `tulle cluster leave --force` on it, and launch it with the current password or"
+    " a join token"
 )
 
 NOT_JOINED = (
-    "this host has not reached the network that invited it: `tulle connect HOST` connects it to a host of"
-    " that network, and `tulle status connections` says what is in the way"
+    "this host has not reached the cluster that invited it: `tulle host connect HOST` connects it to a host"
+    " of that cluster, and `tulle status connections` shows why"
 )
 
 
@@ -157,8 +157,8 @@ class MembersChannel:
         if own in self.view.present or self._left:
             return ""
         return (
-            "the other hosts refuse this one until it is admitted again: launch it with the current password,"
-            f" or run `tulle invite` on another host{self._answer}"
+            "the other hosts refuse this one until it is admitted again: launch it with the current"
+            f" password, or run `tulle host invite` on another host{self._answer}"
         )
 
     def refuses(self, name: PeerName, key: bytes) -> str:
@@ -183,9 +183,9 @@ class MembersChannel:
             return ""
         return (
             f"the name {format_name(name)} belongs to a host with the key {fingerprint(known)}, and this one"
-            f" has {fingerprint(key)}. If it is a copy of that host, run `tulle reset` on the copy. If it is"
-            f" the same host and has lost its key, run `tulle forget --key {format_name(name)}` on another"
-            " host, and launch this one with the current password"
+            f" has {fingerprint(key)}. If it is a copy of that host, run `tulle cluster leave` on the copy."
+            " If it is the same host and has lost its key, run `tulle host forget --key"
+            f" {format_name(name)}` on another host, and launch this one with the current password"
         )
 
     def is_revoked(self, key: bytes) -> bool:
@@ -329,7 +329,7 @@ class MembersChannel:
         self._must_be_member()
         seniority, view = self._store.seniority, self.view
         if seniority.owner:
-            raise UserError("this network has an owner key already, which cannot be replaced", 409)
+            raise UserError("this cluster has an owner key already, which cannot be replaced", 409)
         first = seniority.first(view.descriptions)
         if first != self.own.public:
             raise UserError(
@@ -475,8 +475,8 @@ class MembersChannel:
         if rank(first) <= rank(own):
             return ""
         return (
-            f". If {self._store.label(first)} was wrong to lock it out, run `tulle revoke` on this host for"
-            " that one, which joined later, then `tulle connect` to another host"
+            f". If {self._store.label(first)} was wrong to expel it, run `tulle host revoke` on this host"
+            " for that one, which joined later, then `tulle host connect` to another host"
         )
 
     def _was_admitted_with(self, invitation: bytes) -> bool:
@@ -520,7 +520,7 @@ class MembersChannel:
             self._reported_password = self.password
             self._store.events.append(PasswordChanged())
             if self.changed_password is not None:
-                self._store.log("info", "the password of the network was changed")
+                self._store.log("info", "the password of the cluster was changed")
 
     def _must_be_member(self) -> None:
         problem = self.problem or ("" if self.has_joined else NOT_JOINED)

@@ -41,10 +41,10 @@ COPIED = (
     " host: the key stays valid until then"
 )
 NOT_INVITED = (
-    "the invitation is not known here, has expired or was used by another host: run `tulle invite` on a host"
-    " of the network again"
+    "the join token is not known here, has expired or was used by another host: run `tulle host invite` on"
+    " a host of the cluster again"
 )
-NO_PASSWORD = "this host does not know the password of the network yet: connect to another host first"
+NO_PASSWORD = "this host does not know the password of the cluster yet: connect to another host first"
 
 MAX_REASON = 500
 """Maximum number of characters that are shown of the other end's reason."""

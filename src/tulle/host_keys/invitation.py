@@ -59,8 +59,8 @@ def parse_invitation(text: str) -> Invitation:
     name = PeerName(int.from_bytes(data[:_NAME_SIZE], "big"))
     if len(data) != _SIZE or _check(data[:-_CHECK_SIZE]) != data[-_CHECK_SIZE:] or name == UNKNOWN_PEER:
         raise UserError(
-            "this is not a complete invitation: run the whole line that `tulle invite` printed, or that"
-            " command again"
+            "this is not a complete join token: run the whole line that `tulle host invite` printed, or"
+            " that command again"
         )
     key, secret = data[_NAME_SIZE:][:_KEY_SIZE], data[_NAME_SIZE + _KEY_SIZE : -_CHECK_SIZE]
     return Invitation(name, key, secret)

@@ -18,7 +18,7 @@ def find_host(view: View, text: str) -> bytes:
         if found:
             return found[0]
     raise UserError(
-        f"no host called {text} has a key in this network; `tulle status members` lists them", 404
+        f"no host called {text} has a key in this cluster; `tulle status members` lists them", 404
     )
 
 

@@ -31,7 +31,7 @@ def parse_owner_key(text: str) -> "HostKey":
         data = b""
     seed = data[:_SEED]
     if len(data) != _SEED + _CHECK or _check(seed) != data[_SEED:]:
-        raise UserError("this is not a complete owner key: type what `tulle owner-key` printed")
+        raise UserError("this is not a complete owner key: type what `tulle cluster owner-key` printed")
     return HostKey.from_seed(seed)
 
 

@@ -25,11 +25,11 @@ class Revoking:
     def __init__(self, store: StatementStore, key: bytes, since: float | None, owner: HostKey | None) -> None:
         own = store.own.public
         if key == own:
-            raise UserError("a host cannot revoke itself: run `tulle revoke` on another one")
+            raise UserError("a host cannot revoke itself: run `tulle host revoke` on another one")
         if key not in store.view.hosts:
             raise UserError(f"no host with the key {fingerprint(key)} is known", 404)
         if owner is not None and owner.public != store.seniority.owner:
-            raise UserError("this is not the owner key of this network", 409)
+            raise UserError("this is not the owner key of this cluster", 409)
         self._store, self._key, self._owner, self._since = store, key, owner, since
         joined, rank = store.seniority.joined, store.seniority.rank
 

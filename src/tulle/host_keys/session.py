@@ -34,8 +34,8 @@ NEEDS_PASSWORD = (
 )
 
 CHANGED_PASSWORD = (
-    "the peer uses another password. If it was changed with `tulle rotate`, the current one is in the file"
-    " `password` in the state directory of every other host (/var/lib/tulle)"
+    "the peer uses another password. If it was changed with `tulle cluster rotate`, the current one is in"
+    " the file `password` in the state directory of every other host (/var/lib/tulle)"
 )
 
 _HELLO = weave.PREFIX + bytes((weave.VERSION, VERSION, 1))
@@ -207,8 +207,8 @@ class HostKeySession:
             return  # an invalid name is rejected later
         if self._members.has_key(name):
             reason = (
-                f"{format_name(name)} is a host with a key, and a peer of this name shows none: if it"
-                f" went back to an older version, run `tulle forget --key {format_name(name)}` elsewhere"
+                f"{format_name(name)} is a host with a key, and a peer of this name shows none: if it went"
+                f" back to an older version, run `tulle host forget --key {format_name(name)}` elsewhere"
             )
             assert self._rest is not None
             self._to_send += self._rest.data_to_send() + self._rest.encode(CloseReason(reason))

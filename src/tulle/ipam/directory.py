@@ -97,7 +97,7 @@ class Directory:
         started, peers = self._started_at, list(away)
         if any(mono - self._away_since.get(peer, started) < ABSENCE or self.answers(peer) for peer in peers):
             return ""
-        commands = " and ".join(f"`tulle rmpeer --force {format_name(peer)}`" for peer in peers)
+        commands = " and ".join(f"`tulle host rm --force {format_name(peer)}`" for peer in peers)
         subject = "it is" if len(peers) == 1 else "they are"
         return f"if {subject} gone for good, {commands} frees the addresses"
 

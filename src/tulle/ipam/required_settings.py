@@ -18,8 +18,9 @@ OTHER_RANGE = (
     " restart the wrong one with the same --ipalloc-range as the others"
 )
 OTHER_DIVISION = (
-    "its address range was divided separately from ours: both networks began alone. `tulle join HOST` moves a"
-    " host that is alone to the other network, with its containers; otherwise `tulle reset` those of one"
+    "its address range was divided separately from ours: both clusters began alone. `tulle join HOST` moves"
+    " a host that is alone to the other cluster, with its containers; otherwise `tulle cluster leave` those"
+    " of one"
 )
 
 

@@ -89,7 +89,9 @@ class Takeovers:
     def start(self, ticket: int, peer: PeerName, force: bool, now: Instant) -> None:
         """Begin; the response comes through the journal."""
         if peer == self._owned.me:
-            self._journal.refuse(ticket, UserError("this host cannot remove itself; use 'tulle reset' on it"))
+            self._journal.refuse(
+                ticket, UserError("this host cannot remove itself; use `tulle cluster leave` on it")
+            )
             return
         if self._closed is not None:
             self._journal.refuse(ticket, self._closed)
@@ -110,8 +112,8 @@ class Takeovers:
         who = self._label(peer)
         if peer in self._reachable:
             return (
-                f"{who} is reachable now, so its addresses are in use: run 'tulle reset' there, or, if"
-                " another host pretends to be it, add --force"
+                f"{who} is reachable now, so its addresses are in use: run `tulle cluster leave` there, or,"
+                " if another host pretends to be it, add --force"
             )
         text = (
             f"{who} cannot be reached, but its containers may run, and then their addresses would be"

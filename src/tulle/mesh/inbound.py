@@ -124,6 +124,6 @@ class Inbound:
 
     def _handle_control(self, link: Link, message: Control) -> None:
         if message.transport >= len(link.transports):
-            raise BadMessage(f"a control message for carrier {message.transport}, which was not agreed on")
+            raise BadMessage(f"a control message for transport {message.transport}, which was not agreed on")
         if link.is_up:
             self._emit(TransportControl(link.id, message.transport, message.tag, message.payload))

@@ -288,18 +288,18 @@ class Mesh:
 
     def leave(self, now: Instant) -> None:
         """This host leaves the cluster: close all connections."""
-        self._close_all([*self._links.all.values()], "it has left the network", now)
+        self._close_all([*self._links.all.values()], "it has left the cluster", now)
 
     def refuse(self, peers: Set[PeerName], now: Instant) -> None:
         """These peers are not members of the cluster any more."""
         for peer, link in [(peer, link) for peer, link in self._links.up.items() if peer in peers]:
-            self._close_all([link], f"{self.label(peer)} is not a member of the network any more", now)
+            self._close_all([link], f"{self.label(peer)} is not a member of the cluster any more", now)
 
     def password_changed(self, now: Instant) -> None:
         """Close everything that depends on the old password: connections to peers without host keys, and
         handshakes."""
         links = [link for link in self._links.all.values() if link.session.peer_key is None or not link.is_up]
-        self._close_all(links, "the password of the network was changed", now)
+        self._close_all(links, "the password of the cluster was changed", now)
 
     def targets(self) -> list[str]:
         """The configured targets."""

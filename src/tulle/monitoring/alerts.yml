@@ -50,10 +50,10 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the address range are in use"
-          description: Free addresses of removed hosts with `tulle rmpeer`, or remove containers.
+          description: Free addresses of removed hosts with `tulle host rm`, or remove containers.
       - alert: TulleRepairs
         expr: sum without (kind) (increase(tulle_repairs_total[1h])) > 10
         labels: {severity: warning}
         annotations:
-          summary: Another program keeps changing the network of tulle on {{ $labels.instance }}
+          summary: Another process keeps changing the tulle network on {{ $labels.instance }}
           description: The log of tulle there says what it has restored.

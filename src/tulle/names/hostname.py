@@ -140,7 +140,7 @@ def _checked(text: str, what: str) -> str:
     if not plain:
         raise UserError(f"{text!r} is not a {what}: it is empty")
     if len(plain) > MAX_LENGTH:
-        raise UserError(f"{what} {plain[:20]}... has {len(plain)} characters; the most is {MAX_LENGTH}")
+        raise UserError(f"{what} {plain[:20]}... has {len(plain)} characters; the limit is {MAX_LENGTH}")
     for label in plain.split("."):
         if not _LABEL.match(label):
             raise UserError(

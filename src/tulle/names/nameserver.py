@@ -400,7 +400,7 @@ class Nameserver:
             return True
         if not self._limit_logged:
             self._limit_logged = True
-            text = f"there are {count} names in the network, which is the maximum; more are ignored"
+            text = f"there are {count} names in the cluster, which is the maximum; more are ignored"
             self._events.append(Log("warning", text))
         return False
 

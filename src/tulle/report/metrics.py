@@ -83,7 +83,7 @@ def _mesh(report: Report) -> Iterator[Metric]:
     yield _gauge("tulle_targets", "Peers that this host was told to connect to.", len(router.targets))
     links = Counter(link.established for peer in router.peers for link in peer.connections)
     family = GaugeMetricFamily(
-        "tulle_topology_connections", "Connections in the whole network, by direction.", labels=["state"]
+        "tulle_topology_connections", "Connections in the whole cluster, by direction.", labels=["state"]
     )
     family.add_metric(["established"], links[True])
     family.add_metric(["pending"], links[False])
@@ -95,7 +95,9 @@ def _mesh(report: Report) -> Iterator[Metric]:
     )
     yield _gauge("weave_flows", "MAC addresses that the data path forwards to.", len(router.macs))
     changes = CounterMetricFamily(
-        "tulle_carrier_changes", "Times that frames to a peer went over to this carrier.", labels=["carrier"]
+        "tulle_carrier_changes",
+        "Times that frames to a peer went over to this transport.",
+        labels=["carrier"],
     )
     for transport, value in sorted(router.transport_changes.items()):
         changes.add_metric([transport], value)
@@ -143,7 +145,7 @@ def _each_connection(report: Report, links: list[ConnectionReport]) -> Iterator[
     )
     yield family(
         "tulle_connection_degraded",
-        "1 when a better carrier should be in use and is not.",
+        "1 when a better transport should be in use and is not.",
         [int(link.attrs.degraded) for link in links],
     )
     yield family(
@@ -151,17 +153,17 @@ def _each_connection(report: Report, links: list[ConnectionReport]) -> Iterator[
     )
     yield family(
         "tulle_connection_path_mtu_bytes",
-        "MTU found of the network beneath the carrier in use.",
+        "Underlay MTU that the transport in use has measured.",
         [link.attrs.path_mtu for link in links],
     )
     yield family(
         "tulle_connection_loss_ratio",
-        "Share of packets to the peer that the network loses.",
+        "Share of packets to the peer that the underlay loses.",
         [link.attrs.loss for link in links],
     )
     yield family(
         "tulle_connection_rtt_seconds",
-        "Round-trip time over the carrier in use.",
+        "Round-trip time over the transport in use.",
         [None if link.attrs.rtt is None else link.attrs.rtt / 1000 for link in links],
     )
     ways: list[ConnectionReport | DirectPathReport] = [*links, *report.router.direct_paths]

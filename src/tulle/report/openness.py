@@ -9,5 +9,6 @@ def openness(report: Report) -> str:
         return ""
     return (
         f"Open: unless a firewall prevents it, anybody can join at {report.router.open_at}, TCP port"
-        f" {report.router.port}, and traffic is not encrypted; `tulle lock` closes the network"
+        f" {report.router.port}, and traffic is not encrypted; `tulle cluster encrypt` authenticates and"
+        " encrypts the cluster"
     )

@@ -106,7 +106,7 @@ def _about_members(report: Report) -> list[str]:
         member.nick_name if member.nick_name and nicknames[member.nick_name] == 1 else member.name
         for member in late
     )
-    gone = ", and `tulle rmpeer --force` removes those that never will"
+    gone = ", and `tulle host rm --force` removes those that never will"
     return [
         f"the latest password and revocations have not reached {hosts} yet; hosts that are off receive them"
         f" when they return{'' if any(member.name in report.router.awaited for member in late) else gone}"
@@ -146,11 +146,11 @@ def _about_connections(report: Report) -> list[str]:
     ):
         these = [connection for connection in down if connection.final == never]
         if these:
-            noun, gone = "connections are", "; `tulle forget` gives up hosts that are gone"
+            noun, gone = "connections are", "; `tulle host forget` gives up hosts that are gone"
             if len(these) == 1:
                 noun, gone = (
                     "connection is",
-                    f"; `tulle forget {these[0].address}` gives up a host that is gone",
+                    f"; `tulle host forget {these[0].address}` gives up a host that is gone",
                 )
             reasons = ["" if connection.reason in explained else connection.reason for connection in these]
             returning = [
@@ -171,8 +171,8 @@ def about_paths(report: Report) -> list[str]:
     if mute:
         noun = "peer is" if len(mute) == 1 else "peers are"
         problems.append(
-            f"{len(mute)} {noun} connected, but no frames get through; `tulle status connections` says what"
-            f" is in the way to {some_of(names[connection.address] for connection in mute)}"
+            f"{len(mute)} {noun} connected, but no frames get through; `tulle status connections` shows the"
+            f" reason for {some_of(names[connection.address] for connection in mute)}"
         )
     slow = [
         connection for connection in found if connection.state == "established" and connection.attrs.degraded
@@ -180,8 +180,8 @@ def about_paths(report: Report) -> list[str]:
     if slow:
         noun = "connection does" if len(slow) == 1 else "connections do"
         problems.append(
-            f"{len(slow)} {noun} not use the fastest carrier; `tulle status connections` says what is in"
-            f" the way to {some_of(names[connection.address] for connection in slow)}"
+            f"{len(slow)} {noun} not use the fastest transport; `tulle status connections` shows the reason"
+            f" for {some_of(names[connection.address] for connection in slow)}"
         )
     lossy = [
         f"{connection.attrs.loss:.0%} to {names[connection.address]}"
@@ -191,7 +191,7 @@ def about_paths(report: Report) -> list[str]:
         and connection.attrs.loss >= MUCH_LOSS
     ]
     if lossy:
-        problems.append(f"the network between the hosts loses packets: {some_of(lossy)}")
+        problems.append(f"the underlay loses packets: {some_of(lossy)}")
     return problems
 
 
@@ -220,8 +220,8 @@ def _about_addresses(report: Report, ipam: IpamReport) -> list[str]:
         )
     if ipam.leaving:
         problems.append(
-            "this host is leaving the network and allocates no addresses; `tulle reset` finishes that,"
-            " `tulle stop` and `tulle launch` let it stay"
+            "this host is leaving the cluster and allocates no addresses; `tulle cluster leave` finishes"
+            " that, `tulle daemon stop` and `tulle daemon run` let it stay"
         )
     problems += ipam.incompatible
     problems += [
@@ -265,19 +265,19 @@ def _missing(report: Report, ipam: IpamReport, share: Share, unique: bool) -> st
     after it lost its state."""
     who = label(share.peer, share.nickname)
     owned = f"{share.addresses * 100 / max(ipam.range_num_ips, 1):.1f}% of the addresses"
-    remedy = f"`tulle rmpeer --force {share.nickname if share.nickname and unique else share.peer}`"
+    remedy = f"`tulle host rm --force {share.nickname if share.nickname and unique else share.peer}`"
     state = next((member.state for member in report.members if member.name == share.peer), "")
     if state == "revoked":
         return f"{who} was revoked and still owns {owned}; run {remedy} on one host to free them"
     if state == "excluded":
         return (
-            f"{who} was locked out with a revoked host and still owns {owned}: launch it with the current"
-            f" password or an invitation to admit it again, or run {remedy} on one host to free them"
+            f"{who} was expelled with a revoked host and still owns {owned}: launch it with the current"
+            f" password or a join token to admit it again, or run {remedy} on one host to free them"
         )
     failed = [connection for connection in report.router.connections if connection.peer == share.peer]
     rejected = next((connection for connection in failed if connection.failure == DialFailure.REJECTED), None)
     reason = next((f" ({connection.reason})" for connection in failed if connection.reason), "")
-    start = "Start it with `tulle launch`, or `systemctl start tulle` for a service"
+    start = "Start it with `tulle up`"
     if unique and any(
         unreachable_report.name == share.peer and unreachable_report.forwarding
         for unreachable_report in report.router.unreachable
@@ -308,10 +308,10 @@ def _no_ring(ipam: IpamReport) -> str:
     assert ipam.paxos is not None
     if not ipam.paxos.elector:
         return (
-            "no addresses can be allocated yet: this host is an observer; connect it to another one"
-            " (`tulle connect HOST`)"
+            "no addresses can be allocated yet: this host is an observer; connect it to another one (`tulle"
+            " host connect HOST`)"
         )
     return (
         f"no addresses can be allocated yet: {ipam.paxos.quorum} hosts must be connected first (now:"
-        f" {ipam.paxos.known_nodes}); launch the others, or `tulle connect` to one of them"
+        f" {ipam.paxos.known_nodes}); launch the others, or `tulle host connect` to one of them"
     )

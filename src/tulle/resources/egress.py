@@ -43,7 +43,9 @@ def parse_check(text: str, subnet: Subnet) -> Address:
     try:
         address = ip_address(text)
     except ValueError:
-        raise UserError(f"{text[:60]!r} is not an IP address; name that of a machine in the subnet") from None
+        raise UserError(
+            f"{text[:60]!r} is not an IP address; give the address of a machine in the subnet"
+        ) from None
     is_special = address.is_link_local or address.is_loopback or address.is_multicast or "%" in text
     if is_special or address.is_unspecified or (subnet != INTERNET and address not in subnet):
         raise UserError(f"{text[:60]!r} is not the address of a machine in {shown(subnet)}")

@@ -83,7 +83,10 @@ class Permit(NamedTuple):
 def parse_rules(text: str) -> Rules:
     """The rules in a text, each once. Commas or spaces separate them. Raises UserError."""
     if len(text) > LONGEST:
-        raise UserError(f"the rules have {len(text)} characters, and {LONGEST} are the most; name subnets")
+        raise UserError(
+            f"rule list too long ({len(text)} characters, limit {LONGEST}); use subnets instead of"
+            " single addresses"
+        )
     words = ":".join(part.strip() for part in text.lower().split(":")).replace(",", " ").split()
     found: list[Rule] = []
     for word in filter(None, (word.strip("\"'") for word in words)):
@@ -93,9 +96,7 @@ def parse_rules(text: str) -> Rules:
             found.append(_parse_rule(word))
     rules = tuple(dict.fromkeys(found))
     if (ports := sum(len(rule.ports) for rule in rules)) > MAX_PORTS:
-        raise UserError(
-            f"the rules name {ports} ports, and {MAX_PORTS} are the most; a name alone allows all"
-        )
+        raise UserError(f"the rules name {ports} ports (limit {MAX_PORTS}); a name alone allows all")
     return rules
 
 

@@ -57,7 +57,7 @@ class Client(msgspec.Struct, frozen=True, tag="client", array_like=True, order=T
         check_client_name(self.name)
         parse_interface(self.address)
         if len(self.key) != KEY_SIZE or not _NETWORK_ID.match(self.network):
-            raise UserError("a client needs a public key of WireGuard, and the id of a network")
+            raise UserError("a client needs a WireGuard public key, and the id of a network")
         if not verify(self.added_by, _CONTEXT, self._content(), self.signature):
             raise UserError(f"the signature for the client {self.name} is wrong")
 

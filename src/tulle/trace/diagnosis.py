@@ -75,7 +75,7 @@ def exposed(way: Way) -> Iterator[Step]:
                 yield end.step("unknown", text, advice)
             elif end.place.is_host and not end.place.address:
                 text = "this host itself is not connected to the container network"
-                yield end.step("problem", text, f"run `tulle expose` on {end.place.host}")
+                yield end.step("problem", text, f"run `tulle daemon expose` on {end.place.host}")
 
 
 def _is_cut_off(way: Way) -> bool:
@@ -109,7 +109,7 @@ def _again(end: End) -> str:
     if end.engine:
         return f"run `{end.engine} restart {end}` on {end.place.host}"
     if end.place.container.startswith("netns:"):
-        return f"run `tulle attach {end.place.container}` on {end.place.host}, which repairs it"
+        return f"run `tulle container attach {end.place.container}` on {end.place.host}, which repairs it"
     return f"restart {end}"
 
 
@@ -117,7 +117,7 @@ def addresses(way: Way) -> Iterator[Step]:
     """An address that was taken over can belong to two containers."""
     for end, _ in way.ends:
         if end.interface is not None and end.interface.taken_over:
-            text = "its address was taken over with `rmpeer`, and another container can get it"
+            text = "its address was taken over with `host rm`, and another container can get it"
             yield end.step("problem", text, f"detach {end} and attach it again")
 
 
@@ -183,13 +183,13 @@ def names(way: Way) -> Iterator[Step]:
         text = f"gets no answer from the DNS server {found.server}"
         yield start.step("problem" if wanted else "note", text, advice)
     elif wanted and way.is_resolved:
-        several = f", which leads to {len(found.addresses)} addresses" if len(found.addresses) > 1 else ""
+        several = f", which resolves to {len(found.addresses)} addresses" if len(found.addresses) > 1 else ""
         yield start.step("ok", f"finds the name {wanted}{several}")
         yield from _namesakes(way)
     elif wanted:
-        others = f"leads to {', '.join(found.addresses)}" if found.addresses else "does not exist for it"
+        others = f"resolves to {', '.join(found.addresses)}" if found.addresses else "does not exist for it"
         advice = (
-            "`tulle status dns` lists all names; containers find only those on their own networks, and in the"
+            "`tulle dns ls` lists all names; containers find only those on their own networks, and in the"
             " --dns-domain of their host"
         )
         yield start.step("problem", f"the name {wanted} {others}", advice)
@@ -200,7 +200,7 @@ def _namesakes(way: Way) -> Iterator[Step]:
     port = "" if way.port is None else f" on {_port(way)}"
     for address, answers in way.namesakes.items():
         if not answers.any or (way.port is not None and not way.udp and answers.port != "open"):
-            text = f"the name {way.wanted_name} also leads to {address}, which does not answer{port}"
+            text = f"the name {way.wanted_name} also resolves to {address}, which does not answer{port}"
             option = "" if way.port is None else f" --port {way.port}"
             command = f"tulle trace {way.start} {address}{option}{' --udp' if way.udp else ''}"
             advice = f"some requests to {way.wanted_name} fail: see `{command}`"
@@ -211,7 +211,7 @@ def other_names(way: Way) -> Iterator[Step]:
     """The DNS servers of the host answer for all names that are not of tulle."""
     if way.names is not None and way.names.silent:
         place = way.start.place
-        text = f"{silent(way.names)}, so containers find no names outside of this network"
+        text = f"{silent(way.names)}, so containers find no names outside the cluster"
         yield Step(place=place.host, detail="DNS", status="note", text=text, advice=correct(place))
 
 
@@ -288,16 +288,14 @@ def _working_path(way: Way) -> Step:
 def _check_network(way: Way) -> str:
     if way.on_one_host:
         return ""
-    return f"check the network between {way.start.place.host} and {way.end.place.host}: it loses packets"
+    return f"check the underlay between {way.start.place.host} and {way.end.place.host}: it loses packets"
 
 
 def full_size(way: Way) -> Iterator[Step]:
     """Packets of full size must pass, or a router must say that they are too large."""
     if way.is_narrow and way.answers is not None:
         text = f"small packets pass, but none of {way.answers.full_size} bytes"
-        yield way.step(
-            "problem", text, "the network between the hosts has a small MTU: use a smaller --mtu on all"
-        )
+        yield way.step("problem", text, "the underlay has a small MTU: use a smaller --mtu on all")
 
 
 def losses(way: Way) -> Iterator[Step]:
@@ -323,7 +321,7 @@ def health(way: Way) -> Iterator[Step]:
     """DNS returns a container that is not ready only if there is no other with its name."""
     end = way.end
     if end.place.is_unhealthy:
-        text = "its health check has not passed, so its name leads to others if there are any"
+        text = "its health check has not passed, so its name resolves to others if there are any"
         yield end.step("note", text, f"see `docker inspect {end}` on {end.place.host}")
 
 
@@ -332,8 +330,8 @@ def paused(way: Way) -> Iterator[Step]:
     for end, _ in way.ends:
         if end.interface is not None and end.interface.paused:
             command = f"run `{end.engine} unpause {end}`"
-            advice = command if end.engine else f"continue the programs in {end}"
-            yield end.step("problem", "is paused: its programs stand still", f"{advice} on {end.place.host}")
+            advice = command if end.engine else f"continue the processes in {end}"
+            yield end.step("problem", "is paused: its processes are frozen", f"{advice} on {end.place.host}")
 
 
 def access_rules(way: Way) -> Iterator[Step]:
@@ -404,13 +402,13 @@ def port(way: Way) -> Iterator[Step]:
     elif way.port_is_open:
         yield end.step("ok", f"{what} is open")
     elif listens == "closed" or (way.answers.port == "closed" and not listens):
-        yield end.step("problem", f"{what} is closed: nothing listens", f"start the program in {end}")
+        yield end.step("problem", f"{what} is closed: nothing listens", f"start the application in {end}")
     elif listens == "elsewhere":
-        text = f"{what} is closed: the program listens only on {listens_on}"
+        text = f"{what} is closed: the application listens only on {listens_on}"
         yield end.step("problem", text, "let it listen on 0.0.0.0")
     elif listens == "full" and way.answers.port == "silent":
-        text = f"{what} does not answer: the program does not accept the connections that wait"
-        yield end.step("problem", text, f"see whether the program in {end} hangs or is paused")
+        text = f"{what} does not answer: the application does not accept the connections that wait"
+        yield end.step("problem", text, f"see whether the application in {end} hangs or is paused")
     elif way.udp and way.answers.port == "silent":
         yield end.step("unknown", f"{what} does not answer, which is normal for UDP")
     else:

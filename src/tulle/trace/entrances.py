@@ -11,7 +11,7 @@ from tulle.trace.way import End, Way
 def unpublished(end: Place, port: str, others: Sequence[str]) -> Trace:
     """``others``: the published ports that lead to the container."""
     name = f" --network {end.network}" if end.network else ""
-    advice = f"run `tulle publish {port or 'PORT'} {end.name}{name}`"
+    advice = f"run `tulle port add {port or 'PORT'} {end.name}{name}`"
     if others:
         advice = f"its published ports are {', '.join(others)}; name one, or {advice}"
     text = f"clients outside reach it only through a published port{port and f', and {port} is none'}"
@@ -41,13 +41,13 @@ def _entrance(host: str, client: str, port: str, found: Entrance | str, has_poli
     if isinstance(found, str):
         return step("unknown", found)
     if found.problem:
-        return step("problem", f"is not open: {found.problem}", f"see `tulle publish` on {host}")
+        return step("problem", f"is not open: {found.problem}", f"see `tulle port ls` on {host}")
     if not found.has_route:
         return step("problem", f"has no route to {client}", f"see `ip route get {client}` on {host}")
     if found.conflict:
         text = f"cannot reply to {client}, which is in the container subnet {found.conflict}"
         return step("problem", text, "give the network of the containers another subnet")
-    leads = f"leads to {found.containers} container{'s' * (found.containers > 1)}"
+    leads = f"forwards to {found.containers} backend{'s' * (found.containers > 1)}"
     if found.answer == "open" or (found.answer == "silent" and "/udp" in port):
         return step("ok", leads)
     if found.answer == "closed" and has_policy:
@@ -70,12 +70,14 @@ def _served(end: End, port: int, udp: bool, ipv6: bool = False) -> Step:
         case "":
             return end.step("unknown", f"its host does not tell whether {what} is open")
         case "closed":
-            return end.step("problem", f"{what} is closed: nothing listens", f"start the program in {end}")
+            return end.step(
+                "problem", f"{what} is closed: nothing listens", f"start the application in {end}"
+            )
         case "elsewhere":
-            text = f"{what} is closed: the program listens only on {', '.join(found.listens_on)}"
+            text = f"{what} is closed: the application listens only on {', '.join(found.listens_on)}"
             return end.step("problem", text, f"let it listen on {'::' if ipv6 else '0.0.0.0'}")
     if found.paused or use == "full":
-        advice = f"see whether the program in {end} hangs or is paused"
+        advice = f"see whether the application in {end} hangs or is paused"
         return end.step("problem", f"{what} does not accept connections", advice)
     return end.step("ok", f"{what} is open")
 
@@ -102,20 +104,20 @@ def from_laptop(client: Place, gateways: Sequence[str], way: Way) -> Trace:
 def isolated(way: Way) -> Trace:
     """From a program of a host, to a container of an isolated network."""
     text = f"is on the network {way.end.place.network}, so hosts reach it only through published ports"
-    step = way.end.step("problem", text, "`tulle publish` lists them, and adds one")
+    step = way.end.step("problem", text, "`tulle port ls` lists them, and `tulle port add` adds one")
     return Trace(reached=False, steps=[step], start=way.start.place, end=way.end.place)
 
 
 def from_host(way: Way) -> Trace:
     """From a program of a host without an address in the network, to a container of the shared network."""
     start, end, answers = way.start, way.end, way.answers or Answers()
-    steps = [start.step("ok", "reaches the shared network without `tulle expose`"), *hosts(way)]
+    steps = [start.step("ok", "reaches the shared network without `tulle daemon expose`"), *hosts(way)]
     if end.refusal is not None:
         steps.append(end.refusal)
     elif not answers.any:
         advice = (
             f"see `tulle status` on {start}; containers on hosts before 0.6, or on others without eBPF,"
-            " answer only after `tulle expose` there"
+            " answer only after `tulle daemon expose` there"
         )
         steps[0] = start.step("problem", f"gets no answer from {end}", advice)
     elif way.port is None:
@@ -123,7 +125,7 @@ def from_host(way: Way) -> Trace:
     else:
         steps.append(_served(end, way.port, way.udp))
         if steps[-1].status == "ok" and not way.port_is_open:
-            steps[-1] = end.step("problem", f"port {way.port} does not answer, although a program listens")
+            steps[-1] = end.step("problem", f"port {way.port} does not answer, although a process listens")
     reached = answers.any and end.refusal is None and (way.port is None or way.port_is_open)
     return Trace(reached=reached, steps=steps, start=start.place, end=end.place)
 
@@ -133,11 +135,11 @@ def through_gateway(start: Place, address: str, found: Exit, hops: Sequence[Hop]
     here = End(start)
     if found.bypass:
         text = f"does not use the gateway for {address}: {found.bypass}"
-        yield here.step("problem", text, "only containers whose default route is that of tulle use gateways")
+        yield here.step("problem", text, "only containers whose default route is tulle's use gateways")
         return
     if not found.peer:
         text = f"its packets to {address} are dropped: no gateway for them is reachable"
-        yield here.step("problem", text, "`tulle gateway` lists their hosts")
+        yield here.step("problem", text, "`tulle gateway ls` lists their hosts")
         return
     yield here.step("ok", f"sends packets for {address} through the gateway {found.host}")
     gateway = End(Place(peer=found.peer, host=found.host, name=found.host))

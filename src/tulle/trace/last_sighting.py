@@ -35,7 +35,7 @@ def where_lost(way: Way) -> Step:
     delay = sum(hop.rtt or 0.0 for hop in way.hops)
     if delay >= LATE:
         text = f"the answers arrive, but too late: packets need {delay:.0f} ms there and back"
-        return way.step("problem", text, "the hosts or the network between them are overloaded")
+        return way.step("problem", text, "the hosts or the underlay between them are overloaded")
     return _dropped_inside(way.start, "the answers arrive, but are dropped there")
 
 

@@ -15,15 +15,17 @@ def missing(text: str, found: Found, hops: Sequence[Hop], similar: Sequence[str]
     problem, advice = found.problem, found.advice
     if not problem and parse_ip_address(text) is not None:
         problem = "no container or host that can be reached has this address"
-        advice = "only ways within this network are tested; `tulle ps` lists the addresses of a host"
+        advice = "only paths within the cluster are tested; `tulle ps` lists the addresses of a host"
     elif not problem:
         problem = "no host that can be reached has a container called so"
-        advice = "`tulle ps` lists the containers of a host, and `tulle status dns` all names"
+        advice = "`tulle ps` lists the containers of a host, and `tulle dns ls` all names"
         advice = f"did you mean {' or '.join(similar)}? {advice}" if similar else advice
     steps = [_step(text, "problem", problem, "" if found.full or found.waiting else advice)]
     if found.full:
         problem = "all addresses of the network are in use, so no further container can be connected"
-        steps.append(_step(text, "problem", problem, "`tulle detach` containers that are not needed"))
+        steps.append(
+            _step(text, "problem", problem, "`tulle container detach` containers that are not needed")
+        )
     elif found.waiting:
         steps.append(_step(text, "problem", found.waiting, "see `tulle status ipam` there"))
     broken = (hop for hop in hops if hop.problem)
@@ -37,7 +39,7 @@ def outside(start: Place, name: str, found: Names, way: Sequence[Step] = ()) -> 
     if found.addresses:
         steps = [
             here.step("ok", f"finds the name {name}: {', '.join(found.addresses)}"),
-            *(way or [_step(name, "unknown", "is outside of this network, so the way to it is not tested")]),
+            *(way or [_step(name, "unknown", "is outside the cluster, so the path to it is not tested")]),
         ]
     elif found.silent:
         steps = [here.step("problem", f"does not find the name {name}: {silent(found)}", correct(start))]

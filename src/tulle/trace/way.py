@@ -57,7 +57,9 @@ class End:
         text = (
             "accepts nobody" if rules == NOBODY else f"accepts only {rules or 'what its lost rules allowed'}"
         )
-        advice = f"run `tulle allow {self} {missing}` on {self.place.host}, or add that to its label {LABEL}"
+        advice = (
+            f"run `tulle policy add {self} {missing}` on {self.place.host}, or add that to its label {LABEL}"
+        )
         return self.step("problem", text, advice)
 
     @property

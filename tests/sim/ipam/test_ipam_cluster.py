@@ -216,7 +216,7 @@ def test_only_claims_of_addresses_in_use_wait_for_an_unreachable_owner() -> None
     cluster.run(300)
     new = cluster.claim(1, "b", "10.32.0.241/24")
     cluster.run(10)
-    assert "`tulle rmpeer --force 00:00:00:00:00:02`" in error(cluster, 1, new)
+    assert "`tulle host rm --force 00:00:00:00:00:02`" in error(cluster, 1, new)
     assert cluster.result(1, ticket) is None
     assert [one.ident for one in cluster[1].ipam.status().pending_claims] == ["a"]
     cluster.heal()
@@ -411,7 +411,7 @@ def test_a_full_disk_stops_donations_and_answers_until_it_has_room() -> None:
 
 
 @pytest.mark.parametrize(
-    ("seeds", "advice"), [((1,), "tulle reset"), ((1, 2), None)], ids=["different", "the same"]
+    ("seeds", "advice"), [((1,), "tulle cluster leave"), ((1, 2), None)], ids=["different", "the same"]
 )
 def test_separate_clusters_get_an_error(seeds: tuple[int, ...], advice: str | None) -> None:
     choices = {1: Seed((PeerName(1), PeerName(2))), 2: Seed(tuple(map(PeerName, seeds)))}

@@ -102,7 +102,7 @@ def test_a_daemon_that_dies_while_it_answers(tmp_path: Path, garbage: bytes) -> 
         connection.sendall(garbage)
 
     path = tmp_path / "tulle.sock"
-    with answering(path, answer), pytest.raises(UserError, match="ended or failed before it answered"):
+    with answering(path, answer), pytest.raises(UserError, match="exited or failed before it answered"):
         Client(str(path)).get("status")
 
 

@@ -57,11 +57,10 @@ ASKED: list[tuple[str, tuple[Any, ...], str]] = [
     (
         "revoke stolen",
         ("revoke", "stolen", None, False),
-        "The password was changed. On every host, it is in /var/lib/tulle/password.\n"
-        "stolen joined before this host, so whoever has it can lock out this one instead. Against that,"
-        " repeat the command on a host that joined earlier, or with --owner-key.\n"
-        "Locked out too, because they joined by the word of stolen: guest\n"
-        "To admit one of them again, launch it with the new password or an invitation.\n",
+        "The password was changed. On every host, it is in /var/lib/tulle/password.\nstolen joined before"
+        " this host, so an attacker who has it can expel this one instead. Against that, repeat the command"
+        " on a host that joined earlier, or with --owner-key.\nExpelled too, because they were admitted by"
+        " stolen: guest\nTo admit one of them again, launch it with the new password or a join token.\n",
     ),
     ("prime", ("prime",), ""),
     ("attach netns:web", ("attach", AttachRequest(WEB)), "10.32.0.1\n"),
@@ -172,7 +171,7 @@ def test_connect_says_why_a_host_cannot_be_reached(tulle: Run, daemon: FakeDaemo
     daemon.current = msgspec.structs.replace(daemon.current, router=router)
     got = tulle("connect", "h9")
     assert (got.status, got.out, got.err.count("\n")) == (0, "", 1)
-    assert f"h9 cannot be reached: {why}. This is tried again; `forget` ends that" in got.err
+    assert f"h9 cannot be reached: {why}. This is tried again; `host forget` ends that" in got.err
     assert tulle("connect", "h9", personality=WEAVE) == (0, "", "")
 
 
@@ -413,7 +412,7 @@ def test_nothing_at_all_shows_help_as_an_error(tulle: Run) -> None:
 def test_lock_names_the_hosts_and_changes_nothing_without_an_answer(tulle: Run, daemon: FakeDaemon) -> None:
     got = tulle("lock", "--without", "h9")
     assert (got.status, got.out) == (1, "")
-    for words in ("h2  10.9.0.2", "02:00:00:00:00:03  off, follows", "old: version 0.1.0", "--yes closes"):
+    for words in ("h2  10.9.0.2", "02:00:00:00:00:03  off, follows", "old: version 0.1.0", "--yes encrypts"):
         assert words in got.err
     assert daemon.calls == [("lock", LockTerms(without=["h9"], preview=True))]
 

@@ -38,7 +38,7 @@ def test_a_move_to_another_network(tulle: Run, daemon: FakeDaemon, tmp_path: Pat
     password.write_text("secret\n")
     got = tulle("join", "--password-file", str(password), "192.0.2.1")
     assert got.out == (
-        "this host is in the network of 192.0.2.1 now\nnew address: web: 10.32.0.1 -> 10.40.0.1\n"
+        "this host is in the cluster of 192.0.2.1 now\nnew address: web: 10.32.0.1 -> 10.40.0.1\n"
     )
     assert daemon.calls == [("join", ["192.0.2.1"], "secret", None)]
     daemon.joining.report = MoveReport(state="returned", reason="10.0.0.1:6783: timed out")

@@ -65,7 +65,7 @@ def test_the_help_begins_with_ten_options_and_has_all(tulle: Run) -> None:
 def test_an_option_that_is_repeated_by_mistake_is_noted(tulle: Run) -> None:
     subnets = ["--trusted-subnets", "10.0.0.0/8", "--trusted-subnets=192.168.0.0/16"]
     got = tulle("launch", "--port", "0", "--port=7000", "--no-dns", "--no-dns", *subnets)
-    assert got.err == "note: --port is given more than once, and only the last value counts\n"
+    assert got.err == "note: --port is given more than once, and only the last value applies\n"
     assert got.status == 0
 
 
@@ -85,13 +85,13 @@ def test_a_second_daemon_is_refused(tulle: Run, tmp_path: Path) -> None:
 
 def test_the_daemons_own_words_tell_why_it_cannot_start(tulle: Run) -> None:
     got = tulle("launch", "--nickname", "cannot")
-    assert got == (1, "", "tulle: cannot listen on port 6783: another program has it\n")
+    assert got == (1, "", "tulle: cannot listen on port 6783: another process has it\n")
 
 
 def test_a_daemon_that_dies_silently_is_reported(tulle: Run, tmp_path: Path) -> None:
     got = tulle("launch", "--nickname", "silent")
     log = tmp_path / "state" / "tulle.log"
-    assert got == (1, "", f"tulle: the daemon ended with status 3; its log is {log}\n")
+    assert got == (1, "", f"tulle: the daemon exited with status 3; its log is {log}\n")
 
 
 def test_a_state_directory_that_cannot_be_made(tulle: Run, tmp_path: Path) -> None:
@@ -350,7 +350,7 @@ WRONG = [
     ("--password=", "--password: the password is empty"),
     ("--host h1", "--host: 'h1' is not an IP address"),
     ("--trusted-subnets 10.0.0.1/8", "--trusted-subnets: '10.0.0.1/8' is an address inside a subnet"),
-    ("--ipalloc-init nobody", "--ipalloc-init: 'nobody' is not a way to start"),
+    ("--ipalloc-init nobody", "--ipalloc-init: 'nobody' is not an IPAM bootstrap mode"),
     ("--ipalloc-init consensus=0", "--ipalloc-init: '0' is not a number of peers"),
     ("--ipalloc-init seed=", "--ipalloc-init: "),
     ("--ipalloc-init seed=::1,::1", "names a peer twice"),

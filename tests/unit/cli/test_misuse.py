@@ -54,7 +54,7 @@ WRONG = [
     ("connect -h2", "No such option"),
     ("forget", "Missing argument"),
     ("invite --hours 0", "0 is not in the range 1<=x<=720"),
-    ("launch --invitation tulle1x h2", "not a complete invitation"),
+    ("launch --invitation tulle1x h2", "not a complete join token"),
     ("rmpeer", "Missing argument"),
     ("rmpeer --unreachable-for soon", "is not a duration"),
     ("rmpeer --unreachable-for 1h h2", "not both"),

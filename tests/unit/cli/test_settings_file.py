@@ -143,7 +143,7 @@ def test_a_launch_by_hand_does_not_forget_the_password_of_the_service(
     assert "--port" in tulle("launch", "--port", "0").err
     monkeypatch.setattr(launch_password, "DEFAULT_SOCKET", str(tmp_path / "tulle.sock"))
     got = tulle("launch", "--port", "0")
-    assert ("is for the service: start that with `tulle enable`" in got.err) is refused
+    assert ("is for the service: start that with `tulle up`" in got.err) is refused
     assert "--port" in tulle("launch", "--port", "0", "--password", "x").err
 
 

@@ -21,7 +21,7 @@ def test_a_good_host_is_accepted() -> None:
 @pytest.mark.parametrize(
     ("seen", "reason"),
     [
-        (replace(GOOD, machine="aarch64"), "another processor"),
+        (replace(GOOD, machine="aarch64"), "another CPU architecture"),
         (replace(GOOD, libc=""), "no GNU C library"),
         (replace(GOOD, libc="2.9"), "2.9 is too old"),
         (replace(GOOD, can_unpack=False), "install tar"),

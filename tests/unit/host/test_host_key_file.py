@@ -47,7 +47,7 @@ def test_a_damaged_key_without_a_copy_is_said_with_a_way_back(tmp_path: Path) ->
     (tmp_path / FILE).write_bytes(b"garbage")
     _, saved, notes = own_key(tmp_path, [], Random(1))
     assert len(saved) == 1
-    assert "tulle forget --key" in notes[0]
+    assert "tulle host forget --key" in notes[0]
 
 
 def test_a_directory_that_cannot_be_written_is_named(tmp_path: Path) -> None:

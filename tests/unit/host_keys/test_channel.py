@@ -278,7 +278,7 @@ def test_a_host_that_lost_its_key_but_not_its_state_is_admitted_with_the_passwor
     lab.settle()
     lab.seeds[3] = b"new key".ljust(32)
     key = lab.launch(3).own.public
-    assert "has lost its key, run `tulle forget --key" in lab.hosts[1].refuses(PeerName(3), key)
+    assert "has lost its key, run `tulle host forget --key" in lab.hosts[1].refuses(PeerName(3), key)
     lab.hosts[2].remove(PeerName(3))
     lab.settle()
     _agree(lab, {1, 2})

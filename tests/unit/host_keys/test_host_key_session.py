@@ -175,7 +175,7 @@ def test_an_invited_host_needs_no_password_and_any_member_admits_it_once(dials: 
     other, _ = invited(inviter)
     other.own = HostKey.from_seed(b"\x08" * 32)
     wire = Wire(dialler(other, PeerName(9)), acceptor(member)).run()
-    assert all("run `tulle invite` on a host" in error for error in wire.errors)
+    assert all("run `tulle host invite` on a host" in error for error in wire.errors)
 
 
 def test_an_invited_host_joins_no_other_network_than_that_of_its_inviter() -> None:

@@ -87,7 +87,7 @@ def test_a_host_that_had_its_own_network_joins_with_an_invitation() -> None:
     me = ThisHost(alone.hosts[1].own, PeerName(4), "h4", None, invitation)
     new = MembersChannel(me, lab.rng, saved)
     for change in (lambda: new.rotate(b"too early"), lambda: new.invite(HOUR, lab.now)):
-        with pytest.raises(UserError, match="has not reached the network"):
+        with pytest.raises(UserError, match="has not reached the cluster"):
             change()
     assert shake_hands(new, 4, lab.hosts[2], 2)
     lab.add(4, new)

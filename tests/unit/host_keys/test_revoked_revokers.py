@@ -113,7 +113,7 @@ def test_a_host_that_accomplices_have_locked_out_learns_whom_to_revoke() -> None
         body = write(Revocation(victim, "x", marks(lab.hosts[one].own.public for one in stay)))
         key = HostKey.from_seed(lab.seeds[by])
         lab.hear(1, encode([sign(key, REVOCATION, lab.hosts[victim].own.public, 1, body)]), by)
-    with pytest.raises(UserError, match=r"If h5 \(.*\) was wrong to lock it out"):
+    with pytest.raises(UserError, match=r"If h5 \(.*\) was wrong to expel it"):
         _revoke(lab, 1, 4)
     _revoke(lab, 1, 5)
     assert "If h4 (" in lab.hosts[1].problem

@@ -29,7 +29,7 @@ def test_peers_with_another_range_are_refused() -> None:
 
 def test_peers_with_an_incompatible_ring_are_refused() -> None:
     other = replace(DIVIDED, seeds=(PeerName(1),))
-    with pytest.raises(Disagreement, match="tulle reset"):
+    with pytest.raises(Disagreement, match="tulle cluster leave"):
         check_settings(required_settings(DIVIDED), as_features(required_settings(other)))
     check_settings(
         required_settings(DIVIDED),

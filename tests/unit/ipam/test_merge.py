@@ -111,7 +111,7 @@ def test_seeds_are_learned_from_whoever_has_them() -> None:
 @pytest.mark.parametrize(
     ("theirs", "advice"),
     [
-        (ring((0, B, 0, 1), seeds=(PeerName(9),)), "tulle reset"),
+        (ring((0, B, 0, 1), seeds=(PeerName(9),)), "tulle cluster leave"),
         (ring((0, A, 0, 1), size=32), "--ipalloc-range"),
     ],
 )

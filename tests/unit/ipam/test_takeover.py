@@ -110,7 +110,7 @@ def test_an_owner_that_disconnects_during_a_takeover_is_named_and_gets_nothing()
 @pytest.mark.parametrize(
     ("reachable", "texts"),
     [
-        ((B, C, DEAD), ["reachable now", "tulle reset", "--force"]),
+        ((B, C, DEAD), ["reachable now", "tulle cluster leave", "--force"]),
         ((B, C), [f"<{DEAD:x}> cannot be reached", "containers may run", "a second time", "--force"]),
         ((B,), [f"<{C:x}> may own some of its addresses", "--force"]),
     ],
@@ -142,7 +142,7 @@ def test_a_peer_without_ranges_can_be_removed() -> None:
 def test_a_host_cannot_remove_itself() -> None:
     office = Office(B, C)
     office.start(A)
-    assert "tulle reset" in str(office.result())
+    assert "tulle cluster leave" in str(office.result())
 
 
 def test_a_peer_that_owns_nothing_gives_nothing() -> None:

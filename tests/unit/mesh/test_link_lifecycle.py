@@ -300,7 +300,7 @@ def test_no_transports_in_common_is_retried() -> None:
     link = _dial(stage)
     stage.receive_hello(link, 2, transports=("pigeon",))
     (view,) = stage.mesh.target_views()
-    assert "no carriers in common" in (view.reason or "")
+    assert "no transports in common" in (view.reason or "")
     assert _of(Dial, stage.pass_time(100))
 
 

@@ -92,7 +92,7 @@ def test_all_is_well() -> None:
 def test_a_peer_that_is_gone_names_the_remedy() -> None:
     (line,) = find_problems(recorded("peer-dead"))
     assert "02:00:00:00:00:03(h3) cannot be reached and owns 25.0%" in line
-    assert "`tulle rmpeer --force h3`" in line
+    assert "`tulle host rm --force h3`" in line
 
 
 def test_a_host_that_only_lacks_its_daemon_is_not_removed() -> None:
@@ -126,7 +126,7 @@ def test_one_line_says_all_about_a_missing_host() -> None:
     assert "25.0% of the addresses (no route to host); if it is gone for good, run `tulle rmpeer" in line
     member = MemberReport(name="02:00:00:00:00:03", nick_name="h3", key="", state="revoked")
     (line,) = find_problems(msgspec.structs.replace(report, members=[member]))
-    assert "was revoked and still owns 25.0% of the addresses; run `tulle rmpeer --force h3`" in line
+    assert "was revoked and still owns 25.0% of the addresses; run `tulle host rm --force h3`" in line
 
 
 def test_everything_wrong_is_listed_with_the_daemons_own_warnings_first() -> None:
@@ -146,7 +146,7 @@ def test_everything_wrong_is_listed_with_the_daemons_own_warnings_first() -> Non
     [
         (DialFailure.REJECTED, "", "does not connect and owns 25.0% of the addresses: it says so"),
         (DialFailure.CLOSED, "", "its host answers, but no daemon runs there. Start it"),
-        (DialFailure.SILENT, "excluded", "launch it with the current password or an invitation"),
+        (DialFailure.SILENT, "excluded", "launch it with the current password or a join token"),
     ],
 )
 def test_a_host_that_answers_is_not_gone(failure: str, state: str, told: str) -> None:
@@ -199,7 +199,7 @@ def test_an_observer_alone() -> None:
             "1 connection is refused and will not be tried again: why",
         ),
         ("pending", "", False, "1 peer is connected, but no frames get through"),
-        ("established", "", False, "1 connection does not use the fastest carrier"),
+        ("established", "", False, "1 connection does not use the fastest transport"),
     ],
 )
 def test_connections_in_trouble(state: str, failure: str, final: bool, text: str | None) -> None:
@@ -225,7 +225,7 @@ def test_a_network_that_loses_many_packets(loss: float, told: bool) -> None:
     attrs = ConnectionAttrs(loss=loss)
     one = ConnectionReport(address="10.0.0.9:6783", outbound=True, state="established", info="", attrs=attrs)
     router = msgspec.structs.replace(report.router, connections=[one])
-    line = "the network between the hosts loses packets: 25% to 10.0.0.9:6783"
+    line = "the underlay loses packets: 25% to 10.0.0.9:6783"
     assert find_problems(msgspec.structs.replace(report, router=router)) == [line] * told
 
 
@@ -322,7 +322,7 @@ def test_a_nickname_that_somebody_else_has_now_is_no_remedy() -> None:
     heirs = [msgspec.structs.replace(peer, nick_name="h3") for peer in report.router.peers[:1]]
     router = msgspec.structs.replace(report.router, peers=heirs)
     (line,) = find_problems(msgspec.structs.replace(report, router=router))
-    assert "`tulle rmpeer --force 02:00:00:00:00:03`" in line
+    assert "`tulle host rm --force 02:00:00:00:00:03`" in line
 
 
 def test_nor_is_one_that_two_lost_peers_had() -> None:
@@ -332,7 +332,7 @@ def test_nor_is_one_that_two_lost_peers_had() -> None:
     other = msgspec.structs.replace(lost, peer="02:00:00:00:00:04")
     ipam = msgspec.structs.replace(report.ipam, entries=[*report.ipam.entries, other])
     lines = find_problems(msgspec.structs.replace(report, ipam=ipam))
-    assert ["`tulle rmpeer --force 02:00:00:00:00:0" in line for line in lines] == [True, True]
+    assert ["`tulle host rm --force 02:00:00:00:00:0" in line for line in lines] == [True, True]
 
 
 def test_an_open_network_with_a_public_address_is_no_problem_but_says_so() -> None:
@@ -345,4 +345,4 @@ def test_an_open_network_with_a_public_address_is_no_problem_but_says_so() -> No
     assert "no problems" in first
     assert second.startswith("Open: ")
     assert "203.0.113.7, TCP port 6783" in second
-    assert "`tulle lock` closes" in second
+    assert "`tulle cluster encrypt` authenticates" in second

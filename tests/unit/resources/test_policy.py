@@ -56,8 +56,8 @@ def test_rules_as_people_write_them(text: str, rules: str) -> None:
         ("nobody:80", "does not say who"),
         ("10.9.0.300", "is not an address"),
         ("fd00::1", "also hold for IPv6"),
-        ("web:1-1000, db:1-1000", "1024 are the most"),
-        ("a," * 20_000, "are the most"),
+        ("web:1-1000, db:1-1000", "limit 1024"),
+        ("a," * 20_000, "limit"),
     ],
     ids=lambda text: text[:20],
 )

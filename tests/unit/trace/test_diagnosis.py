@@ -126,9 +126,14 @@ def test_packets_for_the_mac_address_of_somebody_else() -> None:
     ("use", "listens_on", "answer", "problem"),
     [
         ("closed", [], "closed", "port 80 is closed: nothing listens"),
-        ("elsewhere", ["127.0.0.1"], "closed", "port 80 is closed: the program listens only on 127.0.0.1"),
-        ("elsewhere", ["::"], "closed", "port 80 is closed: the program listens only on ::"),
-        ("full", ["0.0.0.0"], "silent", "port 80 does not answer: the program does not accept"),
+        (
+            "elsewhere",
+            ["127.0.0.1"],
+            "closed",
+            "port 80 is closed: the application listens only on 127.0.0.1",
+        ),
+        ("elsewhere", ["::"], "closed", "port 80 is closed: the application listens only on ::"),
+        ("full", ["0.0.0.0"], "silent", "port 80 does not answer: the application does not accept"),
         ("open", ["0.0.0.0"], "silent", "a firewall closes port 80"),
         ("open", ["0.0.0.0"], "closed", "a firewall closes port 80"),
     ],
@@ -157,7 +162,7 @@ def test_a_name_that_also_leads_to_a_container_without_the_program() -> None:
             replace(HEALTHY, port=port, answers=opened, namesakes={"10.40.0.9": answers}),
         )
         assert found.reached
-        assert ("db also leads to 10.40.0.9" in "".join(lines(found))) == is_named
+        assert ("db also resolves to 10.40.0.9" in "".join(lines(found))) == is_named
 
 
 def test_a_host_whose_containers_answer_is_not_off() -> None:

@@ -73,7 +73,7 @@ class ContainerLookup:
             in_docker = exists = False
             problem, _, advice = str(error).removeprefix(f"{text} ").partition("; ")
         if naming.is_reference(text) and await naming.may_exist(parse_container(text).reference):
-            exists, advice = True, f"run `tulle attach {text}`"
+            exists, advice = True, f"run `tulle container attach {text}`"
         if exists:
             problem = "exists, but is not connected to the network"
         return await self._explain(text, problem, advice, in_docker)

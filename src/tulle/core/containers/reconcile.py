@@ -314,7 +314,7 @@ class AttachmentReconciler:
 
     def release_all(self, container_id: str) -> None:
         freed = self.addresses.release(container_id, None)
-        log.info("%s ended; released: %s", container_id, ", ".join(map(str, freed)) or "nothing")
+        log.info("%s exited; released: %s", container_id, ", ".join(map(str, freed)) or "nothing")
         self._forget(container_id)
 
     def _forget(self, container_id: str) -> None:

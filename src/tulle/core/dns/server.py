@@ -55,9 +55,7 @@ def missing_servers(options: LaunchOptions) -> list[str]:
         reason = "names no DNS server"
     except OSError as error:
         reason = f"cannot be read ({error.strerror})"
-    return [
-        f"{file} {reason}, so {THIS_MACHINE} is asked for names outside of this network; see --resolv-conf"
-    ]
+    return [f"{file} {reason}, so {THIS_MACHINE} is asked for names outside the cluster; see --resolv-conf"]
 
 
 async def start_dns(options: LaunchOptions, node: Node, views: DnsViews, kernel: Kernel) -> DnsServer | None:

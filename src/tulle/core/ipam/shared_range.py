@@ -65,9 +65,9 @@ class SharedRange:
         if not self.lost or ipam is None or ipam.ring.owners:
             return []
         return [
-            "the state of this host is lost, and only other hosts know which addresses are free: run"
-            " `tulle stop` and `tulle launch PEER` with one of them; containers stay connected. If no other"
-            " host is left, launch with --ipalloc-init consensus=1"
+            "the state of this host is lost, and only other hosts know which addresses are free: run `tulle"
+            " daemon stop` and `tulle daemon run PEER` with one of them; containers stay connected. If no"
+            " other host is left, launch with --ipalloc-init consensus=1"
         ]
 
 

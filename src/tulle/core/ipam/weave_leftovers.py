@@ -71,7 +71,7 @@ class WeaveLeftovers:
         others = sorted({port.bridge for port in self._ports} - {self._bridge})
         reach = f"; those on the bridge {others[0]} reach no container of this network" if others else ""
         return [
-            f"containers are still connected by Weave Net, as `weave reset` was not run: {some}{more}{reach}."
-            " Their addresses stay reserved. For each, run `ip link delete PORT`, then attach the container"
-            " with its address (`tulle attach ADDRESS CONTAINER`)"
+            "containers are still connected by Weave Net, as `weave reset` was not run:"
+            f" {some}{more}{reach}. Their addresses stay reserved. For each, run `ip link delete PORT`, then"
+            " attach the container with its address (`tulle container attach ADDRESS CONTAINER`)"
         ]

@@ -25,7 +25,7 @@ class Overload:
         if len(recent) < OFTEN:
             return ""
         return (
-            f"this host is overloaded: the daemon waits up to {max(recent):.1f} s for a processor, so"
-            " connections and DNS answers are slow or get lost; move containers to another host, or limit"
-            " their processor time"
+            f"this host is overloaded: the daemon waits up to {max(recent):.1f} s for a CPU, so connections"
+            " and DNS answers are slow or get lost; move containers to another host, or limit their CPU"
+            " time"
         )

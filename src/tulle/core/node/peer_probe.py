@@ -45,11 +45,11 @@ def describe_probe(address: Address | None, state: PortState) -> str:
     where = format_address(address)
     match state:
         case PortState.OPEN:
-            return f"Its daemon runs: it answers at {where}. Run 'tulle reset' there instead."
+            return f"Its daemon runs: it answers at {where}. Run `tulle cluster leave` there instead."
         case PortState.CLOSED:
             return (
-                f"A machine answers at {where}, but no daemon. If it is still that host, run 'tulle launch'"
-                " and then 'tulle reset' there instead."
+                f"A machine answers at {where}, but no daemon. If it is still that host, run `tulle up` and"
+                " then `tulle cluster leave` there instead."
             )
         case PortState.SILENT:
             return f"Nothing answers at {where}."

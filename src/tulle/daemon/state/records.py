@@ -45,7 +45,7 @@ KINDS = (
     RecordKind(  # its presence shows that this is not the first start
         "daemon",
         json_of(list[str]),
-        "if this host stays alone, run `tulle connect HOST`",
+        "if this host stays alone, run `tulle host connect HOST`",
         key="targets",
         substitute=unchanged,
     ),

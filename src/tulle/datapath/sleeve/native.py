@@ -346,7 +346,7 @@ class NativePathMonitor:
         if self._short_id is None:
             return "the peer has no short id"
         if self._never_probed:
-            return "not tested, because another carrier is in use"
+            return "not tested, because another transport is in use"
         if self._echoes.answers_late:
             return OVERLOADED
         port = self._setup.port

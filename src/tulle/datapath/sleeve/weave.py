@@ -211,7 +211,7 @@ class WeavePathMonitor:
         if self._heard is None:
             return f"no heartbeat from the peer on {port}; a firewall between may block it"
         if not self._confirmed:
-            return f"heartbeats from the peer arrive, ours do not: {port} is blocked on the way there"
+            return f"heartbeats from the peer arrive, ours do not: {port} is blocked on the path to it"
         if self._short_id is None:
             return "the peer has no short id, so frames cannot be addressed to it"
         if self._passes:

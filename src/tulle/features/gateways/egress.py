@@ -116,7 +116,7 @@ class EgressGateways:
         former = self._settings_for(str(outside), network)
         if not former and not self._earlier.remove(outside):
             where = f"the network {network[:60]}" if network else "the shared network"
-            raise UserError(f"{where} has no gateway to {shown(outside)}; `tulle gateway` lists all", 404)
+            raise UserError(f"{where} has no gateway to {shown(outside)}; `tulle gateway ls` lists all", 404)
         for gateway in former:
             self._node.settings.remove(gateway)
         await self._runner.saved()

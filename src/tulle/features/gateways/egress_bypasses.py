@@ -52,7 +52,7 @@ class EgressBypasses:
         return [
             f"packets {gateway.traffic} do not use the gateway if they come from {self._listed(found)}:"
             " their route uses another network, as for attached containers and those with -p. Start them"
-            " only on networks of tulle, and publish their ports with `tulle publish`"
+            " only on tulle networks, and publish their ports with `tulle port add`"
             for gateway, found in self._found.items()
         ]
 

@@ -41,7 +41,10 @@ ADDRESS_WAIT = 10.0
 CERTAIN = 60.0
 """Seconds until the clients of a former member, which are revoked immediately, are removed for good.
 Statements about members arrive in any order, so a host can seem to be none for a moment."""
-OPEN = "VPN clients need an encrypted cluster, as only that knows its members: encrypt it with `tulle lock`"
+OPEN = (
+    "VPN clients need an encrypted cluster, as only that knows its members: encrypt it with `tulle"
+    " cluster encrypt`"
+)
 
 
 class NewClient(msgspec.Struct, frozen=True):

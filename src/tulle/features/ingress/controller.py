@@ -174,7 +174,7 @@ class IngressController:
         if not found:
             service = next(filter(None, map(self.services().get, forms)), None)
             raise UserError(
-                f"port {port} is not published; `tulle publish` lists those that are"
+                f"port {port} is not published; `tulle port ls` lists those that are"
                 if service is None
                 else f"port {port} is published by the label {LABEL} of the container {service.name}:"
                 " create that without it",
@@ -199,11 +199,11 @@ class IngressController:
             if other.overlaps(port) and service.name != name_of(wanted):
                 raise UserError(
                     f"port {other} of all hosts belongs to {service.name}: choose another port, or run"
-                    f" `tulle publish --remove {other}` first",
+                    f" `tulle port rm {other}` first",
                     409,
                 )
             if other.overlaps(port) and other.numbers != port.numbers:
-                raise UserError(f"port {other} overlaps it; run `tulle publish --remove {other}` first", 409)
+                raise UserError(f"port {other} overlaps it; run `tulle port rm {other}` first", 409)
 
     # -- this host
 
@@ -278,7 +278,7 @@ class IngressController:
         """Hosts that cannot take part, ports that should lead to containers here and do not, and those that
         several names want."""
         faults = [
-            f"port {port_status.port} leads to {port_status.service.name} on other hosts, but not here:"
+            f"port {port_status.port} forwards to {port_status.service.name} on other hosts, but not here:"
             f" {port_status.problem}"
             for port_status in self.status
             if port_status.problem not in ("", _CLOSED, _OTHER_ADDRESS) and port_status.service.targets
@@ -289,14 +289,13 @@ class IngressController:
             if port_status.gaps not in ("", _CLOSED)
         ]
         faults += [
-            f"port {port_status.port} of all hosts leads to {port_status.service.name}, but"
-            f" {some_of(port_status.service.others)}"
-            " published it, too; choose another port there"
+            f"port {port_status.port} of all hosts forwards to {port_status.service.name}, but"
+            f" {some_of(port_status.service.others)} published it, too; choose another port there"
             for port_status in self.status
             if port_status.service.others
         ]
         faults[:0] = self._hosts_left_out() if self.status else []
-        more = [f"{len(faults) - _SHOWN} more published ports have problems; `tulle publish` lists all"]
+        more = [f"{len(faults) - _SHOWN} more published ports have problems; `tulle port ls` lists all"]
         return faults[:_SHOWN] + (more if len(faults) > _SHOWN else [])
 
     def _hosts_left_out(self) -> list[str]:
@@ -468,7 +467,7 @@ class IngressController:
                 if error.errno != errno.ENOENT:
                     raise
                 found |= dict.fromkeys(
-                    these, f"the kernel lacks {protocol}_diag to tell whether a program has it"
+                    these, f"the kernel lacks {protocol}_diag to tell whether a process has it"
                 )
             else:
                 for port in these:
@@ -480,7 +479,7 @@ class IngressController:
             self._programs = programs_with(inodes.values())
         for port, inode in inodes.items():
             name = self._programs[inode]
-            found[port] = f"the program {name} has it" if name else "a program of this host has it"
+            found[port] = f"in use by {name}" if name else "in use by a process on this host"
         return found
 
 

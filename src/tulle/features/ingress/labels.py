@@ -40,8 +40,8 @@ def desired_backend(
     if labels.one_off or not endpoints:  # `compose run` gives a container no ports, either
         return Backend()
     if labels.inherited.get(LABEL, "").strip():
-        reason = "is ignored: it is that of the image, which does not count"
-        remedy = "set another value on the container (an empty one for no port), or use `tulle publish`"
+        reason = "is ignored: it is inherited from the image, so it is ignored"
+        remedy = "set another value on the container (an empty one for no port), or use `tulle port add`"
         return Backend(unapplied=[Unapplied(subject, reason, remedy)])
     if not (text := labels.own.get(LABEL, "").strip()):
         return Backend()
@@ -77,9 +77,7 @@ def without_containers(
         forms = filter(is_hostname, (f"{name}.{domain}", f"{UNHEALTHY}.{name}.{domain}"))
         if not any(directory.named(wire_form(form)) for form in forms):
             reason = f"has no backend, because no running container is called {name}"
-            found.append(
-                Unapplied(f"port {port}", reason, f"start one, or run `tulle publish --remove {port}`")
-            )
+            found.append(Unapplied(f"port {port}", reason, f"start one, or run `tulle port rm {port}`"))
     return found
 
 

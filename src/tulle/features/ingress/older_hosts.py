@@ -52,6 +52,6 @@ class OlderHosts:
         if not hosts or not ports:
             return []
         return [
-            f"{some_of(hosts)} did not confirm opening {some_of(ports)}: ranges, addresses and affinity"
-            " need a version after 0.6; run `tulle upgrade`"
+            f"{some_of(hosts)} did not confirm opening {some_of(ports)}: ranges, addresses and affinity need"
+            " a version after 0.6; run `tulle host upgrade`"
         ]

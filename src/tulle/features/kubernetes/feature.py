@@ -27,7 +27,7 @@ from tulle.runtimes.connecting import Connecting
 from tulle.trace.facts import PolicyQuery, PolicyVerdict
 
 _NOT_FOR_PODS = {
-    "POST /rules": "`tulle allow` does not apply to pods; write a NetworkPolicy",
+    "POST /rules": "`tulle policy add` does not apply to pods; write a NetworkPolicy",
     "POST /published-ports": "published ports do not apply to pods; use a NodePort Service or a hostPort",
     "POST /gateways": "egress gateways do not apply to pods, which leave through their node",
     "POST /clients": "VPN clients cannot enter through a Kubernetes node; add them on another host",

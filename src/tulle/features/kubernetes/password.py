@@ -81,7 +81,8 @@ class PasswordSecret:
         if self._is_foreign:
             return [
                 f"the Secret {self._client.namespace}/{NAME} has another password than this node, so new"
-                " nodes cannot join; remove it there, or set it with `tulle rotate --password-file FILE`"
+                " nodes cannot join; remove it there, or set it with `tulle cluster rotate --password-file"
+                " FILE`"
             ]
         return []
 

@@ -51,6 +51,8 @@ class LockChannel(OnlyUnicasts):
 
     def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
         """See ``Channel``. Raises BadMessage."""
-        message: _Message | None = unpack(payload, _FORMAT, _Message, "a message about closing the network")
+        message: _Message | None = unpack(
+            payload, _FORMAT, _Message, "a message about encrypting the cluster"
+        )
         if message is not None:
             self.messages.put_nowait(Received(src, message.kind, message.number, message.body))

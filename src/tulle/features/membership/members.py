@@ -32,7 +32,7 @@ MAX_WAIT, _PAUSE = 3.0, 0.05
 """Seconds that a command waits until all reachable hosts have the change, and seconds between two checks."""
 
 NO_PASSWORD = (
-    "this network has no password, so nothing identifies its hosts; launch all of them with the same"
+    "this cluster has no password, so nothing identifies its hosts; launch all of them with the same"
     " --password-file first"
 )
 

@@ -12,7 +12,7 @@ from tulle.features.policy.store import StoredPolicy
 from tulle.resources.labels import Labels
 from tulle.resources.policy import LABEL, Rules, parse_rules
 
-RECREATE = "correct that and create the container again, or set rules with `tulle allow`"
+RECREATE = "correct that and create the container again, or set rules with `tulle policy add`"
 
 
 class Fault(NamedTuple):

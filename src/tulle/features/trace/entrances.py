@@ -98,7 +98,7 @@ class Entrances:
         if inside.route and not inside.gateway:  # it is on that subnet itself
             return None
         if inside.gateway != str(DEFAULT_RESOLVER):
-            return Exit(bypass=f"its route leads to {inside.gateway}" if inside.route else "it has no route")
+            return Exit(bypass=f"it is routed to {inside.gateway}" if inside.route else "it has no route")
         peer = mesh.short_ids.get(chosen)
         return Exit() if peer is None else Exit(peer=format_name(peer))
 

@@ -60,7 +60,7 @@ class Hops:
         advice = f"let UDP ports {router.port} and {router.port + 1} pass between {here} and {there}"
         advice += f": {reason}" if reason else ""
         if reason == NO_COMMON_FAMILY:
-            advice = f"for a direct way, give {here} and {there} addresses of the same IP version"
+            advice = f"for a direct path, give {here} and {there} addresses of the same IP version"
         if via == peer and link is not None and link.state == "pending":
             problem = "the daemons are connected, but no packets of containers get through"
             return Hop(at=here, to=there, problem=problem, advice=advice)
@@ -94,9 +94,9 @@ class Hops:
         out = next((name for name in (peer, report.router.name) if states.get(name) in LOCKED_OUT), None)
         if out is not None:
             name = there if out == peer else here
-            problem = f"{name} was locked out of the network with `revoke`"
-            before = f"run `tulle reset --force` on {name}, and " if states[out] == "revoked" else ""
-            advice = f"if {name} should return, {before}launch it with the current password or an invitation"
+            problem = f"{name} was expelled from the cluster with `host revoke`"
+            before = f"run `tulle cluster leave --force` on {name}, and " if states[out] == "revoked" else ""
+            advice = f"if {name} should return, {before}launch it with the current password or a join token"
         elif rejected:
             problem, advice = f"{there} answers, but the two do not connect: {reason}", ""
         elif address is None:
@@ -105,7 +105,7 @@ class Hops:
         else:
             pinged, state = await _knock(address)
             if state == "open" or (_is_connected(report, peer) and state == "closed"):  # behind NAT
-                problem = f"the daemon of {there} accepts connections, but does not take part in the network"
+                problem = f"the daemon of {there} accepts connections, but does not take part in the cluster"
                 why = reason or "it may hang, or have too much to do"
                 advice = f"see `tulle status` on {there}, and its log: {why}"
             elif state == "closed":
@@ -116,7 +116,9 @@ class Hops:
                 advice = f"open {port} to {there}"
             else:
                 where = f"{there} ({address[0]})"
-                problem = f"{here} gets no answer from {where}: it is off, or the network between them is cut"
+                problem = (
+                    f"{here} gets no answer from {where}: it is off, or the underlay between them is cut"
+                )
                 advice = "what is on the other side cannot be known from here; run `tulle trace` there, too"
                 return Hop(at=here, to=there, problem=problem, advice=advice, is_silent=True)
         return Hop(at=here, to=there, problem=problem, advice=advice)
@@ -124,7 +126,7 @@ class Hops:
 
 def _start(report: Report, host: str) -> str:
     """How to start the daemon of a host. Where hosts have keys, none can run Weave Net."""
-    return f"run `tulle launch` on {host}" + ("" if report.members else ", or `weave launch` for Weave Net")
+    return f"run `tulle up` on {host}" + ("" if report.members else ", or `weave launch` for Weave Net")
 
 
 async def _knock(address: Address) -> tuple[bool, PortAnswer]:
@@ -154,5 +156,5 @@ def _peer(body: object) -> str:
 def _direct(here: str, there: str, attrs: ConnectionAttrs) -> Hop:
     better = takewhile(lambda transport_attempt: transport_attempt.name != attrs.name, attrs.transports)
     is_slow = any(transport_attempt.state in ("failed", "probing") for transport_attempt in better)
-    advice = f"for a faster carrier than {attrs.name}: {attrs.reason}" if is_slow else ""
+    advice = f"for a faster transport than {attrs.name}: {attrs.reason}" if is_slow else ""
     return Hop(at=here, to=there, transport=attrs.name, rtt=attrs.rtt, loss=attrs.loss, advice=advice)

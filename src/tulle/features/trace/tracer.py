@@ -80,7 +80,7 @@ class Tracer:
             if start in (client.name, client.address) and ends.places:
                 return await self._from_laptop(report, client, ends.places, port, udp)
             if end in (client.name, client.address):
-                raise UserError(f"{end} is a client; trace the way from it: `tulle trace {end} {start}`")
+                raise UserError(f"{end} is a client; trace the path from it: `tulle trace {end} {start}`")
         if starts.places and not ends.places and _is_outside_name(report, end):
             return await self._look_up(report, starts.places[0], end)
         if starts.places and not ends.places and (steps := await self._leave(report, starts.places, end)):
@@ -181,7 +181,7 @@ class Tracer:
     async def _look_up(self, report: Report, start: Place, name: str) -> Trace:
         """Look up a name that is outside of this network, and the gateway for it."""
         if start.is_host:
-            raise UserError(f"{name} is outside of this network; name a container that should find it")
+            raise UserError(f"{name} is outside the cluster; name a container that should find it")
         probe = Probe(address=start.address, name=f"{name.rstrip('.')}.")
         found = await self._asking.ask(start.peer, "names", probe, Names, SENDING + MORE)
         return outside(

@@ -122,7 +122,7 @@ def means_gone(error: UserError) -> bool:
 
 def gone_error(target: Container) -> UserError:
     """The error for a container that ended or was replaced during a request."""
-    return UserError(f"{target.shown} has ended or was replaced by another container; try again", 404)
+    return UserError(f"{target.shown} has exited or was replaced by another container; try again", 404)
 
 
 @contextmanager

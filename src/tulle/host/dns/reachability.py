@@ -88,7 +88,7 @@ class Reachability:
         """See ``reconciler.Part``."""
         if self._shortage is not None:
             raise UserError(f"{self._shortage}. Until then, new containers may not resolve names")
-        what = "the way from containers to the DNS server of this host"
+        what = "the path from containers to the DNS server of this host"
         return [Difference("firewall", what, "is blocked", self._refuse)] if self._problem else []
 
     async def _refuse(self) -> None:

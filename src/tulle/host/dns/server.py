@@ -207,7 +207,7 @@ def _explain(host: str, port: int, problem: OSError) -> UserError:
     match problem.errno:
         case errno.EADDRINUSE:
             text = (
-                f"port {port} of {host} is in use by another program (ss -lnup 'sport = {port}' shows which)"
+                f"port {port} of {host} is in use by another process (ss -lnup 'sport = {port}' shows which)"
             )
         case errno.EADDRNOTAVAIL:
             text = f"no interface of this host has the address {host}"

@@ -172,7 +172,7 @@ class Firewall:
         async def refuse() -> None:
             raise UserError("remove that rule, or accept traffic from and to the bridge before it")
 
-        what = "the way between containers"
+        what = "the path between containers"
         return [Difference(_KIND, what, f"is blocked by a rule in {chain}", refuse) for chain in chains]
 
     @property
@@ -247,7 +247,7 @@ class Firewall:
             await asyncio.to_thread(nft.send, changes)
         except PermissionError:
             raise UserError(
-                f"only the program that made this table may change it; {self._command_for(chain)}"
+                f"only the process that made this table may change it; {self._command_for(chain)}"
             ) from None
         except OSError as error:
             if chain.family != FAMILIES["bridge"] or error.errno not in _NO_EXPRESSION:

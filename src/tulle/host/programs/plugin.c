@@ -22,7 +22,7 @@
 #define NOT_AVAILABLE "{\"cniVersion\":\"1.0.0\",\"code\":50,\"msg\":\""
 #define NETAVARK_ERROR "{\"error\":\""
 
-#define NOT_RUNNING "tulle is not running on this host; start it with `tulle launch`"
+#define NOT_RUNNING "tulle is not running on this host; start it with `tulle up`"
 #define ROOTLESS "tulle connects only containers of root; run podman with sudo"
 #define SILENT "tulle did not answer in time; `tulle status` may say why"
 #define STOPPED "tulle stopped before it answered; try again"

@@ -241,9 +241,9 @@ class Reconciler:
 
     def _leave_alone(self, found: Difference, pause: float) -> None:
         process = self._last_changed_by.get(str(found), "")
-        remedy = _REMEDIES.get(process, "find out which program does that and have it leave tulle's alone")
+        remedy = _REMEDIES.get(process, "find out which process does that and have it leave tulle's alone")
         text = (
-            f"{process or 'another program'} keeps changing {found.what}: it {found.wrong} each time it was"
+            f"{process or 'another process'} keeps changing {found.what}: it {found.wrong} each time it was"
             f" restored. It is left alone for {pause:.0f} s; {remedy}"
         )
         self._left_alone[str(found)] = text
@@ -260,7 +260,7 @@ class Reconciler:
             for difference in restored
             if difference.kind in self._changed_by
         }
-        who = " and ".join(sorted(processes)) or "another program"
+        who = " and ".join(sorted(processes)) or "another process"
         what = ", ".join(f"{difference.what} ({difference.wrong})" for difference in restored)
         log.warning("restored what %s had changed: %s", who, what)
 

@@ -62,7 +62,7 @@ class PmQos:
             self._descriptor = os.open(self._device, os.O_WRONLY | os.O_CLOEXEC)
             os.write(self._descriptor, _NO_SLEEP)
         except OSError as error:
-            log.debug("%s cannot be used (%s): processors halt between frames", self._device, error.strerror)
+            log.debug("%s cannot be used (%s): CPUs halt between frames", self._device, error.strerror)
             self._usable = False
             self.release()
             return False

@@ -263,7 +263,7 @@ class GossipRouter:
         link = self._links.up.get(hop) if hop is not None else None
         if link is None or hop == came_from:
             self._emit(
-                Log("debug", f"no way to {format_name(message.dst)} for a message on {message.channel}")
+                Log("debug", f"no route to {format_name(message.dst)} for a message on {message.channel}")
             )
         elif link.queue.add_message(message):
             self._wake(link)

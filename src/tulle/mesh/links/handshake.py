@@ -169,8 +169,8 @@ def common_transports(config: MeshConfig, theirs: PeerHello) -> tuple[str, ...]:
     common = tuple(transport for transport in config.transports if transport in theirs.transports)
     if not common:
         raise Unacceptable(
-            f"no carriers in common (ours: {' '.join(config.transports)}; "
-            f"theirs: {shown(' '.join(theirs.transports)) or 'none'})"
+            f"no transports in common (ours: {' '.join(config.transports)}; theirs:"
+            f" {shown(' '.join(theirs.transports)) or 'none'})"
         )
     return common
 

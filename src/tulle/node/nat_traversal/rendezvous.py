@@ -52,7 +52,7 @@ from tulle.node.nat_traversal.path_offers import (
 CHANNEL = "tulle-rendezvous"
 MAX_DIRECT_PATHS = 128
 
-NO_ROOM = f"there are {MAX_DIRECT_PATHS} shortcuts already"
+NO_ROOM = f"there are {MAX_DIRECT_PATHS} direct paths already"
 
 NO_COMMON_FAMILY = "the two hosts have no addresses of the same IP version"
 

@@ -136,7 +136,7 @@ class StartGate:
             try:
                 await self._serve_helper(connection)
             except OSError as error:
-                log.info("a waiting container has ended: %s", error.strerror or error)
+                log.info("a waiting container has exited: %s", error.strerror or error)
             except Exception:
                 log.exception("internal error while attaching a container that starts")
 

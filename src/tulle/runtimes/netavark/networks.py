@@ -46,7 +46,7 @@ def network_request(asked: CreatedNetwork) -> NetworkRequest:
         raise UserError(f"a tulle network cannot have the option {option}: {advice}")
     subnets = asked.subnets or []
     if len(subnets) > 1:
-        raise UserError("a network of tulle has one subnet; give one --subnet")
+        raise UserError("a tulle network has one subnet; give one --subnet")
     subnet = parse_subnet(subnets[0].subnet) if subnets else None
     gateway = parse_ip(subnets[0].gateway) if subnets and subnets[0].gateway else None
     if subnet is not None and gateway == subnet.network_address + 1:

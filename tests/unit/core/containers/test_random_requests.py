@@ -147,7 +147,7 @@ class Daemon(FakePorts):
         await self.step()
         namespace = self.machine.alive[container.id]
         if container.namespace not in ("", namespace):
-            raise UserError("it has ended", 404)
+            raise UserError("it has exited", 404)
         if self.machine.random.random() < 0.1:
             raise UserError("the kernel refuses it", 500)
         there = () if known is None else known.addresses

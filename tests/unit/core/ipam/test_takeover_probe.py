@@ -95,7 +95,7 @@ async def test_a_member_without_addresses_stays_one_without_force(
     stage.reachable |= {LOST} if reachable else set()
     removed: list[PeerName] = []
     stage.node.members = SimpleNamespace(view=SimpleNamespace(keys={LOST: b"key"}), remove=removed.append)
-    with pytest.raises(UserError, match="is a member of the network"):
+    with pytest.raises(UserError, match="is a member of the cluster"):
         await stage.addresses.takeover("h3", force=False)
     assert (stage.taken, removed) == ([], [])
     await stage.addresses.takeover("h3", force=True)

@@ -114,7 +114,7 @@ def test_our_own_address_and_a_stranger_with_our_name() -> None:
 def test_common_transports_are_in_our_order() -> None:
     theirs = read_features({**GOOD, "Overlays": "b a c"})
     assert common_transports(config(1, transports=("a", "b", "z")), theirs) == ("a", "b")
-    with pytest.raises(Unacceptable, match="no carriers in common") as caught:
+    with pytest.raises(Unacceptable, match="no transports in common") as caught:
         common_transports(config(1, transports=("z",)), theirs)
     assert not caught.value.for_ever
 

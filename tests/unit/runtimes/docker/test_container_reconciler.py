@@ -260,7 +260,7 @@ async def test_a_process_id_that_is_another_container_by_now_is_not_believed(
         return await rig.find(reference, ident)
 
     monkeypatch.setattr("tulle.host.containers.naming.find_container", changes)
-    with pytest.raises(UserError, match="has just ended"):
+    with pytest.raises(UserError, match="has just exited"):
         await rig.attach()
     assert rig.held == []
 

@@ -99,8 +99,7 @@ class Ipam:
             self._offers = 0
             raise UserError(
                 f"Docker does not choose {pool.subnet} by itself, because this host has a route or a DNS"
-                " server"
-                f" in it (`tulle expose` adds a route); add --subnet {pool.subnet}",
+                f" server in it (`tulle daemon expose` adds a route); add --subnet {pool.subnet}",
                 409,
             )
 

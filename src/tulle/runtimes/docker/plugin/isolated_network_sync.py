@@ -154,7 +154,7 @@ class IsolatedNetworkSync:
             for name, here in self.renamed().items()
         ]
         refused = [
-            f"containers of Docker here cannot use tulle's network {name}: {reason}"
+            f"Docker containers here cannot use tulle's network {name}: {reason}"
             for name, reason in self._refused.items()
             if name in there
         ]
@@ -209,7 +209,7 @@ class IsolatedNetworkSync:
             return self.networks.create(msgspec.structs.replace(wanted, generation=existing.generation + 1))
         conflict = f"exists on other hosts with other settings ({', '.join(changed)})"
         if wanted.closed and not existing.closed:
-            conflict = "is open on other hosts, and cannot become closed"
+            conflict = "is not default-deny on other hosts, and cannot change"
         raise UserError(
             f"the network {existing.name} {conflict}; remove it with its containers on all hosts and create"
             " it again, or choose another name",

@@ -403,9 +403,9 @@ def _check_apart(endpoint: Endpoint, others: Sequence[Endpoint]) -> None:
         theirs = other.addresses[0].network
         if mine.overlaps(theirs):
             raise UserError(
-                f"the container is on {theirs} already, which overlaps {mine}; take it off"
-                " one network (`docker network disconnect --force`), and create one with another --subnet. If"
-                " one is the network tulle, leave room beside it: `tulle launch --ipalloc-default-subnet`",
+                f"the container is on {theirs} already, which overlaps {mine}; take it off one network"
+                " (`docker network disconnect --force`), and create one with another --subnet. If one is"
+                " the network tulle, leave room beside it: `tulle set --ipalloc-default-subnet`",
                 409,
             )
 

@@ -29,7 +29,7 @@ _FIXED = {
     f"{_OF_BRIDGES}enable_ip_masquerade": ("true", "outside, containers always have the host's address"),
     f"{_OF_BRIDGES}host_binding_ipv4": ("0.0.0.0", "publish ports with an address: -p 127.0.0.1:80:80"),
     f"{_OF_BRIDGES}gateway_mode_ipv4": ("nat", "outside, containers always have the host's address"),
-    "com.docker.network.container_iface_prefix": ("", "`tulle launch --interface` sets the name"),
+    "com.docker.network.container_iface_prefix": ("", "`tulle set --interface` sets the name"),
     "com.docker.network.enable_ipv4": ("true", "containers always have IPv4 addresses"),
 }
 """Options of Docker's own networks that have one value here, Docker's default, and what to do instead."""

@@ -48,10 +48,7 @@ FIXED: dict[str, Answer] = {
 NOT_READY = "[tulle 503]"
 """The end of each error that a later attempt can avoid. Docker stores errors of containers only as text."""
 
-REFUSAL: Answer = {
-    "Err": "tulle is not running on this host; start it with `tulle launch`, or `systemctl start tulle` for a"
-    f" service {NOT_READY}"
-}
+REFUSAL: Answer = {"Err": f"tulle is not running on this host; start it with `tulle up` {NOT_READY}"}
 END = b"end"
 """The daemon's message to end this process, when Docker has no networks of ours left."""
 

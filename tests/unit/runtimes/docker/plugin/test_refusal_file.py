@@ -18,7 +18,7 @@ def test_the_file_of_somebody_else_stays(tmp_path: Path) -> None:
 def test_our_own_goes(tmp_path: Path) -> None:
     place = tmp_path / "plugins"
     refusal_file.write("tulle", place)
-    assert "tulle launch" in (place / "tulle.json").read_text()
+    assert "tulle up" in (place / "tulle.json").read_text()
     refusal_file.remove("tulle", place)
     assert not list(place.iterdir())
     refusal_file.remove("tulle", place)

@@ -59,7 +59,7 @@ async def test_the_responder_answers_when_the_daemon_has_gone(places: ContainerL
     assert places.post("NetworkDriver.Leave") == (200, {})
     status, said = places.post("IpamDriver.RequestAddress")
     assert status == 503
-    assert "start it with `tulle launch`" in str(said["Err"])
+    assert "start it with `tulle up`" in str(said["Err"])
 
 
 async def test_new_requests_wait_for_a_daemon_that_restarts(places: ContainerLookup) -> None:
