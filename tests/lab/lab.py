@@ -21,6 +21,9 @@ from lab.wait import wait_until
 
 H = TypeVar("H", bound=Host)
 
+FAST_PATH = os.environ.get("LAB_FAST_PATH") != "off"
+"""With "off", each host has an IPsec policy without effect, so tunnel packets take the regular path."""
+
 
 def unique_prefix(kind: str = "t") -> str:
     """A prefix for namespaces that no other run on this machine has."""
@@ -93,6 +96,8 @@ class Lab:
         host = kind(self, short, number, addresses[0], directory)
         host.further_addresses = addresses[1:]
         self.adopt(host)
+        if not FAST_PATH:
+            host.ip("xfrm policy add src 0.0.0.0/0 dst 0.0.0.0/0 proto udp dport 6784 dir out")
         if plugged:
             self.switch.plug(host, "eth0", host.port, mtu)
             for address in addresses:

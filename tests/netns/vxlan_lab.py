@@ -141,6 +141,7 @@ def connect(nodes: Sequence[Node], links: Links, sleeves: Links = ()) -> None:
     for node in nodes:
         direct = {by_number[one].id: node.hop_to(by_number[one]) for one in neighbours[node.number]}
         node.path.apply(replace(_tables(node, by_number, parents, sleeves), direct=direct))
+        node.host.inside(node.path.fast_path.reconcile)
 
 
 def _parents(neighbours: Mapping[int, Sequence[int]], source: int) -> dict[int, int]:

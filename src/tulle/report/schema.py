@@ -87,6 +87,10 @@ class ConnectionAttrs(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     loss: float | None = None
     reason: str = ""
     transports: list[TransportAttempt] = field(default_factory=list, name="carriers")
+    fast_path: bool | None = None
+    """Whether tunnel packets skip the host's IP stack; None for a transport in user space."""
+    fast_path_reason: str = ""
+    """Why they do not."""
 
     @property
     def degraded(self) -> bool:

@@ -219,6 +219,8 @@ def _measures(attrs: ConnectionAttrs, traffic: Traffic | None) -> list[str]:
         words.append(f"loss={percentage(attrs.loss)}")
     if traffic is not None and (traffic.sent_bytes or traffic.received_bytes):
         words += _traffic(traffic)
+    if attrs.fast_path is not None:
+        words.append("fast-path=on" if attrs.fast_path else f"fast-path=off ({attrs.fast_path_reason})")
     return words
 
 

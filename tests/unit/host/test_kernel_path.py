@@ -14,6 +14,7 @@ from tulle.host.vxlan.device import KernelPath, Names
 def path() -> KernelPath:
     made = KernelPath(Names.of("tulle"), Mock(), 7)
     made._former_lanes, made.groups, made._maps, made.bypass, made._open = (Mock() for _ in range(5))
+    made.fast_path = Mock()
     made._ipv6 = Mock(to_kernel=lambda tables: tables)
     return made
 
@@ -34,7 +35,7 @@ def test_who_is_replaced_leaves_nothing_running(monkeypatch: pytest.MonkeyPatch)
     assert asyncio.run(old.recreate(6784, 1376)) is new
     assert set(new.counters().values()) == {7}
     new.apply.assert_called_once_with(Tables())  # type: ignore[attr-defined]
-    for part in (old.tap, old.bypass, old._open):
+    for part in (old.tap, old.bypass, old.fast_path, old._open):
         part.close.assert_called_once_with()  # type: ignore[attr-defined]
 
 

@@ -3,9 +3,12 @@
 from collections.abc import Sequence
 from itertools import takewhile
 
+from msgspec import structs
+
 from tulle.datapath.tables import ShortId
 from tulle.datapath.transport import TransportState, TransportStatus
 from tulle.host.userspace.path import DataPath
+from tulle.host.vxlan.device import KernelPath
 from tulle.mesh.mesh import Mesh
 from tulle.mesh.peer_addresses import format_address
 from tulle.mesh.peername import PeerName, format_name
@@ -44,13 +47,14 @@ def link_report(node: Node, path: DataPath, link: LinkView, now: float) -> Conne
     reason = "; ".join(f"{name}: {status.reason}" for name, status in better)
     encrypted = link.encrypted and not link.both_trusted
     shown = encrypted if node.mesh.config.password is not None else None
+    attrs = _attributes(best, dict(statuses).get(best), encrypted, reason, _attempts(best, statuses))
     return ConnectionReport(
         address=address,
         outbound=link.outbound,
         state="established" if link.state is LinkState.ESTABLISHED else "pending",
         info=established_info(best, format_name(link.peer), link.nickname, shown),
         peer=format_name(link.peer),
-        attrs=_attributes(best, dict(statuses).get(best), encrypted, reason, _attempts(best, statuses)),
+        attrs=_with_fast_path(attrs, path, peer.short_id if peer and best else None),
         traffic=_traffic(path, peer.short_id if peer else None),
     )
 
@@ -116,6 +120,7 @@ def _direct_path(node: Node, path: DataPath, view: DirectPathView, now: float) -
     encounter, direct = view.encounter, view.encounter.path is Path.MET
     encrypted, retry_at = mesh.config.password is not None, encounter.retry_at
     peer = mesh.peers().get(encounter.peer)
+    short_id = peer.short_id if peer and direct else None
     return DirectPathReport(
         peer=format_name(encounter.peer),
         nick_name=mesh.nickname(encounter.peer),
@@ -126,8 +131,8 @@ def _direct_path(node: Node, path: DataPath, view: DirectPathView, now: float) -
         reason=encounter.reason,
         tries=encounter.tries,
         retry_in=None if retry_at is None else max(0.0, round(retry_at - now, 1)),
-        attrs=_attributes(view.transport, view.status, encrypted),
-        traffic=_traffic(path, peer.short_id if peer and direct else None),
+        attrs=_with_fast_path(_attributes(view.transport, view.status, encrypted), path, short_id),
+        traffic=_traffic(path, short_id),
     )
 
 
@@ -158,6 +163,16 @@ def _attributes(
         reason=reason,
         transports=list(transports),
     )
+
+
+def _with_fast_path(attrs: ConnectionAttrs, path: DataPath, short_id: int | None) -> ConnectionAttrs:
+    """The attributes with the state of the fast path, if the kernel sends this peer's frames."""
+    if short_id is None or not isinstance(path, KernelPath):
+        return attrs
+    obstacle = path.fast_path.obstacle(ShortId(short_id))
+    if obstacle is None:
+        return attrs
+    return structs.replace(attrs, fast_path=not obstacle, fast_path_reason=obstacle)
 
 
 def _traffic(path: DataPath, short_id: int | None) -> Traffic | None:

@@ -7,6 +7,9 @@
 #include <bpf/bpf_endian.h>
 #include "maps.h"
 
+#define PACKET_HOST 0   /* skb->pkt_type: for the device itself. The VXLAN device creates such frames; none arrive from a tunnel */
+#define PACKET_OTHERHOST 3
+
 struct arp_ipv4 {
 	__u8 fixed[8];
 	__u8 sender_mac[6];

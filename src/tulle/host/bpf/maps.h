@@ -5,6 +5,7 @@
 #include <linux/bpf.h>
 #include <bpf/bpf_helpers.h>
 #include "layout.h"
+#include "segments.h"
 
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
@@ -127,12 +128,9 @@ static __always_inline void count(__u32 what)
 		(*value)++;
 }
 
-/* The number of packets that the kernel makes of a frame. If a program has shortened it, only their size is known. */
 static __always_inline __u32 packets(const struct __sk_buff *skb)
 {
-	if (skb->gso_segs)
-		return skb->gso_segs;
-	return skb->gso_size ? (skb->len + skb->gso_size - 1) / skb->gso_size : 1;
+	return packets_at(skb, 0);
 }
 
 static __always_inline void count_sent(const struct __sk_buff *skb, __u32 peer)

@@ -1,0 +1,197 @@
+"""Reconciles the programs on the uplinks and the map of allowed neighbours with the host's configuration.
+
+A thread surveys the host and attaches the programs. Only the event loop writes the map, so a survey that
+began before a change cannot allow what the change has forbidden.
+"""
+
+import asyncio
+import os
+import threading
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
+from functools import cache
+from ipaddress import IPv4Address
+
+from tulle.datapath.tables import Hop, ShortId, Tables, TransportKind
+from tulle.host.checks import Check
+from tulle.host.fast_path import ipsec, tcx, uplinks
+from tulle.host.fast_path.maps import NEIGHBOURS, SETTINGS, Neighbour, Settings
+from tulle.host.fast_path.tcx import Hook
+from tulle.host.fast_path.uplinks import Unsuitable, Uplink
+from tulle.host.netlink import sysctl
+from tulle.host.netlink.notifications import Notifications
+from tulle.host.netlink.requests import Rtnl
+from tulle.host.vxlan.programs import BpfObject
+
+CHECK_INTERVAL = 4.0
+"""Seconds. The kernel does not announce TCX programs, and it follows routes without the daemon."""
+_PACE = 0.2
+_PROGRAMS = {Hook.INGRESS: "tulle_ingress", Hook.EGRESS: "tulle_egress"}
+_DEFAULT_SOURCE_PORTS = "32768 60999"
+_NOT_CHECKED = "not checked yet"
+
+Survey = Mapping[str, Uplink | str]
+"""By the address of each neighbour: its uplink, or why the fast path is off."""
+
+
+class FastPath:
+    """The fast path of one data path. ``close`` leaves it working."""
+
+    def __init__(
+        self, programs: BpfObject, bridge: str, port: int, invalidate: Callable[[], None], undo: ExitStack
+    ) -> None:
+        """``invalidate`` makes the kernel forget what it has cached. ``undo`` closes this object."""
+        self._bridge, self._port, self._invalidate = bridge, port, invalidate
+        self._settings = programs.map(SETTINGS)
+        undo.callback(self._settings.close)
+        self._allowed = programs.map(NEIGHBOURS)
+        undo.callback(self._allowed.close)
+        self._programs = {hook: os.dup(programs.program(name)) for hook, name in _PROGRAMS.items()}
+        self._lock = threading.Lock()
+        """Protects the program descriptors, and ``_links``."""
+        self._links: set[int] = set()
+        """The links that may have programs of tulle."""
+        self._off = _NOT_CHECKED
+        """Why the fast path is off for all neighbours; "" if it is not."""
+        self._tables = Tables()
+        self._neighbours: dict[str, Hop] = {}
+        self._survey: Survey = {}
+        self._ipsec_changes = 0
+        self._ipsec: Notifications | None = None
+        self._check = Check("the fast path", self._reconcile, CHECK_INTERVAL, pace=_PACE)
+        self._task: asyncio.Task[None] | None = None
+        undo.callback(self.close)
+
+    async def start(self, *, enabled: bool) -> None:
+        """Replace the programs of an earlier daemon, and follow the host's configuration from now on."""
+        if not tcx.is_available():
+            self._off = "it needs Linux 6.6"
+            return
+        try:
+            self._links = await asyncio.to_thread(tcx.links_with_programs)
+            self._ipsec = ipsec.watch(self._ipsec_changed) if enabled else None
+            self._off = "" if enabled else "--no-bypass"
+        except OSError as error:
+            self._off = _failure(error)
+        await self._reconcile()
+        if not self._off:
+            self._task = asyncio.create_task(self._check.run(at_once=False))
+
+    def close(self) -> None:
+        """Leave programs and map as they are. May be called twice."""
+        if self._task is not None and not self._task.done():
+            self._task.cancel()
+        if self._ipsec is not None:
+            self._ipsec.close()
+        with self._lock:
+            while self._programs:
+                os.close(self._programs.popitem()[1])
+
+    def use(self, tables: Tables) -> None:
+        """Follow the forwarding tables. Former neighbours lose the fast path immediately."""
+        self._tables = tables
+        hops = (*tables.direct.values(), *tables.routes.values())
+        neighbours = {hop.remote_ip: hop for hop in hops if hop.transport is TransportKind.VXLAN}
+        if neighbours != self._neighbours:
+            self._neighbours = neighbours
+            self._allow(self._survey)
+            self._check.request()
+
+    def obstacle(self, peer: ShortId) -> str | None:
+        """Why packets for this peer do not take the fast path; "" if they do, None if it has no tunnel."""
+        hop = self._tables.routes.get(peer)
+        if hop is None or hop.transport is not TransportKind.VXLAN:
+            return None
+        uplink = self._off or self._survey.get(hop.remote_ip, _NOT_CHECKED)
+        if isinstance(uplink, str):
+            return uplink
+        entry = self._allowed.get(hop.remote_ip)
+        if entry is None or not entry.departed:
+            return f"no tunnel packet has left through {uplink.name} unchanged yet"
+        return ""
+
+    def reconcile(self) -> None:
+        """Survey the host, and apply the result. Blocking: for callers without an event loop."""
+        self._allow(self._survey_host(self._neighbours))
+
+    async def _reconcile(self) -> None:
+        ipsec_changes = self._ipsec_changes
+        survey = await asyncio.to_thread(self._survey_host, self._neighbours)
+        if ipsec_changes == self._ipsec_changes:
+            self._allow(survey)
+
+    def _ipsec_changed(self) -> None:
+        self._ipsec_changes += 1
+        self._allow({})
+        self._check.request()
+
+    def _allow(self, survey: Survey) -> None:
+        """Write the map. Raises OSError."""
+        survey = {address: found for address, found in survey.items() if address in self._neighbours}
+        if survey == self._survey:
+            return
+        self._survey = dict.fromkeys(self._survey.keys() | survey.keys(), _NOT_CHECKED)  # if a write fails
+        wanted = {
+            address: Neighbour(found.index, found.link_header)
+            for address, found in survey.items()
+            if isinstance(found, Uplink)
+        }
+        present = {address: entry._replace(departed=0) for address, entry in self._allowed.items()}
+        if outdated := present.items() - wanted.items():
+            for address, _ in outdated:
+                self._allowed.delete(address)
+            self._invalidate()
+        for address, entry in wanted.items() - present.items():
+            self._allowed.set(address, entry)
+        self._survey = survey
+
+    def _survey_host(self, neighbours: Mapping[str, Hop]) -> Survey:
+        """Find the uplinks, and leave programs on exactly these. Blocking."""
+        with self._lock:
+            if not self._programs:
+                return {}
+            try:
+                survey = self._find_uplinks(neighbours) if neighbours and not self._off else {}
+                in_use = {found.index for found in survey.values() if isinstance(found, Uplink)}
+                for link in self._links - in_use:
+                    for hook in Hook:
+                        tcx.detach(link, hook)
+                self._links = in_use
+            except OSError as error:
+                return dict.fromkeys(neighbours, _failure(error))
+            return survey
+
+    def _find_uplinks(self, neighbours: Mapping[str, Hop]) -> Survey:
+        self._write_settings()
+        protected = ipsec.protected_subnets(self._port)
+        survey: dict[str, Uplink | str] = {}
+        with Rtnl() as rtnl:
+            prepare = cache(lambda index: self._prepare(rtnl, index))
+            for address, hop in neighbours.items():
+                try:
+                    if ":" in address:
+                        raise Unsuitable("the underlay is IPv6")
+                    if any(IPv4Address(address) in subnet for subnet in protected):
+                        raise Unsuitable("an IPsec policy may apply to the peer")
+                    survey[address] = prepare(uplinks.link_to(rtnl, hop, self._port))
+                except Unsuitable as reason:
+                    survey[address] = str(reason)
+        return survey
+
+    def _write_settings(self) -> None:
+        first, last = map(int, (sysctl.read("ipv4/ip_local_port_range") or _DEFAULT_SOURCE_PORTS).split())
+        wanted, present = Settings(self._port, first, last), self._settings.get(0)
+        if present is None or present._replace(uses_last_port=0) != wanted:
+            self._settings.set(0, wanted)
+
+    def _prepare(self, rtnl: Rtnl, index: int) -> Uplink:
+        """Attach the programs to a link. Raises Unsuitable and OSError."""
+        uplink = uplinks.inspect(rtnl, index, self._bridge)
+        self._links.add(index)
+        for hook, program in self._programs.items():
+            tcx.attach_last(index, hook, program)
+        return uplink
+
+
+def _failure(error: OSError) -> str:
+    return f"the kernel refused a request: {error.strerror}"

@@ -1,0 +1,58 @@
+"""Reads the host's IPsec policies (``ip xfrm policy``), which only the IP stack applies."""
+
+import errno
+import socket
+import struct
+from collections.abc import Callable
+from ipaddress import IPv4Address, IPv4Network
+
+from tulle.host.netlink.netlink_socket import DUMP, NetlinkSocket
+from tulle.host.netlink.notifications import Notifications
+
+_XFRM, _POLICY_CHANGES, _GET_POLICY = 6, 4, 0x15
+_POLICY = struct.Struct("=4s12x4s12x2s2s4xHBBB115xB")
+"""Of ``struct xfrm_userpolicy_info``: destination, source, destination port and its mask, family, prefix
+lengths of destination and source, protocol, direction."""
+_IN, _OUT = 0, 1
+
+
+def protected_subnets(port: int) -> list[IPv4Network]:
+    """The remote subnets of all policies that may match UDP packets to this port, in either direction.
+
+    Blocking. Raises OSError.
+    """
+    try:
+        with NetlinkSocket(_XFRM) as xfrm:
+            policies = [_remote_subnet(body, port) for _, body in xfrm.request(_GET_POLICY, DUMP, b"")]
+    except OSError as error:
+        if error.errno != errno.EPROTONOSUPPORT:
+            raise
+        return []
+    return [subnet for subnet in policies if subnet is not None]
+
+
+def watch(changed: Callable[[], None]) -> Notifications | None:
+    """Call ``changed`` in the running event loop after each change; None if the kernel has no IPsec.
+
+    Raises OSError.
+    """
+    try:
+        return Notifications(_XFRM, _POLICY_CHANGES, lambda _: changed(), changed)
+    except OSError as error:
+        if error.errno != errno.EPROTONOSUPPORT:
+            raise
+        return None
+
+
+def _remote_subnet(policy: bytes, port: int) -> IPv4Network | None:
+    """The local address and the source port are not compared: in doubt, a policy matches."""
+    destination, source, *ports, family, destination_bits, source_bits, protocol, direction = (
+        _POLICY.unpack_from(policy)
+    )
+    wanted_port, port_mask = (int.from_bytes(raw, "big") for raw in ports)
+    if family == socket.AF_INET6 or direction not in (_IN, _OUT):
+        return None
+    if protocol not in (0, socket.IPPROTO_UDP) or (port ^ wanted_port) & port_mask:
+        return None
+    address, bits = (source, source_bits) if direction == _IN else (destination, destination_bits)
+    return IPv4Network((IPv4Address(address), min(bits, 32)), strict=False)

@@ -1,0 +1,33 @@
+"""Keys and values of the maps that the daemon writes, as in ``fast_path.h``."""
+
+import socket
+from typing import NamedTuple
+
+from tulle.host.bpf.map import Codec, Layout, fields, number
+
+
+class Settings(NamedTuple):
+    """The UDP port of the tunnels, and the range from which the VXLAN device takes source ports.
+
+    The kernel finds out ``uses_last_port``.
+    """
+
+    port: int
+    first_source_port: int
+    last_source_port: int
+    uses_last_port: int = 0
+
+
+class Neighbour(NamedTuple):
+    """The index of the uplink to a neighbour, and the length of its link headers.
+
+    The kernel sets ``departed`` when a tunnel packet has left there in a way that it can repeat.
+    """
+
+    uplink: int
+    link_header: int
+    departed: int = 0
+
+
+SETTINGS = Layout("fast_settings", number("I", int), fields("IIII", Settings))
+NEIGHBOURS = Layout("fast_neighbours", Codec(4, socket.inet_aton, socket.inet_ntoa), fields("III", Neighbour))

@@ -1,0 +1,68 @@
+"""Finds the uplink to a neighbour, and checks that the fast path may use it. Changes nothing."""
+
+import errno
+import socket
+import struct
+
+import msgspec
+
+from tulle.datapath.tables import BY_ROUTE, Hop
+from tulle.datapath.tap_frame import ETHERNET_HEADER
+from tulle.host.netlink import requests as netlink
+from tulle.host.netlink.netlink_socket import DUMP
+from tulle.host.netlink.requests import Request, Rtnl
+
+_ETHERNET, _NO_HEADER = 1, 0xFFFE
+_LINK_HEADERS = {
+    **{(_ETHERNET, kind): ETHERNET_HEADER for kind in ("", "veth", "bond", "vlan", "bridge", "macvlan")},
+    (_NO_HEADER, "wireguard"): 0,
+}
+"""The supported uplinks, by hardware type and kind. Network cards have no kind."""
+_WHOLE_ROUTE = 0x2000
+"""``RTM_F_FIB_MATCH``: the route with all its next hops."""
+_NO_ROUTE = frozenset({errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES, errno.EINVAL})
+_GET_FILTER, _INGRESS_FILTERS = 46, 0xFFFFFFF2
+_FILTER_REQUEST = struct.Struct("=4xi4xI4x")
+
+
+class Unsuitable(Exception):
+    """The fast path must not be used. The text says why."""
+
+
+class Uplink(msgspec.Struct, frozen=True):
+    """A link that the fast path may use. ``link_header``: bytes before the IP header of its packets."""
+
+    index: int
+    name: str
+    link_header: int
+
+
+def link_to(rtnl: Rtnl, hop: Hop, port: int) -> int:
+    """The index of the link through which tunnel packets leave. Raises Unsuitable and OSError."""
+    fields = {"family": socket.AF_INET, "dst_len": 32, "flags": _WHOLE_ROUTE}
+    packet = [("RTA_DST", hop.remote_ip), ("RTA_IP_PROTO", socket.IPPROTO_UDP), ("RTA_DPORT", port)]
+    if hop.local_ip != BY_ROUTE:
+        fields["src_len"] = 32
+        packet.append(("RTA_SRC", hop.local_ip))
+    route = rtnl.get(Request(netlink.GETROUTE, 0, fields, packet, _NO_ROUTE))
+    if route is None:
+        raise Unsuitable("there is no route to the peer")
+    index: int | None = route.get_attr("RTA_OIF")
+    if index is None:
+        raise Unsuitable("the route to the peer has several next hops")
+    return index
+
+
+def inspect(rtnl: Rtnl, index: int, bridge: str) -> Uplink:
+    """The link with this index as an uplink. ``bridge`` is tulle's own. Raises Unsuitable and OSError."""
+    link = rtnl.get(netlink.get_link_by_index(index))
+    if link is None:
+        raise Unsuitable("there is no route to the peer")
+    name, info = link.get_attr("IFLA_IFNAME"), link.get_attr("IFLA_LINKINFO")
+    kind = "" if info is None else info.get_attr("IFLA_INFO_KIND") or ""
+    link_header = _LINK_HEADERS.get((link["type"], kind))
+    if link_header is None or name == bridge:
+        raise Unsuitable(f"{name} is not a supported kind of uplink")
+    if rtnl.request(_GET_FILTER, DUMP, _FILTER_REQUEST.pack(index, _INGRESS_FILTERS)):
+        raise Unsuitable(f"{name} has tc ingress filters, which must see all packets")
+    return Uplink(index, name, link_header)

@@ -1,0 +1,481 @@
+"""Tunnel packets skip the hosts' IP stacks, and only while these would have let them pass.
+
+No event loop runs on these hosts unless a test starts one, so they behave like hosts without a daemon.
+"""
+
+import asyncio
+import os
+import re
+import secrets
+import socket
+import struct
+from collections.abc import Sequence
+
+import pytest
+
+from lab import Container, Host, Lab, probe, wait_until
+from lab.lab import FAST_PATH
+from lab.wiretap import Wiretap
+from netns.living import Living
+from netns.test_vxlan_pmtu import NARROW, OVERHEAD, learned_mtu, route_between, speak_ipv6
+from netns.test_wireguard_device import make_encrypted
+from netns.vxlan_lab import BRIDGE, MTU, PORT, Node, Postman, connect, full_mesh, make_nodes, transfer
+from tulle.datapath.tables import Tables
+from tulle.host.bpf.layout import Counter
+from tulle.host.bpf.libbpf import libbpf
+from tulle.host.fast_path import tcx
+from tulle.host.vxlan.device import remove_device
+from tulle.host.vxlan.programs import BpfObject
+from tulle.host.wireguard.device import is_available as has_wireguard
+
+pytestmark = [
+    pytest.mark.skipif(not tcx.is_available(), reason=f"{probe.KERNEL_LACKS} TCX"),
+    pytest.mark.skipif(not FAST_PATH, reason="LAB_FAST_PATH=off"),
+]
+
+ROUND_TRIPS = 100
+AMOUNT = 5_000_000
+SEGMENTING = ("tso", "tx-udp_tnl-segmentation", "tx-udp_tnl-csum-segmentation")
+FRAME = 14 + 20 + 8
+"""Headers of a frame with a UDP datagram."""
+
+
+class Conversation:
+    """A UDP socket in the first container of each of two hosts."""
+
+    def __init__(self, lab: Lab, near: Node, far: Node, prefix: str = "10.1.0.") -> None:
+        family = socket.AF_INET6 if ":" in prefix else socket.AF_INET
+        self.near, self.far = (node.containers[0].socket(family) for node in (near, far))
+        for end, node in ((self.near, near), (self.far, far)):
+            lab.at_end(end.close)
+            end.bind((f"{prefix}{node.number}", 0))
+        self.near.connect(self.far.getsockname())
+        self.far.connect(self.near.getsockname())
+
+    def talk(self, size: int = 100) -> None:
+        for _ in range(ROUND_TRIPS):
+            payload = os.urandom(size)
+            self.near.send(payload)
+            self.far.send(self.far.recv(1 << 16))
+            assert self.near.recv(1 << 16) == payload
+
+    def arrives(self, sender: socket.socket, receiver: socket.socket, marker: bytes = b"") -> bool:
+        """Whether any datagram of a burst arrives."""
+        marker = marker or os.urandom(16)
+        for _ in range(20):
+            sender.send(marker)
+        patience, heard = receiver.gettimeout(), False
+        receiver.settimeout(0.1)
+        try:
+            while True:
+                heard |= receiver.recv(1 << 16) == marker
+        except TimeoutError:
+            receiver.settimeout(patience)
+            return heard
+
+
+def seen_by_stacks(nodes: Sequence[Node]) -> list[int]:
+    """Of each host, the bytes of tunnel packets that its input hook and its output hook have seen."""
+    listed = "".join(node.host.run("nft", "list table ip seen").stdout for node in nodes)
+    return list(map(int, re.findall(r"bytes (\d+)", listed)))
+
+
+def watch_stacks(nodes: Sequence[Node]) -> None:
+    chains = "".join(
+        f"chain {hook} {{ type filter hook {hook} priority 0; udp dport {PORT} counter; }}\n"
+        for hook in ("input", "output")
+    )
+    for node in nodes:
+        node.host.nft(f"table ip seen {{\n{chains}}}")
+
+
+def shares_of_stacks(nodes: Sequence[Node], conversation: Conversation, size: int = 100) -> list[float]:
+    before = seen_by_stacks(nodes)
+    conversation.talk(size)
+    total = ROUND_TRIPS * (size + FRAME + 36)
+    return [(now - earlier) / total for now, earlier in zip(seen_by_stacks(nodes), before, strict=True)]
+
+
+def wait_fast(nodes: Sequence[Node], conversation: Conversation, size: int = 100) -> None:
+    """On a busy machine, more packets take the regular path, because proofs expire between them."""
+    wait_until(lambda: max(shares_of_stacks(nodes, conversation, size)) < 0.5, what="the fast path")
+
+
+def begin(lab: Lab, nodes: Sequence[Node]) -> Conversation:
+    """A conversation between the first and the last of these connected hosts, on the fast path."""
+    watch_stacks(nodes)
+    for node in (nodes[0], nodes[-1]):
+        if not node.containers:
+            node.container()
+    assert nodes[0].containers[0].pings(f"10.1.0.{nodes[-1].number}")
+    conversation = Conversation(lab, nodes[0], nodes[-1])
+    wait_fast(nodes, conversation)
+    return conversation
+
+
+def pair(lab: Lab) -> tuple[list[Node], Conversation]:
+    nodes = make_nodes(lab, 2)
+    full_mesh(nodes)
+    return nodes, begin(lab, nodes)
+
+
+def reconcile(node: Node, peer: Node) -> str | None:
+    """What a daemon does every few seconds; returns the obstacle of the status."""
+    node.host.inside(node.path.fast_path.reconcile)
+    return node.path.fast_path.obstacle(peer.id)
+
+
+def programs(host: Host, link: str = "eth0") -> list[int]:
+    return host.inside(
+        lambda: [found for hook in tcx.Hook for found in tcx.attached(socket.if_nametoindex(link), hook)]
+    )
+
+
+def send_both_ways(near: Container, far: Container, number: int = 2) -> None:
+    assert transfer(near, far, f"10.1.0.{number}", AMOUNT) == AMOUNT
+    assert transfer(far, near, "10.1.0.1", AMOUNT) == AMOUNT
+
+
+def test_packets_skip_both_stacks_and_are_counted(lab: Lab) -> None:
+    nodes, conversation = pair(lab)
+    near, far = (node.containers[0] for node in nodes)
+    assert [reconcile(*nodes), reconcile(*nodes[::-1])] == ["", ""]
+    wait_fast(nodes, conversation, MTU - 28)
+
+    def counted_exactly() -> bool:
+        """ARP may come between."""
+        before = nodes[0].path.traffic(nodes[1].id), nodes[1].path.traffic(nodes[0].id)
+        conversation.talk()
+        sent, received = nodes[0].path.traffic(nodes[1].id), nodes[1].path.traffic(nodes[0].id)
+        return [
+            (sent.tx_packets - before[0].tx_packets, sent.tx_bytes - before[0].tx_bytes),
+            (received.rx_packets - before[1].rx_packets, received.rx_bytes - before[1].rx_bytes),
+        ] == [(ROUND_TRIPS, ROUND_TRIPS * (100 + FRAME))] * 2
+
+    wait_until(counted_exactly)
+    send_both_ways(near, far)
+    assert nodes[0].path.traffic(nodes[1].id).tx_packets == nodes[1].path.traffic(nodes[0].id).rx_packets
+    speak_ipv6([near, far])
+    assert near.pings("fd00::2")
+    wait_fast(nodes, Conversation(lab, *nodes, prefix="fd00::"))
+    assert transfer(near, far, "fd00::2", AMOUNT, socket.AF_INET6) == AMOUNT
+    drops = [counter for counter in Counter if counter.name.startswith("DROP")]
+    assert not any(node.path.counters()[drop] for node in nodes for drop in drops)
+
+
+def test_both_paths_write_the_same_headers(lab: Lab) -> None:
+    """With the ECN bits of the container, and the DSCP that the host's firewall sets."""
+    nodes, conversation = pair(lab)
+    nodes[0].host.nft(
+        "table ip shaping { chain out { type filter hook postrouting priority 0;"
+        f" udp dport {PORT} ip dscp set af41; }}; }}"
+    )
+    conversation.near.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, 1)
+    nodes[0].path._configure()  # the next packet takes the regular path
+    with Wiretap(nodes[1].host, "eth0") as wire:
+        wait_fast(nodes, conversation, 333)
+    source = socket.inet_aton(nodes[0].ip)
+    sent = [frame for frame in wire.frames if len(frame) == 333 + FRAME + 50 and frame[26:30] == source]
+    without_id_and_checksum = {frame[:18] + frame[20:24] + frame[26:64] for frame in sent}
+    assert len(sent) >= ROUND_TRIPS
+    assert [headers[15] for headers in without_id_and_checksum] == [34 << 2 | 1]
+
+
+def test_a_congestion_mark_of_the_underlay_reaches_the_container(lab: Lab) -> None:
+    _, conversation = pair(lab)
+    conversation.near.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, 2)
+    conversation.far.setsockopt(socket.IPPROTO_IP, socket.IP_RECVTOS, 1)
+    lab.switch.rules("ip ecn ect0 ip length 179 ip ecn set ce")
+    for size, ecn in [(100, 2), (101, 3)] * 20:
+        conversation.near.send(bytes(size))
+        assert conversation.far.recvmsg(200, 64)[1][0][2] == bytes([ecn])
+
+
+@pytest.mark.parametrize("hook", ["input", "output"])
+def test_a_firewall_rule_cuts_a_peer_off(lab: Lab, hook: str) -> None:
+    nodes, conversation = pair(lab)
+    ends = (
+        (conversation.near, conversation.far) if hook == "output" else (conversation.far, conversation.near)
+    )
+    peer = f"ip {'daddr' if hook == 'output' else 'saddr'} {nodes[1].ip}"
+    nodes[0].host.nft(f"table ip admin {{ chain c {{ type filter hook {hook} priority 0; {peer} drop; }}; }}")
+    wait_until(lambda: not conversation.arrives(*ends), what="the rule applies")
+    assert not any(conversation.arrives(*ends) for _ in range(3))
+    nodes[0].host.nft("delete table ip admin")
+    wait_fast(nodes, conversation)
+
+
+def require_esp(node: Node, peer: Node, direction: str) -> None:
+    source, destination = (node.ip, peer.ip) if direction == "out" else (peer.ip, node.ip)
+    node.host.ip(
+        f"xfrm policy add src {source} dst {destination} dir {direction} tmpl proto esp mode transport"
+    )
+
+
+@pytest.mark.parametrize("direction", ["in", "out"])
+def test_an_ipsec_policy_applies_without_a_daemon(lab: Lab, direction: str) -> None:
+    """There are no keys, so nothing may pass."""
+    nodes, conversation = pair(lab)
+    ends = (
+        (conversation.near, conversation.far) if direction == "out" else (conversation.far, conversation.near)
+    )
+    require_esp(*nodes, direction)
+    wait_until(lambda: not conversation.arrives(*ends), what="the policy applies")
+    assert not any(conversation.arrives(*ends) for _ in range(3))
+    assert reconcile(*nodes) == "an IPsec policy may apply to the peer"
+    assert not programs(nodes[0].host)
+
+
+def test_a_daemon_follows_ipsec_policies_that_concern_the_tunnel(lab: Lab) -> None:
+    nodes, conversation = pair(lab)
+    host, peer = nodes[0].host, nodes[1]
+    daemon = Living(nodes[0])
+    lab.at_end(daemon.end)
+    for other_traffic in (
+        f"dst {peer.ip} proto udp dport 4789",
+        f"dst {peer.ip} proto tcp",
+        "dst 10.98.0.0/16",
+    ):
+        host.ip(f"xfrm policy add {other_traffic} dir out action block")
+    wait_fast(nodes, conversation)
+    host.ip(f"xfrm policy add dst 10.99.0.0/16 proto udp dport {PORT} dir out")
+    wait_until(lambda: not programs(host), what="the daemon notices")
+    assert min(shares_of_stacks(nodes[:1], conversation)) >= 1
+    host.ip("xfrm policy flush")
+    wait_fast(nodes, conversation)
+
+
+def test_nothing_is_readable_between_hosts_with_esp(lab: Lab) -> None:
+    nodes, conversation = pair(lab)
+    for node in nodes:
+        for spi, (source, destination) in enumerate((nodes, nodes[::-1]), 1000):
+            state = f"xfrm state add src {source.ip} dst {destination.ip} proto esp spi {spi} mode transport"
+            keys = ("aead", "rfc4106(gcm(aes))", "0x" + "5a" * 20, "128")
+            if node.host.run("ip", *state.split(), *keys, check=False).returncode:
+                pytest.skip(f"{probe.KERNEL_LACKS} ESP")
+    for node, peer in (nodes, nodes[::-1]):
+        for direction in ("in", "out"):
+            require_esp(node, peer, direction)
+    wait_until(lambda: min(shares_of_stacks(nodes, conversation)) >= 1, what="the regular path")
+    marker = secrets.token_bytes(16)
+    with Wiretap(lab.switch, nodes[0].host.port) as wire:
+        wait_until(lambda: conversation.arrives(conversation.near, conversation.far, marker))
+        wait_until(lambda: conversation.arrives(conversation.far, conversation.near, marker))
+    assert len(wire.frames) >= 40
+    assert not wire.heard(marker)
+
+
+def test_what_the_firewall_admits_from_a_peer_opens_nothing_for_others(lab: Lab) -> None:
+    """A third host repeats the peer's packets, with its own address."""
+    nodes, conversation = pair(lab)
+    third = lab.host()
+    nodes[1].host.nft(
+        "table ip admin { chain c { type filter hook input priority 0;"
+        f" udp dport {PORT} ip saddr != {nodes[0].ip} drop; }}; }}"
+    )
+    with Wiretap(nodes[1].host, "eth0") as wire:
+        assert conversation.arrives(conversation.near, conversation.far, b"recorded")
+    recorded = next(frame[42:] for frame in wire.frames if frame.endswith(b"recorded"))
+    with third.socket() as sender:
+        sender.setsockopt(socket.SOL_SOCKET, 11, 1)  # SO_NO_CHECK, as in tunnel packets
+        for _ in range(5):
+            sender.sendto(recorded, (nodes[1].ip, PORT))
+            conversation.talk()  # fails if anything else arrives
+
+
+def test_a_former_neighbour_loses_the_fast_path_immediately(lab: Lab) -> None:
+    nodes, conversation = pair(lab)
+    nodes[1].path.apply(Tables(nodes[1].id))
+    before = seen_by_stacks(nodes[1:])[0]
+    conversation.arrives(conversation.near, conversation.far, bytes(100))
+    wait_until(lambda: seen_by_stacks(nodes[1:])[0] - before >= 20 * (100 + FRAME + 36))
+    assert reconcile(nodes[1], nodes[0]) is None
+    assert not programs(nodes[1].host)
+
+
+def test_packets_follow_a_route_to_another_uplink(lab: Lab) -> None:
+    nodes, conversation = pair(lab)
+    first, second = (node.host for node in nodes)
+    first.ip(f"link add eth1 type veth peer name eth1 netns {second.name}")
+    for node, peer in (nodes, nodes[::-1]):
+        node.host.ip(f"address add 10.98.0.{node.number}/24 dev eth1", "link set eth1 up")
+        node.host.ip(f"route add {peer.ip} via 10.98.0.{peer.number}")
+    lab.partition([first], [second])
+    for ends in ((conversation.near, conversation.far), (conversation.far, conversation.near)):
+        wait_until(lambda ends=ends: conversation.arrives(*ends), what="the new route")  # type: ignore[misc]
+    for node, peer in (nodes, nodes[::-1]):
+        reconcile(node, peer)
+        assert not programs(node.host)
+    wait_fast(nodes, conversation)
+    first.ip(f"route replace {nodes[1].ip} nexthop via 10.98.0.2 nexthop via 10.99.0.2")
+    assert reconcile(*nodes) == "the route to the peer has several next hops"
+
+
+def test_a_smaller_path_mtu_is_learned_and_used(lab: Lab) -> None:
+    nodes, conversation = pair(lab)
+    near, far = (node.containers[0] for node in nodes)
+    wait_fast(nodes, conversation, MTU - 28)
+    route_between(lab, *nodes, NARROW)
+    send_both_ways(near, far)
+    assert learned_mtu(near, 2) == NARROW - OVERHEAD
+    wait_fast(nodes, conversation, NARROW - OVERHEAD - 28)
+
+
+def test_traffic_shaping_and_other_programs_see_all_packets(lab: Lab) -> None:
+    nodes, conversation = pair(lab)
+    host = nodes[0].host
+
+    def tc(command: str) -> str:
+        return host.run("tc", *command.split()).stdout
+
+    def shaped() -> int:
+        return int(re.findall(r"(\d+) pkt", tc("-s class show dev eth0"))[0])
+
+    tc("qdisc add dev eth0 root handle 1: htb")
+    tc("class add dev eth0 parent 1: classid 1:7 htb rate 1gbit quantum 1500")
+    host.nft(
+        "table ip shaping { chain out { type filter hook postrouting priority 0;"
+        f" udp dport {PORT} meta priority set 0x10007; }}; }}"
+    )
+    nodes[0].path._configure()
+    wait_fast(nodes, conversation)
+    before = shaped()
+    conversation.talk()
+    assert shaped() - before >= ROUND_TRIPS
+
+    with BpfObject() as other:
+        other.load({})
+        index = host.inside(lambda: socket.if_nametoindex("eth0"))
+        ingress = tcx.Hook.INGRESS
+        host.inside(
+            lambda: libbpf().call("bpf_prog_attach", other.program("takes_source"), index, ingress, 0)
+        )
+        ours, theirs = host.inside(lambda: tcx.attached(index, ingress))
+        reconcile(*nodes)
+        assert host.inside(lambda: tcx.attached(index, ingress)) == [theirs, ours]
+
+    tc("qdisc add dev eth0 ingress")
+    tc("filter add dev eth0 parent ffff: u32 match ip protocol 253 0xff flowid 1:1")
+    assert reconcile(*nodes) == "eth0 has tc ingress filters, which must see all packets"
+    assert programs(host) == [theirs]
+
+
+UPLINKS = {
+    "bridge": ("link add uplink type bridge", "link set eth0 master uplink"),
+    "macvlan": ("link add uplink link eth0 type macvlan",),
+    "bond": ("link add uplink type bond mode active-backup", "link set eth0 down master uplink"),
+    "vlan": ("link add uplink link eth0 type vlan id 7",),
+    "vxlan": ("link add uplink type vxlan id 7 dstport 4789 group 239.1.1.7 dev eth0",),
+}
+
+
+@pytest.mark.parametrize("kind", UPLINKS)
+def test_kinds_of_uplinks(lab: Lab, kind: str) -> None:
+    nodes = make_nodes(lab, 2)
+    for node in nodes:
+        if node.host.run("ip", *UPLINKS[kind][0].split(), check=False).returncode:
+            pytest.skip(f"{probe.KERNEL_LACKS} {kind}")
+        node.host.ip(
+            *UPLINKS[kind][1:],
+            "address flush dev eth0",
+            f"address add 10.97.0.{node.number}/24 dev eth0",
+            f"address add {node.ip}/24 dev uplink",
+            "link set uplink up",
+        )
+    full_mesh(nodes)
+    if kind == "vxlan":
+        assert reconcile(*nodes) == "uplink is not a supported kind of uplink"
+        nodes[0].container()
+        assert nodes[1].container().pings("10.1.0.1")
+    else:
+        begin(lab, nodes)
+    send_both_ways(*(node.containers[0] for node in nodes))
+
+
+@pytest.mark.skipif(not has_wireguard(), reason=f"{probe.KERNEL_LACKS} WireGuard")
+def test_through_wireguard(lab: Lab) -> None:
+    nodes = make_encrypted(lab, 2)
+    near, far = (node.containers[0] for node in nodes)
+    conversation, marker = begin(lab, nodes), secrets.token_bytes(16)
+    with Wiretap(lab.switch, nodes[0].host.port) as wire:
+        wait_until(lambda: conversation.arrives(conversation.near, conversation.far, marker))
+        wait_fast(nodes, conversation, MTU - 28)
+        nodes[0].host.ip(f"link delete {nodes[0].device.name}")
+        assert not conversation.arrives(conversation.near, conversation.far, marker)
+    assert not wire.heard(marker)
+    nodes[0].host.inside(nodes[0].device.start)
+    assert near.pings("10.1.0.2")
+    reconcile(*nodes)
+    wait_fast(nodes, conversation)
+    send_both_ways(near, far)
+    speak_ipv6([near, far])
+    assert near.pings("fd00::2")
+    wait_fast(nodes, Conversation(lab, *nodes, prefix="fd00::"))
+
+
+@pytest.mark.parametrize("offloads", ["on", "off"])
+def test_a_relay_and_a_container_that_routes(lab: Lab, offloads: str) -> None:
+    """Large packets arrive over a relay, and a container passes them on: to a tunnel, and to a sleeve."""
+    nodes = make_nodes(lab, 4)
+    connect(nodes, [(1, 2), (2, 3), (3, 4)], sleeves=[(3, 4)])
+    if offloads == "off":
+        words = [word for feature in SEGMENTING for word in (feature, "off")]
+        for node in nodes:
+            node.host.run("ethtool", "-K", "eth0", "gro", "on", *words)
+            lab.switch.run("ethtool", "-K", node.host.port, *words)
+    with Postman(nodes):
+        begin(lab, nodes[:3])
+        sender, router = nodes[0].containers[0], nodes[2].containers[0]
+        send_both_ways(sender, router, 3)
+        sent, relayed = (node.path.traffic(nodes[2].id) for node in nodes[:2])
+        assert relayed.relay_packets == pytest.approx(sent.tx_packets, rel=0.02)
+        router.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
+        for node in (nodes[1], nodes[3]):
+            behind, address = node.container(), f"10.2.0.{node.number}"
+            behind.ip(f"address add {address}/32 dev tulle0")
+            router.ip(f"route add {address} via 10.1.0.{node.number}")
+            sender.ip(f"route add {address} via 10.1.0.3")
+            sender.run("sysctl", "-qw", "net.ipv4.conf.tulle0.accept_redirects=0")
+            assert transfer(sender, behind, address, AMOUNT) == AMOUNT
+    assert nodes[2].path.traffic(nodes[3].id).tx_bytes > AMOUNT
+
+
+def test_changing_between_the_paths_reorders_nothing(lab: Lab) -> None:
+    """Each longer packet, and each after a change of the generation, takes the regular path."""
+    nodes, conversation = pair(lab)
+    nodes[1].host.run("ethtool", "-K", "eth0", "gro", "on")
+    nodes[0].host.run("tc", "-batch", "-", text="qdisc add dev eth0 root tbf rate 20mbit burst 3kb limit 1mb")
+
+    def bursts() -> None:
+        os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
+        for _ in range(20):
+            for number in range(40):
+                conversation.near.send(struct.pack("I", number) + bytes(number // 8 * 200))
+                if number == 20:
+                    nodes[1].path._configure()
+            arrived = [struct.unpack_from("I", conversation.far.recv(2000))[0] for _ in range(40)]
+            assert arrived == list(range(40))
+
+    nodes[0].host.inside(bursts)
+
+
+def test_a_new_daemon_replaces_the_programs_and_reset_removes_them(lab: Lab) -> None:
+    nodes, conversation = pair(lab)
+    host = nodes[0].host
+    before = programs(host)
+    nodes[0].path.close()
+    wait_fast(nodes, conversation)
+    nodes[0].reopen()
+    assert len(programs(host)) == len(before) == 2
+    assert not set(programs(host)) & set(before)
+    wait_fast(nodes, conversation)
+    daemon = Living(nodes[0], bypass=False)
+    assert nodes[0].path.fast_path.obstacle(nodes[1].id) == "--no-bypass"
+    daemon.end()
+    assert not programs(host)
+    nodes[0].reopen()
+    nodes[0].path.close()
+    assert programs(host)
+    host.inside(lambda: asyncio.run(remove_device(BRIDGE)))
+    assert not programs(host)
+    assert "clsact" not in host.run("tc", "qdisc", "show", "dev", "eth0").stdout
