@@ -9,8 +9,10 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from lab import Host, Lab, wait_until
 from lab.host import tulle_program
+from lab.lab import FAST_PATH
 from lab.machine import AS_NOBODY
 from tulle import __version__
+from tulle.host.fast_path import tcx
 
 
 def scrape(host: Host) -> dict[str, dict[str, float]]:
@@ -43,6 +45,8 @@ def test_metrics_and_json_of_a_connection_that_works_and_then_does_not(lab: Lab)
     wait_until(
         lambda: scrape(one)["tulle_connection_degraded"] == {peer: 0}, what="the best transport is used"
     )
+    fast_path = " fast-path=on" if FAST_PATH and tcx.is_available() else " fast-path=off ("
+    wait_until(lambda: fast_path in one.view("connections"), what="the state of the fast path")
     found = scrape(one)
     assert found["tulle_connection_established"] == {peer: 1}
     assert found["weave_flows"][""] >= 2

@@ -181,6 +181,7 @@ def test_both_paths_write_the_same_headers(lab: Lab) -> None:
     assert [headers[15] for headers in without_id_and_checksum] == [34 << 2 | 1]
 
 
+@pytest.mark.slow
 def test_a_congestion_mark_of_the_underlay_reaches_the_container(lab: Lab) -> None:
     _, conversation = pair(lab)
     conversation.near.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, 2)
@@ -226,6 +227,7 @@ def test_an_ipsec_policy_applies_without_a_daemon(lab: Lab, direction: str) -> N
     assert not programs(nodes[0].host)
 
 
+@pytest.mark.slow
 def test_a_daemon_follows_ipsec_policies_that_concern_the_tunnel(lab: Lab) -> None:
     nodes, conversation = pair(lab)
     host, peer = nodes[0].host, nodes[1]
@@ -245,6 +247,7 @@ def test_a_daemon_follows_ipsec_policies_that_concern_the_tunnel(lab: Lab) -> No
     wait_fast(nodes, conversation)
 
 
+@pytest.mark.slow
 def test_nothing_is_readable_between_hosts_with_esp(lab: Lab) -> None:
     nodes, conversation = pair(lab)
     for node in nodes:
@@ -283,6 +286,7 @@ def test_what_the_firewall_admits_from_a_peer_opens_nothing_for_others(lab: Lab)
             conversation.talk()  # fails if anything else arrives
 
 
+@pytest.mark.slow
 def test_a_former_neighbour_loses_the_fast_path_immediately(lab: Lab) -> None:
     nodes, conversation = pair(lab)
     nodes[1].path.apply(Tables(nodes[1].id))
@@ -293,6 +297,7 @@ def test_a_former_neighbour_loses_the_fast_path_immediately(lab: Lab) -> None:
     assert not programs(nodes[1].host)
 
 
+@pytest.mark.slow
 def test_packets_follow_a_route_to_another_uplink(lab: Lab) -> None:
     nodes, conversation = pair(lab)
     first, second = (node.host for node in nodes)
@@ -311,6 +316,7 @@ def test_packets_follow_a_route_to_another_uplink(lab: Lab) -> None:
     assert reconcile(*nodes) == "the route to the peer has several next hops"
 
 
+@pytest.mark.slow
 def test_a_smaller_path_mtu_is_learned_and_used(lab: Lab) -> None:
     nodes, conversation = pair(lab)
     near, far = (node.containers[0] for node in nodes)
@@ -321,6 +327,7 @@ def test_a_smaller_path_mtu_is_learned_and_used(lab: Lab) -> None:
     wait_fast(nodes, conversation, NARROW - OVERHEAD - 28)
 
 
+@pytest.mark.slow
 def test_traffic_shaping_and_other_programs_see_all_packets(lab: Lab) -> None:
     nodes, conversation = pair(lab)
     host = nodes[0].host
@@ -370,6 +377,7 @@ UPLINKS = {
 
 
 @pytest.mark.parametrize("kind", UPLINKS)
+@pytest.mark.slow
 def test_kinds_of_uplinks(lab: Lab, kind: str) -> None:
     nodes = make_nodes(lab, 2)
     for node in nodes:
@@ -393,6 +401,7 @@ def test_kinds_of_uplinks(lab: Lab, kind: str) -> None:
 
 
 @pytest.mark.skipif(not has_wireguard(), reason=f"{probe.KERNEL_LACKS} WireGuard")
+@pytest.mark.slow
 def test_through_wireguard(lab: Lab) -> None:
     nodes = make_encrypted(lab, 2)
     near, far = (node.containers[0] for node in nodes)
@@ -414,6 +423,7 @@ def test_through_wireguard(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("offloads", ["on", "off"])
+@pytest.mark.slow
 def test_a_relay_and_a_container_that_routes(lab: Lab, offloads: str) -> None:
     """Large packets arrive over a relay, and a container passes them on: to a tunnel, and to a sleeve."""
     nodes = make_nodes(lab, 4)
@@ -440,6 +450,7 @@ def test_a_relay_and_a_container_that_routes(lab: Lab, offloads: str) -> None:
     assert nodes[2].path.traffic(nodes[3].id).tx_bytes > AMOUNT
 
 
+@pytest.mark.slow
 def test_changing_between_the_paths_reorders_nothing(lab: Lab) -> None:
     """Each longer packet, and each after a change of the generation, takes the regular path."""
     nodes, conversation = pair(lab)

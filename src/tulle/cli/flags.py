@@ -52,7 +52,7 @@ FLAGS = (
     Flag(
         "no_fastdp", None, "Do not use the kernel data path (fastdp); the daemon carries all frames (sleeve)."
     ),
-    Flag("no_bypass", None, "Send all frames through the bridge, so that packet filters see them; slower."),
+    Flag("no_bypass", None, "No fast path: packet filters see all frames and tunnel packets; slower."),
     Flag("no_host_access", None, "Do not route this host's own connections and DNS queries to containers."),
     Flag("no_pm_qos", None, "Save power: let CPUs sleep while the daemon carries frames; more latency."),
     Flag("mtu", "BYTES", "MTU of the containers' interfaces.", str(DEFAULT_MTU)),

@@ -349,7 +349,7 @@ class Plan:
     """Where the kernel may send frames unencrypted."""
     wireguard: WireguardUse
     bypass: bool
-    """Whether frames go past the bridge."""
+    """Whether frames skip the bridge, and may take the fast path."""
     pm_qos: bool
     """Whether the processors stay awake for small frames."""
     mark: str

@@ -25,7 +25,7 @@ from tulle.host.vxlan.programs import BpfObject
 
 CHECK_INTERVAL = 4.0
 """Seconds. The kernel does not announce TCX programs, and it follows routes without the daemon."""
-_PACE = 0.2
+_PACE = 1.0
 _PROGRAMS = {Hook.INGRESS: "tulle_ingress", Hook.EGRESS: "tulle_egress"}
 _DEFAULT_SOURCE_PORTS = "32768 60999"
 _NOT_CHECKED = "not checked yet"

@@ -1,0 +1,96 @@
+/* load serve | load stream|round_trips|connections ADDRESS MILLISECONDS
+ *
+ * The client prints megabytes, round trips or connections per second. In C, so that the kernel takes nearly all of the time.
+ */
+#include <arpa/inet.h>
+#include <netinet/tcp.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+#include <unistd.h>
+
+#define PORT 7100
+
+static char buffer[1 << 17];
+
+static void require(int succeeded, const char *what)
+{
+	if (!succeeded) {
+		perror(what);
+		exit(1);
+	}
+}
+
+static double now(void)
+{
+	struct timespec time;
+
+	clock_gettime(CLOCK_MONOTONIC, &time);
+	return time.tv_sec + time.tv_nsec / 1e9;
+}
+
+static int new_socket(void)
+{
+	int made = socket(AF_INET, SOCK_STREAM, 0), on = 1;
+
+	setsockopt(made, IPPROTO_TCP, TCP_NODELAY, &on, sizeof(on));
+	return made;
+}
+
+/* Closing resets the connection, so that no ports are used up in TIME_WAIT. */
+static int dial(const struct sockaddr_in *server)
+{
+	struct linger reset = { .l_onoff = 1 };
+	int connection = new_socket();
+
+	setsockopt(connection, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset));
+	require(!connect(connection, (const void *)server, sizeof(*server)), "connect");
+	return connection;
+}
+
+static void serve(const struct sockaddr_in *address)
+{
+	int listener = new_socket();
+
+	require(!bind(listener, (const void *)address, sizeof(*address)) && !listen(listener, 128), "listen");
+	for (;;) {
+		int connection = accept(listener, NULL, NULL);
+
+		require(connection >= 0, "accept");
+		while (read(connection, buffer, sizeof(buffer)) > 0)
+			if (buffer[0] == '?' && write(connection, "!", 1) < 0)
+				break;
+		close(connection);
+	}
+}
+
+int main(int count, char **arguments)
+{
+	struct sockaddr_in address = { .sin_family = AF_INET, .sin_port = htons(PORT) };
+	int connection, streams, reconnects;
+	double done = 0, began, seconds;
+
+	if (count == 2)
+		serve(&address);
+	require(count == 4 && inet_pton(AF_INET, arguments[2], &address.sin_addr) == 1, "arguments");
+	streams = !strcmp(arguments[1], "stream");
+	reconnects = !strcmp(arguments[1], "connections");
+	seconds = atoi(arguments[3]) / 1e3;
+	connection = dial(&address);
+	for (began = now(); now() - began < seconds;) {
+		if (streams) {
+			require(write(connection, buffer, sizeof(buffer)) == sizeof(buffer), "write");
+			done += sizeof(buffer) / 1e6;
+			continue;
+		}
+		require(write(connection, "?", 1) == 1 && read(connection, buffer, 1) == 1, "round trip");
+		done++;
+		if (reconnects) {
+			close(connection);
+			connection = dial(&address);
+		}
+	}
+	printf("%f\n", done / (now() - began));
+	return 0;
+}
