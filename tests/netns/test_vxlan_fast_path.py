@@ -21,8 +21,9 @@ from netns.test_vxlan_pmtu import NARROW, OVERHEAD, learned_mtu, route_between, 
 from netns.test_wireguard_device import make_encrypted
 from netns.vxlan_lab import BRIDGE, MTU, PORT, Node, Postman, connect, full_mesh, make_nodes, transfer
 from tulle.datapath.tables import Tables
+from tulle.host.bpf import hook_order
+from tulle.host.bpf.filters import Direction
 from tulle.host.bpf.layout import Counter
-from tulle.host.bpf.libbpf import libbpf
 from tulle.host.fast_path import tcx
 from tulle.host.vxlan.device import remove_device
 from tulle.host.vxlan.programs import BpfObject
@@ -125,10 +126,10 @@ def reconcile(node: Node, peer: Node) -> str | None:
     return node.path.fast_path.obstacle(peer.id)
 
 
-def programs(host: Host, link: str = "eth0") -> list[int]:
-    return host.inside(
-        lambda: [found for hook in tcx.Hook for found in tcx.attached(socket.if_nametoindex(link), hook)]
-    )
+def programs(host: Host, directions: Sequence[Direction] = tuple(Direction)) -> list[int]:
+    """The ids of the TCX programs on the host's uplink."""
+    index = host.inside(lambda: socket.if_nametoindex("eth0"))
+    return host.inside(lambda: [found for way in directions for found in hook_order.tcx_programs(index, way)])
 
 
 def send_both_ways(near: Container, far: Container, number: int = 2) -> None:
@@ -352,14 +353,11 @@ def test_traffic_shaping_and_other_programs_see_all_packets(lab: Lab) -> None:
 
     with BpfObject() as other:
         other.load({})
-        index = host.inside(lambda: socket.if_nametoindex("eth0"))
-        ingress = tcx.Hook.INGRESS
-        host.inside(
-            lambda: libbpf().call("bpf_prog_attach", other.program("takes_source"), index, ingress, 0)
-        )
-        ours, theirs = host.inside(lambda: tcx.attached(index, ingress))
-        reconcile(*nodes)
-        assert host.inside(lambda: tcx.attached(index, ingress)) == [theirs, ours]
+        ingress, foreign = Direction.INGRESS, other.program("takes_source")
+        host.inside(lambda: hook_order.attach_last(socket.if_nametoindex("eth0"), ingress, foreign))
+    ours, theirs = programs(host, [ingress])
+    reconcile(*nodes)
+    assert programs(host, [ingress]) == [theirs, ours]
 
     tc("qdisc add dev eth0 ingress")
     tc("filter add dev eth0 parent ffff: u32 match ip protocol 253 0xff flowid 1:1")

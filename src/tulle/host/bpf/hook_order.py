@@ -19,6 +19,7 @@ from tulle.host.netlink.netlink_socket import DUMP, NetlinkSocket
 _TCX = {Direction.INGRESS: 46, Direction.EGRESS: 47}
 _BEFORE = 1 << 3
 _MAX_PROGRAMS = 64
+_LOOPBACK = 1
 _GET_FILTERS = 46
 _FILTER = struct.Struct("=B3xiIII")
 """``struct tcmsg``: family, ifindex, handle, parent, and the priority in the upper half of the last field."""
@@ -41,6 +42,17 @@ def tcx_programs(ifindex: int, direction: Direction) -> list[int]:
             return []
         raise
     return list(ids[: count.value])
+
+
+def require_tcx() -> None:
+    """Raises OSError unless this kernel has TCX, and lets this process use it."""
+    count = ctypes.c_uint32(0)
+    libbpf().call("bpf_prog_query", _LOOPBACK, _TCX[Direction.INGRESS], 0, None, None, ctypes.byref(count))
+
+
+def attach_last(ifindex: int, direction: Direction, program: int) -> None:
+    """Attach the program with this descriptor behind all other TCX programs."""
+    libbpf().call("bpf_prog_attach", program, ifindex, _TCX[direction], 0)
 
 
 def attach_first(ifindex: int, direction: Direction, program: int) -> None:

@@ -16,7 +16,6 @@ from tulle.datapath.tables import Hop, ShortId, Tables, TransportKind
 from tulle.host.checks import Check
 from tulle.host.fast_path import ipsec, tcx, uplinks
 from tulle.host.fast_path.maps import NEIGHBOURS, SETTINGS, Neighbour, Settings
-from tulle.host.fast_path.tcx import Hook
 from tulle.host.fast_path.uplinks import Unsuitable, Uplink
 from tulle.host.netlink import sysctl
 from tulle.host.netlink.notifications import Notifications
@@ -26,7 +25,6 @@ from tulle.host.vxlan.programs import BpfObject
 CHECK_INTERVAL = 4.0
 """Seconds. The kernel does not announce TCX programs, and it follows routes without the daemon."""
 _PACE = 1.0
-_PROGRAMS = {Hook.INGRESS: "tulle_ingress", Hook.EGRESS: "tulle_egress"}
 _DEFAULT_SOURCE_PORTS = "32768 60999"
 _NOT_CHECKED = "not checked yet"
 
@@ -46,7 +44,9 @@ class FastPath:
         undo.callback(self._settings.close)
         self._allowed = programs.map(NEIGHBOURS)
         undo.callback(self._allowed.close)
-        self._programs = {hook: os.dup(programs.program(name)) for hook, name in _PROGRAMS.items()}
+        self._programs = {
+            direction: os.dup(programs.program(name)) for direction, name in tcx.PROGRAMS.items()
+        }
         self._lock = threading.Lock()
         """Protects the program descriptors, and ``_links``."""
         self._links: set[int] = set()
@@ -154,8 +154,7 @@ class FastPath:
                 survey = self._find_uplinks(neighbours) if neighbours and not self._off else {}
                 in_use = {found.index for found in survey.values() if isinstance(found, Uplink)}
                 for link in self._links - in_use:
-                    for hook in Hook:
-                        tcx.detach(link, hook)
+                    tcx.detach(link)
                 self._links = in_use
             except OSError as error:
                 return dict.fromkeys(neighbours, _failure(error))
@@ -188,8 +187,8 @@ class FastPath:
         """Attach the programs to a link. Raises Unsuitable and OSError."""
         uplink = uplinks.inspect(rtnl, index, self._bridge)
         self._links.add(index)
-        for hook, program in self._programs.items():
-            tcx.attach_last(index, hook, program)
+        for direction, program in self._programs.items():
+            tcx.attach_last(index, direction, program)
         return uplink
 
 
