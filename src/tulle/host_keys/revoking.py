@@ -94,7 +94,7 @@ class Revoking:
         """Hosts that the revoked host had revoked, and that stay revoked."""
 
     def _has_new_key(self, removed: bytes) -> bool:
-        """Whether the revoked host's peer ID now belongs to another key."""
+        """Whether the peer ID of this removed host now belongs to another key."""
         now = self._store.view
         return now.keys.get(now.hosts[removed].name, self._key) not in (self._key, removed)
 

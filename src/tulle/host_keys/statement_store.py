@@ -248,7 +248,7 @@ class StatementStore:
         return encode(known[place] for place in sorted(known.keys() & keys))
 
     def known(self, statements: Iterable[Statement]) -> Keys:
-        """The subset of these statement keys that this host also has a statement for."""
+        """The keys of these statements, limited to the slots for which this host stores a statement."""
         return frozenset(statement.place for statement in statements) & self._statements.all.keys()
 
     def _is_old_password(self, statement: Statement) -> bool:

@@ -27,7 +27,7 @@ RING_QUERY: Keys = frozenset({"question"})
 
 
 class MessageHandler:
-    """Builds messages, which are sent through the journal, and handles those of other peers."""
+    """Builds messages, which are sent through the journal, and handles other peers' messages."""
 
     def __init__(
         self, owned: OwnedRanges, election: Election, directory: Directory, journal: Journal, rng: Random

@@ -40,7 +40,7 @@ IN_FLIGHT_SECONDS = 1.0
 
 
 class AntiEntropy:
-    """Sends digests of ``channels`` and replies to those of neighbours."""
+    """Sends digests of ``channels`` and replies to the neighbours' digests."""
 
     def __init__(
         self,

@@ -96,7 +96,7 @@ class PeerRecords(ABC, Generic[R]):
         return [self._encode(chosen)] if chosen else []
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
-        """Merge records. Those of peers outside the topology are kept for a short time. Raises BadMessage."""
+        """Merge records; a record of a peer outside the topology is kept briefly. Raises BadMessage."""
         records = self._decode(payload)
         if records is None:
             return Merged(NO_KEYS, NO_KEYS)

@@ -40,7 +40,7 @@ _Step = Callable[[], "Features | Message | None"]
 
 
 class MessageStream:
-    """One end. With ``waits``, it sends its features only after it has decrypted those of the other end.
+    """One end. With ``waits``, it sends its features only after it has decrypted the other end's features.
 
     Any message that is encrypted with the password allows an attacker to test guesses. An end that waits
     sends none to hosts that do not know the password.

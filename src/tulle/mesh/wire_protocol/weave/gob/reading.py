@@ -35,7 +35,7 @@ BYTES_PER_ELEMENT = 8
 SPARE_ELEMENTS. Real elements are larger. Millions of tiny ones would take much time."""
 
 MAX_SKIP_DEPTH = 32
-"""Maximum depth of values that are skipped. The depth of all others is that of our schema."""
+"""Maximum depth of values that are skipped. Our schema limits the depth of all other values."""
 
 FLOAT_ID, COMPLEX_ID = 4, 7
 
