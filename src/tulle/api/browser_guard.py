@@ -1,14 +1,15 @@
-"""Rejects API requests that come from web pages.
+"""Rejects API requests that come from web pages (cross-site request forgery and DNS rebinding).
 
 Any page in a browser on this machine can send requests to the API: with a form, or through a DNS name that
-resolves to the address of the API. The browser then sends the origin of the page, or that name as host.
-Other programs use an address or localhost, and send no origin.
+resolves to the API's address. The browser then sends the page's origin, or that DNS name as ``Host``. Other
+clients use an IP address or localhost, and send no origin.
 
-Browsers cannot use unix sockets themselves, but ``ssh -L`` connects ports with them. There, other programs
-name any host, so it counts only beside an origin, which browsers send with all that changes something.
+Browsers cannot use unix sockets directly, but ``ssh -L`` forwards ports to them. On a unix socket, other
+clients send arbitrary host names, so ``Host`` is checked only if there is an origin. Browsers send an origin
+with every request that changes something.
 
-Metrics are for everybody who can connect: Prometheus requests them from the names of its targets. Whoever
-only reads may also use a name without a dot ("h1"), which no page on the internet has.
+Metrics are open to every client that can connect, because Prometheus requests them by its targets' DNS names.
+Read-only requests may also use a name without a dot ("h1"), which no page on the internet has.
 """
 
 import socket
@@ -24,7 +25,7 @@ METRICS = "/metrics"
 
 @web.middleware
 async def reject_web_pages(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Reject requests of web pages."""
+    """Reject requests from web pages."""
     if request.path == METRICS:
         return await handler(request)
     connection = request.transport.get_extra_info("socket") if request.transport else None

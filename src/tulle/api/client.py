@@ -15,21 +15,21 @@ from tulle.errors import UserError
 from tulle.host.system_calls import pidfd_open
 
 TIMEOUT = 30.0
-"""Seconds for an answer, except for requests that may wait without limit."""
+"""Timeout in seconds, except for requests that may wait without limit."""
 
 _CREDENTIALS = struct.Struct("3i")
 
 
 class NotRunning(UserError):
-    """No daemon answers on the control socket."""
+    """No daemon responds on the control socket."""
 
 
 class Refused(UserError):
-    """The daemon answered with this error."""
+    """The daemon responded with this error."""
 
 
 class Answer(NamedTuple):
-    """The answer to a successful request."""
+    """The response to a successful request."""
 
     status: int
     text: str
@@ -53,7 +53,7 @@ class Client:
     def post(
         self, *steps: str, body: Mapping[str, Any] | None = None, wait: bool = False, **query: str
     ) -> Any:
-        """POST a JSON body, and return the JSON answer; None if it is empty."""
+        """POST a JSON body, and return the JSON response; None if it is empty."""
         text = self.request("POST", steps, query, body, wait=wait).text
         return json.loads(text) if text else None
 
@@ -90,9 +90,9 @@ class Client:
         return answer
 
     def path_for_reading(self) -> str:
-        """The control socket, or that of ``--status-group`` if this user may only use that one.
+        """The control socket, or the ``--status-group`` socket if this user may use only that.
 
-        If neither exists, it is that of a daemon in a container, such as a plugin of Docker.
+        If neither exists, the socket of a daemon that runs in a container, such as a Docker plugin.
         """
         if os.access(self.path, os.W_OK):
             return self.path
@@ -109,11 +109,11 @@ class Client:
         return self.path
 
     def is_running(self) -> bool:
-        """Whether a daemon answers."""
+        """Whether a daemon responds."""
         return self.pid() is not None
 
     def wait_until_ended(self, pid: int | None, timeout: float = TIMEOUT) -> bool:
-        """Wait until this process has ended. Returns False after ``timeout`` seconds."""
+        """Wait until this process has exited. Returns False after ``timeout`` seconds."""
         if pid:
             try:
                 handle = pidfd_open(pid)
@@ -133,7 +133,7 @@ class Client:
         return True
 
     def pid(self) -> int | None:
-        """The process id of the daemon; None: no daemon answers; 0: it is in another PID namespace."""
+        """The process id of the daemon; None: no daemon responds; 0: it is in another PID namespace."""
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
             probe.settimeout(TIMEOUT)
             try:

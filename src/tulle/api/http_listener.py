@@ -20,10 +20,11 @@ REQUEST_TIMEOUT = 10.0
 """Seconds for the head of the first request on a connection, and for the body of each request."""
 
 IDLE_TIMEOUT = 75.0
-"""Seconds after which a connection is closed if the client sends no request, or does not read the answer."""
+"""Seconds after which a connection is closed if the client sends no request, or does not read the
+response."""
 
 LINGERING = 1.0
-"""Seconds for which the rest of a refused body is read, so that the client can read the answer."""
+"""Seconds for which the rest of a refused body is read, so that the client can read the response."""
 
 MAX_CLIENTS = 512
 
@@ -34,8 +35,8 @@ class HttpListener:
     def __init__(
         self, app: web.Application, listener: socket.socket, clients: str, grace: float = 60.0
     ) -> None:
-        """``clients``: who uses it, for messages; ``grace``: seconds for requests in progress when it
-        stops."""
+        """``clients``: a description of the clients, for messages; ``grace``: seconds for requests in
+        progress when it stops."""
         app.middlewares.insert(0, self._read_body)
         self._runner = web.AppRunner(app, handler_cancellation=True, shutdown_timeout=grace)
         self._listener = listener
@@ -46,7 +47,7 @@ class HttpListener:
         self._accepting: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
-        """Start to accept clients."""
+        """Start accepting clients."""
         await self._runner.setup()
         self._accepting = self._tasks.spawn(accept_connections(self._listener, self._handle, self._clients))
 
@@ -60,7 +61,7 @@ class HttpListener:
         self._accepting = self._tasks.spawn(accept_connections(listener, self._handle, self._clients))
 
     async def stop(self) -> None:
-        """Stop to accept clients, and end all connections."""
+        """Stop accepting clients, and close all connections."""
         await self._tasks.stop()
         self._listener.close()
         await self._runner.cleanup()
@@ -111,7 +112,7 @@ class HttpListener:
 
 
 class _Requests(web.RequestHandler):
-    """Answers malformed requests with one line."""
+    """Responds to malformed requests with one line."""
 
     __slots__ = ()
 
@@ -169,7 +170,7 @@ class _Connection(asyncio.Protocol):
         self._limit.busy(self)
 
     def end(self) -> None:
-        """The request was answered."""
+        """The response was sent."""
         self._limit.idle(self)
         if self._inner in self._connections:
             self._wait(IDLE_TIMEOUT)
@@ -190,7 +191,7 @@ def _closing(response: web.Response) -> web.Response:
 
 
 def _logger() -> logging.Logger:
-    """The logger for aiohttp, without errors of clients, which are in the answers."""
+    """The logger for aiohttp, without client errors, which the responses already report."""
     logger = logging.getLogger("tulle.http")
     if _is_server_error not in logger.filters:
         logger.addFilter(_is_server_error)

@@ -22,7 +22,7 @@ class TcpAddress:
 
     @property
     def local_only(self) -> bool:
-        """Whether only programs on this machine can connect."""
+        """Whether only processes on this machine can connect."""
         return self.host.is_loopback
 
 

@@ -1,4 +1,4 @@
-"""Prevents a second daemon on one host, and finds the running one.
+"""Prevents a second daemon on one host, and finds the running daemon.
 
 The lock is an abstract unix socket. Its name is unique per network namespace, and the kernel releases it when
 the process ends.
@@ -49,7 +49,7 @@ def lock() -> socket.socket:
 
 
 def answer(listener: socket.socket) -> None:
-    """Accept and close a connection of ``find``, which reads the process id from the kernel."""
+    """Accept and close a connection from ``find``, which reads the process id from the kernel."""
     with contextlib.suppress(OSError):
         listener.accept()[0].close()
 

@@ -10,10 +10,10 @@ URL_TOO_LONG = f"the request is too long (limit {MAX_URL} bytes); give fewer or 
 
 
 def send_request(path: str, request: bytes, timeout: float | None) -> tuple[int, str]:
-    """Send a request; returns the status and the text of the answer. Raises OSError.
+    """Send a request; returns the status and the text of the response. Raises OSError.
 
-    To import http.client would take a third of the start time of a command. An HTTP/1.0 answer ends with the
-    connection and is not chunked.
+    To import http.client would take a third of the start time of a command. An HTTP/1.0 response ends with
+    the connection and is not chunked.
     """
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection:
         connection.settimeout(timeout)

@@ -1,4 +1,4 @@
-"""Checks host names, addresses of peers, and container ids from users."""
+"""Validates host names, peer addresses and container ids that users supply."""
 
 import re
 from ipaddress import IPv4Address
@@ -22,7 +22,7 @@ def parse_boolean(text: str) -> bool:
 
 
 def is_host_name(name: str) -> bool:
-    """Whether this is a valid label or complete name, with or without a final dot."""
+    """Whether this is a valid label or fully qualified name, with or without a final dot."""
     return len(name) <= 253 and all(_LABEL.match(label) for label in name.removesuffix(".").split("."))
 
 
@@ -44,7 +44,7 @@ def parse_extra_host(entry: str) -> tuple[str, IPv4Address]:
 
 
 def in_domain(name: str, domain: str) -> bool:
-    """Whether a complete name is in the domain. Case and a final dot are ignored."""
+    """Whether a fully qualified name is in the domain. Case and a final dot are ignored."""
     full = name.lower().rstrip(".") + "."
     return full == domain.lower() or full.endswith("." + domain.lower())
 
