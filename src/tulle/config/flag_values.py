@@ -49,7 +49,7 @@ def boolean(text: str) -> bool:
 
 
 def peer_name(text: str) -> PeerName:
-    """A peer name in full or short form, also with the dashes that some systems write in MAC addresses."""
+    """A peer ID in full or short form, also with the dashes that some systems write in MAC addresses."""
     try:
         return parse_name(text.replace("-", ":"))
     except ValueError as error:
@@ -57,7 +57,7 @@ def peer_name(text: str) -> PeerName:
 
 
 def nickname(text: str) -> str:
-    """The name of a host in tables and messages."""
+    """The host name that tables and messages show."""
     if not text.strip() or len(text) > 128 or not text.isprintable():
         raise UserError(f"{text[:40]!r} is not a nickname; use 1 to 128 printable characters")
     return text
@@ -82,7 +82,7 @@ def allocation_range(text: str) -> IPv4Network:
 
 
 def bootstrap(text: str) -> Bootstrap:
-    """How the address range is divided first: ``consensus[=N] | seed=NAME,... | observer``."""
+    """The IPAM bootstrap mode: ``consensus[=N] | seed=NAME,... | observer``."""
     mode, equals, value = text.partition("=")
     if mode == "consensus":
         return Consensus(whole_number(value, 1, 10_000, "a number of peers") if equals else None)
@@ -114,7 +114,7 @@ def subnets(text: str) -> tuple[IPv4Network | IPv6Network, ...]:
 
 
 def addresses_or_subnets(text: str) -> tuple[IPv4Network | IPv6Network, ...]:
-    """The same, where an address stands for itself."""
+    """Like ``subnets``, but single addresses are accepted too."""
     parts = filter(None, map(str.strip, text.split(",")))
     try:
         return tuple(map(ip_network, parts))
@@ -179,5 +179,6 @@ def interface_name(text: str, longest: int = 12) -> str:
 
 
 def bridge_name(text: str) -> str:
-    """An interface name that leaves room for those of its data path, for example ``tulle-tap``."""
+    """An interface name that leaves room for the suffixes of the data path's interfaces, as in
+    ``tulle-tap``."""
     return interface_name(text, 11)

@@ -42,9 +42,9 @@ Raw = Mapping[str, str | bool | Sequence[str] | None]
 class LaunchOptions(ProxyOptions):
     """The settings of a daemon. ``conn_limit`` 0: no limit; ``ipalloc_range`` None: no address allocation.
 
-    ``name`` None: the saved name, or a random one at the first start. ``dns_listen_address`` None: port 53 on
-    the bridge. ``host`` None: accept peers on every address. ``docker_api`` is the socket of Docker; None:
-    the default one, or with ``resume`` that of the last run; "": do not use Docker. The password is not in
+    ``name`` None: the saved peer ID, or a random ID at the first start. ``dns_listen_address`` None: port 53
+    on the bridge. ``host`` None: accept peers on every address. ``docker_api`` is Docker's socket; None: the
+    default socket, or with ``resume`` the last run's socket; "": do not use Docker. The password is not in
     the repr. ``cni`` None: the networks stay available to CNI if an earlier version has installed them.
     """
 
@@ -94,7 +94,7 @@ class LaunchOptions(ProxyOptions):
 
     @property
     def default_subnet(self) -> IPv4Network | None:
-        """The subnet for containers that name none; None without address allocation."""
+        """The subnet for containers that specify none; None without address allocation."""
         return self.ipalloc_default_subnet or self.ipalloc_range
 
     @property
@@ -199,7 +199,7 @@ PARSERS: Mapping[str, Callable[[str], Any]] = {
 
 LISTS: Mapping[str, Callable[[str], Any]] = {
     "peers": check_target,
-    "proxy_listen": lambda text: parse_listen(text.removeprefix("=")),  # people write -H=ADDR, as for Docker
+    "proxy_listen": lambda text: parse_listen(text.removeprefix("=")),  # users write -H=ADDR, as for Docker
 }
 SWITCHES = tuple(field.name for field in fields(LaunchOptions) if field.type is bool)
 
@@ -216,7 +216,7 @@ def parse_options(raw: Raw) -> LaunchOptions:
 
 
 def _parse(flag: str, value: str | bool | Sequence[str]) -> Any:
-    """The value, without spaces around it: files of settings may have carriage returns."""
+    """The value, without spaces around it: settings files may have carriage returns."""
     try:
         if flag in LISTS:
             assert not isinstance(value, (str, bool))

@@ -53,7 +53,7 @@ def derived_hostname(options: ProxyOptions, name: str, labels: dict[str, str]) -
     made, at, end = "", 0, -1
     for found in re.finditer(options.hostname_match, name):
         if found.start() == found.end() == end:
-            continue  # an empty match directly after another one
+            continue  # an empty match directly after another match
         made += name[at : found.start()] + _expanded(options.hostname_replacement, found)
         at = end = found.end()
     return made + name[at:]

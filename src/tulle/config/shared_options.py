@@ -1,4 +1,4 @@
-"""The options of ``launch`` that have the same value on all hosts of a network."""
+"""The options of ``launch`` that have the same value on all hosts of a cluster."""
 
 from collections.abc import Mapping
 
