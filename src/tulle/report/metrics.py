@@ -227,7 +227,7 @@ def _refused(report: Report) -> Metric:
 def _traffic(
     what: str, labels: list[str], counted: Sequence[tuple[list[str], Traffic]], text: str
 ) -> Iterator[Metric]:
-    """Four counters. ``counted`` are the values of the labels and the traffic."""
+    """Four counters. ``counted`` has the label values and the traffic."""
     for unit in ("packets", "bytes"):
         for direction in ("sent", "received"):
             family = CounterMetricFamily(

@@ -1,10 +1,11 @@
-"""Says that strangers may reach an open network. This is no problem for monitoring."""
+"""Warns that an unauthenticated cluster may be reachable from the internet. Monitoring does not treat this as
+a problem."""
 
 from tulle.report.schema import Report
 
 
 def openness(report: Report) -> str:
-    """One line with the command that closes the network; "" if it is closed, or has no public address."""
+    """One line with the command that encrypts the cluster; "" if it is encrypted or has no public address."""
     if not report.router.open_at:
         return ""
     return (

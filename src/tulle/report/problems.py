@@ -21,14 +21,15 @@ DOCKER_STATES = ("running", "starting", "turned off")
 
 
 def find_problems(report: Report) -> list[str]:
-    """All problems: first the warnings of the daemon, then those that the report shows."""
+    """All problems: first the daemon's warnings, then the problems derived from the report."""
     problems = list(report.warnings)
     problems += _about_docker(report)
     if any(
         member.name == report.router.name and member.state in ("revoked", "excluded")
         for member in report.members
     ):
-        return problems  # this host is out: what it lacks are the other hosts, and nothing is wrong with them
+        # this host is not a member, so the missing connections are not the other hosts' problem
+        return problems
     problems += _about_connections(report)
     problems += _about_members(report)
     problems += _about_domains(report)
@@ -74,7 +75,7 @@ def ipam_status(report: Report) -> str:
 
 
 def unconnected(report: Report) -> str:
-    """The hosts to which this one cannot connect, each with the reason."""
+    """The hosts to which this host cannot connect, each with the reason."""
     failed = (connection for connection in others(report) if connection.state != "established")
     return "; ".join(
         f"{connection.address}: {connection.reason or connection.state}" for connection in failed
@@ -89,7 +90,7 @@ def others(report: Report) -> list[ConnectionReport]:
 
 
 def _about_docker(report: Report) -> list[str]:
-    """Failures of the network driver and the API proxy. An engine that does not run is no problem."""
+    """Failures of the network driver and the API proxy. An engine that is not running is not a problem."""
     if report.docker is None:
         return []
     offered = {"network driver": report.docker.driver, "API proxy": report.docker.proxy}
@@ -134,7 +135,7 @@ def _about_domains(report: Report) -> list[str]:
 
 
 def _about_connections(report: Report) -> list[str]:
-    """Connections that are down, except those of hosts that ``_about_addresses`` names."""
+    """Connections that are down, except to hosts that ``_about_addresses`` reports."""
     lost = {share.peer for share in shares(report) if not share.reachable}
     found = [connection for connection in others(report) if connection.peer not in lost]
     problems = []
@@ -196,7 +197,7 @@ def about_paths(report: Report) -> list[str]:
 
 
 def _main_reason(reasons: list[str]) -> str:
-    """The reason of most of these connections, or where to find all."""
+    """The most common reason among these connections, or where to find all reasons."""
     reason, number = Counter(reasons).most_common(1)[0]
     if not reason or number <= len(reasons) / 2:
         return "; `tulle status connections` says why"
@@ -261,8 +262,8 @@ def _used_elsewhere(report: Report, ipam: IpamReport) -> list[str]:
 
 
 def _missing(report: Report, ipam: IpamReport, share: Share, unique: bool) -> str:
-    """A host that cannot be reached. ``unique``: no other one has its nickname, for example the same host
-    after it lost its state."""
+    """An unreachable host. ``unique``: no other peer has its host name, as happens when a host has lost its
+    state."""
     who = label(share.peer, share.nickname)
     owned = f"{share.addresses * 100 / max(ipam.range_num_ips, 1):.1f}% of the addresses"
     remedy = f"`tulle host rm --force {share.nickname if share.nickname and unique else share.peer}`"

@@ -34,7 +34,7 @@ class PeerConnection(_Shape, frozen=True, kw_only=True):
 class PeerReport(_Shape, frozen=True, kw_only=True):
     """A peer. ``short_id`` None: it has none yet, or is an old version of Weave Net.
 
-    ``version`` counts its changes. ``tulle_version`` (new) is that of its program, "" if unknown.
+    ``version`` counts its changes. ``tulle_version`` (new) is the version of its daemon, "" if unknown.
     """
 
     name: str
@@ -73,10 +73,10 @@ class TransportAttempt(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ConnectionAttrs(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Details of an established connection. ``name`` is the transport in use, ``mtu`` that of containers.
+    """Details of an established connection. ``name`` is the transport in use, ``mtu`` the containers' MTU.
 
-    New: ``path_mtu`` (of the network between the hosts, if measured), ``rtt`` in milliseconds, ``loss``
-    (share of lost packets, 0 to 1), ``reason`` (why no better transport is in use) and ``transports``.
+    New: ``path_mtu`` (of the underlay, if measured), ``rtt`` in milliseconds, ``loss`` (share of lost
+    packets, 0 to 1), ``reason`` (why no better transport is in use) and ``transports``.
     """
 
     name: str = ""
@@ -94,7 +94,7 @@ class ConnectionAttrs(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
 
     @property
     def degraded(self) -> bool:
-        """Whether a better transport should be in use. Unusable ones do not count."""
+        """Whether a better transport should be in use. Unusable transports are ignored."""
         better = list(
             takewhile(lambda transport_attempt: transport_attempt.state != "in use", self.transports)
         )
@@ -118,10 +118,10 @@ class ConnectionReport(_Shape, frozen=True, kw_only=True):
 
     ``state`` is one of CONNECTION_STATES. ``info`` is text: for a connection the transport and the peer (see
     ``established_info``), for a target the reason and the time of the next attempt. ``peer`` (new) is the
-    name of the other peer, for a target the last one that answered there; "" if unknown.
+    other peer's ID, for a target the last peer that responded there; "" if unknown.
 
     New, for a target: ``reason`` is that part of ``info``, ``failure`` its kind (see DialFailure), or "" if
-    none is known. ``retry_in``: seconds to the next attempt. ``final``: there is none.
+    none is known. ``retry_in``: seconds to the next attempt. ``final``: there is no further attempt.
     """
 
     address: str
@@ -203,9 +203,9 @@ class RouterReport(_Shape, frozen=True, kw_only=True):
     ``transport_changes`` (new): how often a connection changed to each transport. ``data_path`` (new):
     "kernel" or "user space". ``data_path_reason`` (new): the missing kernel features. ``host_key`` (new): the
     fingerprint of this host's key. ``unreachable`` (new): known peers that cannot be reached now. ``awaited``
-    (new): the names of those that may only be restarting. ``refused`` (new): machines that tried to connect
-    lately and cannot join: address and reason. ``open_at`` (new): a public address of this host, if the
-    network has no password.
+    (new): the IDs of the unreachable peers that may only be restarting. ``refused`` (new): machines that
+    tried to connect recently and cannot join: address and reason. ``open_at`` (new): a public address of this
+    host, if the cluster is unauthenticated.
     """
 
     protocol: str = "weave"
@@ -240,7 +240,7 @@ class RouterReport(_Shape, frozen=True, kw_only=True):
 
 
 class PaxosReport(_Shape, frozen=True, kw_only=True):
-    """The election about the first division of the range. None before it starts, and after it."""
+    """The Paxos election of the IPAM bootstrap. None before it starts, and after it."""
 
     elector: bool
     known_nodes: int
@@ -261,7 +261,7 @@ class IpamEntry(_Shape, frozen=True, kw_only=True):
 
 
 class PendingClaim(_Shape, frozen=True, kw_only=True):
-    """A requested address whose owner has not answered yet."""
+    """A requested address whose owner has not responded yet."""
 
     ident: str
     cidr: str = field(name="CIDR")
@@ -277,10 +277,10 @@ class AddressConflict(_Shape, frozen=True, kw_only=True):
 
 
 class IpamReport(_Shape, frozen=True, kw_only=True):
-    """Addresses. ``active_ips`` counts those in use on this host.
+    """Addresses. ``active_ips`` counts the addresses in use on this host.
 
     ``incompatible`` (new): for each host that was rejected recently because of its address range, a line that
-    says what to do. ``leaving`` (new): this host leaves the network and allocates no addresses.
+    says what to do. ``leaving`` (new): this host is leaving the cluster and allocates no addresses.
     """
 
     paxos: PaxosReport | None = None
@@ -310,8 +310,8 @@ class DnsEntry(_Shape, frozen=True, kw_only=True):
 class DnsReport(_Shape, frozen=True, kw_only=True):
     """DNS. ``domain`` ends with a dot, ``address`` is ``ip:port``, ``ttl`` is in seconds.
 
-    ``upstream_reason`` (new): why the DNS servers are not those of ``--resolv-conf``.
-    ``on_this_host`` (new): how programs of the host get the names, or what to do for that.
+    ``upstream_reason`` (new): why the DNS servers do not come from ``--resolv-conf``. ``on_this_host`` (new):
+    how processes on the host resolve container names, or how to enable that.
     """
 
     domain: str
@@ -326,9 +326,10 @@ class DnsReport(_Shape, frozen=True, kw_only=True):
 class ContainerReport(_Shape, frozen=True, kw_only=True):
     """New: a container that is attached here. The host itself is the container ``weave:expose``.
 
-    ``name`` and ``image`` are those in its engine, "" without one; CNI and Podman do not tell the image.
-    ``container`` is the id in Docker. For others it names the network namespace, and ``engine_id`` is the id
-    in the engine. ``allow``: its rules; None: it accepts everybody. ``refused``: packets, by these rules.
+    ``name`` and ``image`` come from its engine, and are "" without an engine; CNI and Podman do not report
+    the image. ``container`` is the id in Docker. For other engines it identifies the network namespace, and
+    ``engine_id`` is the id in the engine. ``allow``: its allow rules; None: it accepts all traffic.
+    ``refused``: the packets that these rules dropped.
     """
 
     container: str
@@ -351,7 +352,7 @@ class NetworkTotals(Traffic, frozen=True, kw_only=True):
 
 
 class ContainerTotals(NetworkTotals, frozen=True, kw_only=True):
-    """New: the same for one of these containers. ``name`` is never empty."""
+    """New: what one container has exchanged since the daemon started. ``name`` is never empty."""
 
     container: str
     name: str
@@ -374,8 +375,8 @@ class MemberReport(_Shape, frozen=True, kw_only=True):
     "outdated": it has not received the latest password or revocation. "excluded": it was admitted elsewhere
     while a host was revoked, and has to be admitted again.
 
-    ``admitted_by`` is the nickname or name of the host that admitted it; "" for the first one.
-    ``admitted_at`` (RFC 3339): when, if that is known. ``invited``: with an invitation, not the password.
+    ``admitted_by`` is the host name or peer ID of the host that admitted it; "" for the first host.
+    ``admitted_at`` (RFC 3339): when, if that is known. ``invited``: with a join token, not the password.
     """
 
     name: str
@@ -388,7 +389,7 @@ class MemberReport(_Shape, frozen=True, kw_only=True):
 
 
 MAX_COUNTED = 100
-"""So that the number of metrics stays bounded."""
+"""Limits the number of metrics."""
 
 
 class UnappliedReport(_Shape, frozen=True, kw_only=True):
@@ -402,13 +403,18 @@ class UnappliedReport(_Shape, frozen=True, kw_only=True):
 class Report(_Shape, frozen=True, kw_only=True):
     """The complete report. ``ipam``, ``dns`` and ``docker`` are None if turned off.
 
-    New: ``containers``; ``members``, the hosts with a key; ``docker``; ``pid``; ``started`` (RFC 3339);
-    ``warnings``: the present problems, each one line; ``repairs``: how often something that other programs
-    changed on this host was restored, by kind; ``plugins``: those installed for other engines than Docker;
-    ``plugin_advice``: what to do for engines that cannot use tulle, by engine; ``network_traffic``;
-    ``bridge_mac``: that of this host; ``container_traffic``: that of the MAX_COUNTED containers that have
-    been attached longest; ``rule_notes``: which containers have rules, and where these end;
-    ``unapplied``: the labels and settings that are not in effect, which are among the warnings, too.
+    New keys:
+
+    - ``containers``, ``docker``, ``pid``, ``network_traffic``, and ``started`` (RFC 3339).
+    - ``members``: the hosts with a key.
+    - ``warnings``: the current problems, one line each.
+    - ``repairs``: how often something that other processes changed on this host was restored, by kind.
+    - ``plugins``: the plugins installed for engines other than Docker.
+    - ``plugin_advice``: what to do for engines that cannot use tulle, by engine.
+    - ``bridge_mac``: the MAC address of this host's bridge.
+    - ``container_traffic``: the traffic of the MAX_COUNTED containers that have been attached longest.
+    - ``rule_notes``: which containers have allow rules, and the limits of these rules.
+    - ``unapplied``: the labels and settings that are not in effect. They are among the warnings too.
     """
 
     ready: bool
@@ -434,8 +440,8 @@ class Report(_Shape, frozen=True, kw_only=True):
 
 
 def nicknames(report: Report) -> dict[str, str]:
-    """The nicknames of all known peers by name. Those of peers that cannot be reached come from their address
-    ranges."""
+    """The host names of all known peers, by peer ID. For unreachable peers they come from the IPAM
+    entries."""
     owners = report.ipam.entries if report.ipam is not None else ()
     return {ipam_entry.peer: ipam_entry.nickname for ipam_entry in owners} | {
         peer.name: peer.nick_name for peer in report.router.peers
@@ -443,7 +449,7 @@ def nicknames(report: Report) -> dict[str, str]:
 
 
 def label(name: str, nick_name: str) -> str:
-    """A peer in texts: its name, and its nickname if known."""
+    """A peer for display: its peer ID, and its host name if known."""
     return f"{name}({nick_name})" if nick_name else name
 
 

@@ -15,7 +15,7 @@ class Share(NamedTuple):
 
 
 def shares(report: Report) -> list[Share]:
-    """The shares of all owners, first this host, then sorted by name. Empty before the range is divided."""
+    """The shares of all owners, first this host, then sorted by name. Empty before the IPAM bootstrap."""
     found: dict[str, Share] = {}
     for entry in report.ipam.entries if report.ipam else ():
         before = found.get(entry.peer)

@@ -1,4 +1,4 @@
-"""Formats the report as text: the summary of ``status``, and its tables. The layout is that of Weave Net."""
+"""Formats the report as text: the summary of ``status``, and its tables. The layout follows Weave Net."""
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -27,7 +27,7 @@ from tulle.report.schema import (
 from tulle.report.shares import shares
 
 _SHOWN = 10
-"""Maximum number of containers that the summary names."""
+"""Maximum number of containers that the summary lists."""
 _LEAST_SHARE = 0.0001
 
 
@@ -100,7 +100,7 @@ def _upstream(dns: DnsReport) -> str:
 def _container_section(report: Report) -> list[tuple[str, str]]:
     by_id = {
         container.container: container for container in report.containers
-    }  # one may be on several networks
+    }  # a container may be on several networks
     attached = [container for container in by_id.values() if container.container != EXPOSED_HOST]
     names = ", ".join(
         container.name or short_id(container.engine_id or container.container)
@@ -337,7 +337,7 @@ def groups(report: Report) -> str:
 
 
 def members(report: Report) -> str:
-    """Hosts with a key: nickname, name, fingerprint, who admitted them when, state."""
+    """Hosts with a key: host name, peer ID, fingerprint, admitting host and time, state."""
     rows = (
         (member.nick_name, member.name, member.key, _origin(member), member.state)
         for member in report.members
@@ -391,7 +391,7 @@ def _counts(counter: Counter[str], order: Sequence[str]) -> str:
 
 
 def _table(rows: Iterable[tuple[str, ...]], least: Sequence[int]) -> str:
-    """Columns with the width of their longest word, and at least ``least``. The last one is not padded."""
+    """Columns with the width of their longest word, and at least ``least``. The last column is not padded."""
     known = list(rows)
     widths = [max([low, *(len(row[column]) for row in known)]) for column, low in enumerate(least)]
     return _lines(

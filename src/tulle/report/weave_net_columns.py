@@ -1,4 +1,5 @@
-"""The columns of Weave Net's tables: for the command ``weave``, as scripts read its lines to their end."""
+"""Weave Net's table columns, for the ``weave`` command: extra columns would break scripts that parse its
+lines."""
 
 from collections.abc import Callable, Iterable
 
@@ -28,12 +29,12 @@ def table(view: Callable[[Report], str], report: Report) -> str:
     )
     ipam = report.ipam
     if ipam is not None and view is status_tables.dns:
-        ipam = replace(ipam, entries=[])  # nicknames of hosts come from there, too
+        ipam = replace(ipam, entries=[])  # host names come from there too
     return view(replace(report, router=reduced, ipam=ipam))
 
 
 def ps(containers: Iterable[ContainerReport], bridge_mac: str) -> str:
-    """Attached containers: id, MAC and addresses. The host comes first, also if it is not exposed."""
+    """Attached containers: id, MAC and addresses. The host comes first, even if it is not exposed."""
     rows = [replace(container, name="") for container in containers]
     if bridge_mac and not any(container.container == EXPOSED_HOST for container in rows):
         rows.insert(0, ContainerReport(container=EXPOSED_HOST, mac=bridge_mac))

@@ -1,8 +1,8 @@
-"""A part of Go's template language, for ``tulle report -f '{{.Router.Name}}'``.
+"""A subset of Go's template language, for ``tulle report -f '{{.Router.Name}}'``.
 
 It has fields, variables, ``range``, ``if``, ``with``, ``else``, pipelines, trim marks, comments, and the
-functions in ``functions.py``. It has no user-defined templates, loop control or methods. Computing time and
-output are limited, because templates come from users.
+functions in ``functions.py``. It has no user-defined templates, loop control or methods. CPU time and output
+are limited, because templates come from users.
 """
 
 from typing import Any

@@ -42,7 +42,7 @@ class Command(msgspec.Struct, frozen=True):
 
 
 class Pipeline(msgspec.Struct, frozen=True):
-    """Commands that each pass their value to the next one. ``names`` are variables for the last value.
+    """Commands that each pass their value to the next command. ``names`` are variables for the last value.
 
     ``assign``: the variables exist already (``$x = ...`` instead of ``$x := ...``).
     """

@@ -30,7 +30,7 @@ _SIGNATURES = {name: inspect.signature(function) for name, function in FUNCTIONS
 
 
 class Renderer:
-    """Executes one template. ``_steps`` and ``_room`` are the remaining computing time and output."""
+    """Executes one template. ``_steps`` and ``_room`` are the remaining budgets of CPU time and output."""
 
     def __init__(self, data: Any) -> None:
         self._data = data
