@@ -1,2 +1,7 @@
-"""Installs tulle on other hosts: its package (``package``), over SSH (``ssh``), step by step (``adding``,
-``upgrading``)."""
+"""Installs and upgrades tulle on other hosts over SSH (``tulle host add`` and ``tulle host upgrade``).
+
+``package`` rebuilds the Debian package from the installed files, so the other host downloads nothing. ``ssh``
+runs scripts there as root, using the functions in ``on_host.sh``. ``survey`` inspects a host first;
+``adding`` and ``upgrading`` have the steps. A failed addition is undone, even if the connection breaks
+(``workplace``). Secrets travel on standard input, never in process arguments.
+"""

@@ -1,4 +1,4 @@
-"""Adds one host to the network of this host's daemon, and undoes everything there if that fails."""
+"""Adds one host to this host's cluster, and undoes everything there if that fails."""
 
 import json
 import threading
@@ -22,27 +22,27 @@ from tulle.report.problems import unconnected
 from tulle.report.schema import Report
 
 PATIENCE = 60.0
-"""Seconds for which to wait until a new host is connected."""
+"""Seconds to wait until a new host is connected."""
 PAUSE = 0.3
 
 _UPGRADES = threading.Lock()
-"""Hosts that are in the network already restart one at a time."""
+"""Hosts that are already in the cluster restart one at a time."""
 
 
 class Network:
-    """The network of this host, as its daemon reports it. ``cancelled``: the user gave up."""
+    """This host's cluster, as its daemon reports it. ``cancelled``: the user interrupted the command."""
 
     def __init__(self, client: Client, cancelled: threading.Event) -> None:
         self._client = client
         self._cancelled = cancelled
 
     def check(self) -> None:
-        """Raise UserError if the user gave up."""
+        """Raise UserError if the user interrupted the command."""
         if self._cancelled.is_set():
             raise UserError("interrupted")
 
     def knows(self, name: str) -> bool:
-        """Whether a host belongs to this network, also if it cannot be reached."""
+        """Whether a host belongs to this cluster, even if it cannot be reached."""
         report = self._client.get_json("report")
         owners = (report["IPAM"] or {}).get("Entries", ())
         hosts = [*report["Router"]["Peers"], *report["Members"]]
@@ -64,21 +64,23 @@ class Network:
         return True
 
     def address(self, caller: str) -> str:
-        """Where another host reaches this one; "" if that is not known. ``caller``: see Survey."""
-        if not caller or not is_own_address(caller):  # behind a jump host, the connection comes from that
+        """The address at which another host reaches this host; "" if that is not known. ``caller``: see
+        Survey."""
+        # behind a jump host, the connection comes from the jump host
+        if not caller or not is_own_address(caller):
             return ""
         port = self._client.get_json("report")["Router"]["Port"]
         return caller if port == DEFAULT_PORT else format_address((caller, port))
 
     def way_in(self, caller: str) -> str:
-        """How to move a host from another network to this one. ``caller``: see Survey."""
+        """How to move a host from another cluster to this cluster. ``caller``: see Survey."""
         address = self.address(caller) or "HOST"
         if not self._client.get_json("report")["Router"]["Encryption"]:
             return f"run `tulle join {address}` there"
         return f"run `tulle join --invitation TEXT {address}` there, with the text of `tulle host invite`"
 
     def invite(self, caller: str) -> dict[str, str | None]:
-        """The settings with which a new host joins; None removes one. ``caller``: see Survey."""
+        """The settings with which a new host joins; None removes a setting. ``caller``: see Survey."""
         answer = self._client.post("invite", body={"hours": 1, "or_open": True})
         own = self.address(caller)
         peers = (
@@ -102,7 +104,7 @@ def _may_reach(target: str, other: str) -> bool:
 
 
 def add(shell: Shell, package: Package, network: Network, tell: Tell) -> str:
-    """Make a host a part of the network, and return what was done. Raises UserError."""
+    """Add a host to the cluster, and return what was done. Raises UserError."""
     seen = survey(shell)
     if seen.has_daemon:
         return _update(shell, package, network, seen, tell)
@@ -123,7 +125,7 @@ done
 
 
 def _undo_script(seen: Survey) -> str:
-    """What returns a host to the state in which it was seen."""
+    """The script that restores a host to its surveyed state."""
     if seen.version:
         return _RESTORE
     if seen.has_state:
@@ -145,7 +147,7 @@ def _join(shell: Shell, package: Package, network: Network, seen: Survey, place:
     report = json.loads(shell.run("tulle report"))
     if not network.wait_for(report["Router"]["Name"]):
         raise UserError(_why_alone(shell))
-    _change_settings(shell, {"TULLE_INVITATION": None})  # it is used
+    _change_settings(shell, {"TULLE_INVITATION": None})  # the join token has been used
     return f"connected, as {report['Router']['NickName']}"
 
 
@@ -154,7 +156,7 @@ def _change_settings(shell: Shell, settings: Mapping[str, str | None]) -> None:
 
 
 def _update(shell: Shell, package: Package, network: Network, seen: Survey, tell: Tell) -> str:
-    """A host on which a daemon runs."""
+    """Update a host on which a daemon is already running."""
     if seen.report is None:
         raise UserError("a daemon runs there in a container: remove that first, or leave it as it is")
     if not network.knows(seen.name):

@@ -1,4 +1,4 @@
-"""The Debian package of this installation, made again from the installed files.
+"""The Debian package of this installation, rebuilt from the installed files.
 
 The installation has what dpkg needs for that in PLACE: the control file, the scripts, and the list of files.
 ``python -m tulle.deploy.package FILE`` writes the package to a file.
@@ -21,14 +21,14 @@ PREFIX = "/usr/lib/tulle"
 PLACE = Path(PREFIX, "package")
 SCRIPTS = ("postinst", "prerm", "postrm")
 MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}
-"""Debian's names of architectures, and those of the kernel."""
+"""Debian's architecture names, and the kernel's names for them."""
 
 _MAKING = threading.Lock()
 _MAGIC = b"!<arch>\n"
 _HEADER = 60
 _DATA = "data.tar"
 _SPEED = 1
-"""The fastest compression: a better one takes longer than it saves, except on slow lines."""
+"""The fastest compression: better compression costs more time than it saves, except on slow links."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +47,7 @@ class Package:
         return MACHINES.get(self.architecture, self.architecture)
 
     def file(self) -> Path:
-        """Its file, which is made now if it is that of this installation. Raises UserError."""
+        """Its file, which is built now if this is the installed package. Raises UserError."""
         with _MAKING:
             if not self.path.exists():
                 make(self.path)
@@ -55,12 +55,12 @@ class Package:
 
 
 def is_packaged() -> bool:
-    """Whether this program belongs to an installed package, from which it can be made again."""
+    """Whether this executable belongs to an installed package, from which it can be rebuilt."""
     return sys.prefix == PREFIX and (PLACE / "files").exists()
 
 
 def installed(path: Path) -> Package:
-    """The package of this installation, for which ``path`` is the place."""
+    """The package of this installation; its file will be written to ``path``."""
     return _described(path, (PLACE / "control").read_text())
 
 
@@ -113,7 +113,7 @@ def _described(path: Path, control: str) -> Package:
 
 
 def _parts(file: IO[bytes]) -> Iterator[tuple[str, bytes]]:
-    """The names and the contents of the members, except that of the large one."""
+    """The names and contents of the archive members, without the contents of the large member."""
     if file.read(len(_MAGIC)) != _MAGIC:
         raise ValueError("no ar archive")
     while header := file.read(_HEADER):
@@ -130,7 +130,7 @@ def _archive(file: IO[bytes]) -> tarfile.TarFile:
 
 
 def _put(archive: tarfile.TarFile, path: Path, name: str) -> None:
-    """Add a file as one of root. Documentation may be missing, as small systems do not install it."""
+    """Add a file owned by root. Documentation may be missing, as small systems do not install it."""
     if not os.path.lexists(path):
         if "/usr/share/" in f"/{name.removeprefix('./')}":
             return

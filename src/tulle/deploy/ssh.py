@@ -1,6 +1,7 @@
 """Runs shell scripts as root, here or on other hosts, over the ``ssh`` of the user who called the command.
 
-A first connection asks for host keys and passwords as always. Later ones go through it and ask nothing.
+A first connection asks for host keys and passwords as always. Later sessions are multiplexed over it and ask
+nothing.
 """
 
 import getpass
@@ -31,9 +32,9 @@ _WITH_PASSWORD = "-k -S -p ''"
 """With these options, ``sudo`` always reads a password from the first line of its input."""
 _FULL = "No space left on device"
 _NO_REASON = ("sudo: unable to resolve host", "tar: Exiting", "tar: Error is not recoverable")
-"""How lines begin that do not say why a script failed."""
+"""Prefixes of output lines that do not explain a failure."""
 CONNECTING = 20
-"""Seconds in which a host must answer. By itself, ``ssh`` waits for minutes."""
+"""Connection timeout in seconds. By default, ``ssh`` waits for minutes."""
 ATTEMPTS = 3
 """How often a password for ``sudo`` is asked for."""
 _SUDO_FAILED, _SSH_FAILED = 1, 255
@@ -83,7 +84,7 @@ class Shell:
         options: Any = {"start_new_session": True, **self._process()}
         with subprocess.Popen(words, stdin=PIPE, stdout=PIPE, stderr=PIPE, **options) as process:
             assert process.stdin is not None
-            with suppress(BrokenPipeError):  # it ended, and says why
+            with suppress(BrokenPipeError):  # it has exited, and its output says why
                 process.stdin.write(self._first_line())
                 shutil.copyfileobj(data, process.stdin)
             said, complained = process.communicate()
@@ -148,7 +149,7 @@ class SshShell(Shell):
         subprocess.run(words, capture_output=True, check=False, **self._process())
 
     def _words(self, command: str) -> list[str]:
-        # If the connection broke, this may make another one, but nobody is asked for anything.
+        # If the connection broke, this may make a new connection, but it never prompts.
         return [*self._ssh(), "-oBatchMode=yes", "--", self.name, _AS_ROOT.format(self._sudo) + command]
 
     def _first_line(self) -> bytes:
@@ -158,7 +159,7 @@ class SshShell(Shell):
         return self._caller.process()
 
     def _ssh(self) -> list[str]:
-        # What the user's configuration may have for interactive use would disturb.
+        # Override settings for interactive use that the user's configuration may have.
         options = ["ClearAllForwardings=yes", "RemoteCommand=none", f"ConnectTimeout={CONNECTING}"]
         options += ["ServerAliveInterval=15", "ServerAliveCountMax=3"]
         return ["ssh", "-T", f"-S{self._control}", *(f"-o{option}" for option in options)]
@@ -177,7 +178,8 @@ class SshShell(Shell):
 
 
 class Caller(NamedTuple):
-    """The user whose ``ssh`` is used: who typed ``sudo tulle``, or who runs this process."""
+    """The user whose ``ssh`` is used: the user who typed ``sudo tulle``, or else the owner of this
+    process."""
 
     name: str | None
     uid: int = 0
@@ -188,7 +190,7 @@ class Caller(NamedTuple):
 
     @classmethod
     def find(cls, environment: Mapping[str, str] = os.environ) -> "Caller":
-        """Inside of a shell that sudo started, it is root."""
+        """Inside a shell that sudo started, the caller is root."""
         agent = environment.get(_AGENT) or _inherited_agent(os.getppid())
         name = environment.get("SUDO_USER", "root")
         command = environment.get("SUDO_COMMAND", "").split(" ")[0]
@@ -213,12 +215,13 @@ class Caller(NamedTuple):
 
 
 def _inherited_agent(pid: int) -> str:
-    """The agent that the nearest process above knows, beginning with ``pid``; "" if none does."""
+    """The SSH agent of the nearest ancestor process that has one, beginning with ``pid``; "" if there is
+    none."""
     while pid > 1:
         try:
             variables = Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
             pid = int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
-        except OSError:  # it belongs to somebody else
+        except OSError:  # it belongs to another user
             return ""
         for variable in variables:
             name, _, value = variable.partition(b"=")

@@ -9,12 +9,12 @@ from tulle.deploy.ssh import Shell
 from tulle.errors import UserError
 
 PROGRAM = "/usr/bin/tulle"
-"""That of the package."""
+"""The executable that the package installs."""
 
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """``version``: of the installed package, "" without one. ``report``: None if no daemon answers."""
+    """``version``: of the installed package, "" without one. ``report``: None if no daemon responds."""
 
     machine: str
     libc: str
@@ -31,12 +31,12 @@ class Survey:
 
     @property
     def name(self) -> str:
-        """The peer name of its daemon."""
+        """The peer ID of its daemon."""
         return str(self.report["Router"]["Name"]) if self.report else ""
 
 
 def survey(shell: Shell) -> Survey:
-    """Raises Failed."""
+    """Inspect a host. Raises Failed."""
     text, _, report = shell.run("survey").partition("report\n")
     lines = dict(line.partition(" ")[::2] for line in text.splitlines())
     return Survey(

@@ -12,10 +12,10 @@ from tulle.deploy.workplace import workplace
 from tulle.errors import UserError
 
 Tell = Callable[[str], None]
-"""Says what a host does now."""
+"""Reports a host's current step."""
 
 PATIENCE = 60.0
-"""Seconds for which to wait until a host is back."""
+"""Seconds to wait until a host is back."""
 PAUSE = 0.5
 KEPT = "/var/lib/tulle"
 """Where the package of the old version is kept."""
@@ -24,8 +24,8 @@ KEPT = "/var/lib/tulle"
 def upgrade(shell: Shell, package: Package, seen: Survey, tell: Tell, also_older: bool = False) -> str:
     """Install the package on a host that runs another version. Returns what was done, "" for nothing.
 
-    ``tell`` is called with each step.
-    ``also_older``: also if the host has a newer version. Raises UserError if the host does not come back.
+    ``tell`` is called with each step. ``also_older``: even if the host has a newer version. Raises UserError
+    if the host does not come back.
     """
     if seen.report is None:
         raise UserError("no daemon runs there; `tulle add` installs and starts one")

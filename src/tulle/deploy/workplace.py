@@ -1,4 +1,4 @@
-"""The folder on a host for what an installation needs there, and for how to undo it."""
+"""A temporary directory on a host, with the files of an installation and the script that undoes it."""
 
 import secrets
 from collections.abc import Generator
@@ -12,10 +12,11 @@ ABANDONED = 1800
 
 @contextmanager
 def workplace(shell: Shell, undo: str = ":") -> Generator[str]:
-    """Make a folder, and remove it at the end. ``undo`` becomes the script ``undo`` there, with ``$place``.
+    """Make a directory, and remove it at the end. ``undo`` becomes the script ``undo`` there, with
+    ``$place``.
 
-    If nobody returns to remove the folder, the host does. Unless it is connected to others by then, it first
-    runs that script. Raises Failed.
+    If this process never removes the directory, the host does. Unless it is connected to others by then, it
+    first runs that script. Raises Failed.
     """
     name = f"tulle-{secrets.token_hex(8)}"
     place = f"/tmp/{name}"
