@@ -1,4 +1,4 @@
-"""The command ``allow``."""
+"""The command ``allow``, which manages network policy."""
 
 from collections.abc import Sequence
 from typing import Any

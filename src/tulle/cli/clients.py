@@ -13,11 +13,12 @@ from tulle.cli.completion import complete_networks
 from tulle.cli.session import Session, json_option, note, pass_session, say, say_json, say_table
 
 MAX_MTU = 1280
-"""Fits into every network that a phone may be on."""
+"""Fits every underlay that a phone may be on."""
 KEEP_ALIVE = 25
-"""Seconds between packets that keep a home router open, so that containers reach the client."""
+"""Seconds between keepalives, which keep a home router's NAT mapping open so that containers reach the VPN
+client."""
 _DOCKER_POOLS = IPv4Network("172.16.0.0/12"), IPv4Network("192.168.0.0/16")
-"""From which Docker takes subnets by default, on servers and on VPN clients alike."""
+"""Docker's default address pools, on hosts and VPN clients alike."""
 _BLACK_ON_WHITE, _NORMAL = "\x1b[30;107m", "\x1b[0m"
 
 
@@ -95,7 +96,7 @@ def _advise(gateways: list[dict[str, Any]]) -> None:
 
 
 def configuration(new: Mapping[str, Any], gateway: Mapping[str, Any], private: bytes) -> str:
-    """The file for `wg-quick` and the apps, from the answer of the daemon."""
+    """The file for `wg-quick` and the apps, from the response of the daemon."""
     addresses = [f"{new['address']}/32", *([f"{new['address6']}/128"] if new.get("address6") else [])]
     return f"""\
 [Interface]

@@ -55,7 +55,7 @@ def run(personality: Personality, arguments: Sequence[str]) -> int:
 
 
 def failed(name: str, error: OSError) -> int:
-    """Explain what the system refused, also if it is the output; returns the exit status."""
+    """Report an OS error, even if writing the output failed; returns the exit status."""
     if sys.stdout is not None and error.filename is None:  # the rest of the output would fail at exit
         discard(sys.stdout)
     if isinstance(error, BrokenPipeError):

@@ -2,8 +2,8 @@
 
 ``SECTIONS`` is the command line as the help shows it: ``NOUN VERB`` for things that users manage.
 ``RELEASED`` has the flat spellings of earlier versions and of Weave Net, which keep working but are not
-listed. Both name the same implementations. Nothing is imported here, so that the help and every command start
-quickly.
+listed. Both refer to the same implementations. Nothing is imported here, so that the help and every command
+start quickly.
 """
 
 from collections.abc import Iterator, Mapping
@@ -247,7 +247,7 @@ ALIASES = {
     "dns-args": "proxy dns-args",
     "docker-tls-args": "proxy tls-args",
 }
-"""Released commands that are exactly a listed one."""
+"""Released commands that are exact aliases of a listed command."""
 
 SUPERSEDED = {
     "enable": Entry(
@@ -273,7 +273,7 @@ SYNONYMS = {
     "list": "ls",
     "log": "logs",
 }
-"""Words of other tools, which are accepted and not explained."""
+"""Words from other tools, which are accepted but not documented."""
 
 
 def listed_commands() -> Iterator[tuple[str, Entry]]:

@@ -28,7 +28,7 @@ _NOT_FOR_WEAVE = {"host", "cluster", "container", "port", "policy", "dns", "daem
 
 
 class _Table(click.Group):
-    """A group whose commands come from a table. ``path``: the words between the program and these
+    """A group whose commands come from a table. ``path``: the words between the executable's name and these
     commands."""
 
     def __init__(
@@ -55,7 +55,7 @@ class _Table(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """For an unknown command, name the right one."""
+        """For an unknown command, suggest the right command."""
         word = args[0]
         if self.get_command(ctx, word) is None and not word.startswith("-") and not ctx.resilient_parsing:
             from tulle.cli.other_words import unknown_command
@@ -64,7 +64,7 @@ class _Table(click.Group):
         return super().resolve_command(ctx, args)
 
     def _advice(self) -> Mapping[str, str]:
-        """What to use instead of some words that are no commands."""
+        """Suggestions for some words that are not commands."""
         raise NotImplementedError
 
     def _write_list(self, formatter: click.HelpFormatter, title: str, names: Iterable[str]) -> None:
@@ -74,7 +74,7 @@ class _Table(click.Group):
 
 
 class Cli(_Table):
-    """The command line, with the defaults for a program name."""
+    """The command line, with the defaults for an executable name."""
 
     def __init__(self, personality: Personality) -> None:
         super().__init__(
@@ -117,7 +117,8 @@ class Cli(_Table):
 
 
 class _Verbs(_Table):
-    """A noun, such as ``port``. If a released command has the same name, it gets what begins with no verb."""
+    """A noun, such as ``port``. If a released command has the same name, it handles the arguments that do not
+    begin with a verb."""
 
     def __init__(self, name: str, noun: Noun, personality: Personality) -> None:
         verb, first = next(iter(noun.verbs.items()))
@@ -186,7 +187,7 @@ def _example(name: str, entry: Entry, personality: Personality) -> str:
 
 
 def _version_option() -> click.Option:
-    """``--version`` prints only the version of the program. The command ``version`` also asks the daemon."""
+    """``--version`` prints only the executable's version. The command ``version`` also asks the daemon."""
 
     def tell(ctx: click.Context, param: click.Parameter, value: bool) -> None:
         if value:
@@ -204,5 +205,5 @@ def _version_option() -> click.Option:
 
 
 def _local_option() -> click.Option:
-    """An option of Weave Net, which has no effect: commands always run locally."""
+    """A Weave Net option that has no effect: commands always run locally."""
     return click.Option(["--local"], is_flag=True, hidden=True, expose_value=False)

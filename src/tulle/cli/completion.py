@@ -33,8 +33,8 @@ BASH = """\
 }
 complete -o nosort -F %(complete_func)s %(prog_name)s
 """
-"""The script of click, changed for words with colons, such as containers and peers. Bash splits them. So the
-words are taken from the complete line, and only the part after the last colon is returned."""
+"""Click's script, adapted for words with colons, such as containers and peers. Bash splits them. So the words
+are taken from the complete line, and only the part after the last colon is returned."""
 
 
 @click.command()

@@ -137,7 +137,7 @@ def hide(session: Session, addresses: tuple[str, ...], as_json: bool) -> None:
 
 
 def _note_missing(answer: dict[str, list[str]], named: Sequence[str], who: str, network: str) -> None:
-    """Nothing to take away is no error, but may be a typing error."""
+    """Having nothing to remove is not an error, but may indicate a typo."""
     if not answer["addresses"]:
         what = "no such address" if named else f"no address on the network {network}"
         note(f"note: {who} has {what}; `ps` lists what it has")
@@ -159,7 +159,7 @@ def _is_address(word: str) -> bool:
 
 
 def _post(client: Client, row: str, body: dict[str, Any]) -> dict[str, list[str]]:
-    """Send a request that may wait for an address, and print the notes in the answer."""
+    """Send a request that may wait for an address, and print the notes in the response."""
     try:
         with explain_delay(client, "an address"):
             answer: dict[str, list[str]] = client.post(row, body=body, wait=True)

@@ -32,8 +32,8 @@ def arguments(socket: str) -> list[str]:
 def start_daemon(flags: Mapping[str, Any], client: Client, log: str, secret: str) -> None:
     """Start the daemon in the background, wait until it is ready, and print its warnings.
 
-    ``secret`` is an environment variable that it does not inherit. Raises UserError with the message of the
-    daemon if it ends.
+    ``secret`` is an environment variable that it does not inherit. Raises UserError with the daemon's message
+    if it exits.
     """
     with _open_log(log) as log_file:
         child = subprocess.Popen(
@@ -50,7 +50,7 @@ def start_daemon(flags: Mapping[str, Any], client: Client, log: str, secret: str
         child.stdin.write(json.dumps({"flags": dict(flags), "background": True}).encode())
         child.stdin.close()
         try:
-            for number in (signal.SIGTERM, signal.SIGHUP):  # as Ctrl-C: a time limit, or a closed terminal
+            for number in (signal.SIGTERM, signal.SIGHUP):  # like Ctrl-C: a timeout, or a closed terminal
                 if signal.getsignal(number) is signal.SIG_DFL:
                     signal.signal(number, signal.default_int_handler)
             _wait_ready(child, client, log)

@@ -126,7 +126,7 @@ def _engines(proc: Path) -> Iterator[list[str]]:
         try:
             if (process / "comm").read_bytes().strip() == b"dockerd":
                 yield (process / "cmdline").read_bytes().decode(errors="replace").split("\0")[1:]
-        except OSError:  # the process has ended
+        except OSError:  # the process has exited
             continue
 
 

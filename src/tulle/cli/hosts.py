@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from tulle.deploy.ssh import Shell
 
 AT_ONCE = 16
-"""Hosts on which to install at the same time."""
+"""Number of hosts to install on concurrently."""
 
 
 def _refuse_ssh_options(ctx: click.Context, _param: click.Parameter, value: str | None) -> None:
@@ -126,7 +126,7 @@ def upgrade(session: Session, targets: tuple[str, ...], as_json: bool) -> int:
 
 @contextmanager
 def _connected(hosts: Sequence[str]) -> Generator[list["Shell"]]:
-    """Shells on these hosts, except those to which ``ssh`` cannot connect.
+    """Shells on these hosts, except the hosts to which ``ssh`` cannot connect.
 
     They are opened one after the other, because ``ssh`` may ask for passwords.
     """
@@ -167,7 +167,8 @@ def _package(file: Path | None) -> Generator["Package"]:
 
 
 def _catch_signals(outlook: str) -> threading.Event:
-    """Interrupt no step on a host: from now on, Ctrl-C sets this event, and so does a closed terminal."""
+    """Avoid interrupting a step on a host: from now on, Ctrl-C sets this event, and so does a closed
+    terminal."""
     cancelled = threading.Event()
 
     def cancel(_number: int, _frame: object) -> None:
@@ -180,7 +181,7 @@ def _catch_signals(outlook: str) -> threading.Event:
 
 
 def _steps_of(shell: "Shell") -> Callable[[str], None]:
-    """Prints what a host does now."""
+    """A function that prints a host's current step."""
     return lambda text: note(f"{shell.name}: {text}")
 
 

@@ -21,7 +21,7 @@ from tulle.errors import UserError
 
 PAUSE = 0.2
 LONGEST_RESTART = 60.0
-"""Seconds for which the daemon may not answer while it starts again."""
+"""Seconds for which the daemon may be unreachable while it restarts."""
 
 
 @click.command()
@@ -104,12 +104,12 @@ def _move(
 
 
 def _wait(client: Client) -> Any:
-    """The end of the move. The daemon restarts meanwhile."""
+    """Wait for the end of the move, during which the daemon restarts."""
     answered = time.monotonic()
     while True:
         try:
             move = client.get_json("join")
-        except UserError:  # it is ending, or not there
+        except UserError:  # the daemon is exiting, or not running
             if time.monotonic() - answered > LONGEST_RESTART:
                 raise
         else:

@@ -30,7 +30,7 @@ class Launch(click.Command):
         return super().parse_args(ctx, words)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the options by topic, the most important ones first."""
+        """Write the options by topic, the most important options first."""
         options = {param.name: param for param in self.get_params(ctx) if isinstance(param, click.Option)}
         for title, names in (*TOPICS.items(), ("Other", " ".join(map(str, options)))):
             chosen = [options.pop(name) for name in names.split() if name in options]
@@ -40,7 +40,7 @@ class Launch(click.Command):
 
 
 def launch(personality: Personality) -> click.Command:
-    """The command, with the defaults for a program name."""
+    """The command, with the defaults for an executable name."""
     peers = click.Argument(["peers"], nargs=-1, metavar="[PEER...]")
     password_file = click.Option(
         ["--password-file"],

@@ -1,4 +1,4 @@
-"""The password for ``launch``. No host runs unencrypted where somebody tried to set one."""
+"""The password for ``launch``. No host runs unencrypted if a user tried to set a password."""
 
 import os
 import re
@@ -16,7 +16,7 @@ from tulle.cli.settings_file import PASSWORD, PEERS, SETTINGS, is_set, lost, rea
 from tulle.errors import UserError
 
 _OTHER_PASSWORD = re.compile(r"(TULLE|WEAVE)_\w*PASS", re.IGNORECASE)
-"""Other variables than the right one, which has set the password or was refused as empty."""
+"""Password variables other than the correct variable, which has set the password or was rejected as empty."""
 
 
 def variable_of(personality: Personality) -> str:
@@ -25,7 +25,8 @@ def variable_of(personality: Personality) -> str:
 
 
 def add_password(ctx: click.Context, flags: dict[str, Any], file: str | None, foreground: bool) -> None:
-    """Add the password from the file to the flags, and refuse to start if a password was lost on its way."""
+    """Add the password from the file to the flags, and refuse to start if a configured password did not
+    arrive."""
     session = ctx.find_object(Session)
     assert session is not None
     variable = variable_of(session.personality)

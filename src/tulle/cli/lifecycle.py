@@ -53,7 +53,7 @@ def reset(session: Session, force: bool) -> None:
 
 
 def _prepare_next_boot(password: str) -> None:
-    """Let the service start as a new host, unless it would be open to everybody without this file."""
+    """Let the service start as a new host, unless it would start unauthenticated without this file."""
     from tulle.cli.service import change_settings, stop_at_boot
     from tulle.cli.settings_file import PASSWORD, SETTINGS, is_set, read_settings
 
@@ -77,7 +77,7 @@ def _clean_up(session: Session) -> None:
     from tulle.daemon.cleanup import remove_everything
 
     if session.socket == DEFAULT_SOCKET:
-        service.stop()  # a daemon that fails at once is started again, and would write new state
+        service.stop()  # a daemon that fails immediately is started again, and would write new state
     running = single_instance.find()
     if running is not None:
         raise UserError(

@@ -11,7 +11,7 @@ from tulle.cli.session import Session, inform, json_option, note, pass_session, 
 from tulle.errors import UserError
 
 PAUSE, PATIENCE = 0.2, 30.0
-"""Seconds between two looks, and until the hosts should be connected again."""
+"""Seconds between polls, and until the hosts should be connected again."""
 
 
 @click.command()
@@ -49,7 +49,7 @@ def lock(
 
 
 def _confirm(found: Any) -> None:
-    """Name the hosts, and ask. Raises UserError without a terminal."""
+    """List the hosts, and ask for confirmation. Raises UserError without a terminal."""
     note("these hosts become members, who can read and send all traffic:")
     for host in found["members"]:
         state = "off, follows when it returns" if host["off"] else host["address"] or "this host"
@@ -76,7 +76,7 @@ def _wait(client: Client, members: int) -> None:
         time.sleep(PAUSE)
         try:
             router = client.get_json("report")["Router"]
-        except UserError:  # the daemon starts again
+        except UserError:  # the daemon is restarting
             continue
         if router["Encryption"] and len(router["UnicastRoutes"] or ()) >= members:
             return

@@ -32,7 +32,7 @@ def logs(session: Session, follow: bool, lines: int) -> int:
         follow_option = "--follow"
     elif file.exists():
         command = ["tail", "-n", str(lines), str(file)]
-        follow_option = "-F"  # also across rotations
+        follow_option = "-F"  # even across log rotations
     else:
         raise UserError(f"there is no {file}; a daemon in the foreground logs to its standard error", 404)
     if follow:

@@ -45,7 +45,7 @@ async def _serve(path: str) -> None:
 
 
 def open_browser(address: str) -> "subprocess.Popen[bytes] | None":
-    """Open a page on the desktop of the user, also behind ``sudo``. Returns None if there is none."""
+    """Open a page on the user's desktop, even under ``sudo``. Returns None if there is none."""
     opener = shutil.which("xdg-open")
     has_desktop = os.environ.get("WAYLAND_DISPLAY") or os.environ.get("DISPLAY", "").startswith(":")
     if opener is None or not has_desktop:
@@ -61,7 +61,7 @@ def open_browser(address: str) -> "subprocess.Popen[bytes] | None":
 
 
 def _as_user() -> dict[str, Any]:
-    """The options to run a program as the user who called ``sudo``: browsers refuse to run as root."""
+    """The options to run a process as the user who called ``sudo``: browsers refuse to run as root."""
     number = os.environ.get("SUDO_UID", "")
     if os.geteuid() != 0 or not number.isdecimal() or number == "0":
         return {}
@@ -88,7 +88,8 @@ def ssh_command(port: int) -> str:
 
 
 def _ssh_connection() -> str:
-    """SSH_CONNECTION, also if ``sudo`` has removed it: then that of a process further up. "" without SSH."""
+    """SSH_CONNECTION, even if ``sudo`` has removed it: it is then read from an ancestor process. "" without
+    SSH."""
     if (found := os.environ.get("SSH_CONNECTION", "")).count(" ") == 3:
         return found
     process = os.getppid()

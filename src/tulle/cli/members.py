@@ -1,4 +1,4 @@
-"""The commands for the password and the members of the network."""
+"""The commands for the cluster's password and members."""
 
 import secrets
 import sys
@@ -106,7 +106,7 @@ def owner_key(session: Session) -> None:
 
 
 def _ask_since(session: Session, host: str) -> str | None:
-    """Name the hosts that joined by the word of this one, and ask since when these are locked out too."""
+    """List the hosts that only this host admitted, and ask from what join time on they are revoked too."""
     found = session.client.post("revoke", body={"host": host, "preview": True})
     guests, excluded = found.get("guests", []), found.get("excluded", [])
     if not guests and not excluded:
@@ -120,7 +120,7 @@ def _ask_since(session: Session, host: str) -> str | None:
 
 
 def _parse_time(text: str) -> float:
-    """The second since 1970 of a date, a time, or so long ago. Raises UserError."""
+    """The Unix time of a date, a time, or a duration before now. Raises UserError."""
     number, unit = text[:-1], _UNITS.get(text[-1:])
     if unit is not None and number.isdecimal():
         return time.time() - int(number) * unit
@@ -143,7 +143,7 @@ def _password(path: str | None) -> str | None:
 
 
 def _tell(answer: dict[str, Any], as_json: bool, *, revoked: str = "") -> None:
-    """``revoked``: the host that the command has revoked."""
+    """Print the result. ``revoked``: the host that the command has revoked."""
     if as_json:
         say_json(answer)
         return

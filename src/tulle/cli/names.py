@@ -23,7 +23,7 @@ from tulle.networks.address_arguments import is_ip, parse_ip
 from tulle.networks.container_reference import parse_container
 
 MAX_HOST_NAME = 64
-"""Maximum number of characters in the kernel."""
+"""The kernel's limit on the length of a host name."""
 
 NAME = HostName()
 _WORDS = click.argument(

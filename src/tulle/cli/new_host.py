@@ -13,7 +13,7 @@ from tulle.host.atomic_files import write_private
 
 
 def uses_service(session: Session) -> bool:
-    """Whether the daemon of this session is the one that systemd starts."""
+    """Whether systemd manages the daemon of this session."""
     return service.SYSTEMD.exists() and session.socket == DEFAULT_SOCKET
 
 

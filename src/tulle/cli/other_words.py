@@ -1,4 +1,4 @@
-"""Words that people type who know other programs, and the commands that do it here."""
+"""Suggests tulle commands for words that users know from other tools."""
 
 import difflib
 from collections.abc import Collection, Mapping
@@ -6,12 +6,12 @@ from collections.abc import Collection, Mapping
 import click
 
 MAX_OPTIONS = 8
-"""So many are listed in an error."""
+"""Maximum number of options listed in an error."""
 _STATUS_VIEWS = "targets connections ipam groups members"
 
 
 def _table(rows: Mapping[str, str]) -> dict[str, str]:
-    """Each word of a key has its text."""
+    """Expand a table whose keys have several words into one entry per word."""
     return {word: text for words, text in rows.items() for word in words.split()}
 
 
@@ -48,13 +48,13 @@ INSTEAD = _table(
     | {view: f"`tulle status {view}` lists them" for view in _STATUS_VIEWS.split()}
     | {"peers": "`tulle host ls` lists the hosts"}
 )
-"""What to use instead of words that are no commands."""
+"""Suggestions for words that are not commands."""
 
 
 def unknown_command(
     ctx: click.Context, word: str, others: Mapping[str, str], known: Collection[str]
 ) -> click.UsageError:
-    """The error for a word that is no command. ``others``: what to use instead of some words."""
+    """The error for a word that is not a command. ``others``: what to use instead of some words."""
     text = f"there is no command {word!r}"
     close = difflib.get_close_matches(word, known, 1)
     if word.lower() in others:
@@ -67,7 +67,7 @@ def unknown_command(
 
 
 def excess(ctx: click.Context, word: str) -> click.UsageError:
-    """The error for an argument that a command does not take. Mostly the name of its option was left out."""
+    """The error for an argument that a command does not take. Usually the user left out an option's name."""
     options = [param for param in ctx.command.params if isinstance(param, click.Option) and not param.is_flag]
     fitting = [f"{option.opts[0]} {word}" for option in options if _fits(option, word, ctx)]
     hint = f"; did you mean `{fitting[0]}`?" if fitting else ""
@@ -75,7 +75,7 @@ def excess(ctx: click.Context, word: str) -> click.UsageError:
 
 
 def _fits(option: click.Option, word: str, ctx: click.Context) -> bool:
-    """Whether this is a value of the option. Those that take any text do not count."""
+    """Whether this is a value of the option. Options that take any text are ignored."""
     if isinstance(option.type, click.types.StringParamType | click.Path):
         return False
     try:

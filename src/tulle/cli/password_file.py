@@ -6,7 +6,7 @@ from tulle.errors import UserError
 from tulle.text import decode
 
 LARGEST = 64 * 1024
-"""Maximum number of bytes. A larger file was probably named by mistake."""
+"""Maximum number of bytes. A larger file was probably specified by mistake."""
 
 INVISIBLE = re.compile("[\u00a0\u00ad\u200b\u2028\u2060\ufeff]")
 _QUOTATION_MARKS = ('""', "''", "\u201c\u201d", "\u201e\u201c", "\u2018\u2019", "\u00ab\u00bb")
@@ -34,7 +34,7 @@ def read_password(path: str) -> str:
 
 
 def warn_of_mistakes(password: str) -> str | None:
-    """A note for a password with something that may not be meant as a part of it; None for others."""
+    """A warning if the password contains something that may be unintended; otherwise None."""
     if password != password.strip():
         found = f"{'ends' if password == password.lstrip() else 'begins'} with a space"
     elif INVISIBLE.search(password):

@@ -33,7 +33,7 @@ from tulle.mesh.peername import called
 PEER = CheckedText("peer", check_target)
 
 ATTEMPT = 6.0
-"""Seconds in which ``connect`` waits for the result of the first attempts."""
+"""Seconds for which ``connect`` waits for the result of the first attempts."""
 
 _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
@@ -52,12 +52,12 @@ def connect(session: Session, replace: bool, peers: tuple[str, ...]) -> None:
         raise click.UsageError("name at least one peer")
     query = {"peer": peers, "replace": "true" if replace else "false"}
     session.client.request("POST", ["connect"], query)
-    if session.personality is not WEAVE:  # its command does not wait
+    if session.personality is not WEAVE:  # ``weave connect`` does not wait
         _report_failures(session.client, peers)
 
 
 def _report_failures(client: Client, peers: Sequence[str]) -> None:
-    """Wait for the first attempts. Failures are no error, because they are tried again."""
+    """Wait for the first attempts. A failed attempt is not an error, because it is retried."""
     deadline = time.monotonic() + ATTEMPT
     while True:
         late = time.monotonic() > deadline
@@ -77,14 +77,14 @@ def _failure(client: Client, peer: str, late: bool) -> str | None:
     here = _connections(client, peer)
     if not here or any(map(_works, here)):
         return ""
-    # When the next attempt is due, the reason is that of an old one.
+    # When the next attempt is due, the reason belongs to an earlier attempt.
     tries = any(connection["State"] != "failed" or connection.get("RetryIn") == 0 for connection in here)
     reasons = [connection.get("Reason", "") for connection in here]
     return None if tries and not late else next(filter(None, reasons), "")
 
 
 def _connections(client: Client, peer: str) -> list[dict[str, Any]]:
-    """The connections to the addresses of a peer, also those that failed."""
+    """The connections to the addresses of a peer, including failed connections."""
     target = parse_target(peer)
     hosts = {target.host, *_addresses(target.host)}
     connections = client.get_json("report")["Router"]["Connections"]
@@ -221,7 +221,7 @@ def _remove_unreachable(client: Client, seconds: int, force: bool, as_json: bool
 
 
 def _checked_hosts(client: Client, peers: Sequence[str]) -> list[str]:
-    """Each host once. Raises UserError if one is unknown, so that none is removed."""
+    """The hosts without duplicates. Raises UserError if any is unknown, so that none is removed."""
     report = client.get_json("report")
     names: dict[str, set[str]] = {}
     for entry in (report["IPAM"] or {}).get("Entries") or ():

@@ -1,4 +1,4 @@
-"""``tulle status`` and ``tulle status VIEW`` without options, which people and scripts run most.
+"""``tulle status`` and ``tulle status VIEW`` without options, which users and scripts run most.
 
 They need none of the modules that other commands need. Importing these takes two thirds of the time.
 """
@@ -9,7 +9,7 @@ import sys
 from tulle.api.unix_http import DEFAULT_SOCKET, send_request
 
 TIMEOUT = 10.0
-"""Seconds for an answer. After that, the complete command line asks again and waits longer."""
+"""Timeout in seconds. After that, the full CLI repeats the request and waits longer."""
 
 
 def plain_status(program: str, arguments: list[str]) -> int | None:

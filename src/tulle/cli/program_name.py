@@ -1,4 +1,4 @@
-"""The differences between the program names ``tulle`` and ``weave``."""
+"""The differences between the executable names ``tulle`` and ``weave``."""
 
 import os
 from dataclasses import dataclass
@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Personality:
-    """Defaults that depend on the name of the program."""
+    """Defaults that depend on the executable's name."""
 
     command: str
     environment: str
@@ -23,5 +23,5 @@ WEAVE = Personality("weave", "WEAVE", "weave", "ethwe", "weave.local", "weave")
 
 
 def personality_of(program: str) -> Personality:
-    """The defaults for a program path. All names except ``weave`` have those of ``tulle``."""
+    """The defaults for an executable's path. All names except ``weave`` get tulle's defaults."""
     return WEAVE if os.path.basename(program) == "weave" else TULLE

@@ -23,7 +23,7 @@ def explain_delay(client: Client, what: str, tell: Callable[[str], None] = note)
         if not done.is_set():
             tell(f"still waiting for {what}{reason}; `status` says more, Ctrl-C gives up")
 
-    with suppress(RuntimeError):  # this host starts no more threads
+    with suppress(RuntimeError):  # this host cannot start more threads
         threading.Thread(target=explain, daemon=True).start()
     try:
         yield

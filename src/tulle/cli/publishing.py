@@ -99,7 +99,7 @@ def _remove(session: Session, port: Port, as_json: bool) -> None:
 
 
 def _note_rules(session: Session, name: str, network: str, protocol: str, port: int) -> None:
-    """Name containers whose rules refuse the clients of a published port."""
+    """List the containers whose allow rules reject the external clients of a published port."""
     try:
         containers = session.client.get_json("rules", container=name)["containers"]
     except Refused:  # none runs yet, or the daemon is older
@@ -118,7 +118,7 @@ def _note_rules(session: Session, name: str, network: str, protocol: str, port: 
 
 
 def _state(port: dict[str, Any]) -> str:
-    passed = ", ".join(port.get("firewalls", ()))  # an older daemon does not tell
+    passed = ", ".join(port.get("firewalls", ()))  # an older daemon does not report this
     return port["problem"] or (f"open, passes the default deny of {passed}" if passed else "open")
 
 

@@ -1,7 +1,7 @@
 """The commands ``up``, ``down`` and ``enable``, which install the systemd service.
 
 The Debian package contains the units. For other installations (pipx, uv, a virtual environment), ``enable``
-writes them, with the path of the program.
+writes them, with the executable's path.
 """
 
 import os
@@ -28,11 +28,11 @@ PACKAGED = Path("/usr/bin/tulle")
 WRITTEN_UNITS = Path("/etc/systemd/system")
 _UNIT = "tulle.service"
 _FOR_DOCKER = "tulle-docker.socket"
-"""Answers Docker while the daemon does not run."""
+"""Responds to Docker while the daemon is not running."""
 _PROGRAM = re.compile(r"^ExecStart=(/usr/bin/env tulle|\S+)", re.MULTILINE)
 _STOP_PROGRAM = f"ExecStop=-{PACKAGED}"
 _PATIENCE, _PAUSE = 30.0, 0.2
-"""Seconds for other hosts to admit this one, and between two looks."""
+"""Seconds for other hosts to admit this one, and between polls."""
 _SETTING = r"""^[ \t]*{}[ \t]*=[ \t]*(?:(["'])[^=]*?\1|(?:.*\\\n)*).*$"""
 """The value may have several lines, in quotes or with backslashes at their ends."""
 
@@ -101,7 +101,7 @@ def enable(
     if program != str(PACKAGED):
         for name, text in units_for(program).items():
             (WRITTEN_UNITS / name).write_text(text)
-    elif installed != program:  # units that another installation left would hide those of the package
+    elif installed != program:  # units left by another installation would hide the package's units
         _remove_written_units()
     InstalledFiles("tulle", cni).install_plugins()
     if changes:
@@ -174,7 +174,7 @@ def disable(session: Session) -> None:
 
 
 def stop(*, at_boot: bool = False) -> None:
-    """Stop the service, also if systemd starts it again and again. ``at_boot``: do not start it there."""
+    """Stop the service, even if systemd keeps restarting it. ``at_boot``: also disable it at boot."""
     if SYSTEMD.exists():
         _systemctl(*(("disable", "--now") if at_boot else ("stop",)), "--quiet", _UNIT)
 
@@ -186,7 +186,7 @@ def restart() -> None:
 
 
 def stop_at_boot() -> None:
-    """Do not start the service at boot. It may run."""
+    """Disable the service at boot. It keeps running."""
     _must("disable", "--quiet", _UNIT)
 
 
@@ -196,7 +196,7 @@ def is_active() -> bool:
 
 
 def units_for(program: str) -> dict[str, str]:
-    """The systemd units for this program, by name."""
+    """The systemd units for this executable, by name."""
     return {
         unit.name: _PROGRAM.sub(lambda _: f"ExecStart={program}", unit.read_text()).replace(
             _STOP_PROGRAM, f"ExecStop=-{program}"
@@ -219,7 +219,7 @@ def _stored_settings() -> bytes:
 
 
 def change_settings(changes: Mapping[str, str | None]) -> None:
-    """Change the settings file in one step, so that a full disk does not destroy it. Raises UserError.
+    """Change the settings file atomically, so that a full disk does not destroy it. Raises UserError.
 
     None removes a setting. A new file can only be read by root, because it may contain a password.
     """
@@ -268,7 +268,8 @@ def _warn_if_unauthenticated(session: Session) -> None:
 
 
 def _check_is_free(session: Session) -> None:
-    """Raise UserError if this host is in an open network, which an invitation to another one does not end."""
+    """Raise UserError if this host is in an unauthenticated cluster, because a join token for another cluster
+    does not make it leave."""
     if session.client.pid() is not None and not session.client.get_json("report")["Router"]["Encryption"]:
         raise UserError(
             "this host is in an unauthenticated cluster already: `tulle join --invitation TEXT PEER...`"
@@ -277,7 +278,7 @@ def _check_is_free(session: Session) -> None:
 
 
 def _wait_for_admission(session: Session) -> None:
-    """Wait until the other hosts have admitted this one. Then it needs the invitation no more."""
+    """Wait until the other hosts have admitted this host, after which it no longer needs the join token."""
     deadline = time.monotonic() + _PATIENCE
     while time.monotonic() < deadline:
         links = session.client.get_json("report")["Router"]["Connections"] or ()
@@ -316,13 +317,14 @@ def need_root(command: str) -> None:
 
 
 def _own_program() -> str:
-    """The path of this program. Links are not resolved, because the next version may have another target."""
+    """The path of this executable. Links are not resolved, because the next version may have another
+    target."""
     program = os.path.abspath(sys.argv[0])
     return str(PACKAGED) if os.path.realpath(program) == str(PACKAGED) else program
 
 
 def _program_of_unit() -> str | None:
-    """The program that the service starts, None if there is no service."""
+    """The executable that the service starts, None if there is no service."""
     found = _PROGRAM.search(_systemctl("cat", _UNIT).stdout)
     return found[1] if found else None
 
@@ -346,7 +348,7 @@ def _is_own_process(pid: int) -> bool:
 
 
 def _has_our_files(pid: int) -> bool:
-    """Whether a process has the same root file system as this one, so it is not in a container."""
+    """Whether a process has the same root file system as this process, so it is not in a container."""
     try:
         return os.path.samefile(f"/proc/{pid}/root", "/")
     except OSError:
@@ -361,7 +363,7 @@ def _must(*words: str) -> None:
 
 
 def _last_error() -> str:
-    """What the daemon told systemd about its end."""
+    """What the daemon told systemd when it exited."""
     return _systemctl("show", "--property=StatusText", "--value", _UNIT).stdout.strip().removesuffix(".")
 
 

@@ -14,7 +14,7 @@ from tulle.cli.weave_flags import with_current_names
 from tulle.errors import UserError
 
 Value = str | tuple[str, ...]
-"""The value of an option: several for a repeatable one, and "1" or "0" for a switch."""
+"""The value of an option: several for a repeatable option, and "1" or "0" for a switch."""
 
 _OPTIONS = "TULLE_OPTIONS"
 _BY_FIELD = {flag.field: flag for flag in FLAGS}

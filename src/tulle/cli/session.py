@@ -35,7 +35,7 @@ class Session:
 
     @property
     def launch_flags(self) -> dict[str, str]:
-        """The flags of ``launch`` that follow from these options and the name of the program."""
+        """The flags of ``launch`` that follow from these options and the executable's name."""
         return {
             "bridge": self.personality.bridge,
             "interface": self.personality.interface,
@@ -63,7 +63,8 @@ class CheckedText(click.ParamType[Any]):
 
 
 class HostName(CheckedText):
-    """A DNS name. The final dot of a single label is removed, as it does not make it a complete name."""
+    """A DNS name. The final dot of a single label is removed, as it does not make it a fully qualified
+    name."""
 
     def __init__(self) -> None:
         super().__init__("name", check_name)
@@ -101,7 +102,7 @@ def say(text: str) -> None:
 
 
 def inform(text: str) -> None:
-    """Say what a command has done. It has also succeeded if nobody can read that."""
+    """Print what a command has done. The command succeeds even if the output cannot be written."""
     try:
         say(text)
     except (UserError, OSError):
@@ -115,7 +116,7 @@ def discard(stream: TextIO) -> None:
 
 
 def say_table(rows: Sequence[Sequence[str]]) -> None:
-    """Print rows in aligned columns; the first one has the titles."""
+    """Print rows in aligned columns; the first row is the header."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     say("\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows))
 
@@ -131,7 +132,8 @@ def note(text: str) -> None:
 
 
 def say_addresses(answer: dict[str, list[str]], as_json: bool) -> None:
-    """Print the addresses of an answer in one line without prefix lengths, or the complete answer as JSON."""
+    """Print the addresses of a response in one line without prefix lengths, or the complete answer as
+    JSON."""
     if as_json:
         say_json(answer)
     elif answer["addresses"]:
@@ -160,7 +162,7 @@ class _Excess(click.Argument):
         super().__init__(["excess"], nargs=-1, expose_value=False, callback=self._refuse)
 
     def get_usage_pieces(self, ctx: click.Context) -> list[str]:
-        """None."""
+        """Leave these arguments out of the usage line."""
         return []
 
     @staticmethod

@@ -32,7 +32,7 @@ class _Set(Launch):
 
 
 def set_options(personality: Personality) -> click.Command:
-    """The command, with the defaults for a program name."""
+    """The command, with the defaults for an executable name."""
     options = launch_options(personality)
     for option in options:
         option.envvar, option.show_envvar = None, False  # only what is typed is a change

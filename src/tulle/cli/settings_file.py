@@ -1,7 +1,7 @@
 """Reads the file with the settings of the service, as systemd does (``EnvironmentFile=``).
 
 systemd ignores what it does not understand, and reads some things differently from a shell. ``Settings``
-lists these places, so that no setting is lost without a word.
+lists these places, so that no setting is lost silently.
 """
 
 import difflib
@@ -37,7 +37,7 @@ _SPACE, _LINE_ENDS = b" \t\r\n", b"\r\n"
 _ESCAPED_IN_QUOTES = re.compile(rb'\\(["\\`$]|(\n))')
 _CONTROL = re.compile(r"[^\t\n\x20-\x7e\x80-\U0010ffff]")
 _CURLED = "\u201c\u201d\u201e\u2018\u2019\u201a\u00ab\u00bb"
-"""Quotation marks of word processors, which are part of a value."""
+"""Typographic quotation marks, which systemd treats as part of a value."""
 _NEXT_SETTING = re.compile(r"\n\s*(export\s+)?[A-Za-z_]\w*=")
 
 PASSWORD = re.compile(r"pass[\w-]*[\s=:]+[\"']?[^\s\"'#]", re.IGNORECASE)
@@ -70,7 +70,7 @@ class _Value(NamedTuple):
 
 
 def lost(data: bytes, wanted: re.Pattern[str]) -> str:
-    """Why a setting like ``wanted`` does not arrive, although somebody wrote it into the file; else ""."""
+    """Why a setting like ``wanted`` does not arrive, although a user wrote it into the file; else ""."""
     lines = data.replace(b"\0", b"").decode(errors="replace").split("\n")
     tried = [number for number, line in enumerate(lines, 1) if _is_set(line, wanted)]
     problems = read_settings(data).problems if tried else []
@@ -80,7 +80,7 @@ def lost(data: bytes, wanted: re.Pattern[str]) -> str:
 
 
 def is_set(data: bytes, wanted: re.Pattern[str]) -> bool:
-    """Whether somebody tried to set something like ``wanted`` in the file, in whatever form."""
+    """Whether a user tried to set something like ``wanted`` in the file, in whatever form."""
     return any(
         _is_set(line, wanted) for line in data.replace(b"\0", b"").decode(errors="replace").split("\n")
     )
@@ -215,5 +215,5 @@ def _unexpected(key: str, value: str) -> str:
 
 
 def _shown(names: Iterable[str]) -> str:
-    """The correct form of an assignment. A word that is no known name may be a part of a password."""
+    """The correct form of an assignment. A word that is not a known name may be a part of a password."""
     return next((f"{name}=VALUE" for name in names if name in KNOWN), "NAME=VALUE")

@@ -117,7 +117,7 @@ def _chosen(names: Sequence[str]) -> list[Scenario]:
 
 
 def _named(name: str) -> list[Scenario]:
-    """The scenario with this name, or those in this Python file."""
+    """The scenario with this name, or the scenarios in this Python file."""
     if name in SCENARIOS:
         return [SCENARIOS[name]]
     if not name.endswith(".py"):
@@ -165,7 +165,7 @@ def _show_time(progress: Progress, task: TaskID, mono: float) -> None:
 
 
 def _explain(console: Console, failures: Sequence[tuple[Scenario, Outcome]]) -> list[list[str]]:
-    """Print the failures. For the first one of each scenario, find the shortest schedule."""
+    """Print the failures. For the first failure of each scenario, find the shortest schedule."""
     explanations: list[list[str]] = []
     shown: set[str] = set()
     for scenario, outcome in failures:

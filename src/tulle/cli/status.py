@@ -39,7 +39,7 @@ VIEWS = {
 PROBLEMS, NOT_WORKING = 1, 2
 """Exit statuses of ``status --check``, as monitoring plugins have them."""
 CHECK_TIMEOUT = 10.0
-"""Seconds after which a daemon that does not answer counts as not working."""
+"""Seconds after which a daemon that does not respond is reported as failed."""
 
 
 @click.command()
@@ -79,12 +79,12 @@ def status(session: Session, view: str | None, as_json: bool, check: bool, verbo
 
 
 def _columns(session: Session) -> dict[str, str | Sequence[str]]:
-    """The parameter for the columns of Weave Net, if this is its command."""
+    """The parameter for the columns of Weave Net, if the command runs as ``weave``."""
     return {"columns": "weave"} if session.personality is WEAVE else {}
 
 
 def _check(client: Client) -> int:
-    """What monitoring wants to know, in one line and by the exit statuses of its plugins."""
+    """Print one line for monitoring, and use the exit statuses of monitoring plugins."""
     try:
         answer = client.request("GET", ["status"], accept="application/json", timeout=CHECK_TIMEOUT)
     except UserError as error:

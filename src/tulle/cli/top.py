@@ -75,7 +75,7 @@ def container_rows(hosts: Any) -> list[Row]:
 
 
 def host_rows(hosts: Any) -> list[Row]:
-    """A row for each two hosts, as the first of them has counted."""
+    """A row for each pair of hosts, as counted by the first host."""
     found: dict[frozenset[str], Any] = {}
     for host in hosts:
         for peer in host["peers"]:
@@ -85,7 +85,7 @@ def host_rows(hosts: Any) -> list[Row]:
 
 
 def table(rows: list[Row]) -> str:
-    """The rows below their titles. Names come last, because they can be long."""
+    """The rows below their header. Names come last, because they can be long."""
     rows = [_TITLES, *rows]
     sent, received, who, _ = (max(len(row[column]) for row in rows) for column in range(4))
     return "\n".join(f"{row[0]:>{sent}}  {row[1]:>{received}}  {row[2]:<{who}}  {row[3]}" for row in rows)

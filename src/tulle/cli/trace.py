@@ -10,7 +10,7 @@ from tulle.cli.completion import complete_containers
 from tulle.cli.session import Session, json_option, pass_session, say, say_json
 
 NOT_REACHED = 1
-"""The exit status if the end is not reached."""
+"""The exit status if the destination is not reached."""
 
 
 @click.command()
@@ -45,7 +45,7 @@ def trace(session: Session, start: str, end: str, port: int | None, udp: bool, a
 
 
 def table(steps: Sequence[Mapping[str, Any]]) -> str:
-    """One line for each place, then what to do."""
+    """One line for each hop, then what to do."""
     texts: dict[tuple[str, str], list[str]] = {}
     for step in steps:
         texts.setdefault((step["place"], step["detail"]), []).append(step["text"])

@@ -1,6 +1,6 @@
 """Flags and variables of Weave Net that tulle does not have, but which scripts and unit files may still use.
 
-They are ignored with a note, or rejected if the network would differ from the requested one.
+They are ignored with a note, or rejected if the cluster would not behave as requested.
 """
 
 import os
@@ -61,7 +61,7 @@ REJECTED = {
     "--print-peer-name": WeaveFlag(None, "`report -f '{{.Router.Name}}'` prints it"),
     "--token": WeaveFlag("TOKEN", "there is no discovery service; name a peer to connect to"),
 }
-"""Rejected, because the network would differ from the requested one."""
+"""Rejected, because the cluster would not behave as requested."""
 
 UNUSED_VARIABLES = {
     "AWSVPC": REJECTED["--awsvpc"].why,
@@ -77,7 +77,7 @@ UNUSED_VARIABLES = {
 
 
 def with_current_names(words: Iterable[str]) -> list[str]:
-    """A command line with the present names of flags. ``-port`` is ``--port``; switches can have values."""
+    """A command line with the current names of flags. ``-port`` is ``--port``; switches can have values."""
     is_switch = {flag.spelling: flag.metavar is None for flag in FLAGS}
     is_switch |= {name: flag.takes is None for name, flag in (IGNORED | REJECTED).items()} | _OTHERS
     found = []
