@@ -24,7 +24,7 @@ LOOK_EVERY = CHECK_INTERVAL
 
 @dataclass(frozen=True, slots=True)
 class Settle(Operation):
-    """All hosts that can reach each other have the same state within so many seconds.
+    """All hosts that can reach each other converge within this many seconds.
 
     With ``answered``, no request may be waiting either.
     """
@@ -34,7 +34,7 @@ class Settle(Operation):
     answered: bool = True
 
     def apply(self, world: World) -> None:
-        """Let time pass until it is so."""
+        """Advance time until the condition holds."""
         begin = world.clock.mono
         missing = await_one_state(world, self.within, self.answered)
         if missing:
@@ -46,7 +46,7 @@ class Settle(Operation):
 
 
 def await_one_state(world: World, within: float, answered: bool) -> str:
-    """Let time pass until all hosts agree, or the time is over. Returns what is still missing."""
+    """Advance time until all hosts agree, or until the timeout. Returns what is still missing."""
     begin = world.clock.mono
     while missing := disagreement(world, answered):
         if world.clock.mono - begin >= within:
@@ -57,7 +57,7 @@ def await_one_state(world: World, within: float, answered: bool) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Resolves(Operation):
-    """On these hosts the name has exactly so many addresses."""
+    """On these hosts the name has exactly this many addresses."""
 
     is_check: ClassVar[bool] = True
     hostname: str = ""
@@ -84,7 +84,7 @@ class Resolves(Operation):
 class AllGranted(Operation):
     """Every container started since the last such check has an address.
 
-    At least the share ``local`` of the answers came at once, without a message about addresses.
+    At least the share ``local`` of the allocations completed immediately, without an IPAM message.
     """
 
     is_check: ClassVar[bool] = True
@@ -134,7 +134,7 @@ class MergeLaws(Operation):
 
 @dataclass(frozen=True, slots=True)
 class Removed(Operation):
-    """No other host counts this host's old name as an owner of addresses."""
+    """No other host counts this host's old peer ID as an owner of addresses."""
 
     is_check: ClassVar[bool] = True
     host: int = 1
@@ -171,7 +171,7 @@ class NoErrors(Operation):
 
 @dataclass(frozen=True, slots=True)
 class Balanced(Operation):
-    """Each address of a name is the first one in an equal share of the answers, within 3 % of all answers."""
+    """Each address of a name comes first in an equal share of the answers, within 3 % of all answers."""
 
     is_check: ClassVar[bool] = True
     hostname: str = ""
@@ -196,9 +196,9 @@ class Balanced(Operation):
 
 @dataclass(frozen=True, slots=True)
 class FramesPass(Operation):
-    """With the tables in the kernels, frames reach every host that is on from every other one.
+    """With the tables in the kernels, frames reach every powered host from every other host.
 
-    ``broadcasts``: these too, exactly once. While routes change, some may be lost.
+    ``broadcasts``: broadcasts arrive too, exactly once. While routes change, some may be lost.
     """
 
     is_check: ClassVar[bool] = True
@@ -216,7 +216,7 @@ class FramesPass(Operation):
 
 @dataclass(frozen=True, slots=True)
 class KnownToForward(Operation):
-    """Every daemon knows that the kernel of this host, which has none, still transports frames."""
+    """Every daemon knows that the kernel of this host, which has no daemon, still transports frames."""
 
     is_check: ClassVar[bool] = True
     host: int = 1
@@ -231,14 +231,15 @@ class KnownToForward(Operation):
 
 @dataclass(frozen=True, slots=True)
 class Meet(Operation):
-    """Frames between these pairs of hosts pass without a relay in both directions, within so many seconds."""
+    """Frames between these pairs of hosts pass without a relay in both directions, within this many
+    seconds."""
 
     is_check: ClassVar[bool] = True
     pairs: tuple[tuple[int, int], ...] = ()
     within: float = 20.0
 
     def apply(self, world: World) -> None:
-        """Let time pass until it is so."""
+        """Advance time until the condition holds."""
         begin = world.clock.mono
         while apart := [pair for pair in self.pairs if not self._is_direct(world, *pair)]:
             if world.clock.mono - begin >= self.within:

@@ -21,17 +21,17 @@ class Host(Protocol):
     """What a host does with connections, which are identified by the numbers that ``Network`` gave them."""
 
     addresses: tuple[str, ...]
-    """One for each family that it has. The first one identifies it."""
+    """One address for each IP version that the host has. The first address identifies the host."""
     port: int
 
     def accept(self, connection: int, remote: Address) -> bool:
-        """Another host connects; False closes the connection at once."""
+        """Another host connects; False closes the connection immediately."""
 
     def dialled(self, connection: int, target: Address, local: Address) -> None:
         """A connection was established."""
 
     def dial_failed(self, target: Address, reason: str, failure: DialFailure) -> None:
-        """A connection failed: no answer, or refused."""
+        """A connection failed: timed out or refused."""
 
     def received(self, connection: int, data: bytes) -> None:
         """Data arrived."""
@@ -40,7 +40,7 @@ class Host(Protocol):
         """A stream that was full accepts data again."""
 
     def closed(self, connection: int, reason: str) -> None:
-        """The other end closed the connection, or the network broke it."""
+        """The other end closed the connection, or the underlay broke it."""
 
 
 class FrameReceiver(Protocol):
@@ -58,9 +58,9 @@ class End:
     """One end of a connection, with its own address ``ip``.
 
     ``inbox`` has data that waits until the path works again. ``arrival`` is the time at which the last data
-    sent to this end arrives, and ``unread`` the number of bytes on the way. ``unreachable_since``: since when
+    sent to this end arrives, and ``unread`` the number of bytes in flight. ``unreachable_since``: since when
     nothing can arrive from the other machine, not even from its kernel. ``ended``: the notice that the other
-    end is closed is on its way.
+    end is closed is in flight.
     """
 
     connection: int

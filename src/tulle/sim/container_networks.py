@@ -1,7 +1,7 @@
 """Connects simulated containers to isolated networks.
 
-Besides the shared network, each container is on one of a few isolated ones, like containers of a Compose
-project. A host creates a missing network, so the same one may be created on both sides of a partition.
+Besides the shared network, each container is on one of a few isolated networks, like containers of a Compose
+project. A host creates a missing network, so the same network may be created on both sides of a partition.
 """
 
 from ipaddress import IPv4Address, IPv4Interface
@@ -21,7 +21,8 @@ _WITH_ONE_NUMBER = {
     ("project-2", 0): 15893,
     ("project-2", 1): 65933,
 }
-"""Labels with which all these networks get one number, 0x7777, if nobody knows of the others."""
+"""Labels with which all these networks get one number, 0x7777, if their creators do not know of each
+other."""
 
 
 def project_of(ident: str) -> str:

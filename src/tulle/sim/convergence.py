@@ -108,7 +108,7 @@ def _networks(daemon: Daemon) -> object:
 
 
 def _wrong_names(component: Sequence[Machine]) -> str:
-    """Which name is missing or has wrong addresses, and which is answered without a container."""
+    """Which name is missing or has wrong addresses, and which resolves without a container."""
     wanted: dict[str, set[int]] = {}
     for machine in component:
         for _, hostname, address in machine.named:

@@ -27,8 +27,8 @@ class CustomCluster:
     """The settings for ``peers`` hosts during ``minutes`` (None: depends on the size).
 
     ``churn``: daemons per minute that are killed, and restarted after 15 s. ``launches``: containers started
-    per minute; half as many end. ``partition``: the share of hosts that is cut off during the middle third of
-    the time. ``links``: to how many hosts each host connects, without discovering more; 0: all connect to
+    per minute; half as many exit. ``partition``: the share of hosts that is cut off during the middle third
+    of the time. ``links``: to how many hosts each host connects, without discovering more; 0: all connect to
     all; None: depends on the size.
     """
 

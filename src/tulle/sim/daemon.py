@@ -58,7 +58,7 @@ MAX_TICKS = 2000
 
 
 class Computer(Protocol):
-    """What a daemon needs of its machine (``sim.machine``)."""
+    """What a daemon needs from its machine (``sim.machine``)."""
 
     addresses: tuple[str, ...]
     targets: list[str]
@@ -75,11 +75,12 @@ class Computer(Protocol):
         """Forward frames by these tables."""
 
     def answered(self, ticket: int, answer: Done | Failed) -> None:
-        """A request for an address was answered."""
+        """A request for an address has completed."""
 
 
 class Daemon:
-    """See the module text. Implements ``sim.network.Host``. ``number`` is the number of the host."""
+    """Runs one ``Node`` and executes its events. Implements ``sim.network.Host``. ``number`` is the number of
+    the host."""
 
     def __init__(
         self,
@@ -190,7 +191,7 @@ class Daemon:
         self.do(lambda: self.node.arrived(arrival, self.now), called=False)
 
     def paths_changed(self) -> None:
-        """A path of the network may have changed."""
+        """An underlay path may have changed."""
         if self.reach is not None:
             self.reach.paths_changed(self.now)
             self._schedule()
@@ -331,5 +332,5 @@ class Daemon:
             self._network.close(connection)
 
     def _here(self, remote: Address) -> Address:
-        """The address at which a connection from this one arrived."""
+        """The address at which a connection from this address arrived."""
         return own_address(self.addresses, remote[0]) or self.addresses[0], self.port

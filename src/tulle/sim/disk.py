@@ -22,7 +22,7 @@ class Disk:
         self._host_key = b""
 
     def fill(self, full: bool) -> None:
-        """Let every commit fail, or end this."""
+        """Make every commit fail, or stop doing so."""
         self.full = full
         self.was_full |= full
 

@@ -12,7 +12,7 @@ Hosts = Mapping[str, Machine]
 
 
 def flood_faults(component: Sequence[Machine]) -> str:
-    """Checks that a broadcast frame from each host reaches every other one exactly once."""
+    """Checks that a broadcast frame from each host reaches every other host exactly once."""
     hosts = _hosts(component)
     for source in component:
         copies = _flood(source, hosts)
@@ -52,7 +52,7 @@ def _accepting_host(here: Machine, hop: Hop, source: ShortId, hosts: Hosts) -> M
 
 
 def route_faults(machines: Sequence[Machine]) -> str:
-    """Checks that frames from each host reach every other one, over relays if needed."""
+    """Checks that frames from each host reach every other host, over relays if needed."""
     hosts = _hosts(machines)
     for source in machines:
         for target in machines:

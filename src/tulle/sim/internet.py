@@ -22,7 +22,7 @@ WIDTH = 1472
 
 @dataclass(frozen=True, slots=True)
 class Datagram:
-    """A datagram of the path with the receiver's ``index``; ``number`` counts those sent on it."""
+    """A datagram of the path with the receiver's ``index``; ``number`` counts the datagrams sent on it."""
 
     index: int
     number: int
@@ -107,7 +107,7 @@ class Internet:
         return (owner.ip, known) if owner is not None and passes else None
 
     def _leaves(self, source: str, target: str) -> bool:
-        """Whether there is a route to this address: private ones exist only in their own site."""
+        """Whether there is a route to this address: private addresses exist only in their own site."""
         nat, router = self._router_by_host.get(source), self._routers.get(target)
         if router is not None and router is nat:
             return router.hairpin

@@ -1,4 +1,4 @@
-"""Checks the rules that must hold after every step of every run."""
+"""Checks the invariants that must hold after every step of every run."""
 
 from collections import Counter, defaultdict
 from ipaddress import IPv4Address, IPv4Interface
@@ -24,14 +24,14 @@ CHECKED_TOGETHER = 50
 
 
 class Violation(Exception):
-    """A rule was broken."""
+    """An invariant was violated."""
 
 
 class Invariants:
-    """Records what happens in a run, and checks the rules. See ``users.Watcher`` for the calls.
+    """Records what happens in a run, and checks the invariants. See ``users.Watcher`` for the calls.
 
     ``excuse`` says why two containers may have the same address from now on: a user forced it, or a disk was
-    lost or restored. Such addresses are counted, but are no violation.
+    lost or restored. Such addresses are counted, but are not a violation.
     """
 
     def __init__(self, settings: Settings, log: EventLog) -> None:
@@ -51,7 +51,7 @@ class Invariants:
         """Number of containers that users started on hosts with a daemon."""
         self.granted = 0
         self.local = 0
-        """Those that received an address at once, without a message about addresses."""
+        """The containers that received an address immediately, without an IPAM message."""
         self.total_granted = self.total_local = 0
         self.delays: list[float] = []
         self.refusals: Counter[str] = Counter()
@@ -62,7 +62,7 @@ class Invariants:
     # -- addresses
 
     def assigned(self, machine: Machine, ident: str, interface: IPv4Interface) -> None:
-        """A container received this address: no other one may have it."""
+        """A container received this address: no other container may have it."""
         address = int(interface)
         holders = self._holders[address]
         holders[machine.number, ident] = None
@@ -97,7 +97,7 @@ class Invariants:
     # -- requests
 
     def answered(self, machine: Machine, asked: UserRequest, answer: Done | Failed) -> None:
-        """A request was answered."""
+        """A request has completed."""
         if isinstance(answer, Failed):
             self.refusals[f"{asked.what}: {answer.error}"] += 1
             self._log.add(machine.number, f"{asked.what} {asked.ident} refused: {answer.error}")
@@ -163,7 +163,7 @@ class Invariants:
             self._check_owners(machine.name, owned)
 
     def _check_seeds(self, machine: Machine, ring: Ring) -> None:
-        """There is only one first division. Another one is possible only after disks were lost."""
+        """There is only one IPAM bootstrap. A second bootstrap is possible only after disks were lost."""
         seeds = self._seeds = self._seeds or ring.seeds
         if ring.seeds and ring.seeds != seeds:
             if self.disks_lost:

@@ -16,7 +16,7 @@ CHECKED_NAMES = 4
 
 
 def isolation_fault(component: Sequence[Machine]) -> str:
-    """The first fault between hosts that can reach each other; "" if there is none."""
+    """The first violation between hosts that can reach each other; "" if there is none."""
     return _shared_numbers(component) or _wrong_answers(component) or _wrong_addresses(component)
 
 

@@ -17,7 +17,7 @@ HOPS = 16
 
 
 class Kernel:
-    """``deliver`` receives frames for the daemon. ``tables`` stay when a daemon ends."""
+    """``deliver`` receives frames for the daemon. ``tables`` stay when a daemon exits."""
 
     def __init__(
         self, addresses: tuple[str, ...], network: Network, deliver: Callable[[bytes], None]
@@ -46,7 +46,7 @@ class Kernel:
         return self.tables.accepts(source, neighbour, self._network.clock.mono)
 
     def arrived(self, frame: ControlFrame, source: str, hops: int) -> None:
-        """A frame arrived from the network."""
+        """A frame arrived from the underlay."""
         if not self.alive:
             return
         if frame.dst != self.tables.self_id:

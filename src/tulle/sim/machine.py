@@ -27,7 +27,8 @@ from tulle.sim.users import Container, UserRequest, Watcher
 
 
 class Machine:
-    """See the module text."""
+    """A host that outlives its daemons. It records what they acknowledged, so that ``invariants`` can check
+    it."""
 
     def __init__(
         self, number: int, settings: Settings, network: Network, rng: Random, watcher: "Watcher[Machine]"
@@ -40,7 +41,7 @@ class Machine:
         self.promised: dict[str, set[IPv4Interface]] = {}
         """Addresses that a daemon has acknowledged, by container: they must survive every crash."""
         self.named: set[tuple[str, str, IPv4Address]] = set()
-        """The same for names: container, host name, address."""
+        """The acknowledged DNS names: container, host name, address."""
         self.memberships: dict[str, tuple[IsolatedNetwork, IPv4Address]] = {}
         """The isolated network of each container, and its address there."""
         self.targets: list[str] = []
@@ -78,7 +79,7 @@ class Machine:
         self.reconcile()
 
     def crash(self, power: bool = False) -> None:
-        """Kill the daemon; with ``power`` the whole machine goes off, and its containers end."""
+        """Kill the daemon; with ``power`` the whole machine goes off, and its containers stop."""
         if self.daemon is not None:
             self._network.remove(self.addresses[0], silently=power)
             self.daemon.stop()
@@ -166,7 +167,7 @@ class Machine:
         return None
 
     def end(self, ident: str) -> None:
-        """End a container. A daemon notices it at once, or when it starts."""
+        """Stop a container. A daemon notices it immediately, or when it starts."""
         if ident in self.containers:
             self._remove_container(ident)
             self.call(lambda: self._release(ident))
@@ -363,7 +364,7 @@ class Machine:
             daemon.names.add(ident, f"{hostname}.{zone_of(network.name)}.{DOMAIN}", address, daemon.now)
 
     def _remove_networks(self, daemon: Daemon) -> None:
-        """Remove networks that nobody uses, like the last ``docker compose down`` of a project."""
+        """Remove networks that no container uses, like the last ``docker compose down`` of a project."""
         for network in list(daemon.networks.live.values()):
             if not daemon.networks.hosts.users(network):
                 daemon.networks.remove(network, daemon.now)

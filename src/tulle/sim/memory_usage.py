@@ -16,7 +16,7 @@ _BASE, _PER_HOST, _PER_PATH, _PER_ENTRY = 1000, 300, 500, 30
 
 
 def memory_limit(daemon: Daemon, hosts: int, waiting: int) -> int:
-    """The limit for a node that knows so many hosts and has so many waiting requests.
+    """The limit for a node that knows this many hosts and has this many waiting requests.
 
     It is proportional to the data that the node needs (hosts, paths, arcs of the ring, names, addresses in
     use), and does not depend on the time it has run.

@@ -42,7 +42,7 @@ def _ring(daemons: Sequence[Daemon], now: Instant) -> object:
         try:
             merged = ring if merged is None else repairing_merge(merged, ring)[0]
         except RingMismatch:
-            return None  # divided twice, which ``invariants`` checks
+            return None  # bootstrapped twice, which ``invariants`` checks
     return merged and [(entry.token, entry.peer, entry.version) for entry in merged.entries]
 
 

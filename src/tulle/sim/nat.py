@@ -9,9 +9,8 @@ FIRST_PORT = 20000
 
 
 class Kind(Enum):
-    """Which datagrams a router lets in: all; those from hosts, or from ports, to which the host behind it has
-    sent; the last with another outside port for each destination.
-    """
+    """The NAT type: full cone (accepts all), address-restricted, port-restricted, or symmetric
+    (port-restricted, with a different outside port for each destination)."""
 
     FULL_CONE = auto()
     RESTRICTED = auto()
@@ -50,7 +49,7 @@ class Nat:
         self._next = FIRST_PORT
 
     def forget_all(self) -> None:
-        """Remove all mappings, like a restart; new ones have other ports."""
+        """Remove all mappings, like a restart; new mappings get different ports."""
         self._mappings.clear()
 
     def outward(self, source: UdpAddress, target: UdpAddress, now: float) -> UdpAddress:

@@ -1,4 +1,4 @@
-"""Simulated TCP streams and frames between hosts.
+"""The simulated underlay: TCP streams and frames between hosts.
 
 A stream keeps its order and loses nothing. While its path is interrupted, its data waits, as TCP retransmits
 it. The contents of streams and frames do not matter here.
@@ -19,15 +19,15 @@ from tulle.sim.internet import Internet
 from tulle.sim.paths import Paths, Quality
 
 DIAL_SECONDS = 5.0
-"""Seconds until an attempt to connect without an answer fails."""
+"""Seconds until a connection attempt times out."""
 
 KEEP_ALIVE = 5.0
 DEAD_AFTER = 20.0
-"""Seconds between keep-alive packets, and seconds without an answer after which a kernel closes a connection;
+"""Seconds between keep-alive packets, and seconds without a reply after which a kernel closes a connection;
 as in ``core.node.connections``."""
 
 WINDOW = 256 * 1024
-"""Limit for the bytes of one stream that are on the way; then its sender has to wait."""
+"""Limit for the bytes of one stream that are in flight; then its sender has to wait."""
 
 _ARRIVAL = Struct(">dII")
 
@@ -170,7 +170,7 @@ class Network:
         self._transmit(end, data)
 
     def close(self, connection: int) -> None:
-        """Close this end; the other one is notified later."""
+        """Close this end; the other end is notified later."""
         end = self._ends.pop(connection, None)
         self._waiting.pop(connection, None)
         if end is not None and end.open:
@@ -180,7 +180,7 @@ class Network:
             self._transmit(end, None)
 
     def forget(self, connection: int) -> None:
-        """Remove this end without notifying the other one, like a firewall or a kernel that drops it."""
+        """Remove this end without notifying the other end, like a firewall or a kernel that drops it."""
         end = self._ends.get(connection)
         if end is not None:
             self._drop(end)
@@ -297,7 +297,7 @@ class Network:
             peer.host.writable(peer.connection)
 
     def _refuse(self, end: End, data: bytes | None) -> None:
-        """Answer data for a closed end with a reset, if the machine is on."""
+        """Reply to data for a closed end with a reset, if the machine is on."""
         peer = end.peer
         if data is None or peer is None or not peer.open or not self.listens(end.ip):
             return

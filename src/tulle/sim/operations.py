@@ -27,7 +27,8 @@ class Operation:
 
 @dataclass(frozen=True, slots=True)
 class Start(Operation):
-    """A daemon starts. ``disk``: "kept", "lost" (with the name), "wiped" (same name) or "old" (a backup)."""
+    """A daemon starts. ``disk``: "kept", "lost" (with the peer ID), "wiped" (same peer ID) or "old" (a
+    backup)."""
 
     host: int
     disk: str = "kept"
@@ -83,7 +84,7 @@ class DiskFull(Operation):
 
 @dataclass(frozen=True, slots=True)
 class Clock(Operation):
-    """A host's wall clock is wrong by so many seconds from now on."""
+    """A host's wall clock is wrong by this many seconds from now on."""
 
     host: int
     offset: float
@@ -97,8 +98,8 @@ class Clock(Operation):
 
 @dataclass(frozen=True, slots=True)
 class Partition(Operation):
-    """Only hosts of the same group can reach each other over these families; hosts in no group form another
-    one."""
+    """Only hosts of the same group can reach each other over these families; hosts in no group form one more
+    group."""
 
     groups: tuple[tuple[int, ...], ...]
     families: str = "46"
@@ -212,7 +213,7 @@ class Launch(Operation):
 
 @dataclass(frozen=True, slots=True)
 class LaunchChosen(Operation):
-    """A container starts with an address that its user chose: the last free one of the host's ranges.
+    """A container starts with an address that its user chose: the last free address of the host's ranges.
 
     ``apart``: instead with any address of a new subnet, a /28 in these ranges.
     """
@@ -234,7 +235,7 @@ class LaunchChosen(Operation):
 
 @dataclass(frozen=True, slots=True)
 class End(Operation):
-    """A container ends, or the request to start it is cancelled."""
+    """A container exits, or the request to start it is cancelled."""
 
     host: int
     ident: str
@@ -250,7 +251,7 @@ class End(Operation):
 
 @dataclass(frozen=True, slots=True)
 class Rmpeer(Operation):
-    """``tulle rmpeer`` for another host, with its name at the beginning of the run."""
+    """``tulle rmpeer`` for another host, with its peer ID at the beginning of the run."""
 
     host: int
     peer: int

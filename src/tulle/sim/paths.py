@@ -25,7 +25,7 @@ RETRANSMISSION = 0.2
 
 
 class Paths:
-    """All paths of a network. Hosts are identified by their IP addresses.
+    """All paths of the underlay. Hosts are identified by their IP addresses.
 
     A packet passes if both hosts are in the same group, and this direction is not blocked.
     """
@@ -52,7 +52,7 @@ class Paths:
         self._blocked.discard((source, target))
 
     def partition(self, groups: Sequence[Iterable[str]]) -> None:
-        """Packets pass only within a group. Hosts in no group form another one."""
+        """Packets pass only within a group. Hosts in no group form one more group."""
         self._groups = {ip: number for number, group in enumerate(groups, 1) for ip in group}
 
     def filter(self, first: str, other: str, datagrams: bool) -> None:

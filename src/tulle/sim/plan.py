@@ -77,17 +77,18 @@ class Plan:
         return ident
 
     def launch_chosen(self, host: int, hostname: str, apart: bool = False) -> None:
-        """The same with an address chosen from the host's ranges, or in a new subnet of them (``apart``)."""
+        """Like ``launch``, with an address chosen from the host's ranges, or in a new subnet of them
+        (``apart``)."""
         self._count += 1
         self._containers.append((host, f"c{self._count}"))
         self.do(LaunchChosen(host, f"c{self._count}", hostname, apart))
 
     def containers_on(self, host: int) -> list[str]:
-        """The containers that were started on this host and have not ended."""
+        """The containers that were started on this host and have not exited."""
         return [ident for where, ident in self._containers if where == host]
 
     def end_some(self) -> None:
-        """End a random container, if there is one."""
+        """Stop a random container, if there is one."""
         if self._containers:
             host, ident = self._containers.pop(self.rng.randrange(len(self._containers)))
             self.do(End(host, ident))
@@ -97,7 +98,7 @@ class Plan:
         return self.rng.choice(self.hosts)
 
     def split(self, parts: int = 2) -> tuple[tuple[int, ...], ...]:
-        """All hosts in so many random groups; none is empty if there are enough hosts."""
+        """All hosts in this many random groups; none is empty if there are enough hosts."""
         hosts = list(self.hosts)
         self.rng.shuffle(hosts)
         groups: list[list[int]] = [[] for _ in range(parts)]

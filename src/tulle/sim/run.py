@@ -35,7 +35,8 @@ class Outcome:
 
 
 MEETING = 20.0
-"""Seconds after which all hosts have connected again, and those with another first division are known."""
+"""Seconds after which all hosts have connected again, and hosts that bootstrapped IPAM separately are
+known."""
 
 
 def planned(scenario: Scenario, seed: int) -> tuple[Settings, list[Step]]:
@@ -98,8 +99,8 @@ def play(world: World, steps: Sequence[Step]) -> None:
 
 
 def recover(world: World, within: float) -> None:
-    """End all faults, and check that all hosts agree and that requests are answered once the ranges of lost
-    hosts were taken over. Raises Violation."""
+    """End all faults, and check that all hosts agree and that requests complete once the ranges of lost hosts
+    were taken over. Raises Violation."""
     world.network.paths.set_quality(world.settings.quality)
     for machine in world.machines.values():
         DiskFull(machine.number, False).apply(world)

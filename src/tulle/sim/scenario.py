@@ -12,8 +12,8 @@ Write = Callable[[Plan], None]
 class Scenario:
     """``shows`` lists the claims that it proves, ``write`` makes the schedule.
 
-    ``recovers``: after the last step all faults end, and all hosts must agree within so many seconds; 0 skips
-    this.
+    ``recovers``: after the last step all faults end, and all hosts must agree within this many seconds; 0
+    skips this.
     """
 
     name: str

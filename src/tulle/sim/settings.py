@@ -29,13 +29,13 @@ class Settings:
     """``hosts`` are numbered from 1. Times are in seconds. ``universe`` is the range of all addresses.
 
     ``targets``: to how many of the first hosts all others connect (None: to all). ``links``: instead, each
-    host connects to so many random ones, and all are connected. ``seeds``: these hosts share the range from
-    the start, without an election. ``observers`` take no part in the election. ``start_spread``: all hosts
-    start within this time. ``frames``: simulate every frame of the daemons instead of only their results;
-    slow with many hosts. ``audit``: count messages of the election. ``sleeve``: hosts also have the second
-    transport, with all its datagrams. ``sites``: hosts behind NAT. With a ``password`` hosts have keys,
-    except the ``keyless`` ones, which know the password alone. ``weave_net`` hosts run Weave Net. Hosts have
-    IPv4; those in ``ipv6`` have only IPv6, and those in ``both`` both.
+    host connects to this many random hosts, and all are connected. ``seeds``: these hosts share the range
+    from the start, without an election. ``observers`` take no part in the election. ``start_spread``: all
+    hosts start within this time. ``frames``: simulate every frame of the daemons instead of only their
+    results; slow with many hosts. ``audit``: count messages of the election. ``sleeve``: hosts also have the
+    second transport, with all its datagrams. ``sites``: hosts behind NAT. With a ``password`` hosts have
+    keys, except the ``keyless`` hosts, which have only the password. ``weave_net`` hosts run Weave Net. Hosts
+    have IPv4; hosts in ``ipv6`` have only IPv6, and hosts in ``both`` are dual-stack.
     """
 
     hosts: int = 3
@@ -86,12 +86,12 @@ class Settings:
 
 
 def name_of(number: int, life: int = 0) -> PeerName:
-    """The name of host ``number``; it changes whenever the host loses its disk."""
+    """The peer ID of host ``number``; it changes whenever the host loses its disk."""
     return PeerName((life << 20) + number)
 
 
 def host_of(name: PeerName) -> int:
-    """The number of the host with this name."""
+    """The number of the host with this peer ID."""
     return int(name) & 0xFFFFF
 
 

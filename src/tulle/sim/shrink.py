@@ -50,7 +50,7 @@ def kind_of(failure: str) -> str:
 
 
 def _until_failure(steps: list[Step], fails: Callable[[Sequence[Step]], bool]) -> list[Step]:
-    """The shortest beginning of the schedule that fails."""
+    """The shortest prefix of the schedule that fails."""
     too_short, enough = -1, len(steps)
     while enough - too_short > 1:
         middle = (too_short + enough) // 2

@@ -42,7 +42,7 @@ class _Path:
 
 
 class SimulatedSleeve:
-    """See the module text. ``report`` is called for every message."""
+    """The userspace UDP transport of one simulated host. ``report`` is called for every message."""
 
     def __init__(
         self, here: Sequence[UdpAddress], internet: Internet, report: Callable[[ReceivedMessage], None]

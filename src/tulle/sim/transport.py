@@ -1,4 +1,4 @@
-"""A simulated transport that asks the simulated network instead of sending frames.
+"""A simulated transport that asks the simulated underlay instead of sending frames.
 
 Two echoes per second on 300 x 299 paths would take nearly all the time of a simulation. This transport
 reports what they would find, with the same delay.
@@ -24,7 +24,7 @@ from tulle.mtu import DEFAULT_MTU
 FOUND_AFTER = 0.05
 """Seconds until echoes have shown that a path works."""
 LOST_AFTER = 1.6
-"""Seconds until enough echoes stayed without an answer."""
+"""Seconds until enough echoes have gone without a reply."""
 
 
 @dataclass(slots=True)
@@ -47,7 +47,7 @@ class SimulatedTransport:
         self._events: list[TransportEvent] = []
 
     def paths_changed(self, now: Instant) -> None:
-        """A path of the network may have changed."""
+        """An underlay path may have changed."""
         for link, path in self._paths.items():
             works = self._reaches(path.neighbour.local_ip, path.neighbour.remote_ip)
             if works != path.works and link not in self._checks:
@@ -68,7 +68,7 @@ class SimulatedTransport:
         """Ignored: this transport uses no short ids."""
 
     def watch(self, targets: Mapping[ShortId, bool], now: Instant, suspects: Set[ShortId]) -> None:
-        """Ignored: vanished peers never answer here, and are forgotten in time."""
+        """Ignored: vanished peers never reply here, and are forgotten in time."""
 
     def control(self, link: LinkId, tag: int, payload: bytes, now: Instant) -> None:
         """Ignored: the other end sends nothing."""

@@ -21,18 +21,18 @@ class Container:
 
 @dataclass(frozen=True, slots=True)
 class UserRequest:
-    """A request that waits for an answer."""
+    """A pending request."""
 
     what: str
     ident: str
     hostname: str
     at: float
     messages: int
-    """Number of messages about addresses that the daemon had sent before."""
+    """Number of IPAM messages that the daemon had sent before."""
 
 
 class Watcher(Protocol[M]):
-    """Is called for events on all machines."""
+    """Receives the events on all machines."""
 
     def assigned(self, machine: M, ident: str, interface: IPv4Interface) -> None:
         """A container received this address."""
@@ -41,7 +41,7 @@ class Watcher(Protocol[M]):
         """A container no longer has this address."""
 
     def answered(self, machine: M, asked: UserRequest, answer: Done | Failed) -> None:
-        """A request was answered."""
+        """A request has completed."""
 
     def logged(self, machine: M, level: str, text: str) -> None:
         """The daemon wrote a log line."""
@@ -56,7 +56,7 @@ class Watcher(Protocol[M]):
         """The daemon sends a message of the election."""
 
     def disk_lost(self, machine: M) -> None:
-        """The disk is lost, or will be: its ranges count no more."""
+        """The disk is lost, or will be: its ranges are ignored from now on."""
 
     def started(self, machine: M) -> None:
         """A new daemon has read its disk, and done nothing else yet."""

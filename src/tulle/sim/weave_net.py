@@ -1,7 +1,7 @@
-"""Weave Net routers as the others see them: their features, and how they divide the address range.
+"""Weave Net routers as the others see them: their features, and how they bootstrap IPAM.
 
-They propose a division as soon as they need one, and count every vote. The number of votes follows from the
-peers that they were launched with. A router without peers divides the range alone.
+They propose a ring as soon as they need one, and count every vote. The number of votes follows from the peers
+that they were launched with. A router without peers divides the range alone.
 """
 
 from collections.abc import Mapping, Set
@@ -32,7 +32,7 @@ class WeaveNetSession(WeaveSession):
 
 
 class WeaveNetElection(Election):
-    """Proposes whenever a ring is needed, whoever else is there."""
+    """Proposes whenever a ring is needed, regardless of other peers."""
 
     def _attempt(self, now: Instant, reachable: Set[PeerName]) -> Step | None:
         if now.mono < self._next_attempt:

@@ -1,4 +1,4 @@
-"""A simulated cluster: hosts, network and invariants."""
+"""A simulated cluster: hosts, underlay and invariants."""
 
 from random import Random
 
@@ -98,7 +98,7 @@ class World:
             self._cut_off |= set(self.settings.keyless)
 
     def revoke(self, number: int, victim: int, password: bytes) -> None:
-        """An operator locks a host out. This does not count if the operator's host is revoked itself."""
+        """An operator revokes a host. This is ignored if the operator's host is itself revoked."""
         if self.machines[number].revoke(self.machines[victim], password):
             if number not in self.revoked:
                 self.revoked.add(victim)
@@ -113,7 +113,7 @@ class World:
         )
 
     def paths_changed(self) -> None:
-        """A path has changed: retransmit data, and notify everybody who checks paths."""
+        """A path has changed: retransmit data, and notify everything that checks paths."""
         self.network.retransmit()
         self.network.watch()
         for machine in self.machines.values():
@@ -135,9 +135,8 @@ class World:
         )
 
     def reset_divided(self) -> None:
-        """Reset hosts that divided the address range separately after a lost disk, except the largest group;
-        also those whose reset was not confirmed. Start all hosts without a daemon.
-        """
+        """Reset hosts that bootstrapped IPAM separately after a lost disk, except the largest group; also
+        hosts whose reset was not confirmed. Start all hosts without a daemon."""
         groups: dict[tuple[PeerName, ...], list[Machine]] = {}
         for machine in self.running():
             assert machine.daemon is not None
@@ -155,7 +154,7 @@ class World:
         return alike and self.connects(machine.number, other.number)
 
     def lost_owners(self) -> list[PeerName]:
-        """Owners of ranges whose names no host has any more, because a disk was lost."""
+        """Owners of ranges whose peer IDs no host has any more, because a disk was lost."""
         owners = {
             owner for machine in self.running() if machine.daemon for owner in machine.daemon.ipam.ring.owners
         }

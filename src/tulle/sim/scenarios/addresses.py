@@ -1,4 +1,4 @@
-"""Scenarios: dividing the address range, and allocation."""
+"""Scenarios: IPAM bootstrap and allocation."""
 
 from ipaddress import IPv4Network
 
