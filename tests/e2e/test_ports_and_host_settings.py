@@ -54,7 +54,8 @@ def test_firewalld_passes_ipv6_and_its_direct_rules_win(lab: Lab, programs: Path
     host = lab.host(kind=EngineHost)
     firewalls.start_firewalld(host, programs)
     host.launch()
-    client, web = outside_client(lab), backend(host, "web")
+    client, web = outside_client(lab), host.container("web")
+    host.attach(web, "--hostname", "web")
     with Echo(web, 443):
         publish([host], "443", "web")
         assert all(is_let_in(client, address, 443) for address in host.addresses)

@@ -82,6 +82,13 @@ def routed_rules(gateway: Gateway | None, routed: Routed, uplinks: Sequence[str]
     return [*_marking(gateway), *_forwarding(gateway, uplinks)]
 
 
+def neighbour_rule(gateway: Gateway) -> Rule:
+    """Mark the neighbour advertisements of containers, which firewalld would drop: see ``_marking``."""
+    arriving = [match(meta("iifname"), gateway.bridge), match(field("ether", "daddr"), gateway.mac)]
+    neighbour = match(field("icmpv6", "type"), "nd-neighbor-advert")
+    return "marked", "neighbours", [*arriving, IS_LOCAL, neighbour, marks.give(marks.PACKET, marks.ROUTED)]
+
+
 def _marking(gateway: Gateway) -> list[Rule]:
     """Mark packets to the bridge's own MAC address. All others are bridged, not routed.
 
@@ -104,10 +111,9 @@ def _marking(gateway: Gateway) -> list[Rule]:
         ]
     routed_connection = marks.has(marks.CONNECTION, marks.ROUTED)
     reply = match(connection("direction"), "reply")
-    neighbour = match(field("icmpv6", "type"), "nd-neighbor-advert")
     return [
         *rules,
-        ("marked", "neighbours", [*arriving, IS_LOCAL, neighbour, marks.give(marks.PACKET, marks.ROUTED)]),
+        neighbour_rule(gateway),
         (
             "before_routing",
             "replies to containers",

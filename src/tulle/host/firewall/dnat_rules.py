@@ -13,7 +13,15 @@ from ipaddress import IPv4Address, IPv4Network
 
 from tulle.host.containers.bridge import RESOLVER_6
 from tulle.host.firewall import marks
-from tulle.host.firewall.default_gateway import ROUTED, ROUTED_6, UNROUTED, UNROUTED_6, Gateway, Routed
+from tulle.host.firewall.default_gateway import (
+    ROUTED,
+    ROUTED_6,
+    UNROUTED,
+    UNROUTED_6,
+    Gateway,
+    Routed,
+    neighbour_rule,
+)
 from tulle.host.firewall.expressions import (
     ACCEPT,
     DROP,
@@ -97,6 +105,7 @@ def rules(
     postponed = [external, is_forwarded, TRANSLATED, marks.give(marks.PACKET, marks.AWAITS_ROUTING)]
     return [
         *found,
+        *([] if routed.networks else [neighbour_rule(gateway)]),  # else it is among the gateway's rules
         ("translated", "for reverse path filters", postponed),
         ("before_routing", "published ports", [marks.has(marks.PACKET, marks.AWAITS_ROUTING), forwarded]),
     ]
