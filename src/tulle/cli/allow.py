@@ -71,13 +71,13 @@ def _show(containers: Sequence[Any]) -> None:
         (
             container["name"],
             container["host"],
-            _sender(each),
-            each["port"],
-            str(each["packets"]),
-            _ago(each["seconds"]),
+            _sender(refusal),
+            refusal["port"],
+            str(refusal["packets"]),
+            _ago(refusal["seconds"]),
         )
         for container in containers
-        for each in container["refused"]
+        for refusal in container["refused"]
     ]
     if refused:
         say("\n")

@@ -77,7 +77,7 @@ def complete_networks(ctx: click.Context, param: click.Parameter, incomplete: st
 
     session = ctx.find_object(Session)
     try:
-        found = session.client.get_json("networks")["networks"] if session is not None else []
+        networks = session.client.get_json("networks")["networks"] if session is not None else []
     except UserError:
         return []
-    return [CompletionItem(network["name"]) for network in found if network["name"].startswith(incomplete)]
+    return [CompletionItem(network["name"]) for network in networks if network["name"].startswith(incomplete)]

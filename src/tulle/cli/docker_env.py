@@ -92,7 +92,7 @@ def engine_tls_flags() -> list[str] | None:
 
 def tls_flags(words: list[str], configuration: Path) -> list[str]:
     """The TLS options in the command line and configuration file of an engine."""
-    found = {name: value for name, value in _configured(configuration) if name in TLS_FLAGS}
+    flags = {name: value for name, value in _configured(configuration) if name in TLS_FLAGS}
     following = iter(words)
     for word in following:
         flag = re.match(r"--?([a-z]+)(?:=(.*))?\Z", word, re.DOTALL)
@@ -101,11 +101,11 @@ def tls_flags(words: list[str], configuration: Path) -> list[str]:
         name, value = flag[1], flag[2]
         if value is None:
             value = "true" if name in _SWITCHES else next(following, "")
-        found[name] = value
+        flags[name] = value
     return [
-        f"--{name}" if name in _SWITCHES else f"--{name}={found[name]}"
+        f"--{name}" if name in _SWITCHES else f"--{name}={flags[name]}"
         for name in TLS_FLAGS
-        if found.get(name) not in (None, "", "false")
+        if flags.get(name) not in (None, "", "false")
     ]
 
 

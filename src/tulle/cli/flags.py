@@ -171,8 +171,8 @@ def shared_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Adds the options that all hosts of a cluster have in common, for commands that start the service."""
     for flag in reversed(FLAGS):
         if flag.field in SHARED:
-            told = _help(flag, TULLE).removesuffix(" Repeatable.")
-            command = click.option(flag.spelling, flag.field, metavar=flag.metavar, help=told)(command)
+            help_text = _help(flag, TULLE).removesuffix(" Repeatable.")
+            command = click.option(flag.spelling, flag.field, metavar=flag.metavar, help=help_text)(command)
     return command
 
 

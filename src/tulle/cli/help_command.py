@@ -15,7 +15,7 @@ def help_command(ctx: click.Context, words: tuple[str, ...]) -> None:
     for word in words:
         if not isinstance(command, click.Group):
             break
-        found = command.get_command(inner, word) or command.resolve_command(inner, [word])[1]
-        assert found is not None
-        inner, command = click.Context(found, info_name=word, parent=inner), found
+        subcommand = command.get_command(inner, word) or command.resolve_command(inner, [word])[1]
+        assert subcommand is not None
+        inner, command = click.Context(subcommand, info_name=word, parent=inner), subcommand
     say(command.get_help(inner))

@@ -153,14 +153,14 @@ def _detected_tls(flags: dict[str, Any]) -> dict[str, Any]:
     )
     if not by_tcp or any(flags.get(name) for name in TLS_FLAGS):
         return {}
-    found: dict[str, Any] = {}
+    tls_options: dict[str, Any] = {}
     for flag in engine_tls_flags() or ():
         name, equals, value = flag.removeprefix("--").partition("=")
-        found[name] = value if equals else True
-    if not {"tlscert", "tlskey"} <= found.keys():
+        tls_options[name] = value if equals else True
+    if not {"tlscert", "tlskey"} <= tls_options.keys():
         return {}
     note("note: the proxy uses TLS as the Docker engine does; --no-detect-tls turns that off")
-    return found
+    return tls_options
 
 
 def _origin(ctx: click.Context, flag: str, personality: Personality) -> str:

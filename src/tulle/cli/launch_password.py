@@ -63,8 +63,8 @@ def _report_lost_settings(ctx: click.Context, session: Session, flags: Mapping[s
         joined = {"peers", "resume"} & flags.keys() or os.path.exists(
             os.path.join(session.state_dir, "tulle.db")
         )
-        for what, wanted, there in (("password is", PASSWORD, encrypted), ("peers are", PEERS, joined)):
-            if not there and (reason := lost(data, wanted)):
+        for what, wanted, is_present in (("password is", PASSWORD, encrypted), ("peers are", PEERS, joined)):
+            if not is_present and (reason := lost(data, wanted)):
                 raise click.UsageError(f"the {what} not set: {path}: {reason}", ctx)
         for problem in read_settings(data).problems:
             note(f"note: {path}: {problem}")

@@ -36,10 +36,10 @@ def lock(
     follow when they return.
     """
     terms = {"without": without, "force": force, "trusted_subnets": trusted_subnets}
-    found = session.client.post("lock", body={**terms, "preview": True})
+    preview = session.client.post("lock", body={**terms, "preview": True})
     if not yes:
-        _confirm(found)
-    terms["expected"] = [member["name"] for member in found["members"]]
+        _confirm(preview)
+    terms["expected"] = [member["name"] for member in preview["members"]]
     locked = session.client.post("lock", body=terms)
     _wait(session.client, sum(not member["off"] for member in locked["members"]))
     if as_json:

@@ -90,8 +90,8 @@ def ssh_command(port: int) -> str:
 def _ssh_connection() -> str:
     """SSH_CONNECTION, even if ``sudo`` has removed it: it is then read from an ancestor process. "" without
     SSH."""
-    if (found := os.environ.get("SSH_CONNECTION", "")).count(" ") == 3:
-        return found
+    if (connection := os.environ.get("SSH_CONNECTION", "")).count(" ") == 3:
+        return connection
     process = os.getppid()
     while process > 1:
         try:

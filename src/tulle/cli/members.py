@@ -107,8 +107,8 @@ def owner_key(session: Session) -> None:
 
 def _ask_since(session: Session, host: str) -> str | None:
     """List the hosts that only this host admitted, and ask from what join time on they are revoked too."""
-    found = session.client.post("revoke", body={"host": host, "preview": True})
-    guests, excluded = found.get("guests", []), found.get("excluded", [])
+    preview = session.client.post("revoke", body={"host": host, "preview": True})
+    guests, excluded = preview.get("guests", []), preview.get("excluded", [])
     if not guests and not excluded:
         return None
     note(f"admitted only by {host}: {', '.join([*excluded, *guests])} (`status members` says when)")
@@ -165,12 +165,12 @@ def _tell(answer: dict[str, Any], as_json: bool, *, revoked: str = "") -> None:
     if answer.get("excluded"):
         inform(f"Expelled too, because they were admitted by {revoked}: {', '.join(answer['excluded'])}")
         inform("To admit one of them again, launch it with the new password or a join token.")
-    for found, text in (
+    for field, text in (
         ("guests", "These were admitted by it and stay; `host revoke` them if they should not"),
         ("restored", "Members again, because it had revoked or removed them"),
     ):
-        if answer.get(found):
-            inform(f"{text}: {', '.join(answer[found])}")
+        if answer.get(field):
+            inform(f"{text}: {', '.join(answer[field])}")
     if answer.get("kept_out"):
         inform(
             f"Still expelled, because {revoked} had revoked them: {', '.join(answer['kept_out'])}. To bring"

@@ -36,13 +36,13 @@ def read_password(path: str) -> str:
 def warn_of_mistakes(password: str) -> str | None:
     """A warning if the password contains something that may be unintended; otherwise None."""
     if password != password.strip():
-        found = f"{'ends' if password == password.lstrip() else 'begins'} with a space"
+        mistake = f"{'ends' if password == password.lstrip() else 'begins'} with a space"
     elif INVISIBLE.search(password):
-        found = "contains an invisible character, such as a non-breaking space"
+        mistake = "contains an invisible character, such as a non-breaking space"
     elif len(password) > 1 and password[0] + password[-1] in _QUOTATION_MARKS:
-        found = "has quotation marks around it"
+        mistake = "has quotation marks around it"
     elif " #" in password:
-        found = "contains ' #', as before a comment"
+        mistake = "contains ' #', as before a comment"
     else:
         return None
-    return f"note: the password {found}, which is part of it; remove it unless the other hosts have it too"
+    return f"note: the password {mistake}, which is part of it; remove it unless the other hosts have it too"

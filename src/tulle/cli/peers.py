@@ -138,8 +138,8 @@ def forget(session: Session, key: bool, peers: tuple[str, ...]) -> None:
 def _known_targets(client: Client) -> set[str]:
     """The hosts to which the daemon connects."""
     router = client.get_json("report")["Router"]
-    found = [*router["Targets"], *(connection["Address"] for connection in router["Connections"])]
-    return {parse_target(address).host for address in found}
+    addresses = [*router["Targets"], *(connection["Address"] for connection in router["Connections"])]
+    return {parse_target(address).host for address in addresses}
 
 
 @click.command()
@@ -191,10 +191,10 @@ def rmpeer(
 
 def _parse_duration(text: str) -> int:
     """The seconds of a duration like 90s, 30m, 1h or 7d. Raises UserError."""
-    found = re.fullmatch(r"([1-9][0-9]{0,8})([smhd])", text)
-    if found is None:
+    match = re.fullmatch(r"([1-9][0-9]{0,8})([smhd])", text)
+    if match is None:
         raise UserError(f"{text[:40]!r} is not a duration; write it like 90s, 30m, 1h or 7d")
-    return int(found[1]) * _SECONDS[found[2]]
+    return int(match[1]) * _SECONDS[match[2]]
 
 
 def _remove_unreachable(client: Client, seconds: int, force: bool, as_json: bool) -> None:

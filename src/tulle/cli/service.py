@@ -236,11 +236,11 @@ def change_settings(changes: Mapping[str, str | None]) -> None:
 
 def with_setting(settings: str, name: str, value: str | None) -> str:
     """Replace a setting in the text of the settings file; None removes it."""
-    there = re.compile(_SETTING.format(name) + ("" if value is not None else r"\n?"), re.MULTILINE)
+    pattern = re.compile(_SETTING.format(name) + ("" if value is not None else r"\n?"), re.MULTILINE)
     escaped = re.sub(r'(["\\])', r"\\\1", value or "")
     line = "" if value is None else f'{name}="{escaped}"'
-    if value is None or there.search(settings):
-        return there.sub(lambda _: line, settings)
+    if value is None or pattern.search(settings):
+        return pattern.sub(lambda _: line, settings)
     return f"{settings}{'' if settings.endswith(chr(10)) or not settings else chr(10)}{line}\n"
 
 
@@ -325,8 +325,8 @@ def _own_program() -> str:
 
 def _program_of_unit() -> str | None:
     """The executable that the service starts, None if there is no service."""
-    found = _PROGRAM.search(_systemctl("cat", _UNIT).stdout)
-    return found[1] if found else None
+    match = _PROGRAM.search(_systemctl("cat", _UNIT).stdout)
+    return match[1] if match else None
 
 
 def is_in_use() -> bool:

@@ -175,14 +175,14 @@ class _Excess(click.Argument):
 
 def common_option(field: str, personality: Personality | None) -> click.Option:
     """``--socket`` or ``--state-dir``. Only with a personality, environment variables can set it."""
-    told = {
+    help_texts = {
         "socket": f"Control socket of the daemon.  [default: {DEFAULT_SOCKET}]",
         "state_dir": f"Directory of the daemon's state and log.  [default: {DEFAULT_STATE_DIR}]",
     }[field]
     return click.Option(
         ["--" + field.replace("_", "-"), field],
         metavar="PATH",
-        help=told,
+        help=help_texts,
         envvar=f"{personality.environment}_{field.upper()}" if personality else None,
         show_envvar=personality is not None,
         expose_value=False,

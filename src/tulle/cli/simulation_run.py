@@ -125,10 +125,10 @@ def _named(name: str) -> list[Scenario]:
     before = set(SCENARIOS)
     with _mistakes_of_user(name):
         runpy.run_path(name)
-    found = [scenario for known, scenario in SCENARIOS.items() if known not in before]
-    if not found:
+    added = [scenario for known, scenario in SCENARIOS.items() if known not in before]
+    if not added:
         raise UserError(f"{name} has no @scenario(NAME) of its own; NAME must not be one of --list")
-    return found
+    return added
 
 
 @contextmanager

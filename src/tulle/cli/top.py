@@ -65,22 +65,22 @@ def _watch(session: Session) -> None:
 
 def container_rows(hosts: Any) -> list[Row]:
     """A row for each partner of each container. The containers with the most traffic are first."""
-    found = [(container, host) for host in hosts for container in host["containers"]]
-    found.sort(key=lambda pair: _amount(pair[0]), reverse=True)
+    containers = [(container, host) for host in hosts for container in host["containers"]]
+    containers.sort(key=lambda pair: _amount(pair[0]), reverse=True)
     return [
         _row(partner, _place(container["name"], host), _partner(partner))
-        for container, host in found
+        for container, host in containers
         for partner in container["partners"]
     ]
 
 
 def host_rows(hosts: Any) -> list[Row]:
     """A row for each pair of hosts, as counted by the first host."""
-    found: dict[frozenset[str], Any] = {}
+    by_pair: dict[frozenset[str], Any] = {}
     for host in hosts:
         for peer in host["peers"]:
-            found.setdefault(frozenset((host["name"], peer["name"])), (peer, host))
-    ordered = sorted(found.values(), key=lambda pair: _amount(pair[0]), reverse=True)
+            by_pair.setdefault(frozenset((host["name"], peer["name"])), (peer, host))
+    ordered = sorted(by_pair.values(), key=lambda pair: _amount(pair[0]), reverse=True)
     return [_row(peer, f"host {_host(host)}", f"host {_host(peer)}") for peer, host in ordered]
 
 

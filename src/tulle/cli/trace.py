@@ -36,12 +36,12 @@ def trace(session: Session, start: str, end: str, port: int | None, udp: bool, a
     query = {"from": start, "to": end, "udp": str(udp).lower()}
     if port is not None:
         query["port"] = str(port)
-    found = session.client.get_json("trace", **query)
+    result = session.client.get_json("trace", **query)
     if as_json:
-        say_json(found)
+        say_json(result)
     else:
-        say(table(found["steps"]))
-    return 0 if found["reached"] else NOT_REACHED
+        say(table(result["steps"]))
+    return 0 if result["reached"] else NOT_REACHED
 
 
 def table(steps: Sequence[Mapping[str, Any]]) -> str:
@@ -52,6 +52,6 @@ def table(steps: Sequence[Mapping[str, Any]]) -> str:
     width = max((len(place) for place, detail in texts if detail), default=0)
     left = {where: f"{where[0]:<{width}}  {where[1]}" if where[1] else where[0] for where in texts}
     wide = max(map(len, left.values()))
-    lines = [f"{left[where]:<{wide}}   {'; '.join(some)}" for where, some in texts.items()]
+    lines = [f"{left[where]:<{wide}}   {'; '.join(remarks)}" for where, remarks in texts.items()]
     advice = dict.fromkeys(step["advice"] for step in steps if step["advice"])
     return "\n".join([*lines, *([""] if advice else []), *(f" * {line}" for line in advice), ""])

@@ -80,7 +80,7 @@ def with_current_names(words: Iterable[str]) -> list[str]:
     """A command line with the current names of flags. ``-port`` is ``--port``; switches can have values."""
     is_switch = {flag.spelling: flag.metavar is None for flag in FLAGS}
     is_switch |= {name: flag.takes is None for name, flag in (IGNORED | REJECTED).items()} | _OTHERS
-    found = []
+    translated = []
     for word in words:
         name, equals, value = word.partition("=")
         name = RENAMED.get(name, name)
@@ -91,8 +91,8 @@ def with_current_names(words: Iterable[str]) -> list[str]:
                 continue
             if value.lower() in _TRUE:
                 equals = value = ""
-        found.append(name + equals + value)
-    return found
+        translated.append(name + equals + value)
+    return translated
 
 
 def unsupported_options() -> Iterator[click.Option]:

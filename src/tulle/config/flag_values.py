@@ -26,12 +26,12 @@ def whole_number(text: str, low: int, high: int, what: str) -> int:
 
 def port_ranges(text: str) -> tuple[range, ...]:
     """Ports such as ``80,443,1024-65535``; none if the text is empty."""
-    found = []
+    ranges = []
     for word in filter(None, text.replace(" ", "").split(",")):
         first, _, last = word.partition("-")
         low = whole_number(first, 1, 65_535, "a port")
-        found.append(range(low, whole_number(last or first, low, 65_535, "a port") + 1))
-    return tuple(found)
+        ranges.append(range(low, whole_number(last or first, low, 65_535, "a port") + 1))
+    return tuple(ranges)
 
 
 def seconds(text: str, low: float, high: float) -> float:

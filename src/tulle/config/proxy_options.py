@@ -51,11 +51,11 @@ def derived_hostname(options: ProxyOptions, name: str, labels: dict[str, str]) -
     if not name:
         return ""
     made, at, end = "", 0, -1
-    for found in re.finditer(options.hostname_match, name):
-        if found.start() == found.end() == end:
+    for match in re.finditer(options.hostname_match, name):
+        if match.start() == match.end() == end:
             continue  # an empty match directly after another match
-        made += name[at : found.start()] + _expanded(options.hostname_replacement, found)
-        at = end = found.end()
+        made += name[at : match.start()] + _expanded(options.hostname_replacement, match)
+        at = end = match.end()
     return made + name[at:]
 
 

@@ -87,8 +87,8 @@ class Shell:
             with suppress(BrokenPipeError):  # it has exited, and its output says why
                 process.stdin.write(self._first_line())
                 shutil.copyfileobj(data, process.stdin)
-            said, complained = process.communicate()
-        return subprocess.CompletedProcess(words, process.returncode, said, complained)
+            stdout, stderr = process.communicate()
+        return subprocess.CompletedProcess(words, process.returncode, stdout, stderr)
 
     def _first_line(self) -> bytes:
         """What the command reads before the data."""
@@ -101,8 +101,8 @@ class Shell:
         return {}
 
     def _failure(self, done: "subprocess.CompletedProcess[bytes]", started: bool) -> Failed:
-        said = done.stderr.decode(errors="replace").strip().splitlines()
-        lines = [line.strip() for line in said if not line.startswith(_NO_REASON)]
+        stderr_lines = done.stderr.decode(errors="replace").strip().splitlines()
+        lines = [line.strip() for line in stderr_lines if not line.startswith(_NO_REASON)]
         full = [line for line in lines if _FULL in line]  # others may follow, which do not say why
         return Failed([*lines, *full][-1] if lines else f"a command exited with status {done.returncode}")
 

@@ -17,9 +17,9 @@ def chain(admissions: Iterable[Statement], start: bytes, goal: bytes) -> list[St
             if admission.slot not in reached:
                 reached[admission.slot] = admission
                 frontier.append(admission.slot)
-    found = []
+    path = []
     step = reached.get(goal)
     while step is not None:
-        found.append(step)
+        path.append(step)
         step = reached[step.signer]
-    return found[::-1]
+    return path[::-1]

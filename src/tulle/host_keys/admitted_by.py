@@ -19,14 +19,14 @@ class Origin(NamedTuple):
 def origins(statements: Statements, seniority: Seniority) -> dict[bytes, Origin]:
     """Which host first admitted each host. Hosts that meet admit each other, but only the senior host's
     admission is reported."""
-    found: dict[bytes, Origin] = {}
+    by_key: dict[bytes, Origin] = {}
     admissions = contents(statements, ADMISSION, Admission)
     known = {signed.slot for signed, _ in admissions}
     for statement, admission in admissions:
         by = admission.inviter if admission.inviter in known else statement.signer
         if seniority.rank(by) < seniority.rank(statement.slot):
             origin = Origin(by, admission.at, bool(admission.invitation))
-            first = found.setdefault(statement.slot, origin)
+            first = by_key.setdefault(statement.slot, origin)
             if (origin.at, origin.by) < (first.at, first.by):
-                found[statement.slot] = origin
-    return found
+                by_key[statement.slot] = origin
+    return by_key

@@ -234,13 +234,13 @@ class MembersChannel:
         """See ``Membership``."""
         if key not in self.view.sets.known - self.view.sets.revoked.keys():
             return b""
-        found = chain(self._store.of(ADMISSION), key, self.own.public)
+        proof = chain(self._store.of(ADMISSION), key, self.own.public)
         room = MAX_EVIDENCE
         for revocation in self._store.of(REVOCATION):
             room -= len(revocation.body) + MAX_SIGNED
             if room >= 0 and revocation.slot in self.view.sets.revoked:
-                found.append(revocation)
-        return encode(found)[0] if found else b""
+                proof.append(revocation)
+        return encode(proof)[0] if proof else b""
 
     def receive_evidence(self, statements: bytes, sender: bytes) -> None:
         """Store the ``evidence`` of the host with the key ``sender``; may be empty. Raises BadMessage.
@@ -250,12 +250,12 @@ class MembersChannel:
         revoked it. If these would end this host's own membership, it accepts them only if it was launched to
         rejoin that cluster.
         """
-        said = decode(statements) if statements else []
-        for statement in said:
+        received = decode(statements) if statements else []
+        for statement in received:
             if statement.kind == ADMISSION and statement.signer in self.view.present:
                 self._store.receive([statement])
         if sender not in self.view.present:
-            revocations = [statement for statement in said if statement.kind == REVOCATION]
+            revocations = [statement for statement in received if statement.kind == REVOCATION]
             members = self._store.members_with(revocations)
             if sender in members and (self.own.public in members or self._asks_to_join):
                 self._store.receive(revocations)
@@ -263,19 +263,19 @@ class MembersChannel:
     def revocation(self, key: bytes) -> bytes:
         """The revocation of the host with this key, for that host itself; b"" if there is none."""
         by = self.view.sets.revoked.get(key)
-        found = [
+        matching = [
             statement
             for statement in self._store.of(REVOCATION)
             if (statement.signer, statement.slot) == (by, key)
         ]
-        return encode(found)[0] if found else b""
+        return encode(matching)[0] if matching else b""
 
     def receive_refusal(self, revocation: bytes) -> None:
         """Store the ``revocation`` of this host; may be empty. Raises BadMessage."""
-        said = decode(revocation) if revocation else []
+        received = decode(revocation) if revocation else []
         self._store.receive(
             statement
-            for statement in said
+            for statement in received
             if (statement.kind, statement.slot) == (REVOCATION, self.own.public)
         )
 
@@ -283,7 +283,7 @@ class MembersChannel:
 
     def publish(self, purpose: str, value: bytes) -> None:
         """Publish a signed value of this host, such as a public key; b"" removes it."""
-        values = {key: found for key, found in {**self._values, purpose: value}.items() if found}
+        values = {key: data for key, data in {**self._values, purpose: value}.items() if data}
         if len(values) > MAX_VALUES or len(value) > MAX_VALUE or len(purpose) > MAX_TEXT:
             raise ValueError(f"a host publishes {MAX_VALUES} values of {MAX_VALUE} bytes at most")
         self._values = values
@@ -375,9 +375,9 @@ class MembersChannel:
 
     def _remove(self, key: bytes) -> None:
         store = self._store
-        said = [statement.version for statement in store.of(HOST) if statement.signer == key]
+        versions = [statement.version for statement in store.of(HOST) if statement.signer == key]
         number = times_removed(store.statements, self.view.sets.members, key) + 1
-        removal = Removal(max(said, default=0), min(number, MAX_REMOVALS))
+        removal = Removal(max(versions, default=0), min(number, MAX_REMOVALS))
         store.make_statement(REMOVAL, key, write(removal))
 
     def leave(self) -> None:
@@ -435,15 +435,15 @@ class MembersChannel:
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
         """Store received statements. Raises BadMessage."""
-        said = decode(payload)
+        received = decode(payload)
         self._store.now = now
-        fresh = self._store.receive(said)
+        fresh = self._store.receive(received)
         if broadcast:
-            made = {statement.place for statement in said if statement.kind == INVITATION}
+            made = {statement.place for statement in received if statement.kind == INVITATION}
             self._invitations.just_made |= made & fresh
         if Slot(HOST, self.own.public, b"") in fresh:
             self._interval = min(2 * self._interval, MAX_INTERVAL)
-        return Merged(self._store.known(said), fresh)
+        return Merged(self._store.known(received), fresh)
 
     def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
         """Handle another member's request or response. Raises BadMessage."""

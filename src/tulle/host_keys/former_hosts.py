@@ -17,7 +17,7 @@ DAY = 86_400.0
 
 def removed_hosts(statements: Statements, gone: Iterable[bytes]) -> set[bytes]:
     """The ``gone`` hosts that have a removal and published nothing that must be kept, such as a password."""
-    removed = {signed.slot for signed, found in contents(statements, REMOVAL, Removal) if found.number}
+    removed = {signed.slot for signed, content in contents(statements, REMOVAL, Removal) if content.number}
     candidates = removed.intersection(gone)
     if not candidates:
         return candidates

@@ -34,8 +34,8 @@ class LearnSeniority:
         store, view = self._store, self._store.view
         self._ask_at = math.inf if store.seniority.is_settled(now.wall) else now.mono + self._pause
         met = sorted(
-            (found.at, statement.slot)
-            for statement, found in contents(store.statements, ADMISSION, Admission)
+            (admission.at, statement.slot)
+            for statement, admission in contents(store.statements, ADMISSION, Admission)
             if statement.signer == store.own.public and self._answers(statement.slot)
         )
         near = [key for _, key in met if view.hosts[key].name in peers]

@@ -11,12 +11,12 @@ def find_host(view: View, text: str) -> bytes:
     if not text.strip():
         raise UserError("name a host; `tulle status members` lists them")
     for keys in (view.present, view.hosts.keys() - view.present):
-        found = sorted(called(text, {key: _names(view, key) for key in keys if key in view.hosts}))
-        if len(found) > 1:
-            texts = ", ".join(fingerprint(key) for key in found)
+        matches = sorted(called(text, {key: _names(view, key) for key in keys if key in view.hosts}))
+        if len(matches) > 1:
+            texts = ", ".join(fingerprint(key) for key in matches)
             raise UserError(f"several hosts are called {text}; use the fingerprint of one: {texts}", 409)
-        if found:
-            return found[0]
+        if matches:
+            return matches[0]
     raise UserError(
         f"no host called {text} has a key in this cluster; `tulle status members` lists them", 404
     )
@@ -26,8 +26,8 @@ def find_member(view: View, text: str) -> PeerName | None:
     """The peer ID of the member with this host name, peer ID or fingerprint; None if there is not exactly
     one."""
     members = {key: _names(view, key) for key in view.present if key in view.hosts}
-    found = {view.hosts[key].name for key in called(text, members)}
-    return found.pop() if len(found) == 1 else None
+    matches = {view.hosts[key].name for key in called(text, members)}
+    return matches.pop() if len(matches) == 1 else None
 
 
 def _names(view: View, key: bytes) -> tuple[str, str, str]:

@@ -113,9 +113,9 @@ class View(msgspec.Struct, frozen=True):
 def contents(statements: Statements, kind: int, content: type[T]) -> list[tuple[Statement, T]]:
     """The statements of a kind with their decoded contents, without invalid statements."""
     return [
-        (statement, found)
+        (statement, decoded)
         for statement in statements.of(kind)
-        if (found := read(statement, content)) is not None
+        if (decoded := read(statement, content)) is not None
     ]
 
 
@@ -128,16 +128,16 @@ def compute_members(
     """
     admissions = contents(statements, ADMISSION, Admission)
     admitted = [
-        Admitted(statement.signer, statement.slot, known_revocations(found))
-        for statement, found in admissions
+        Admitted(statement.signer, statement.slot, known_revocations(content))
+        for statement, content in admissions
     ]
     known = reachable(own, admitted)
     authors = known | {seniority.owner}
     ignored = set(without)
     revocations = [
         made
-        for statement, found in contents(statements, REVOCATION, Revocation)
-        if (made := revocation_of(statement, found)).by in authors
+        for statement, content in contents(statements, REVOCATION, Revocation)
+        if (made := revocation_of(statement, content)).by in authors
         and made.key in known
         and made.key != made.by
         and made not in ignored
@@ -168,9 +168,10 @@ def compute_view(sets: MemberSets, statements: Statements, seniority: Seniority)
     descriptions = {statement.signer: host for statement, host in spoken}
     admissions = contents(statements, ADMISSION, Admission)
     revocations = contents(statements, REVOCATION, Revocation)
-    hosts = {statement.slot: KnownHost(PeerName(found.name), "") for statement, found in admissions}
+    hosts = {statement.slot: KnownHost(PeerName(content.name), "") for statement, content in admissions}
     hosts |= {
-        statement.slot: KnownHost(PeerName(found.name), found.nickname) for statement, found in revocations
+        statement.slot: KnownHost(PeerName(content.name), content.nickname)
+        for statement, content in revocations
     }
     hosts |= {key: KnownHost(PeerName(host.name), host.nickname) for key, host in descriptions.items()}
     password = _password_in_force(statements, sets)
@@ -200,23 +201,27 @@ def reachable(start: bytes, admissions: Iterable[Admitted], without: bytes = b""
     for admission in admissions:
         if admission.by != without:
             by_host.setdefault(admission.by, []).append(admission.key)
-    found, frontier = {start}, [start]
+    reached, frontier = {start}, [start]
     while frontier:
-        new = set(by_host.get(frontier.pop(), ())) - found
-        found |= new
+        new = set(by_host.get(frontier.pop(), ())) - reached
+        reached |= new
         frontier += new
-    return found
+    return reached
 
 
 def times_removed(statements: Statements, members: Set[bytes], key: bytes) -> int:
     """How often this host has left or was removed."""
     removals = contents(statements, REMOVAL, Removal)
     numbers = [
-        removal.number or 1 for said, removal in removals if said.slot == key and said.signer in members
+        removal.number or 1
+        for statement, removal in removals
+        if statement.slot == key and statement.signer in members
     ]
     admissions = contents(statements, ADMISSION, Admission)
     numbers += [
-        admission.removals for said, admission in admissions if said.slot == key and said.signer in members
+        admission.removals
+        for statement, admission in admissions
+        if statement.slot == key and statement.signer in members
     ]
     return max(numbers, default=0)
 
@@ -230,9 +235,9 @@ def _gone(
     """The hosts that have left or were removed, and were not admitted again."""
     spoke = {signed.signer: signed.version for signed, _ in spoken}
     again: dict[bytes, int] = {}
-    for statement, found in admissions:
+    for statement, admission in admissions:
         if statement.signer in members:
-            again[statement.slot] = max(again.get(statement.slot, 0), found.removals)
+            again[statement.slot] = max(again.get(statement.slot, 0), admission.removals)
     removed = {
         signed.slot
         for signed, removal in contents(statements, REMOVAL, Removal)

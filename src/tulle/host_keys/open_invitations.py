@@ -122,4 +122,6 @@ class OpenInvitations:
             for statement in self._store.of(ADMISSION)
             if statement.slot != key
         )
-        return any(found is not None and found.invitation == invitation for _, found in admissions)
+        return any(
+            admission is not None and admission.invitation == invitation for _, admission in admissions
+        )

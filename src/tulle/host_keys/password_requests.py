@@ -47,14 +47,14 @@ def encode(message: Message) -> bytes:
 
 def decode(payload: bytes) -> Message | None:
     """Decode a message; None if it has a later format. Raises BadMessage."""
-    found: Message | None = unpack(payload, _FORMAT, Message, "a password")
-    if found is None or isinstance(found, SeniorityQuestion | SeniorityReply):
-        return found
+    message: Message | None = unpack(payload, _FORMAT, Message, "a password")
+    if message is None or isinstance(message, SeniorityQuestion | SeniorityReply):
+        return message
     size, right = (
-        (len(found.key), PUBLIC_SIZE)
-        if isinstance(found, Question)
-        else (len(found.share), KEY_SIZE + KEY_SIZE + OVERHEAD)
+        (len(message.key), PUBLIC_SIZE)
+        if isinstance(message, Question)
+        else (len(message.share), KEY_SIZE + KEY_SIZE + OVERHEAD)
     )
-    if len(found.ident) != IDENT_SIZE or size != right:
+    if len(message.ident) != IDENT_SIZE or size != right:
         raise BadMessage("a message about a password has the wrong size")
-    return found
+    return message

@@ -78,8 +78,8 @@ def stored_revocations(records: Iterable[tuple[str, str, bytes]]) -> Iterator[Sl
     """Which host revoked which, read from the record keys, so that records with damaged values are
     included."""
     for kind, key, _ in records:
-        if kind == STATEMENT and (found := _REVOCATION_KEY.fullmatch(key)):
-            yield Slot(REVOCATION, bytes.fromhex(found[1]), bytes.fromhex(found[2]))
+        if kind == STATEMENT and (match := _REVOCATION_KEY.fullmatch(key)):
+            yield Slot(REVOCATION, bytes.fromhex(match[1]), bytes.fromhex(match[2]))
 
 
 def restored_received(records: Iterable[tuple[str, str, bytes]]) -> Iterator[tuple[bytes, float]]:

@@ -46,22 +46,22 @@ def _counted(
 ) -> Marks:
     """The marks of the hosts that are trusted after this revocation."""
     victim = mark(revocation.key)
-    found: set[bytes] = {mark(owner), mark(revocation.by), *revocation.stay - {victim}}
+    trusted: set[bytes] = {mark(owner), mark(revocation.by), *revocation.stay - {victim}}
     names = {revocation.id, victim}  # an author that lists one of these knew of the revocation
     size = 0
-    while size < len(found) + len(names):
-        size = len(found) + len(names)
+    while size < len(trusted) + len(names):
+        size = len(trusted) + len(names)
         names |= {
             revocation.id
             for revocation in revocations
-            if mark(revocation.by) in found and not names.isdisjoint(revocation.knew)
+            if mark(revocation.by) in trusted and not names.isdisjoint(revocation.knew)
         }
-        found |= {
+        trusted |= {
             mark(admission.key)
             for admission in admissions
-            if mark(admission.by) in found and not names.isdisjoint(admission.knew)
+            if mark(admission.by) in trusted and not names.isdisjoint(admission.knew)
         } - {victim}
-    return frozenset(found)
+    return frozenset(trusted)
 
 
 def considered(made: Iterable[Revoked], rank: Callable[[bytes], Any]) -> list[Revoked]:

@@ -126,12 +126,15 @@ class Seniority:
         self._correct_first_start(now)
         earliest = self._earliest(now)
         for key in descriptions.keys() - {self._own}:
-            said = descriptions[key].values.get(JOINED_VALUE, b"")
-            claimed = min(int(said), LATEST) if said.isdigit() else earliest + SETTLING if earliest else 0
+            published = descriptions[key].values.get(JOINED_VALUE, b"")
+            if published.isdigit():
+                claimed = min(int(published), LATEST)
+            else:
+                claimed = earliest + SETTLING if earliest else 0
             if key not in self._joined:
                 self._heard[key] = now.mono
                 self._remember(key, max(claimed, earliest))
-            elif claimed > self._joined[key] and said.isdigit():
+            elif claimed > self._joined[key] and published.isdigit():
                 self._remember(key, claimed)
         others = descriptions.keys() - {self._own}
         if self._is_new and others:
@@ -171,17 +174,17 @@ class Seniority:
     def adopt(self, memory: bytes, wall: float) -> None:
         """Adopt the join times from a member that has admitted this host."""
         try:
-            found = msgspec.msgpack.decode(memory, type=Memory)
+            received = msgspec.msgpack.decode(memory, type=Memory)
         except (msgspec.MsgspecError, ValueError, RecursionError):
             return
-        ahead = int(wall * 1000) - found.at if found.at else 0
-        for key, when in found.joined.items():
+        ahead = int(wall * 1000) - received.at if received.at else 0
+        for key, when in received.joined.items():
             if key == self._own:
                 when = max(when, self._joined.get(key, 0))
             elif len(key) != PUBLIC_SIZE:  # what others have done is compared with the clock of this host
                 when += ahead
             self._remember(key, min(max(when, 0), LATEST))
-        self.set_owner(found.owner)
+        self.set_owner(received.owner)
         self._settled = True
         self.events.append(joined_record(_SETTLED, b""))
 

@@ -77,8 +77,8 @@ class Statement(msgspec.Struct, frozen=True, array_like=True):
 
 def sign(key: HostKey, kind: int, slot: bytes, version: int, body: bytes) -> Statement:
     """Create a statement of the host with this key."""
-    said = Statement(kind, key.public, slot, version, body)
-    return msgspec.structs.replace(said, signature=key.sign(_CONTEXT, _signed_part(said)))
+    unsigned = Statement(kind, key.public, slot, version, body)
+    return msgspec.structs.replace(unsigned, signature=key.sign(_CONTEXT, _signed_part(unsigned)))
 
 
 def encode(statements: Iterable[Statement]) -> list[bytes]:
@@ -100,10 +100,10 @@ def decode(payload: bytes) -> list[Statement]:
 
     Signatures are not checked here, because most received statements are known already.
     """
-    found: list[Statement] = unpack(payload, _FORMAT, list[Statement], "members") or []
-    for statement in found:
+    statements: list[Statement] = unpack(payload, _FORMAT, list[Statement], "members") or []
+    for statement in statements:
         _check(statement)
-    return found
+    return statements
 
 
 class Statements:

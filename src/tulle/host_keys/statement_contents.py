@@ -130,17 +130,17 @@ def write(content: msgspec.Struct) -> bytes:
 
 def read(statement: Statement, kind: type[T]) -> T | None:
     """Decode the body of a statement; None if it is invalid, or unknown to this version."""
-    found = _decoded(statement, kind)
-    return found if isinstance(found, kind) else None
+    content = _decoded(statement, kind)
+    return content if isinstance(content, kind) else None
 
 
 @lru_cache(maxsize=CACHE_SIZE)
 def _decoded(statement: Statement, kind: type[msgspec.Struct]) -> msgspec.Struct | None:
     try:
-        found = msgspec.msgpack.decode(statement.body, type=kind)
+        content = msgspec.msgpack.decode(statement.body, type=kind)
     except (msgspec.MsgspecError, ValueError, RecursionError):
         return None
-    return _dated(found) if _makes_sense(found, statement) else None
+    return _dated(content) if _makes_sense(content, statement) else None
 
 
 def _dated(found: msgspec.Struct) -> msgspec.Struct:

@@ -36,8 +36,8 @@ class Directory:
 
     def nicknames_of_absent(self, owners: frozenset[PeerName]) -> dict[PeerName, str]:
         """Host names that the mesh does not send by itself: of owners that are gone, and our own."""
-        told = {*(owners - self.reachable), self._me}
-        return {peer: text for peer in sorted(told) if (text := self.nickname(peer))}
+        peers = {*(owners - self.reachable), self._me}
+        return {peer: text for peer in sorted(peers) if (text := self.nickname(peer))}
 
     def update(self, reachable: frozenset[PeerName], nicknames: Mapping[PeerName, str], mono: float) -> None:
         """Set what the mesh knows now."""
@@ -118,11 +118,11 @@ class Directory:
 
     def find(self, text: str, among: frozenset[PeerName]) -> PeerName | None:
         """Find a peer by peer ID or host name. Raises UserError if the host name is not unique."""
-        found = sorted(called(text, {peer: (format_name(peer), self.nickname(peer)) for peer in among}))
-        if len(found) > 1:
-            names = ", ".join(map(format_name, found))
+        matches = sorted(called(text, {peer: (format_name(peer), self.nickname(peer)) for peer in among}))
+        if len(matches) > 1:
+            names = ", ".join(map(format_name, matches))
             raise UserError(f"several peers are called {text}: {names}; give the name of one of them", 409)
-        return found[0] if found else None
+        return matches[0] if matches else None
 
     def handover_recipient(self, ring: Ring, excluded: Set[PeerName] = frozenset()) -> PeerName | None:
         """The peer to hand our ranges to when we leave: a reachable owner, else any reachable peer.

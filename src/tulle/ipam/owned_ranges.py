@@ -171,7 +171,7 @@ class OwnedRanges:
         pairs = [
             (arc.entry.free, sum(map(self.space.free_in, arc.ranges))) for arc in self.ring.arcs(self.me)
         ]
-        return max((abs(said - free) / max(said, free, 1) for said, free in pairs), default=0.0)
+        return max((abs(reported - free) / max(reported, free, 1) for reported, free in pairs), default=0.0)
 
     def assign(self, ident: str, interface: IPv4Interface) -> None:
         """Store that ``ident`` has the address. Raises ValueError if another container here has it."""

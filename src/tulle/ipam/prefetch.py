@@ -150,16 +150,16 @@ class Prefetch:
 
     def _candidates(self, within: Range) -> list[Range]:
         """A part of each arc with plenty of free space: its end, which is used last."""
-        found = []
+        candidates = []
         twice_the_share = 2 * self._share if self._fair else 0  # the giver keeps half
         for arc in self._owned.ring.arcs():
             for piece in arc.ranges if arc.entry.peer in self._space_requests.reachable else ():
                 inside = piece.clip(within)
                 many = min(inside.size, arc.entry.free)
                 if many >= MIN_SPARE and self._fair:
-                    found.append(Range(max(inside.start, inside.end - twice_the_share), inside.end))
+                    candidates.append(Range(max(inside.start, inside.end - twice_the_share), inside.end))
                 elif many >= MIN_SPARE:
                     size = 1 << min(MAX_REQUEST, many // 4).bit_length() - 1
                     end = inside.end // size * size
-                    found.append(Range(end - size, end))
-        return found
+                    candidates.append(Range(end - size, end))
+        return candidates

@@ -113,8 +113,8 @@ class MessageHandler:
 
     def send_in_use(self, to: PeerName, addresses: Iterable[int], now: Instant) -> None:
         """Tell a tulle peer which addresses we use without owning them, as it may be taking them over."""
-        if to in self.space_requests.natives and (some := tuple(sorted(addresses)[: weave.MAX_IN_USE])):
-            self._direct(to, weave.InUse(some), now)
+        if to in self.space_requests.natives and (batch := tuple(sorted(addresses)[: weave.MAX_IN_USE])):
+            self._direct(to, weave.InUse(batch), now)
 
     def exchange_rings(self, peer: PeerName, now: Instant) -> None:
         """Send a peer our ring and ask for its ring."""

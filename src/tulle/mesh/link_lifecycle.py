@@ -260,9 +260,9 @@ class LinkLifecycle:
         A private address from gossip can belong to one host at another site and to a different host here.
         """
         expected = self._connector.expected_peer(link.remote) if link.outbound else theirs.seeks
-        found = theirs.name if link.outbound else self._config.name
-        if expected not in (None, found) and theirs.name in self._links.not_stale:
-            raise Unacceptable(f"{format_name(found)} is there, not the peer that was looked for")
+        reached = theirs.name if link.outbound else self._config.name
+        if expected not in (None, reached) and theirs.name in self._links.not_stale:
+            raise Unacceptable(f"{format_name(reached)} is there, not the peer that was looked for")
 
     def _register(self, link: Link, peer: PeerName, now: Instant) -> None:
         old = self._links.up.get(peer)

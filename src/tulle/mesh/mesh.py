@@ -345,10 +345,10 @@ class Mesh:
     def public_address(self) -> str:
         """An address at which the internet may reach this host, possibly through NAT; "" if none is known."""
         seen = {link.hello.seen_ip for link in self._links.up.values() if link.hello is not None}
-        found = sorted(
+        public = sorted(
             ip for ip in {*self._local_ips, *seen} - {""} if ip_address(ip.partition("%")[0]).is_global
         )
-        return found[0] if found else ""
+        return public[0] if public else ""
 
     def expects(self, ip: str) -> bool:
         """Whether the host at this IP address may connect again."""
@@ -393,12 +393,12 @@ class Mesh:
 
     def _unfinished_by_source(self) -> dict[str, list[Link]]:
         """Inbound connections that are not links yet, oldest first; none if there are only a few."""
-        found: dict[str, list[Link]] = {}
+        by_source: dict[str, list[Link]] = {}
         if len(self._links.all) - len(self._links.up) >= MAX_FROM_ONE:
             for link in self._links.all.values():
                 if not link.outbound and not link.is_up:
-                    found.setdefault(link.source, []).append(link)
-        return found
+                    by_source.setdefault(link.source, []).append(link)
+        return by_source
 
     def _wake(self, link: Link) -> None:
         self._writable[link.id] = None

@@ -45,8 +45,8 @@ def parse_name(text: str) -> PeerName:
 def called(text: str, hosts: Mapping[Host, Collection[str]]) -> list[Host]:
     """The hosts with ``text`` among their names. Case matters only if several hosts match."""
     folded = text.casefold()
-    found = [host for host, names in hosts.items() if folded and folded in map(str.casefold, names)]
-    return [host for host in found if text in hosts[host]] or found
+    matches = [host for host, names in hosts.items() if folded and folded in map(str.casefold, names)]
+    return [host for host in matches if text in hosts[host]] or matches
 
 
 def name_bytes(name: PeerName) -> bytes:

@@ -107,18 +107,18 @@ def _mesh(report: Report) -> Iterator[Metric]:
 
 
 def _connections(report: Report) -> Iterator[Metric]:
-    found = report.router.connections
+    connections = report.router.connections
     family = GaugeMetricFamily(
         "weave_connections", "Number of peer-to-peer connections.", labels=["state", "type", "encryption"]
     )
-    kinds = Counter((link.state, link.attrs.name or "unknown", link.attrs.encrypted) for link in found)
+    kinds = Counter((link.state, link.attrs.name or "unknown", link.attrs.encrypted) for link in connections)
     transports = {_FASTDP, *(transport for _, transport, _ in kinds)}
     for state in dict.fromkeys([*CONNECTION_STATES, *(state for state, _, _ in kinds)]):
         for transport in sorted(transports):
             family.add_metric([state, transport, "yes"], kinds[state, transport, True])
             family.add_metric([state, transport, ""], kinds[state, transport, False])
     yield family
-    yield from _each_connection(report, list(_by_peer(found).values()))
+    yield from _each_connection(report, list(_by_peer(connections).values()))
 
 
 def _by_peer(found: Iterable[ConnectionReport]) -> dict[str, ConnectionReport]:

@@ -137,38 +137,42 @@ def _about_domains(report: Report) -> list[str]:
 def _about_connections(report: Report) -> list[str]:
     """Connections that are down, except to hosts that ``_about_addresses`` reports."""
     lost = {share.peer for share in shares(report) if not share.reachable}
-    found = [connection for connection in others(report) if connection.peer not in lost]
+    connections = [connection for connection in others(report) if connection.peer not in lost]
     problems = []
     explained = " ".join(report.ipam.incompatible) if report.ipam is not None else ""  # has its own lines
-    down = [connection for connection in found if connection.state in ("failed", "retrying")]
+    down = [connection for connection in connections if connection.state in ("failed", "retrying")]
     for never, outlook in (
         (False, "down and will be tried again"),
         (True, "refused and will not be tried again"),
     ):
-        these = [connection for connection in down if connection.final == never]
-        if these:
+        group = [connection for connection in down if connection.final == never]
+        if group:
             noun, gone = "connections are", "; `tulle host forget` gives up hosts that are gone"
-            if len(these) == 1:
+            if len(group) == 1:
                 noun, gone = (
                     "connection is",
-                    f"; `tulle host forget {these[0].address}` gives up a host that is gone",
+                    f"; `tulle host forget {group[0].address}` gives up a host that is gone",
                 )
-            reasons = ["" if connection.reason in explained else connection.reason for connection in these]
+            reasons = ["" if connection.reason in explained else connection.reason for connection in group]
             returning = [
                 connection.failure == DialFailure.REJECTED or connection.peer in report.router.awaited
-                for connection in these
+                for connection in group
             ]
             remedy = "" if all(returning) else gone
-            problems.append(f"{len(these)} {noun} {outlook}{_main_reason(reasons)}{remedy}")
+            problems.append(f"{len(group)} {noun} {outlook}{_main_reason(reasons)}{remedy}")
     return problems + about_paths(report)
 
 
 def about_paths(report: Report) -> list[str]:
     """Connections that are slow, lose frames or carry none."""
-    found = others(report)
+    connections = others(report)
     known, problems = nicknames(report), []
-    names = {connection.address: known.get(connection.peer) or connection.address for connection in found}
-    mute = [connection for connection in found if connection.state == "pending" and connection.attrs.reason]
+    names = {
+        connection.address: known.get(connection.peer) or connection.address for connection in connections
+    }
+    mute = [
+        connection for connection in connections if connection.state == "pending" and connection.attrs.reason
+    ]
     if mute:
         noun = "peer is" if len(mute) == 1 else "peers are"
         problems.append(
@@ -176,7 +180,9 @@ def about_paths(report: Report) -> list[str]:
             f" reason for {some_of(names[connection.address] for connection in mute)}"
         )
     slow = [
-        connection for connection in found if connection.state == "established" and connection.attrs.degraded
+        connection
+        for connection in connections
+        if connection.state == "established" and connection.attrs.degraded
     ]
     if slow:
         noun = "connection does" if len(slow) == 1 else "connections do"
@@ -186,7 +192,7 @@ def about_paths(report: Report) -> list[str]:
         )
     lossy = [
         f"{connection.attrs.loss:.0%} to {names[connection.address]}"
-        for connection in found
+        for connection in connections
         if connection.state == "established"
         and connection.attrs.loss is not None
         and connection.attrs.loss >= MUCH_LOSS

@@ -16,9 +16,9 @@ class Share(NamedTuple):
 
 def shares(report: Report) -> list[Share]:
     """The shares of all owners, first this host, then sorted by name. Empty before the IPAM bootstrap."""
-    found: dict[str, Share] = {}
+    by_peer: dict[str, Share] = {}
     for entry in report.ipam.entries if report.ipam else ():
-        before = found.get(entry.peer)
+        before = by_peer.get(entry.peer)
         size = entry.size + (before.addresses if before else 0)
-        found[entry.peer] = Share(entry.peer, entry.nickname, size, entry.is_known_peer)
-    return sorted(found.values(), key=lambda share: (share.peer != report.router.name, share.peer))
+        by_peer[entry.peer] = Share(entry.peer, entry.nickname, size, entry.is_known_peer)
+    return sorted(by_peer.values(), key=lambda share: (share.peer != report.router.name, share.peer))

@@ -69,10 +69,10 @@ class Resolves(Operation):
         for machine in world.running():
             if machine.daemon is None or (self.hosts and machine.number not in self.hosts):
                 continue
-            found = len(machine.daemon.names.lookup(self.hostname))
-            if found != self.count:
+            count = len(machine.daemon.names.lookup(self.hostname))
+            if count != self.count:
                 raise Violation(
-                    f"{self.hostname} has {found} addresses on h{machine.number}, not {self.count}"
+                    f"{self.hostname} has {count} addresses on h{machine.number}, not {self.count}"
                 )
             query = address_query(f"{self.hostname}.{machine.daemon.names.domain}")
             answer = machine.daemon.resolver.answer_tcp(query)

@@ -18,17 +18,17 @@ def disagreement(world: World, everything: bool) -> str:
     ``everything``: no request may be waiting either.
     """
     for component in world.components():
-        found = component_fault(component, everything)
-        if found:
-            return found
+        problem = component_fault(component, everything)
+        if problem:
+            return problem
     return ""
 
 
 def component_fault(component: Sequence[Machine], everything: bool) -> str:
     """The same for one group of hosts that can reach each other, directly or over relays."""
-    for found in (reach_fault(component), _unanswered(component) if everything else ""):
-        if found:
-            return found
+    for problem in (reach_fault(component), _unanswered(component) if everything else ""):
+        if problem:
+            return problem
     for what, view in (
         ("the topology", _topology),
         ("the ring", _ring),
@@ -113,11 +113,11 @@ def _wrong_names(component: Sequence[Machine]) -> str:
     for machine in component:
         for _, hostname, address in machine.named:
             wanted.setdefault(hostname, set()).add(int(address))
-    some = _daemon(component[0])
+    first_daemon = _daemon(component[0])
     for hostname, addresses in wanted.items():
-        answered = set(map(int, some.names.lookup(hostname)))
+        answered = set(map(int, first_daemon.names.lookup(hostname)))
         if answered != addresses:
             return f"{hostname} has {len(addresses)} addresses, and {len(answered)} are answered"
-    live = {entry.key.hostname.partition(".")[0] for entry in some.names.entries() if entry.live}
+    live = {entry.key.hostname.partition(".")[0] for entry in first_daemon.names.entries() if entry.live}
     gone = live - set(wanted)
     return f"{min(gone)} is answered, and there is no such container" if gone else ""

@@ -35,20 +35,20 @@ def _flood(source: Machine, hosts: Hosts) -> dict[int, int]:
         for here in frontier:
             tree = here.kernel.tables.trees.get(short_id)
             for _, hop in tree.children if tree is not None else ():
-                there = _accepting_host(here, hop, short_id, hosts)
-                if there is not None:
-                    copies[there.number] = copies.get(there.number, 0) + 1
-                    reached.append(there)
+                receiver = _accepting_host(here, hop, short_id, hosts)
+                if receiver is not None:
+                    copies[receiver.number] = copies.get(receiver.number, 0) + 1
+                    reached.append(receiver)
         frontier = reached
     return copies
 
 
 def _accepting_host(here: Machine, hop: Hop, source: ShortId, hosts: Hosts) -> Machine | None:
     """The host that receives a copy by this hop and accepts it from us."""
-    there, known_as = _next_stop(here, hop, hosts)
-    if there is None or known_as is None:
+    receiver, known_as = _next_stop(here, hop, hosts)
+    if receiver is None or known_as is None:
         return None
-    return there if there.kernel.accepts(source, known_as) else None
+    return receiver if receiver.kernel.accepts(source, known_as) else None
 
 
 def route_faults(machines: Sequence[Machine]) -> str:
@@ -88,10 +88,10 @@ def _next_stop(here: Machine, hop: Hop, hosts: Hosts) -> tuple[Machine | None, H
         return (hosts.get(hop.remote_ip), source) if here.kernel.reaches(hop.remote_ip) else (None, None)
     assert hop.peer is not None
     destination = here.daemon.sleeve.destination_of(hop.peer) if here.daemon is not None else None
-    there = hosts.get(destination[0]) if destination is not None else None
-    if destination is None or there is None or there.daemon is None:
+    receiver = hosts.get(destination[0]) if destination is not None else None
+    if destination is None or receiver is None or receiver.daemon is None:
         return None, None
-    return there, there.daemon.sleeve.sender(destination[1])
+    return receiver, receiver.daemon.sleeve.sender(destination[1])
 
 
 def _hosts(machines: Sequence[Machine]) -> Hosts:

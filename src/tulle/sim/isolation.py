@@ -80,9 +80,11 @@ def _wrong_answers(component: Sequence[Machine]) -> str:
             for _, names in sorted(members.items()):
                 for hostname in sorted(names)[:CHECKED_NAMES]:
                     wanted = members.get(network.id, {}).get(hostname, set())
-                    found = _resolve(machine, network, client, hostname)
-                    if found != wanted:
-                        return f"h{machine.number} answers {hostname} on {network.name} with {sorted(found)}"
+                    resolved = _resolve(machine, network, client, hostname)
+                    if resolved != wanted:
+                        return (
+                            f"h{machine.number} answers {hostname} on {network.name} with {sorted(resolved)}"
+                        )
     return ""
 
 
@@ -94,4 +96,4 @@ def _resolve(machine: Machine, network: Network, client: IPv4Address, hostname: 
     query = dns.message.make_query(f"{hostname}.{machine.daemon.names.domain}", "A", id=1).to_wire()
     answer = machine.daemon.answers.answer_tcp(query, client.packed)
     assert isinstance(answer, bytes)
-    return {IPv4Address(str(rdata)) for each in dns.message.from_wire(answer).answer for rdata in each}
+    return {IPv4Address(str(rdata)) for rrset in dns.message.from_wire(answer).answer for rdata in rrset}

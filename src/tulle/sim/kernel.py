@@ -89,8 +89,8 @@ class Kernel:
         """What the tables have for the address of a neighbour."""
         if not is_ipv6(source):
             return source
-        found = (peer for peer, hop in self.tables.direct.items() if hop.remote_ip == source)
-        return next(map(stand_in, found), "0.0.0.1")
+        peers = (peer for peer, hop in self.tables.direct.items() if hop.remote_ip == source)
+        return next(map(stand_in, peers), "0.0.0.1")
 
 
 def _is_question(payload: bytes) -> bool:

@@ -291,8 +291,8 @@ class Machine:
     def _new_request(self, what: str, ident: str, hostname: str) -> int:
         ticket = next(self._tickets)
         now = self._network.clock.mono
-        said = self.daemon.ipam.messages if self.daemon is not None else 0
-        self.waiting[ticket] = UserRequest(what, ident, hostname, now, said)
+        messages_sent = self.daemon.ipam.messages if self.daemon is not None else 0
+        self.waiting[ticket] = UserRequest(what, ident, hostname, now, messages_sent)
         return ticket
 
     def _done(self, asked: UserRequest, result: object) -> None:

@@ -59,9 +59,9 @@ def _reach(world: World) -> float:
     running = world.running()
     if len(running) < 2:
         return 1.0
-    some = running[:: max(1, len(running) // SAMPLED_HOSTS)]
+    sample = running[:: max(1, len(running) // SAMPLED_HOSTS)]
     names = {machine.name for machine in running}
-    found = [
-        len(names & machine.daemon.node.mesh.routes.unicast.keys()) for machine in some if machine.daemon
+    route_counts = [
+        len(names & machine.daemon.node.mesh.routes.unicast.keys()) for machine in sample if machine.daemon
     ]
-    return sum(found) / (len(some) * (len(running) - 1))
+    return sum(route_counts) / (len(sample) * (len(running) - 1))

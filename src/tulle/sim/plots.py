@@ -18,11 +18,11 @@ def squeeze(values: Sequence[float], width: int) -> list[float]:
 
 def blocks(values: Sequence[float], width: int) -> str:
     """A line of block characters, from zero to the largest value."""
-    some = squeeze(values, width)
-    top = max(some, default=0.0)
+    means = squeeze(values, width)
+    top = max(means, default=0.0)
     if top <= 0:
-        return BLOCKS[0] * len(some)
-    return "".join(BLOCKS[round(value / top * (len(BLOCKS) - 1))] for value in some)
+        return BLOCKS[0] * len(means)
+    return "".join(BLOCKS[round(value / top * (len(BLOCKS) - 1))] for value in means)
 
 
 def number(value: float) -> str:

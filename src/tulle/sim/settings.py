@@ -64,8 +64,8 @@ class Settings:
         has = "6" if number in self.ipv6 else "4"
         if number in self.both:
             has = "46"
-        found = {"4": ip_of(number), "6": f"fd00::{number:x}"}
-        return tuple(found[family] for family in has if family in families)
+        by_family = {"4": ip_of(number), "6": f"fd00::{number:x}"}
+        return tuple(by_family[family] for family in has if family in families)
 
     def target(self, number: int) -> str:
         """What users call host ``number``: its address, or its name if there are hosts with IPv6."""

@@ -171,7 +171,7 @@ class World:
     def components(self) -> list[list[Machine]]:
         """Groups of running machines that can reach each other, directly or over relays."""
         left = {machine.number: machine for machine in self.running() if machine.number not in self.revoked}
-        found: list[list[Machine]] = []
+        groups: list[list[Machine]] = []
         while left:
             _, first = left.popitem()
             component, frontier = [first], [first]
@@ -182,8 +182,8 @@ class World:
                     del left[neighbour.number]
                 component += near
                 frontier += near
-            found.append(sorted(component, key=lambda machine: machine.number))
-        return found[::-1]
+            groups.append(sorted(component, key=lambda machine: machine.number))
+        return groups[::-1]
 
 
 def _state_of(now: float, machine: Machine) -> list[Line]:

@@ -314,15 +314,15 @@ class Connector:
     def _same_host(self, address: Address) -> list[Address]:
         """The addresses of the other family at which the same host is dialled."""
         peer = self.expected_peer(address)
-        found = [
+        alternatives = [
             at
             for at, dial_target in self._dial_targets.items()
             if peer is not None and dial_target.peer == peer
         ]
         for configured in self._configured.values():
             if configured.hosts == 1 and address in (named := self._addresses_of(configured)):
-                found += [at for at in named if at in self._dial_targets]
-        return [at for at in found if is_ipv6(at[0]) != is_ipv6(address[0])]
+                alternatives += [at for at in named if at in self._dial_targets]
+        return [at for at in alternatives if is_ipv6(at[0]) != is_ipv6(address[0])]
 
     def preference(self, address: Address) -> int:
         """How much this address is preferred to others of the same host."""
@@ -396,26 +396,32 @@ class Connector:
 
     def _refresh(self, now: Instant) -> None:
         self._refresh_at = math.inf
-        found: dict[Address, PeerName] = {}
+        peer_by_address: dict[Address, PeerName] = {}
         if self._config.discovery:
-            found = discover(self._topology, self._links.not_stale, self._config.port)
-            found |= {at: peer for peer, at in self._discovered.items() if peer not in self._links.not_stale}
+            peer_by_address = discover(self._topology, self._links.not_stale, self._config.port)
+            peer_by_address |= {
+                at: peer for peer, at in self._discovered.items() if peer not in self._links.not_stale
+            }
             searched = self._known_peers.to_search(self._is_present, now.mono)
             missed = {at: peer for peer, at in searched.items()}
             missed |= {at: peer for peer in searched for at in self._announced.get(peer, ())}
             self._reset_backoff(self._searched - missed.keys())
             self._searched = frozenset(missed)
-            found |= missed
+            peer_by_address |= missed
             missing = self._topology.peers.keys() - self._links.not_stale
-            found |= {at: peer for peer in missing & self._announced.keys() for at in self._announced[peer]}
-            found = {at: peer for at, peer in found.items() if is_ipv6(at[0]) in self._own_families}
+            peer_by_address |= {
+                at: peer for peer in missing & self._announced.keys() for at in self._announced[peer]
+            }
+            peer_by_address = {
+                at: peer for at, peer in peer_by_address.items() if is_ipv6(at[0]) in self._own_families
+            }
         named = dict.fromkeys(self._configured_addresses())
-        for address in self._dial_targets.keys() - found.keys() - named.keys():
+        for address in self._dial_targets.keys() - peer_by_address.keys() - named.keys():
             if not self._dial_targets[address].busy:
                 del self._dial_targets[address]
-        for address in sorted({**named, **found}, key=lambda address: is_ipv6(address[0])):
+        for address in sorted({**named, **peer_by_address}, key=lambda address: is_ipv6(address[0])):
             if address not in self._dial_targets:
-                name = None if address in named else found[address]
+                name = None if address in named else peer_by_address[address]
                 delay = 0.0 if name is None else self._dial_delay(name)
                 target = self._dial_targets[address] = DialTarget(address, now.mono + delay, name)
                 if name in self._last_errors:

@@ -20,15 +20,15 @@ def discover(topology: Topology, linked: Container[PeerName], port: int) -> dict
     """
     me = topology.me.name
     configured = {name for name in topology.peers if name != me and name not in linked}
-    found: dict[Address, PeerName] = {}
+    peer_by_address: dict[Address, PeerName] = {}
     for name, texts in _reported_addresses(topology, configured).items():
         for text, outbound in texts:
             address = parse_address(text)
             if address is None or "%" in address[0]:  # the zone is an interface of another host
                 continue
-            if len(found) < MAX_ADDRESSES:
-                found.setdefault(address if outbound else (address[0], port), name)
-    return found
+            if len(peer_by_address) < MAX_ADDRESSES:
+                peer_by_address.setdefault(address if outbound else (address[0], port), name)
+    return peer_by_address
 
 
 def _reported_addresses(

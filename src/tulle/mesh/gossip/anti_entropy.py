@@ -89,15 +89,15 @@ class AntiEntropy:
 
     def encode(self, keys: Keys, now: Instant) -> list[GossipMessage]:
         """The queued digests, computed from the current state."""
-        found = []
+        messages = []
         for name, channel in self._channels.items():
             for fine in (False, True):
                 if (name, fine) in keys:
                     digest = _digest(channel, fine, now)
                     raw = name.encode()
                     payload = bytes((fine, len(raw))) + raw + digest
-                    found += [GossipMessage(CHANNEL, self._me, payload)] if digest else []
-        return found
+                    messages += [GossipMessage(CHANNEL, self._me, payload)] if digest else []
+        return messages
 
     def receive_digest(self, link: Link, payload: bytes, now: Instant) -> None:
         """Process a digest from a neighbour. Raises BadMessage."""

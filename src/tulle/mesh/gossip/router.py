@@ -320,5 +320,5 @@ def _encode_some(channel: Channel, dialect: str, keys: Keys, now: Instant) -> li
     payloads = channel.encode_some(dialect, keys, now)
     if len(keys) < 2 or all(len(payload) <= MAX_PAYLOAD for payload in payloads):
         return payloads
-    some = frozenset(islice(keys, len(keys) // 2))
-    return [payload for part in (some, keys - some) for payload in _encode_some(channel, dialect, part, now)]
+    half = frozenset(islice(keys, len(keys) // 2))
+    return [payload for part in (half, keys - half) for payload in _encode_some(channel, dialect, part, now)]

@@ -41,8 +41,8 @@ class UnknownChannel:
 
     def encode_some(self, dialect: str, keys: Keys, now: Instant) -> list[bytes]:
         """The payloads with these keys that have this encoding."""
-        found = [payload for key, payload in self._payloads.items() if key in keys]
-        return [payload.payload for payload in found if payload.dialect == dialect]
+        payloads = [payload for key, payload in self._payloads.items() if key in keys]
+        return [payload.payload for payload in payloads if payload.dialect == dialect]
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
         """Store a payload. It is new if it was not received recently."""

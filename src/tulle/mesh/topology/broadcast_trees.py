@@ -46,10 +46,10 @@ class BroadcastTrees:
 
     def position(self, source: PeerName) -> TreePosition:
         """Our position in the tree of a source; without parent and children if it cannot reach us."""
-        found = self._positions.get(source)
-        if found is None:
-            found = self._positions[source] = self.position_from(frozenset((source,)))
-        return found
+        cached = self._positions.get(source)
+        if cached is None:
+            cached = self._positions[source] = self.position_from(frozenset((source,)))
+        return cached
 
     def position_from(self, start: frozenset[PeerName]) -> TreePosition:
         """Our position in the tree of a source that had these neighbours; no parent if we are one of them."""
@@ -70,8 +70,8 @@ class BroadcastTrees:
         """The candidate nearest to ``start``; the lowest peer ID breaks ties. It is the parent of a leaf next
         to the candidates."""
         wanted = self._mask(candidates)
-        found = (reached & wanted for reached in self._search(self._mask(start)))
-        return self._lowest(next(filter(None, found), 0))
+        by_distance = (reached & wanted for reached in self._search(self._mask(start)))
+        return self._lowest(next(filter(None, by_distance), 0))
 
     def sources_for_leaf(self, neighbours: frozenset[PeerName]) -> frozenset[PeerName]:
         """The sources whose frames we, rather than other neighbours of this leaf, forward to it."""
@@ -85,15 +85,15 @@ class BroadcastTrees:
         child.
         """
         chosen, names = self._mask(among), self._names
-        found: dict[PeerName, dict[PeerName, list[PeerName]]] = defaultdict(lambda: defaultdict(list))
+        behind: dict[PeerName, dict[PeerName, list[PeerName]]] = defaultdict(lambda: defaultdict(list))
         for peer, by_child in self._sources_through_children(chosen).items():
             if chosen >> peer & 1:
                 for child, sources in by_child.items():
                     for source in bits(sources):
-                        found[names[source]][names[child]].append(names[peer])
+                        behind[names[source]][names[child]].append(names[peer])
         return {
             source: {child: frozenset(peers) for child, peers in by_child.items()}
-            for source, by_child in found.items()
+            for source, by_child in behind.items()
         }
 
     def children_toward_leaves(
@@ -106,34 +106,34 @@ class BroadcastTrees:
         for neighbours in {self._mask(neighbours) for neighbours in leaves}:
             for peer, sources in self._parents_of_leaf(neighbours).items():
                 parents[peer] |= sources
-        found: dict[PeerName, set[PeerName]] = defaultdict(set)
+        by_source: dict[PeerName, set[PeerName]] = defaultdict(set)
         for peer, by_child in self._sources_through_children(sum(1 << peer for peer in parents)).items():
             for child, sources in by_child.items():
                 for source in bits(sources & parents.get(peer, 0)):
-                    found[self._names[source]].add(self._names[child])
-        return found
+                    by_source[self._names[source]].add(self._names[child])
+        return by_source
 
     def _parents_of_leaf(self, neighbours: int) -> dict[int, int]:
         """By neighbour of a leaf: the sources whose frames it forwards to the leaf."""
         candidates = sorted(bits(neighbours), key=self._names.__getitem__)
-        found: dict[int, int] = defaultdict(int)
+        by_parent: dict[int, int] = defaultdict(int)
         left = self._reachable
         for reach in self._within if candidates else ():
             for peer in candidates:
                 if sources := reach[peer] & left:
-                    found[peer] |= sources
+                    by_parent[peer] |= sources
                     left ^= sources
-        return found
+        return by_parent
 
     @cached_property
     def _sources_by_child(self) -> dict[int, int]:
         """By child of ours: the sources whose frames we forward to it."""
-        found: dict[int, int] = defaultdict(int)
+        by_child: dict[int, int] = defaultdict(int)
         bit = {name: bit for bit, name in enumerate(self._names)}
         for source in bits(self._reachable):
             for child in self.position(self._names[source]).children:
-                found[bit[child]] |= 1 << source
-        return found
+                by_child[bit[child]] |= 1 << source
+        return by_child
 
     def _sources_through_children(self, among: int) -> dict[int, dict[int, int]]:
         """By peer and child of ours: the sources whose frames reach the peer through that child.
@@ -141,16 +141,16 @@ class BroadcastTrees:
         Contains these peers and those on the shortest paths to them, computed from the nearest to the
         farthest.
         """
-        found: dict[int, dict[int, int]] = {}
+        by_peer: dict[int, dict[int, int]] = {}
         for distance, level in enumerate(self._on_paths_to(among)):
             for peer in bits(level):
                 if distance:
-                    by_child = self._combine_parents(peer, found)
+                    by_child = self._combine_parents(peer, by_peer)
                 else:
                     by_child = {peer: sources} if (sources := self._sources_by_child.get(peer, 0)) else {}
                 if by_child:
-                    found[peer] = by_child
-        return found
+                    by_peer[peer] = by_child
+        return by_peer
 
     def _on_paths_to(self, among: int) -> list[int]:
         """The peers on shortest paths from us to these peers, by distance from 1 on."""
@@ -218,7 +218,7 @@ def _within(edges: list[int]) -> list[list[int]]:
 
 
 def _union(sets: list[int], peers: int) -> int:
-    found = 0
+    union = 0
     for peer in bits(peers):
-        found |= sets[peer]
-    return found
+        union |= sets[peer]
+    return union

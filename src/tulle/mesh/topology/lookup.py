@@ -20,10 +20,10 @@ def find_peer(peers: Mapping[PeerName, PeerSummary], text: str) -> PeerName:
         name = None
     if name is not None and name in peers:
         return name
-    found = sorted(called(text, {name: [peer.nickname] for name, peer in peers.items()}))
-    if not found:
+    matches = sorted(called(text, {name: [peer.nickname] for name, peer in peers.items()}))
+    if not matches:
         raise UserError(f"there is no peer {text}; `tulle host ls` lists all that are known", 404)
-    if len(found) > 1:
-        names = ", ".join(map(format_name, found))
+    if len(matches) > 1:
+        names = ", ".join(map(format_name, matches))
         raise UserError(f"several peers are called {text}: {names}; use the name of the one you mean", 409)
-    return found[0]
+    return matches[0]

@@ -77,9 +77,9 @@ class Routes:
         if start is None:
             return {}
         hops: dict[PeerName, PeerName] = {}
-        for bit, found, _ in _expand(self._graph, edges, start):
+        for bit, new_peers, _ in _expand(self._graph, edges, start):
             via = hops.get(names[bit])
-            for other in bits(found):
+            for other in bits(new_peers):
                 hops[names[other]] = names[other] if via is None else via
         return hops
 
@@ -88,9 +88,9 @@ class Routes:
         me, start = graph.bit(self._me), graph.bit(source)
         if me is None or start is None:
             return ()
-        for bit, found, reached in _expand(graph, graph.listed, start):
+        for bit, new_peers, reached in _expand(graph, graph.listed, start):
             if bit == me:
-                return tuple(sorted(graph.names[child] for child in bits(found)))
+                return tuple(sorted(graph.names[child] for child in bits(new_peers)))
             if reached >> me & 1 and not graph.listed[me] & ~reached:
                 return ()
         return ()
@@ -106,8 +106,8 @@ def _expand(graph: Graph, edges: list[int], start: int) -> Iterator[tuple[int, i
     while level:
         following = 0
         for bit in level:
-            found = edges[bit] & ~reached
-            reached |= found
-            following |= found
-            yield bit, found, reached
+            new_peers = edges[bit] & ~reached
+            reached |= new_peers
+            following |= new_peers
+            yield bit, new_peers, reached
         level = sorted(bits(following), key=names.__getitem__)

@@ -236,9 +236,9 @@ class _Pipelines:
         return name
 
     def _take(self, mark: str) -> bool:
-        found = self._at < len(self._tokens) and self._tokens[self._at].text == mark
-        self._at += found
-        return found
+        matches = self._at < len(self._tokens) and self._tokens[self._at].text == mark
+        self._at += matches
+        return matches
 
     def _error(self, text: str) -> TemplateError:
         return TemplateError(text, self._line)

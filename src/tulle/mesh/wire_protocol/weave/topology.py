@@ -113,19 +113,19 @@ def _bodies(peer: PeerSummary) -> tuple[bytes, bytes]:
 
 
 def _read_peer(summary: gob.Encoded, connections: gob.Encoded) -> PeerSummary:
-    said = summary.read(_PEER)
-    name = _name(said["NameByte"])
-    nickname = said["NickName"]
+    fields = summary.read(_PEER)
+    name = _name(fields["NameByte"])
+    nickname = fields["NickName"]
     if len(nickname) > MAX_NICKNAME or not nickname.isprintable():
         raise BadMessage(f"the nickname of peer {format_name(name)} is too long or not printable")
-    if said["ShortID"] > MAX_SHORT_ID:
+    if fields["ShortID"] > MAX_SHORT_ID:
         raise BadMessage(f"the short id of peer {format_name(name)} has more than 12 bits")
     return PeerSummary(
         name=name,
         nickname=nickname,
-        uid=said["UID"],
-        version=said["Version"],
-        short_id=said["ShortID"] if said["HasShortID"] else None,
+        uid=fields["UID"],
+        version=fields["Version"],
+        short_id=fields["ShortID"] if fields["HasShortID"] else None,
         connections=_connections(name, connections.read(_CONNECTIONS)),
     )
 
