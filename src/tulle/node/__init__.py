@@ -1,0 +1,9 @@
+"""One complete peer as a state machine without I/O. The daemon and the simulator run the same code.
+
+``node.Node`` connects the mesh with the replicated state (``shared_state``: IPAM, DNS names, networks,
+settings), the transports and direct paths (``datapath``), and the forwarding tables (``routing``). Several
+small gossip channels live here too, such as ``versions`` and ``rpc_channel``.
+
+The node touches neither kernel nor disk: ``Node.collect`` returns events, which the caller carries out. A
+record is on disk before any message or response that depends on it is sent (``write_ahead``).
+"""

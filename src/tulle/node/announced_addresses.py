@@ -1,7 +1,7 @@
 """Gossips the addresses of hosts that have more than one.
 
-Gossip otherwise names only addresses with connections. So a host that is connected over one network could not
-be found over another one when that fails, or by hosts that are only in the other one.
+The topology lists only addresses that have connections. Without this channel, a multi-homed host could not be
+found on its second underlay when the first fails, or by hosts that are only on the second.
 """
 
 import struct
@@ -17,15 +17,14 @@ from tulle.node.peer_values import PeerValues
 from tulle.node.reach import Interface, Reach
 
 _VALUE = struct.Struct(">4s16sH4s4s2x")
-"""Up to three addresses of IPv4 and one of IPv6. Before version 0.6, only the first of each were used."""
+"""Up to three IPv4 addresses and one IPv6 address. Before version 0.6, only the first of each were used."""
 _NONE = bytes(_VALUE.size)
 _MAX_IPV4 = 3
 
 
 class AnnouncedAddresses(PeerValues):
     """The channel "tulle-addresses": IPv4 address, IPv6 address, mesh port, two more IPv4 addresses. Hosts
-    with one address announce nothing, and those that had more announce zeros.
-    """
+    with one address announce nothing, and hosts that used to have more announce zeros."""
 
     name = "tulle-addresses"
     what = "addresses"
@@ -35,7 +34,7 @@ class AnnouncedAddresses(PeerValues):
         del self._records[me]
         self._port = port
         self._has: frozenset[int] = frozenset()
-        """The versions of IP that this host has."""
+        """The IP versions that this host has."""
         self._seen = -1
         self.of_others: Mapping[PeerName, tuple[Address, ...]] = {}
         """The addresses of other hosts, at the last call of ``changed``."""
@@ -67,12 +66,12 @@ class AnnouncedAddresses(PeerValues):
         return self.of_others != before
 
     def reachable(self, peer: PeerName) -> list[Address]:
-        """The addresses of a peer that have a family of this host."""
+        """A peer's addresses in the IP versions that this host has."""
         return [at for at in self.of_others.get(peer, ()) if (6 if is_ipv6(at[0]) else 4) in self._has]
 
 
 def _addresses(value: bytes) -> tuple[Address, ...]:
-    """The announced addresses that a host can have."""
+    """The announced addresses that are valid for a host."""
     first, ipv6, port, second, third = _VALUE.unpack(value)
     ips = (IPv4Address(first), IPv6Address(ipv6), IPv4Address(second), IPv4Address(third))
     return tuple((str(ip), port) for ip in ips if port and not _is_nobody(ip))

@@ -1,4 +1,4 @@
-"""How frames reach other hosts: connects the transports and the direct paths with the mesh and the tables."""
+"""The node's data path: connects the transports and the direct paths with the mesh and the tables."""
 
 from collections import Counter
 from collections.abc import Mapping, Set
@@ -49,7 +49,7 @@ from tulle.node.transports import NoTransportYet, PathMtuIncreased, TransportCha
 
 
 class NodeDatapath:
-    """Appends its ``events`` to those of the node. See ``Node`` for ``adopted`` and ``keep_open``."""
+    """Appends its ``events`` to the node's event list. See ``Node`` for ``adopted`` and ``keep_open``."""
 
     def __init__(
         self,
@@ -126,7 +126,7 @@ class NodeDatapath:
         self.routing.topology_changed()
 
     def short_id_of(self, peer: PeerName) -> ShortId | None:
-        """The short id of a peer, unless another peer with a lower name has the same."""
+        """The short id of a peer, unless another peer with a lower peer ID uses the same id."""
         summary = self._mesh.peers().get(peer)
         if summary is None or summary.short_id is None:
             return None
@@ -146,7 +146,7 @@ class NodeDatapath:
     # -- what the transports report --------------------------------------------------------------------------
 
     def handle_events(self, now: Instant) -> int:
-        """Returns how many of them concern other parts: all except the messages that test paths."""
+        """Handle the transports' events. Returns how many concern other parts: all except path probes."""
         events = self.transports.collect(now)
         concern_others = len(events)
         for name, event in events:
@@ -199,7 +199,7 @@ class NodeDatapath:
         self.routing.stale = True
 
     def _let_sleeve_stand_by(self, link: LinkId, transport: str | None, now: Instant) -> None:
-        """Set whether the sleeve is only a reserve, because another transport is used or likely to work."""
+        """Set whether the sleeve is only on standby, because another transport is used or likely to work."""
         self._sleeve.stand_by(link, transport not in (None, self._sleeve.name), now)
 
     def _endpoint_found(self, order: UsePath, now: Instant) -> None:
@@ -231,9 +231,8 @@ class NodeDatapath:
                     self._try_announced_addresses(link, now)
 
     def _try_announced_addresses(self, link: LinkId, now: Instant) -> None:
-        """No frames pass on this link: let the sleeve try the other networks of the peer, as only the
-        datagrams of this one may be blocked.
-        """
+        """No frames pass on this link: let the sleeve try the peer's other addresses, since UDP may be
+        blocked only on this underlay."""
         peer = self.transports.choices[link].neighbour.peer
         if self._addresses is not None and (announced := self._addresses.reachable(peer)):
             self._sleeve.add_addresses(link, [UdpAddress(*address) for address in announced], now)

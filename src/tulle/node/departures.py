@@ -1,6 +1,6 @@
-"""Tells all hosts which ones have left the network, so that nobody looks for them.
+"""Gossips which hosts have left the cluster, so that no peer keeps dialling them.
 
-A host that only stops or fails is looked for at its last addresses, and reported as lost.
+A host that only stops or fails is dialled at its last addresses, and reported as lost.
 """
 
 import math
@@ -21,9 +21,9 @@ _MAX_HOSTS = 4096
 
 
 class _Departure(msgspec.Struct, frozen=True, array_like=True):
-    """``uid``: that of its last run, in which it left. ``minutes``: how long this still matters.
+    """``uid``: the UID of the run in which the host left. ``minutes``: the record's remaining lifetime.
 
-    They are rounded down, so hosts that tell each other forget it all the same.
+    The minutes are rounded down, so the record expires even if hosts keep sending it to each other.
     """
 
     name: int
@@ -42,10 +42,10 @@ class Departures:
         """The UID of each host that has left."""
         self._until: dict[PeerName, float] = {}
         self.changed = False
-        """Whether there is another one; the reader sets it to False."""
+        """Whether another host has left; the reader resets it to False."""
 
     def leave(self, me: PeerName, uid: int, now: Instant) -> None:
-        """This host leaves the network."""
+        """This host leaves the cluster."""
         self._add(me, uid, SEARCH, now)
         self.outbox.append(Broadcast(frozenset((me,))))
 
@@ -60,7 +60,7 @@ class Departures:
             del self._left[peer], self._until[peer]
 
     def tick(self, now: Instant) -> None:
-        """Forget those that nobody can be looking for any more."""
+        """Forget the hosts that no peer can still be dialling."""
         for peer in [peer for peer, until in self._until.items() if until <= now.mono]:
             del self._left[peer], self._until[peer]
 

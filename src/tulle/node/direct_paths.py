@@ -29,7 +29,7 @@ from tulle.node.wireguard_direct_paths import WireguardDirectPaths
 class _DirectPath(msgspec.Struct):
     """A path in the sleeve. ``endpoint`` is the peer's; None until the path has worked.
 
-    ``short_id`` is the last one of the peer that the mesh knew.
+    ``short_id`` is the peer's last short id that the mesh knew.
     """
 
     path: PathId
@@ -48,7 +48,7 @@ class DirectPathView(msgspec.Struct, frozen=True):
 
 
 class DirectPaths:
-    """See the module docstring. ``overlay`` is the containers' network, where no peer can be.
+    """All direct paths of this host. ``overlay`` is the container address range, where no peer can be.
 
     ``encrypted`` are direct paths in the kernel; None if it does not support them.
     """
@@ -78,7 +78,7 @@ class DirectPaths:
 
     @classmethod
     def turned_off(cls, mesh: Mesh, sleeve: SleeveTransport) -> "DirectPaths":
-        """Direct paths that hear of no peer, and so do nothing."""
+        """An instance that learns of no peer, and so does nothing."""
         return cls(mesh, sleeve, None, Random(0), is_on=False)
 
     def adopt(self, tables: Tables) -> None:

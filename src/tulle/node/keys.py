@@ -1,8 +1,8 @@
 """Gossips the public keys of all peers, for end-to-end encryption over relays.
 
 Each daemon creates a key pair when it starts (X25519), and announces the public key. Hosts with a host key
-sign it, so nobody else can announce a key in their name, and the password is not needed. For older versions,
-the key is also in a channel of its own, and the shared secret depends on the password.
+sign it, so no other host can announce a key for them, and the password is not needed. For older versions, the
+key is also in a channel of its own, and the shared secret depends on the password.
 
 Keys from before a peer's last start are ignored, because it no longer has the private key.
 """

@@ -1,4 +1,4 @@
-"""When hosts were out of reach, so that they can be told what they have missed."""
+"""Tracks when hosts were unreachable, so that they can be told what they have missed."""
 
 from collections.abc import Set
 
@@ -11,7 +11,8 @@ _MAX_PEERS = 4096
 
 
 class MissedTime(msgspec.Struct):
-    """Since when hosts that are back may have missed moved addresses. ``started_at``: that of this daemon.
+    """Since when hosts that are back may have missed moved addresses. ``started_at``: this daemon's start
+    time.
 
     An outage may have begun up to ``SILENCE`` before it was detected.
     """
@@ -36,7 +37,7 @@ class MissedTime(msgspec.Struct):
         return {peer: since + SILENCE for peer, since in self._unreachable_since.items()}
 
     def update(self, reachable: Set[PeerName], now: float) -> float | None:
-        """Set the reachable peers. Returns since when those that are back may have missed something.
+        """Set the reachable peers. Returns since when the returning peers may have missed something.
 
         None: no peer is back.
         """

@@ -11,7 +11,7 @@ from tulle.instant import Instant
 from tulle.mesh.mesh import Mesh
 
 MIN_INTERVAL = 0.05
-"""Minimum seconds between computations for changes of other hosts; changes of the trees count at once."""
+"""Minimum seconds between computations for changes of other hosts; changes of the trees apply immediately."""
 
 INTERVAL_PER_BRANCH = 50e-6
 """Additional seconds for each branch, to limit the load on a host with hundreds of neighbours."""

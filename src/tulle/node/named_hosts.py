@@ -1,4 +1,4 @@
-"""Counts the hosts that were named at launch, which vote on the first division of the address range."""
+"""Counts the hosts that were named at launch, which vote in the IPAM bootstrap."""
 
 from collections.abc import Iterable
 
@@ -21,7 +21,7 @@ class NamedHosts(msgspec.Struct, frozen=True):
 def named_hosts(views: Iterable[TargetView]) -> NamedHosts:
     """The hosts behind all configured targets.
 
-    A name can have addresses of many hosts, but an IPv4 and an IPv6 address usually belong to the same one.
+    A name can have addresses of many hosts, but an IPv4 and an IPv6 address usually belong to the same host.
     """
     by_name: dict[str, list[TargetView]] = {}
     for view in views:

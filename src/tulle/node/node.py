@@ -1,11 +1,11 @@
 """One complete peer without I/O: the mesh, the state that it shares, and the transport of frames.
 
-The daemon runs one node with real sockets and clocks, the simulator thousands with a virtual network. Call
-the parts directly (``node.ipam.allocate(...)``), then ``collect``. It passes events between the parts until
-there are no more, and returns those for the daemon.
+The daemon runs one node with real sockets and clocks, the simulator thousands on a virtual underlay. Call the
+parts directly (``node.ipam.allocate(...)``), then ``collect``. It passes events between the parts until there
+are no more, and returns the events for the daemon.
 
-Records are written to disk before any message or answer that depends on them is sent. So a crash cannot lose
-anything that others already know.
+Records are written to disk before any message or response that depends on them is sent. So a crash cannot
+lose anything that others already know.
 """
 
 import math
@@ -64,7 +64,7 @@ _MAX_ROUNDS = 10_000
 
 
 class Node:
-    """See the module docstring. ``adopted``: the tables that an earlier daemon left in the kernel.
+    """One peer. ``adopted``: the tables that an earlier daemon left in the kernel.
     ``keep_open``: seconds for which their unencrypted tunnels may be used, whatever is allowed later.
 
     While ``write`` is writing records, the node continues, and only events that depend on them wait.
@@ -90,7 +90,7 @@ class Node:
         self._direct_paths, self._routing = self._datapath.direct_paths, self._datapath.routing
         self.multicast = self._routing.multicast
         self.transport_changes = self._datapath.transport_changes
-        """How often a neighbour was switched to each transport from another one."""
+        """How often a neighbour was switched to each transport from a different transport."""
         self.rpc = RpcChannel(parts.mesh, parts.versions)
         self._departures = Departures()
         self._returned: frozenset[PeerName] = frozenset()
@@ -175,11 +175,11 @@ class Node:
         self._state.update_voters()
 
     def leave(self, now: Instant) -> None:
-        """Tell all hosts that this one leaves the network. Call ``mesh.leave`` when that is sent."""
+        """Tell all hosts that this host is leaving the cluster. Call ``mesh.leave`` when that is sent."""
         self._departures.leave(self.mesh.self_name, self.mesh.config.uid, now)
 
     def test_sleeve(self, now: Instant) -> None:
-        """Test at once whether the sleeve reaches the neighbours, also if another transport is used."""
+        """Test immediately whether the sleeve reaches the neighbours, even if another transport is used."""
         for link in self._transports.choices:
             self._sleeve.check_now(link, now)
 
@@ -248,7 +248,7 @@ class Node:
 
     @property
     def departed(self) -> Set[PeerName]:
-        """Hosts that have left the network for good."""
+        """Hosts that have left the cluster for good."""
         return self._departures.left - self.mesh.routes.unicast_all.keys()
 
     @property
@@ -257,7 +257,7 @@ class Node:
         return self._write_ahead.error
 
     def keep(self, record: Save) -> None:
-        """Save a record of another part of the daemon, like those of the node."""
+        """Save a record of another part of the daemon, together with the node's own records."""
         self._write_ahead.keep(record)
 
     def raise_unsaved(self) -> None:
@@ -269,8 +269,8 @@ class Node:
         """Events for the daemon since the last call.
 
         The transports test their paths every second, and all other parts have nothing to do for most of the
-        time. So these are only asked if they are due, if an event of a transport concerns them, or if one was
-        ``called`` since the last time.
+        time. So the other parts are polled only if they are due, if a transport event concerns them, or if a
+        part was ``called`` since the last time.
         """
         self._handle_transport_events(now)
         if called or now.mono >= self._others_due:
@@ -286,7 +286,7 @@ class Node:
     # -- inside --------------------------------------------------------------------------------------------
 
     def _ask_all(self, now: Instant) -> None:
-        """Pass events between the parts until there are no more, and then draw the conclusions.
+        """Pass events between the parts until there are no more, and then update the derived state.
 
         Only the order that is stated here matters.
         """
@@ -296,7 +296,7 @@ class Node:
                 break
         else:
             raise RuntimeError("the parts of a node never stop exchanging events")
-        self._forget_peers()  # before the tables, which must not lead to them any more
+        self._forget_peers()  # before the tables, which must not route to them any more
         self._datapath.configure_wireguard()  # before the tables send anything to its peers
         self._routing.update(now)
         self._state.report_changes()
@@ -305,7 +305,7 @@ class Node:
         self._events += self.rpc.collect()
 
     def _round(self, now: Instant) -> int:
-        """Ask each part once. Returns the number of events; any of them may cause others."""
+        """Poll each part once. Returns the number of events; any of them may cause others."""
         # These two are not counted, so they come before the mesh, which sends the gossip that waited for the
         # disk, and dials the addresses. And the last round saves what all events before it have changed.
         self._state.save(now)
@@ -396,7 +396,7 @@ class Node:
         self._routing.stale = True
 
     def _forget_peers(self) -> None:
-        """Do not look for hosts that were removed, or have left. Those that are back have another UID."""
+        """Stop dialling hosts that were removed or have left. A host that has returned has a new UID."""
         for peer in self._state.removed_peers():
             self._routing.forget_outage(peer)
         if not self._departures.changed:

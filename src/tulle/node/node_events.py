@@ -1,4 +1,4 @@
-"""Events of the node, in addition to those of its parts."""
+"""The node's own events, in addition to the events of its parts."""
 
 from collections.abc import Mapping
 
@@ -75,7 +75,7 @@ class NewPassword(msgspec.Struct, frozen=True):
 
 
 class AddressesGiven(msgspec.Struct, frozen=True):
-    """Other addresses of these blocks of the shared network belong to containers now."""
+    """The set of container addresses in these blocks of the shared network has changed."""
 
     blocks: Mapping[int, AddressBlock]
 

@@ -1,8 +1,8 @@
 """Tells hosts that have just started which others have no daemon, and how their kernels are reached.
 
-A host is only reported while its kernel answers. So hosts that are off are forgotten, although everybody
-repeats what others report. Hosts that connect are told at once. When a kernel answers for the first time, the
-others are told too, because some may have connected since its daemon ended.
+A host is only reported while its kernel replies to echoes. So hosts that are off are forgotten, although
+every peer repeats what others report. Hosts that connect are told immediately. When a kernel replies for the
+first time, the others are told too, because some may have connected since its daemon exited.
 """
 
 from collections.abc import Callable, Iterable
@@ -25,7 +25,7 @@ _FORMAT = 1
 class _Report(msgspec.Struct, frozen=True, array_like=True):
     """A host without a daemon, the peers that were connected to it, and its address if the sender knows it.
 
-    A host that restarted soon after it had met that one has not saved its address.
+    A host that restarted soon after it had met that host has not saved its address.
     """
 
     name: int
@@ -35,7 +35,7 @@ class _Report(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_possible(self) -> bool:
-        """Whether there can be such a host. Others are left out, see ``gossip.numbers``."""
+        """Whether the values are plausible. Other reports are ignored; see ``gossip.numbers``."""
         return all(map(is_peer, (self.name, *self.neighbours))) and 0 <= self.short_id < SHORT_IDS
 
 
@@ -52,7 +52,7 @@ class OutageChannel:
         self._reported: dict[PeerName, Outage] = {}
 
     def answered(self, host: Outage) -> None:
-        """The kernel of this host has answered."""
+        """The kernel of this host has replied to an echo."""
         if not host.reported and host.name is not None:
             host.reported = True
             self.outbox.append(Gossip(frozenset((host.name,))))
@@ -88,7 +88,7 @@ class OutageChannel:
         """Ignored: this channel sends nothing to single peers."""
 
     def _encode(self, hosts: Iterable[Outage]) -> bytes:
-        """Hosts without a name are only known from an earlier daemon's tables."""
+        """Hosts without a peer ID are only known from an earlier daemon's tables."""
         named = {host.name: host for host in hosts if host.name is not None}
         return pack(_FORMAT, [self._report(name, named[name]) for name in sorted(named)])
 

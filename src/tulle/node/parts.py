@@ -22,13 +22,13 @@ from tulle.resources.channel import SettingsChannel
 
 
 class Parts(msgspec.Struct, frozen=True):
-    """The parts of a node. Those that are None are turned off.
+    """The parts of a node. Parts that are None are turned off.
 
     Without ``ipam`` or ``names``, the mesh still forwards their channels. Without ``direct_paths``, peers
     without a link are only reached over relays. Without ``keys``, relays can read the frames that they
     forward. Without ``networks``, this host has only the shared network. ``members``, ``wireguard`` and its
     keys are None if there is no password. ``no_tunnels``, ``no_wireguard``: why a transport is not offered,
-    if one is not.
+    if that is so.
     """
 
     mesh: Mesh
@@ -51,7 +51,7 @@ class Parts(msgspec.Struct, frozen=True):
 
     @property
     def advertisements(self) -> HostAdvertisements | None:
-        """What each host says of its containers and routes."""
+        """What each host advertises about its containers and routes."""
         return None if self.networks is None else self.networks.hosts
 
     @property

@@ -1,9 +1,10 @@
 """A gossip channel for a value of 32 bytes from each peer.
 
 The record also has the peer's UID in the topology, which changes with each start: values from an earlier run
-do not count. Peers without this channel (Weave Net) have no value.
+are ignored. Peers without this channel (Weave Net) have no value.
 
-A message is a byte for its format, then for each peer name (6 bytes), version (8), UID (8), and value (32).
+A message is a byte for its format, then for each peer: peer ID (6 bytes), version (8), UID (8), and value
+(32).
 """
 
 import struct
@@ -28,7 +29,7 @@ class PeerValue(NamedTuple):
 
     @property
     def order(self) -> tuple[int, int, bytes]:
-        """The newer of two has the greater one."""
+        """The sort key: the newer value has the greater key."""
         return self
 
 

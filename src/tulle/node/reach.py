@@ -1,10 +1,10 @@
-"""What is behind an interface of this host.
+"""Classifies this host's interfaces by what can be reached through them.
 
 Hosts look for paths to each other at all their addresses. Two kinds of interfaces are little use for that: a
-bridge for containers or virtual machines, which hardly ever has another host behind it, and a tunnel (VPN).
-A tunnel may itself go through the container network, for example if a VPN has found out that two hosts reach
+bridge for containers or virtual machines, which hardly ever has another host behind it, and a tunnel (VPN). A
+tunnel may itself go through the container network, for example if a VPN has found out that two hosts reach
 each other there. Then tulle would send its packets through itself. What a VPN does with a packet cannot be
-seen, so tulle uses tunnels only if a user names an address there.
+seen, so tulle uses tunnels only if a user specifies an address there.
 """
 
 from collections.abc import Iterable
@@ -12,11 +12,11 @@ from enum import IntEnum
 from ipaddress import IPv4Interface, IPv6Interface
 
 Interface = IPv4Interface | IPv6Interface
-"""An address of this host, with its network."""
+"""An address of this host, with its subnet."""
 
 
 class Reach(IntEnum):
-    """The most useful first."""
+    """What an interface reaches, the most useful kind first."""
 
     NETWORK = 0
     INSIDE = 1

@@ -1,7 +1,7 @@
-"""The forwarding tables: by which hop frames reach each host, also one without a daemon.
+"""Maintains the forwarding tables: the next hop to each host, even if the host has no daemon.
 
 ``datapath.forwarding`` computes them. This module decides when, and tells it which hosts to remember. It also
-concludes which hosts have failed, so that DNS, published ports and gateways avoid them.
+decides which hosts have failed, so that DNS, published ports and egress gateways fail over.
 """
 
 import math
@@ -34,12 +34,13 @@ for each peer, and the maximum. They limit the load in meshes with hundreds of h
 
 PEERS_WITHOUT_DELAY = 32
 OWN_INTERVAL_PER_PEER = 2e-3
-"""Changes of our own links take effect at once in meshes of up to this many peers. In larger ones, where many
-links change together, there is a minimum interval: this many seconds for each further peer."""
+"""Changes of our own links take effect immediately in meshes of up to this many peers. In larger meshes,
+where many links change together, there is a minimum interval: this many seconds for each further peer."""
 
 
 class Routing:
-    """Appends its ``events`` to those of the node. ``names`` are answered while their host is reached."""
+    """Appends its ``events`` to the node's event list. ``names`` stay resolvable while their host is
+    reachable."""
 
     def __init__(
         self,
@@ -61,15 +62,15 @@ class Routing:
         self.former_members: frozenset[PeerName] = frozenset()
         """Hosts that get no frames, even if others still forward them."""
         self.former_neighbours = Kept[Hop](NOTICE)
-        """The hops of links that have just closed, perhaps only because a daemon has ended."""
+        """The hops of links that have just closed, perhaps only because a daemon has exited."""
         self.stale = True
         """Whether something of this host has changed, so that the tables must be computed again."""
         self.reachable: frozenset[PeerName] = frozenset()
         """The other hosts that frames reach, with or without a daemon."""
         self._unanswered: set[ShortId] = set()
-        """The hosts without a route in the mesh whose kernels answer no echoes either."""
+        """The hosts without a route in the mesh whose kernels reply to no echoes either."""
         self._saved_peers = _by_address(parts)
-        """Names of the hosts in the tables of an earlier daemon, by IP address."""
+        """Peer IDs of the hosts in the tables of an earlier daemon, by IP address."""
         self._given: Tables | None = None
         """The tables that the data path has."""
         self._done = self._due = -math.inf
@@ -129,12 +130,12 @@ class Routing:
     # -- failed hosts --------------------------------------------------------------------------------------
 
     def unanswered(self, short_id: ShortId) -> None:
-        """The kernel of a host without a route has stopped answering."""
+        """The kernel of a host without a route has stopped replying."""
         self._unanswered.add(short_id)
         self._find_failed()
 
     def forwards_to(self, short_id: ShortId) -> bool:
-        """Whether the tables have a route to this host, and it has not failed. Its name may be unknown."""
+        """Whether the tables have a route to this host, and it has not failed. Its peer ID may be unknown."""
         return short_id in self._forwarding.tables.routes and short_id not in self._unanswered
 
     def _watch(self, now: Instant) -> None:
@@ -146,7 +147,8 @@ class Routing:
         self._find_failed()
 
     def _find_failed(self) -> None:
-        """Also a host that frames have never reached has failed. Its names stay, and so do policies."""
+        """A host that frames have never reached also counts as failed. Its DNS names stay, and so do
+        policies."""
         reachable, known = set(self._mesh.routes.unicast), set(self._mesh.peers())
         for host in self._forwarding.without_daemon():
             name = self._name_of(host) or self._mesh.short_ids.get(host.short_id)
@@ -166,7 +168,7 @@ class Routing:
         return frozenset(name for name in names if name is not None)
 
     def _name_of(self, host: Outage) -> PeerName | None:
-        """Who a host is, also if only the tables of an earlier daemon have it."""
+        """The peer ID of a host, even if only an earlier daemon's tables have it."""
         if host.name is None and host.direct is not None:
             return self._saved_peers.get(host.direct.remote_ip)
         return host.name
@@ -187,7 +189,7 @@ class Routing:
             self._names.host_alive(name, now)
 
     def renew_direct_paths(self, now: Instant) -> None:
-        """A host to which a direct path works is there, whatever the mesh knows."""
+        """A host with a working direct path is alive, whatever the mesh knows."""
         for short_id in self._direct_paths.working():
             self._forwarding.answered(short_id, now)
 

@@ -1,8 +1,8 @@
-"""Questions between daemons: a host asks another one, any number of hops away, and gets an answer.
+"""RPC between daemons: a host sends a request to another host, over any number of hops, and gets a response.
 
-A question has a subject, for example "trace", and a body of JSON values. The answer is such a body, or an
-error for the user. Nothing is stored or repeated: if no answer comes in time, the request fails, and the
-error says why. Hosts may not change anything because of a question.
+A request has a subject, for example "trace", and a body of JSON values. The response is such a body, or an
+error for the user. Nothing is stored or retried: if no response arrives in time, the request fails, and the
+error says why. Handlers must not change anything.
 """
 
 import re
@@ -22,16 +22,16 @@ from tulle.mesh.token_bucket import TokenBuckets
 from tulle.node.versions import PeerVersions
 
 MAX_BYTES = 1024 * 1024
-"""The maximum size of a question or an answer: what a host says of some thousand containers."""
+"""The maximum size of a request or response: enough to describe a few thousand containers."""
 
 BURST, PER_SECOND = 32, 8
-"""How many questions of one host are answered."""
+"""The rate limit for requests from one host."""
 
 FIRST_VERSION = (0, 5)
-"""Earlier versions do not answer."""
+"""Earlier versions do not respond."""
 
 SILENT = "has not answered"
-"""In the error if a host should have answered, but did not."""
+"""Part of the error message if a host should have responded, but timed out."""
 
 _FORMAT = 1
 _QUESTION, _ANSWER, _REFUSAL = range(3)
@@ -39,7 +39,7 @@ _MAX_TEXT = 500
 
 
 class _Message(msgspec.Struct, frozen=True, array_like=True):
-    """``text`` is the subject of a question, or the error of a refusal."""
+    """``text`` is the subject of a request, or the error of a refusal."""
 
     kind: int
     number: int
@@ -48,7 +48,7 @@ class _Message(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RpcRequest(msgspec.Struct, frozen=True):
-    """A host asks this. Call ``RpcChannel.answer`` or ``refuse`` with it."""
+    """A request from another host. Pass it to ``RpcChannel.respond`` or ``refuse``."""
 
     peer: PeerName
     number: int
@@ -73,7 +73,7 @@ class RpcChannel(OnlyUnicasts):
         self._mesh = mesh
         self._versions = versions
         self._run = (mesh.config.uid & 0xFFFF_FFFF) << 32
-        """Added to tickets, so that answers to an earlier run of this daemon are ignored."""
+        """Added to tickets, so that responses to an earlier run of this daemon are ignored."""
         self._requests: dict[int, _Request] = {}
         self._rates = TokenBuckets(BURST, PER_SECOND)
         self._events: list[RpcRequest | Done | Failed] = []
@@ -81,7 +81,8 @@ class RpcChannel(OnlyUnicasts):
     def call(
         self, ticket: int, peer: PeerName, subject: str, body: object, timeout: float, now: Instant
     ) -> None:
-        """Ask a host. Returns Done or Failed with this ticket later. Raises UserError if it cannot answer."""
+        """Send a request. Done or Failed follows with this ticket. Raises UserError if the host cannot
+        respond."""
         label = self._mesh.nickname(peer) or format_name(peer)
         reason = self._why_unable(peer)
         if reason:
@@ -93,11 +94,11 @@ class RpcChannel(OnlyUnicasts):
         self.outbox.append(Unicast(peer, message))
 
     def cancel(self, ticket: int) -> None:
-        """Nobody waits for this answer any more."""
+        """Stop waiting for this response."""
         self._requests.pop(ticket, None)
 
     def respond(self, question: RpcRequest, body: object) -> None:
-        """Answer a question of another host."""
+        """Respond to another host's request."""
         message = pack(_FORMAT, _Message(_ANSWER, question.number, "", body))
         if len(message) > MAX_BYTES:
             self.refuse(question, f"the answer would have {len(message)} bytes, and {MAX_BYTES} are allowed")
@@ -105,7 +106,7 @@ class RpcChannel(OnlyUnicasts):
             self.outbox.append(Unicast(question.peer, message))
 
     def refuse(self, question: RpcRequest, error: str) -> None:
-        """Answer that there is no answer, and why."""
+        """Respond with an error."""
         message = _Message(_REFUSAL, question.number, error[:_MAX_TEXT], None)
         self.outbox.append(Unicast(question.peer, pack(_FORMAT, message)))
 
@@ -132,7 +133,7 @@ class RpcChannel(OnlyUnicasts):
             self._fail(ticket, request, f"does not answer: {shown(message.text, _MAX_TEXT)}", Kind.REFUSED)
 
     def tick(self, now: Instant) -> None:
-        """Fail the requests that were not answered in time."""
+        """Fail the requests that have timed out."""
         for ticket, request in [*self._requests.items()]:
             if now.mono >= request.due:
                 del self._requests[ticket]
@@ -144,7 +145,7 @@ class RpcChannel(OnlyUnicasts):
         return min((request.due for request in self._requests.values()), default=float("inf"))
 
     def collect(self) -> list[RpcRequest | Done | Failed]:
-        """Questions of other hosts, and the results of our own, since the last call."""
+        """Requests from other hosts, and the results of our own requests, since the last call."""
         events, self._events = self._events, []
         return events
 

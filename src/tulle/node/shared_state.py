@@ -1,4 +1,4 @@
-"""What all hosts share by gossip: addresses, names, networks and settings.
+"""The state that all hosts replicate by gossip: IPAM, DNS names, networks and settings.
 
 It follows the peers of the mesh, is saved before others hear of it, and its changes are reported.
 """
@@ -23,9 +23,10 @@ from tulle.resources.channel import Drain
 
 
 class SharedState:
-    """Appends its ``events`` to those of the node.
+    """Appends its ``events`` to the node's event list.
 
-    Names and networks that are turned off are empty ones which the mesh does not know, so they do nothing.
+    Names and networks that are turned off are replaced by empty channels that the mesh does not know, so they
+    do nothing.
     """
 
     def __init__(self, parts: Parts, write: Write, events: list[NodeEvent]) -> None:
@@ -67,7 +68,7 @@ class SharedState:
         return min([self.write_ahead.retry_at, *[part.next_deadline() for part in self._timed]])
 
     def save(self, now: Instant) -> None:
-        """Save the new records of all parts, and pass on the answers whose records are on disk."""
+        """Save the new records of all parts, and pass on the responses whose records are on disk."""
         for ident, entry in self._networks.collect().items():
             self.write_ahead.keep(network_record(ident, entry))
         for record in self._settings.collect():
@@ -91,12 +92,13 @@ class SharedState:
             self._events.append(AddressesGiven(blocks))
         if self._networks.hosts.ipv6_changes != self._ipv6_seen:
             self._ipv6_seen = self._networks.hosts.ipv6_changes
-            self.names.directory.generation += 1  # its answers depend on it
+            self.names.directory.generation += 1  # its DNS answers depend on it
 
     # -- peers ---------------------------------------------------------------------------------------------
 
     def update_voters(self) -> None:
-        """Set who votes on the first division: our targets. Those given up for ever have our own name."""
+        """Set who votes in the IPAM bootstrap: our targets. A target that was given up permanently has our
+        own peer ID."""
         if self._ipam is not None and not self._ipam.ring.entries:
             named = named_hosts(self._mesh.target_views())
             self._ipam.expect_voters(named.count, named.own, named.found, named.missing)

@@ -1,8 +1,8 @@
-"""Chooses the transport for one link: the best one that works and has not failed recently.
+"""Chooses the transport for one link: the best transport that works and has not failed recently.
 
 After a failure, a transport must work for some time before frames use it again, and longer after several
-failures. So a path that fails again and again does not interrupt the traffic each time. On a new link, the
-best transport has a moment to prove that it works before frames use another one.
+failures. So a path that flaps does not interrupt the traffic each time. On a new link, the best transport has
+a moment to prove that it works before frames use another transport.
 """
 
 import math
@@ -14,7 +14,7 @@ TRIAL = 4.0
 """Seconds for which a transport must work after a failure before it is preferred again."""
 MAX_TRIAL = 60.0
 GRACE = 1.0
-"""Seconds that the best transport of a new link has; it needs half of that."""
+"""Seconds for which a new link waits for its best transport, which needs half of that."""
 NEW_LINK_TIMEOUT = 3.0
 """Seconds after which a new link without a working transport is reported: a path that was interrupted before
 the first frame has never worked, so no transport reports its loss."""
@@ -37,7 +37,7 @@ class TransportChoice:
         self.offered = tuple(offered)
         self.chosen: str | None = None
         self.last: str | None = None
-        """The last transport in use, also while there is none."""
+        """The last transport in use, even while there is none."""
         self.favourite = usable[0] if usable else None
         """The transport for which a new link waits."""
         self._wait_until = now + GRACE
@@ -73,7 +73,7 @@ class TransportChoice:
         return self.chosen is None and (self.last is not None or self._report_at == math.inf)
 
     def best(self, now: float) -> str | None:
-        """The transport to use. The one in use needs no trial while it works."""
+        """The transport to use. The current transport needs no trial while it works."""
         working = [transport for transport in self.offered if transport in self._working]
         if now < self._wait_until and self.chosen is None and self.favourite not in working:
             return None

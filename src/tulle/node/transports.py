@@ -1,7 +1,7 @@
-"""The transports of this host, and which one transports frames to each neighbour.
+"""The transports of this host, and which of them carries frames to each neighbour.
 
-Transports are in order of preference. The ``TransportChoice`` of a link decides which working one is used. A
-link is established while there is one. Every change is reported with its reason.
+Transports are in order of preference. The ``TransportChoice`` of a link decides which working transport is
+used. A link is established while there is one. Every change is reported with its reason.
 """
 
 import math
@@ -37,9 +37,9 @@ from tulle.node.wireguard_direct_paths import is_direct_path
 
 
 class TransportChanged(msgspec.Struct, frozen=True):
-    """Frames of this link are transported by another transport, or by none (None).
+    """Frames of this link now use another transport, or none (None).
 
-    ``before``: the last one that transported them, also if none did for some time; None: there was none yet.
+    ``before``: the last transport that carried them, even if there was a gap since; None: there was none yet.
     """
 
     link: LinkId
@@ -50,7 +50,7 @@ class TransportChanged(msgspec.Struct, frozen=True):
 
 
 class PathMtuIncreased(msgspec.Struct, frozen=True):
-    """The path MTU of this link has increased, but the kernel still remembers the old one."""
+    """The path MTU of this link has increased, but the kernel still remembers the old value."""
 
     link: LinkId
 
@@ -249,7 +249,8 @@ class Transports:
         )
 
     def _check_others(self, name: str, link: LinkId, now: Instant) -> None:
-        """Let the other transports test this link at once, as they may have failed for the same reason."""
+        """Let the other transports test this link immediately, as they may have failed for the same
+        reason."""
         choice = self.choices.get(link)
         for transport in self._of(choice.offered) if choice is not None else ():
             if transport.name != name:

@@ -19,9 +19,10 @@ class PeerVersions(PeerValues):
         super().__init__(me, uid, version.encode()[:_SIZE].ljust(_SIZE, b"\0"))
 
     def shares_gateways(self, peer: PeerName) -> bool | None:
-        """Whether a peer is a gateway for containers of other hosts, and its containers use those of others.
+        """Whether a peer is a gateway for containers of other hosts, and its containers use gateways on other
+        hosts.
 
-        None: it has not said anything since its start, like Weave Net.
+        None: it has not announced anything since its start, like Weave Net.
         """
         version = self.version_of(peer)
         parts = version.split(".")[:2]

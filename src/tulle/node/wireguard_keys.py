@@ -1,7 +1,7 @@
 """The WireGuard key of each host, which it signs with its host key.
 
-So WireGuard knows who sends, and passwords have no part in it: traffic goes on when they change. A host whose
-key was revoked has no WireGuard key any more.
+So WireGuard authenticates the sending host, and passwords play no part: traffic continues when they change. A
+host whose key was revoked has no WireGuard key any more.
 """
 
 from collections import Counter
@@ -13,7 +13,7 @@ from tulle.mesh.peername import PeerName
 from tulle.node.nat_traversal.agreement import public_key
 
 PUBLISHED = "wireguard"
-"""What members publish their keys as."""
+"""The name under which members publish their keys."""
 
 _SIZE = 32
 
@@ -25,18 +25,18 @@ def private_key(seed: bytes) -> bytes:
 
 
 class WireguardKeys:
-    """``private`` is that of this host, ``me``."""
+    """The WireGuard keys of all members. ``private`` is the key of this host, ``me``."""
 
     def __init__(self, me: PeerName, private: bytes, members: MembersChannel) -> None:
         self._me = me
         self.public = public_key(private)
         self._members = members
         self._seen: object = None
-        """What the members had said when we last looked."""
+        """What the members had published at the last check."""
         self._owners: Counter[str] = Counter()
         """How many hosts have each address inside WireGuard."""
         self.addresses: frozenset[str] = frozenset()
-        """The same without the numbers."""
+        """The addresses inside WireGuard, without the counts."""
         members.publish(PUBLISHED, self.public)
         self.changed()
 

@@ -1,11 +1,12 @@
 """Saves records before anything that depends on them is sent.
 
-A record is kept until a write with its latest value has succeeded. Until then, answers that depend on it wait
-here, and messages to other hosts in the part of the node that sends them. If a write fails, these answers
-become errors, and all records are written again: with the next new one, or after a second.
+A record is kept until a write with its latest value has succeeded. Until then, responses that depend on it
+wait here, and messages to other hosts in the part of the node that sends them. If a write fails, these
+responses become errors, and all records are written again: with the next new record, or after a second.
 Staged settings are the exception: they get one attempt, because their command reports the failure.
 
-Writing may take time. The node continues meanwhile, and saves the records of that time together afterwards.
+Writing may take time. The node continues meanwhile, and saves the records that accumulate together
+afterwards.
 """
 
 import math
@@ -65,10 +66,10 @@ class WriteAhead:
         self._settings.waits_for_disk = True
         self._unsaved: dict[tuple[str, str], Save] = {}
         self._answers: list[Done] = []
-        """Answers that may depend on unsaved records."""
+        """Responses that may depend on unsaved records."""
         self._events: list[Done | Failed | Log] = []
         self._has_new = False
-        """Whether there are records or answers that were not part of a failed write."""
+        """Whether there are records or responses that were not part of a failed write."""
         self._is_writing = False
         self._writes = 0
         self._now = 0.0
@@ -84,7 +85,7 @@ class WriteAhead:
         self._has_new = True
 
     def save(self, now: Instant) -> list[Done | Failed | Log]:
-        """Save what is new. Returns log lines, and the answers of the allocator that may be given now."""
+        """Save what is new. Returns log lines, and the allocator's responses that may be released now."""
         self._now = now.mono
         if not self._is_writing:
             self._collect()

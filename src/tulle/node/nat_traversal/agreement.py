@@ -1,9 +1,9 @@
 """Derives the keys of a direct path from a key exchange (X25519).
 
 Each end makes a key pair (X25519) and sends the public key over the mesh. The keys are derived (HKDF with
-SHA-256, RFC 5869) from the shared secret, both public keys, both names, and an authentication secret: one
-from the host keys, or the network's password if there is one. So a relay that forwards the public keys can
-neither compute the secret nor impersonate an end.
+SHA-256, RFC 5869) from the shared secret, both public keys, both peer IDs, and an authentication secret: a
+secret derived from the host keys, or the cluster's password if there is one. So a relay that forwards the
+public keys can neither compute the secret nor impersonate an end.
 """
 
 from hashlib import sha256
@@ -22,7 +22,7 @@ _DIRECT_PATH = b"tulle shortcut 1"
 
 
 class End(msgspec.Struct, frozen=True):
-    """The name and public key (32 bytes) of one end."""
+    """The peer ID and public key (32 bytes) of one end."""
 
     name: PeerName
     key: bytes

@@ -1,8 +1,8 @@
 """Chooses which of our addresses to announce, and which of a peer's to try.
 
 An offer makes us send some packets to each of its addresses. So the number is limited, and addresses are
-ignored that have several receivers, do not leave this host, or are inside the overlay network. Those of
-tunnels are ignored too, see ``Reach``.
+ignored if they have several receivers, do not leave this host, or are inside the overlay network. Tunnel
+addresses are ignored too; see ``Reach``.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -22,7 +22,7 @@ from tulle.node.reach import Interface, Reach
 _EVERYBODY = IPv4Address("255.255.255.255")
 MAX_LOCAL = 4
 MAX_SEEN = 4
-"""Of each family."""
+"""The limit for each IP version."""
 
 
 class LocalAddresses:
@@ -64,7 +64,7 @@ class LocalAddresses:
         )
 
     def valid_candidates(self, announced: Sequence[Candidate]) -> tuple[Candidate, ...]:
-        """The addresses that a peer has announced, without invalid ones."""
+        """The addresses that a peer has announced, without invalid addresses."""
         return tuple(dict.fromkeys(candidate for candidate in announced if self._may_try(candidate.endpoint)))
 
     def _may_try(self, endpoint: UdpAddress) -> bool:

@@ -18,7 +18,8 @@ PAUSE_SECONDS = 2.0
 
 
 IDLE_SECONDS = 30.0
-"""A path that is new, or has transported a frame within this time, is not closed in favour of another one."""
+"""A path that is new, or has transported a frame within this time, is not closed in favour of another
+path."""
 
 
 class RendezvousStep(Enum):
@@ -60,7 +61,7 @@ class EncounterView(msgspec.Struct, frozen=True):
 class Encounter:
     """The state for one peer. Times are monotonic.
 
-    ``leads``: this end makes the offers; the other one can only request them. ``due``: when to send the next
+    ``leads``: this end makes the offers; the other end can only request them. ``due``: when to send the next
     message without an event. ``until``: when to stop waiting for a message of the peer. ``try_until``: when
     an attempt has failed, or a lost path to an unreachable peer is closed. ``local``: the peer's addresses in
     its own network. ``reachable``: over the mesh. ``pending``: there was a link on which no frames passed at
@@ -106,7 +107,7 @@ class Encounter:
 
     @property
     def is_under_way(self) -> bool:
-        """Whether there is a path, or will be in a moment."""
+        """Whether there is a path, or there will be one shortly."""
         return self.path is not Path.NONE or self.step in (RendezvousStep.ANSWERED, RendezvousStep.STARTING)
 
     def is_idle(self, mono: float) -> bool:

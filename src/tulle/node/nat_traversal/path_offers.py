@@ -2,7 +2,7 @@
 
 A message is a version byte, a byte for its kind, and the number of the attempt (8 bytes). Offers and answers
 also have a public key (32 bytes) and up to 16 candidates: a byte for the origin, 16 for the address, two for
-the port. Those of version 1 have up to eight candidates with IPv4 addresses (4 bytes). All numbers are
+the port. Version 1 messages have up to eight candidates with IPv4 addresses (4 bytes). All numbers are
 big-endian. Unknown versions and kinds are ignored, because they come from newer peers.
 """
 
@@ -60,7 +60,8 @@ class Answer(msgspec.Struct, frozen=True):
 
 
 class Go(msgspec.Struct, frozen=True):
-    """Starts the attempt: the receiver sends at once, the sender when this message should have arrived."""
+    """Starts the attempt: the receiver sends immediately, the sender when this message should have
+    arrived."""
 
     attempt: int
 

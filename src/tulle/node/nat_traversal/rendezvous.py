@@ -1,14 +1,14 @@
-"""Arranges UDP hole punching: two peers exchange addresses, then both send at once.
+"""Arranges UDP hole punching: two peers exchange addresses, then both send simultaneously.
 
-A NAT passes answers to packets that were sent through it. So if both ends send to each other at the same
-time, each opens its own NAT for the other. The end with the lower name is the leader. It sends an *offer*,
-the other one an *answer*, then the leader sends *go* and waits until this should have arrived. Then both ends
+A NAT passes replies to packets that were sent through it. So if both ends send to each other at the same
+time, each opens its own NAT for the other. The end with the lower peer ID is the leader. It sends an *offer*,
+the other end an *answer*, then the leader sends *go* and waits until this should have arrived. Then both ends
 send to all addresses of the other (the sleeve does this for ``OpenDirectPath``). After a failure, they try
 again with increasing pauses, but soon if the addresses of either end change or a path that worked is lost.
 
-Messages may come from any peer of the mesh, and may be false. So the work for an offer is limited, there is a
-minimum pause between attempts with one peer, and a maximum number of direct paths. If more are needed, peers
-to which frames are sent replace idle ones.
+Messages may come from any peer of the mesh, and may be forged. So the work for an offer is limited, there is
+a minimum pause between attempts with one peer, and a maximum number of direct paths. If more are needed,
+peers to which frames are sent replace idle peers.
 """
 
 import math
@@ -68,7 +68,7 @@ MAX_START_DELAY = 1.0
 """Maximum seconds that the leader waits after its "go"."""
 
 STABLE_SECONDS = 30.0
-"""A path that worked this long is tried again at once after it is lost."""
+"""A path that worked this long is tried again immediately after it is lost."""
 
 KEEP_LOST_SECONDS = 60.0
 """How long a lost path is kept open if the mesh does not reach its peer, so that no other can be arranged."""
@@ -142,7 +142,7 @@ class Rendezvous(OnlyUnicasts):
     def set_peers(
         self, reachable: Set[PeerName], linked: Set[PeerName], pending: Set[PeerName], now: Instant
     ) -> None:
-        """Set the peers that are reachable over the mesh, and those with a link that works.
+        """Set the peers that are reachable over the mesh, and the peers with a link that works.
 
         ``pending`` have a link that does not work, or not yet. A direct path is kept if the mesh loses its
         peer, as the only relay between both may just be restarting.
@@ -163,7 +163,7 @@ class Rendezvous(OnlyUnicasts):
             self._schedule_first_offer(self._encounters[peer], peer in pending, now.mono)
 
     def refuse(self, peers: Set[PeerName]) -> None:
-        """Close all paths to these peers, including those that work."""
+        """Close all paths to these peers, even working paths."""
         self._deadline = None
         for peer in sorted(peers & self._encounters.keys()):
             self._close_path(self._encounters.pop(peer))
@@ -194,7 +194,7 @@ class Rendezvous(OnlyUnicasts):
         self._retry_lost(encounter, now.mono)
 
     def _retry_lost(self, encounter: Encounter, mono: float) -> None:
-        """Arrange another path, or keep the lost one for a while if the mesh does not reach the peer."""
+        """Arrange another path, or keep the lost path for a while if the mesh does not reach the peer."""
         if not encounter.reachable:
             encounter.due = math.inf
             encounter.try_until = min(encounter.try_until, mono + KEEP_LOST_SECONDS)
@@ -286,7 +286,7 @@ class Rendezvous(OnlyUnicasts):
             encounter.private = self._rng.randbytes(KEY_SIZE)
             encounter.tries += 1
             own = self._local_addresses.candidates()
-            # The peer takes the first offer that it understands, and ignores one that follows at once.
+            # The peer takes the first offer that it understands, and ignores one that follows immediately.
             has_ipv6 = any(is_ipv6(candidate.endpoint.ip) for candidate in own)
             for version in (BOTH_FAMILIES, IPV4_ONLY) if has_ipv6 else (IPV4_ONLY,):
                 offer = Offer(encounter.attempt, public_key(encounter.private), own, version)
@@ -370,7 +370,7 @@ class Rendezvous(OnlyUnicasts):
             self._events.append(CloseDirectPath(encounter.peer))
 
     def _has_room(self, encounter: Encounter, mono: float) -> bool:
-        """Whether another direct path is allowed. An idle one is closed if frames are sent to this peer."""
+        """Whether another direct path is allowed. An idle path is closed if frames are sent to this peer."""
         others = [other for other in self._encounters.values() if other is not encounter]
         if sum(other.is_under_way for other in others) < MAX_DIRECT_PATHS:
             return True
