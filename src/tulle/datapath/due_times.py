@@ -22,7 +22,7 @@ class DueTimes(Generic[Key]):
         return key in self._due
 
     def plan(self, key: Key, at: float) -> None:
-        """Set the deadline of a key, and replace an earlier one."""
+        """Set the deadline of a key, and replace any earlier deadline."""
         if self._due.get(key) == at:
             return
         self._due[key] = at

@@ -1,8 +1,8 @@
 """Tests a path with echoes that the peer's kernel answers.
 
-The kernel at the other end returns an echo without its daemon. So an answer proves that the path works, in
-both directions and for this size of frame. A missing answer proves a failure only if this daemon was able to
-receive one: if it was suspended or had no processor time, its deadlines pass without any fault of the path.
+The kernel at the other end returns an echo without its daemon. So a reply proves that the path works, in both
+directions and for this size of frame. A missing answer proves a failure only if this daemon was able to
+receive one: if it was suspended or had no CPU time, its deadlines pass although the path works.
 """
 
 import math
@@ -20,18 +20,18 @@ FIRST_RETRY, RETRY = 0.05, 0.5
 """Seconds between probes of a path that does not work. The time starts short, because the other end may learn
 of a new path a moment later, and doubles with each probe up to the second figure."""
 PROBES_PER_TIMEOUT = 6
-"""Probes within the time limit for an answer, after one is missing: a lost path must be detected in less than
+"""Probes within the time limit for a reply, after one is missing: a lost path must be detected in less than
 two seconds."""
 LOST_AFTER = 4
-"""Consecutive probes of full size without an answer, after which the path is lost."""
+"""Consecutive probes of full size without a reply, after which the path is lost."""
 BACK_AFTER = 2
-"""Consecutive answers after which it works."""
+"""Consecutive replies after which the path works again."""
 
 LONGEST_REST = 30.0
-"""Seconds without a probe while the other end tests the path; the round-trip time should be a recent one."""
+"""Seconds without a probe while the other end tests the path; the round-trip time should be recent."""
 
 OVERLOADED = "the last answers came late: this host or the peer is overloaded"
-"""The reason for a path that does not work, if there were answers."""
+"""The reason for a path that does not work, if there were replies."""
 
 _PATHS_PER_SLOT = 16
 """Paths that are probed together: waking up costs more than a probe, but a large burst delays packets."""
@@ -42,11 +42,11 @@ _SLACK = 0.05
 _MIN_TIMEOUT = 0.3
 _MAX_TIMEOUT = 3.0
 LATE = 0.5
-"""Seconds after which an answer is late: no network takes that long, so the host at one end is overloaded."""
+"""Seconds after which a reply is late: no underlay takes that long, so the host at one end is overloaded."""
 _MAX_EXPIRED = 64
 _SMOOTHING = 8
 _FORGETTING = 0.97
-"""The factor by which the slowest answer counts less after each later one."""
+"""The factor by which the slowest reply time decays with each later reply."""
 _LOSS_SAMPLE = 20
 """Probes needed for a loss rate, which is an average over about as many."""
 _MAGIC = 0x74756C65
@@ -56,7 +56,7 @@ SMALL = ETHERNET_HEADER + _ECHO.size
 
 
 class Echo(msgspec.Struct, frozen=True):
-    """The payload of an echo frame. ``size`` is that of the whole frame; ``uid`` identifies the path."""
+    """The payload of an echo frame. ``size`` is the size of the whole frame; ``uid`` identifies the path."""
 
     uid: int
     sequence: int
@@ -69,7 +69,7 @@ class Echo(msgspec.Struct, frozen=True):
 
 
 def decode_answer(payload: bytes) -> Echo:
-    """Parse an answer. Raises BadMessage for anything else."""
+    """Parse a reply. Raises BadMessage for anything else."""
     if len(payload) < _ECHO.size:
         raise BadMessage("an echo is too short")
     magic, op, _, size, uid, sequence = _ECHO.unpack_from(payload)
@@ -87,7 +87,7 @@ class _Probe(msgspec.Struct):
 
 
 class EchoMonitor:
-    """Probes one path and decides by the answers whether it works. Times are monotonic seconds.
+    """Probes one path and decides by the replies whether it works. Times are monotonic seconds.
 
     A new path works as soon as the first probes are answered. A path that does not work is also probed with
     small frames, to find out the reason.
@@ -99,13 +99,13 @@ class EchoMonitor:
         self.healthy = False
         self.rtt: float | None = None
         self._slowest = 0.0
-        """The time of the slowest recent answer. An overloaded host answers late again and again. Without
-        more time, its paths would be lost and found each time, which is more work for all hosts."""
+        """The time of the slowest recent answer. An overloaded host repeatedly replies late. Without more
+        time, its paths would be lost and found each time, which is more work for all hosts."""
         self.small_passes = False
         """The path is not healthy, but small frames are answered: only the size is the obstacle."""
         self.next_probe = now
         self._next_regular = now
-        """Time of the next probe if all answers arrive."""
+        """Time of the next probe if all replies arrive."""
         self._loss_rate, self._probes_counted = 0.0, 0
         self._intervals = 1
         self._probed_at = now
@@ -117,7 +117,7 @@ class EchoMonitor:
         self._consecutive_losses = 0
         self._consecutive_answers = 0
         self._last_answered = 0
-        """The last probe of full size that was answered. Missing answers to earlier ones count as packet
+        """The last probe of full size that was answered. Missing replies to earlier probes count as packet
         loss, but not as a failure of the path."""
 
     def begin(self, at: float) -> None:
@@ -125,7 +125,7 @@ class EchoMonitor:
         self.next_probe = self._next_regular = at
 
     def due_probes(self, now: float) -> list[tuple[int, bool]]:
-        """Evaluate answers when ``next_probe`` has come. Returns probes to send as (sequence, full size)."""
+        """Evaluate replies when ``next_probe`` has come. Returns probes to send as (sequence, full size)."""
         if now + TIMER_SLACK < self.next_probe:
             return []
         if now - self.next_probe > _MAX_DELAY:
@@ -139,7 +139,7 @@ class EchoMonitor:
         return asked
 
     def answered(self, sequence: int, now: float) -> None:
-        """An answer has arrived, in time or late."""
+        """A reply has arrived, in time or late."""
         probe = self._waiting.pop(sequence, None) or self._expired.pop(sequence, None)
         if probe is None:
             return
@@ -170,7 +170,7 @@ class EchoMonitor:
             probe.sent, probe.expires_at = now, now + self._timeout()
 
     def set_interval(self, pace: int, now: float) -> None:
-        """Probe only every ``pace`` intervals while answers arrive. Failures are detected as fast."""
+        """Probe only every ``pace`` intervals while replies arrive. Failures are detected as fast."""
         self._intervals = pace
         self._next_regular = min(self._next_regular, now + pace * INTERVAL)
         self.next_probe = min(self.next_probe, self._next_regular)
@@ -182,29 +182,29 @@ class EchoMonitor:
             self.next_probe = self._next_check()
 
     def check_now(self, now: float) -> None:
-        """Probe at once, as if an answer were missing, because something else indicates a failure."""
+        """Probe immediately, as if a reply were missing, because something else indicates a failure."""
         if not self.is_suspect:
             self._suspected = self.healthy
             self.next_probe = min(self.next_probe, now)
 
     @property
     def loss(self) -> float | None:
-        """The share of recent probes without an answer; None until there were enough."""
+        """The share of recent probes without a reply; None until there were enough."""
         return self._loss_rate if self._probes_counted >= _LOSS_SAMPLE else None
 
     @property
     def answers_late(self) -> bool:
-        """Whether answers arrived much later than usual, a short time ago."""
+        """Whether replies arrived much later than usual, a short time ago."""
         return self._slowest > max(LATE, 2 * (self.rtt or 0))
 
     @property
     def unanswered(self) -> bool:
-        """Whether the latest answers are missing."""
+        """Whether the latest replies are missing."""
         return self._consecutive_losses > 0
 
     @property
     def is_suspect(self) -> bool:
-        """Whether the latest answers are missing, or something else indicates a failure."""
+        """Whether the latest replies are missing, or something else indicates a failure."""
         return self.unanswered or self._suspected
 
     def _schedule(self, now: float) -> float:
@@ -216,7 +216,7 @@ class EchoMonitor:
         return now + self._timeout() / PROBES_PER_TIMEOUT if self.is_suspect else self._next_check()
 
     def _next_check(self) -> float:
-        """The regular time in the slot of this path, or earlier, when an answer becomes overdue."""
+        """The regular time in the slot of this path, or earlier, when a reply becomes overdue."""
         due = (probe.expires_at for probe in self._waiting.values() if probe.full)
         return min(self._next_regular, *due, math.inf)
 
@@ -245,7 +245,7 @@ class EchoMonitor:
             self.healthy = False
 
     def _extend_timeouts(self, now: float) -> None:
-        """This daemon was delayed and may have missed answers, so the open probes get more time."""
+        """This daemon was delayed and may have missed replies, so the open probes get more time."""
         for probe in self._waiting.values():
             probe.expires_at = max(probe.expires_at, now + self._timeout())
 

@@ -20,8 +20,9 @@ from tulle.mesh.topology.broadcast_trees import BroadcastTrees, TreePosition
 NO_TABLES = Tables()
 
 PARENT_DELAY = 0.3
-"""Seconds before a new parent is accepted. A frame may have come from the old one while its slower copy from
-the new one is on the way. That takes milliseconds, or more if a daemon that forwards it is very busy."""
+"""Seconds before a new parent is accepted. A frame may have come from the old parent while its slower copy
+from the new parent is in flight. That takes milliseconds, or more if a daemon that forwards it is very busy.
+"""
 
 Connections = Mapping[PeerName, frozenset[PeerName]]
 """The neighbours of each peer."""
@@ -43,13 +44,13 @@ class Routing(Protocol):
 class MeshView:
     """The state of the mesh from which the tables are computed.
 
-    ``short_ids`` has one owner per id: the peer with the lowest name. ``connections`` are the established
+    ``short_ids`` has one owner per id: the peer with the lowest peer ID. ``connections`` are the established
     connections that each peer has announced; the kernel of a dead daemon still uses those. ``hops`` are the
     neighbours with an established transport, ``direct`` all neighbours that may be sent frames unencrypted or
     by WireGuard. ``recent`` are former neighbours, which keep their routes and trees for a moment.
     ``direct_paths`` are paths to peers without a link, for frames to the peer itself, not for broadcasts.
-    ``relays`` are hops to neighbours that forward a frame, if they differ from those for the neighbour's own
-    frames: WireGuard encrypts only as far as the relay, the daemon as far as the destination. Nothing is
+    ``relays`` are hops to neighbours that forward a frame, if they differ from the hops for the neighbour's
+    own frames: WireGuard encrypts only as far as the relay, the daemon as far as the destination. Nothing is
     kept of ``former_members``.
 
     ``routes`` are computed from ``connections``. So views with the same ``routes`` object and equal
@@ -106,9 +107,9 @@ class Forwarding:
         self.tables = adopted or Tables()
         if not keep_open:
             self.tables = self.tables.without_unencrypted(allowed)
-        """The current tables. They are another object only if a route or tree has changed."""
+        """The current tables. The object is replaced only if a route or tree has changed."""
         self._last_trees = dict(self.tables.trees)
-        """The last tree of each source, also while there is none."""
+        """The last tree of each source, even while there is none."""
         self.outages = Outages(self.tables, now.mono)
         self._last = _LastView()
         self._computed_for: MeshView | None = None
@@ -140,11 +141,11 @@ class Forwarding:
     def answered(
         self, short_id: ShortId, now: Instant, expects: Callable[[str], bool] = lambda _: True
     ) -> Outage | None:
-        """The kernel of a peer has answered. See ``Outages.answered``."""
+        """The kernel of a peer has replied. See ``Outages.answered``."""
         return self.outages.answered(short_id, now.mono, expects)
 
     def learn(self, host: Outage) -> bool:
-        """Another host reports this one, which has no daemon. Returns whether to call ``update``."""
+        """Another host reports this host, which has no daemon. Returns whether to call ``update``."""
         return self._changed(self.outages.learn(host))
 
     def forget(self, peer: PeerName, ip: str | None) -> bool:
@@ -202,8 +203,8 @@ class Forwarding:
 
 
 def _delay_parents(tables: Tables, before: Mapping[ShortId, Tree], now: float) -> Tables:
-    """The tables with the time from which on each parent counts: later only if it is another neighbour than
-    ``before``."""
+    """The tables with the time from which each parent is accepted. The time is delayed only if the parent
+    differs from ``before``."""
     trees = {}
     for source, tree in tables.trees.items():
         last = before.get(source, tree)
@@ -252,7 +253,7 @@ class _Builder:
         return found
 
     def _direct_to(self, host: Outage) -> Hop | None:
-        """A direct path in the kernel is tested through this hop, also while the other daemon is away."""
+        """A direct path in the kernel is tested through this hop, even while the other daemon is away."""
         return host.direct if host.name is None else self._view.direct.get(host.name, host.direct)
 
     def _routes(self) -> dict[ShortId, Hop]:
@@ -280,16 +281,17 @@ class _Builder:
         via = None if nearest is None else self._view.routes.unicast.get(nearest)
         if via in self._view.relays:
             return None  # it could read the frames, which no daemon decrypts at their destination
-        # Without a way, the last one: daemons that ended since then still use theirs.
+        # Without a path, use the last one: daemons that exited since then still use theirs.
         last = self._before.routes.get(host.short_id, host.route)
         return self._view.hops.get(via, last) if via is not None else last
 
     def _relay_to(self, host: Outage) -> Outage:
-        """The host itself if it was connected to a live one; otherwise a neighbour that was. Its kernel still
-        forwards frames between them. Over two such neighbours, they could circle. Our own neighbours come
-        first: a live host on the way to another one may have started since, and not know of it.
+        """The host itself if it was connected to a live host; otherwise a neighbour that was. Its kernel
+        still forwards frames between them. Over two such neighbours, frames could loop. Our own neighbours
+        come first: a live host on the path to another neighbour may have started since, and not know of it.
 
-        Not with WireGuard, because the relay could read the frames."""
+        Not with WireGuard, because the relay could read the frames.
+        """
         if host.neighbours.isdisjoint(self._live) and not self._view.relays:
             others = [
                 self._without_daemon[peer] for peer in sorted(host.neighbours & self._without_daemon.keys())
@@ -354,7 +356,8 @@ class _Builder:
         return sources | (host.neighbours & {me})
 
     def _tree_without_daemon(self, host: Outage) -> Tree | None:
-        """Our position in the tree of a source without a daemon: the old one if no live host reaches it."""
+        """Our position in the tree of a source without a daemon: the old position if no live host reaches
+        it."""
         view, relay = self._view, self._relay_to(host)
         if host.name is None or relay.neighbours.isdisjoint(self._live):
             return host.tree
@@ -370,7 +373,8 @@ class _Builder:
         return Tree(above.id, _distinct([*self._hops_to(position.children), *leaves], above.id))
 
     def _feeds(self, source: Outage, leaf: Outage) -> bool:
-        """Whether we send broadcasts between these hosts without daemons. Connected ones do so themselves."""
+        """Whether we send broadcasts between these hosts without daemons. Connected hosts do so
+        themselves."""
         if leaf is source or leaf.name is None or source.name in leaf.neighbours:
             return False
         return self._broadcast_trees.nearest(source.neighbours, leaf.neighbours) == self._view.me

@@ -20,8 +20,8 @@ class Outage(msgspec.Struct):
     to it; ``direct`` is its own address if we were. ``route`` and ``tree`` were last used for it. ``fed``:
     the sources whose broadcasts we sent it, if only the tables show them. ``heard``: when its kernel last
     answered an echo, which it has done if ``answers``. ``reported``: the other hosts were told of that.
-    ``address``: where others have reached its daemon, if they have told us.
-    ``unexpected``: since when it has answered although no connection is expected.
+    ``address``: where others have reached its daemon, if they have told us. ``unexpected``: since when it has
+    replied although no connection is expected.
     """
 
     short_id: ShortId
@@ -50,7 +50,7 @@ class Outages:
     """
 
     def __init__(self, tables: Tables, now: float) -> None:
-        """Begin with the peers in the tables of an earlier daemon, which have no names yet."""
+        """Begin with the peers in the tables of an earlier daemon, which have no peer IDs yet."""
         ids = {*tables.routes, *tables.direct, *tables.trees} - {tables.self_id}
         fed: dict[ShortId, set[ShortId]] = {}
         for source, tree in tables.trees.items():
@@ -76,13 +76,13 @@ class Outages:
         self.known.setdefault(host.short_id, host)
 
     def still_connected(self, name: PeerName) -> frozenset[PeerName]:
-        """The hosts without a daemon to which this one still sends directly."""
+        """The hosts without a daemon to which this host still sends directly."""
         return frozenset(
             host.name for host in self.known.values() if host.name is not None and name in host.neighbours
         )
 
     def is_new(self, host: Outage) -> bool:
-        """Whether nothing useful is known of this host, which another one reports.
+        """Whether nothing useful is known of this host, which another host reports.
 
         The tables of an earlier daemon show best what the kernel of a direct neighbour expects.
         """
@@ -91,14 +91,14 @@ class Outages:
         return not useful and host.name not in self._given_up
 
     def learn(self, host: Outage) -> bool:
-        """Another host reports this one. Returns whether it is new."""
+        """Another host reports this host. Returns whether it is new."""
         if self.is_new(host):
             self.known[host.short_id] = host
             return True
         return False
 
     def answered(self, short_id: ShortId, now: float, expects: Callable[[str], bool]) -> Outage | None:
-        """The kernel of a peer has answered. Returns the host if it has no daemon.
+        """The kernel of a peer has replied. Returns the host if it has no daemon.
 
         ``expects`` returns whether a connection with the host at an IP address is expected. If not, the
         kernels alone would answer each other for ever.
@@ -112,12 +112,12 @@ class Outages:
         return host
 
     def forget(self, name: PeerName, ip: str | None) -> bool:
-        """A user removed this host. ``ip``, its last address if known, identifies hosts without names."""
+        """A user removed this host. ``ip``, its last address if known, identifies hosts without peer IDs."""
         self._give_up(name)
         return self._remove([short_id for short_id, host in self.known.items() if _matches(host, name, ip)])
 
     def close_tunnels(self, allowed: Callable[[str], bool]) -> None:
-        """Forget hosts that are reached unencrypted at other addresses than the ``allowed`` ones."""
+        """Forget hosts that are reached unencrypted at addresses that are not ``allowed``."""
         self._remove(
             [
                 short_id
@@ -137,7 +137,7 @@ class Outages:
     def remove_returned(
         self, owners: Mapping[ShortId, PeerName], reachable: frozenset[PeerName]
     ) -> dict[PeerName, Hop]:
-        """Forget hosts that are back, and those whose short id belongs to another peer now.
+        """Forget hosts that are back, and hosts whose short id belongs to another peer now.
 
         Returns the direct hops to these hosts.
         """
@@ -155,10 +155,10 @@ class Outages:
         return direct
 
     def remove_unnamed_distant(self) -> None:
-        """Forget hosts without names that were reached over relays.
+        """Forget hosts without peer IDs that were reached over relays.
 
-        The relays have new tables now, and with an old route through them frames might circle. Other hosts
-        report those that are still reached.
+        The relays have new tables now, and with an old route through them frames might loop. Other hosts
+        report the hosts that are still reached.
         """
         self._remove(
             [short_id for short_id, host in self.known.items() if host.name is None and host.direct is None]

@@ -19,7 +19,7 @@ MAX_CHILDREN = 256
 
 
 class TransportKind(IntEnum):
-    """The transport that transports a frame to its next hop; the values are those in the kernel's tables."""
+    """The transport that carries a frame to its next hop; the values match the kernel's tables."""
 
     VXLAN = 1
     SLEEVE = 2
@@ -62,7 +62,7 @@ class Hop(msgspec.Struct, frozen=True):
         return self.peer
 
     def may_pass(self, allowed: Callable[[str], bool]) -> bool:
-        """Whether frames are encrypted on this hop, or its address is one of the ``allowed`` ones."""
+        """Whether frames are encrypted on this hop, or its address is ``allowed``."""
         return self.transport is not TransportKind.VXLAN or allowed(self.remote_ip)
 
 
@@ -75,9 +75,9 @@ def sleeve_hop(peer: ShortId) -> Hop:
 class Tree:
     """Our position in the broadcast tree of one source.
 
-    Frames of the source are accepted only from ``parent`` (None: from nobody, as in our own tree) and copied
-    to ``children``. Until ``valid_from``, on the monotonic clock, they are accepted from nobody. This is not
-    compared, because it follows from the previous parent.
+    Frames of the source are accepted only from ``parent`` (None: from no neighbour, as in our own tree) and
+    copied to ``children``. Until ``valid_from``, on the monotonic clock, they are accepted from no neighbour.
+    This is not compared, because it follows from the previous parent.
     """
 
     parent: HopId | None
@@ -117,7 +117,8 @@ class Tables:
         return now >= tree.valid_from and self.same_neighbour(tree.parent, neighbour)
 
     def translated(self, hop: Callable[[Hop], Hop | None]) -> "Tables":
-        """These tables with other hops and parents, and without those for which ``hop`` returns None."""
+        """These tables with other hops and parents, and without the entries for which ``hop`` returns
+        None."""
         trees = {}
         for source, tree in self.trees.items():
             parent = tree.parent
@@ -137,7 +138,7 @@ class Tables:
         return Tables(self.self_id, direct, routes, trees)
 
     def without_unencrypted(self, allowed: Callable[[str], bool]) -> "Tables":
-        """These tables without unencrypted tunnels, except those to addresses that are ``allowed``."""
+        """These tables without unencrypted tunnels, except tunnels to addresses that are ``allowed``."""
         return self.translated(lambda hop: hop if hop.may_pass(allowed) else None)
 
 
@@ -165,7 +166,7 @@ NO_CHANGE = Change()
 
 
 def diff(old: Tables, new: Tables) -> Change:
-    """The smallest change from ``old`` to ``new``; without an own id in ``new`` the old one stays."""
+    """The smallest change from ``old`` to ``new``; without an own id in ``new`` the old id stays."""
     return Change(
         set_direct={key: hop for key, hop in new.direct.items() if old.direct.get(key) != hop},
         set_routes={key: hop for key, hop in new.routes.items() if old.routes.get(key) != hop},

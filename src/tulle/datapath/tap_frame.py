@@ -49,7 +49,7 @@ class ControlFrame(msgspec.Struct, frozen=True):
 
 
 def decode(data: bytes) -> ControlFrame:
-    """Parse bytes from the TAP device. Raises BadMessage if they are no control frame."""
+    """Parse bytes from the TAP device. Raises BadMessage if they are not a control frame."""
     if len(data) < _HEADER.size:
         raise BadMessage("a frame from the TAP is too short")
     kind, _, dst, src, address, ethertype = _HEADER.unpack_from(data)

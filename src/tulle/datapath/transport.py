@@ -1,4 +1,4 @@
-"""The interface of transports, which transport frames between two hosts.
+"""The interface of transports, which carry frames between two hosts.
 
 For each link (a TCP connection of the mesh), a transport tests continuously whether it can reach the other
 end. It does no I/O: ``collect`` returns the events. ``node.transports`` chooses which transport is used.
@@ -60,7 +60,7 @@ class TransportStatus:
     """Status of a link. ``mtu`` is the largest packet that passes, ``rtt`` in seconds; None if unknown.
 
     ``reason`` says why the state is not "established"; empty if it is. ``path_mtu`` is the MTU of the
-    underlying network, if the transport measures it, and ``loss`` the share of datagrams that are lost there.
+    underlay, if the transport measures it, and ``loss`` the share of datagrams that are lost there.
     """
 
     state: TransportState
@@ -87,7 +87,7 @@ class Lost(msgspec.Struct, frozen=True):
 
 
 class Silent(msgspec.Struct, frozen=True):
-    """An answer from this link's peer is overdue. One may be lost, or all paths may have failed."""
+    """A reply from this link's peer is overdue. One may be lost, or all paths may have failed."""
 
     link: LinkId
 
@@ -113,7 +113,7 @@ class Answered(msgspec.Struct, frozen=True):
 
 
 class Unanswered(msgspec.Struct, frozen=True):
-    """The kernel of a watched peer has stopped answering: the host has failed."""
+    """The kernel of a watched peer has stopped replying: the host has failed."""
 
     short_id: ShortId
 
@@ -148,7 +148,7 @@ TransportEvent = (
 
 
 class Transport(Protocol):
-    """One method of transporting frames, for all links.
+    """One method of carrying frames, for all links.
 
     The tables must have a neighbour in ``direct`` as soon as ``link_up`` was called for it.
     """
@@ -166,13 +166,13 @@ class Transport(Protocol):
         """The peer of this link has another short id, or none any more."""
 
     def control(self, link: LinkId, tag: int, payload: bytes, now: Instant) -> None:
-        """Handle a message from the transport at the other end. Unknown ones are ignored."""
+        """Handle a message from the transport at the other end. Unknown messages are ignored."""
 
     def needed_path_mtu(self, link: LinkId) -> int | None:
-        """The path MTU that a link needs for this transport, if nothing else is in the way; else None."""
+        """The path MTU that a link needs for this transport, if nothing else blocks it; else None."""
 
     def check_now(self, link: LinkId, now: Instant) -> None:
-        """Another path to this link's peer does not answer: test ours at once."""
+        """Another path to this link's peer does not reply: test ours immediately."""
 
     def frame(self, data: bytes, now: Instant) -> None:
         """Handle a frame from the TAP device. Frames for others are ignored."""

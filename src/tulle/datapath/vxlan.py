@@ -1,8 +1,8 @@
 """The kernel transport: tests whether VXLAN frames get through.
 
-Paths to Weave Net's peers are tested with its heartbeats. Paths to our own are tested with echoes that the
-kernel at the other end answers. This detects a lost path within two seconds, and does not depend on the other
-daemon. Heartbeats then only help to find the reason. The kernel transports the frames themselves.
+Paths to Weave Net's peers are tested with its heartbeats. Paths to tulle peers are tested with echoes that
+the kernel at the other end answers. This detects a lost path within two seconds, and does not depend on the
+other daemon. Heartbeats then only help to find the reason. The kernel transports the frames themselves.
 """
 
 import math
@@ -78,7 +78,7 @@ class _Path(msgspec.Struct):
 class VxlanTransport:
     """See ``transport.Transport``. ``mtu`` is the overlay's, ``port`` the UDP port of the tunnels.
 
-    That port is one above the mesh port. ``watch_uid`` is random, so answers to an earlier run are ignored.
+    That port is one above the mesh port. ``watch_uid`` is random, so replies to an earlier run are ignored.
     """
 
     name = "fastdp"
@@ -167,7 +167,7 @@ class VxlanTransport:
             self._due_times.plan(link, path.due())
 
     def frame(self, data: bytes, now: Instant) -> None:
-        """Handle a heartbeat, or an answer to an echo."""
+        """Handle a heartbeat, or a reply to an echo."""
         try:
             frame = decode(data)
         except BadMessage:
@@ -180,7 +180,7 @@ class VxlanTransport:
             self._echo_answer(frame, now.mono)
 
     def tick(self, now: Instant) -> None:
-        """Send what is due, and evaluate missing answers."""
+        """Send what is due, and evaluate missing replies."""
         for link in self._due_times.take(now.mono + TIMER_SLACK):
             self._probe(self._paths[link], now.mono)
         self._probe_watched(now.mono)
@@ -287,7 +287,7 @@ class VxlanTransport:
         self._due_times.plan(path.link, path.due())
 
     def _update_state(self, path: _Path, now: float) -> None:
-        """Report if a path works now, has failed, or does not answer at the moment."""
+        """Report if a path works now, has failed, or does not reply at the moment."""
         silent = path.established and path.echoes.is_suspect
         if silent and not path.silent:
             self._events.append(Silent(path.link))

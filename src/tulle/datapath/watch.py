@@ -19,7 +19,7 @@ from tulle.datapath.transport import TIMER_SLACK, Answered, Unanswered
 INTERVAL = 1.0
 """Seconds between echoes to a host that answers."""
 RETRY = 0.1
-"""Seconds between echoes while an answer is missing."""
+"""Seconds between echoes while a reply is missing."""
 FAILED_INTERVAL = 2.0
 """Seconds between echoes to a host that has failed."""
 FAILED_AFTER = 13
@@ -42,7 +42,7 @@ class _Target(msgspec.Struct):
 
 
 class Watch:
-    """Decides when each host gets an echo, and what its answers mean. Times are monotonic seconds."""
+    """Decides when each host gets an echo, and what its replies mean. Times are monotonic seconds."""
 
     def __init__(self) -> None:
         self._targets: dict[ShortId, _Target] = {}
@@ -77,7 +77,7 @@ class Watch:
         return echoes
 
     def answered(self, short_id: ShortId, now: float) -> None:
-        """The answer to any echo has arrived."""
+        """The reply to any echo has arrived."""
         target = self._targets.get(short_id)
         if target is None:
             return

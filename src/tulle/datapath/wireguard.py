@@ -4,7 +4,7 @@ Inside WireGuard, each host has one address, which is computed from its public k
 from this address only from the owner of the key. So other modules treat such a neighbour like any other that
 is reached by VXLAN, at this address.
 
-On the network, WireGuard shares the mesh's UDP port with the sleeve (``host.firewall.ruleset``). So no other
+On the underlay, WireGuard shares the mesh's UDP port with the sleeve (``host.firewall.ruleset``). So no other
 port must be open, and the endpoints that the sleeve finds for peers behind NAT are valid for both.
 """
 
@@ -32,9 +32,9 @@ PORT_OFFSET = 3
 """The kernel's WireGuard listens on the mesh port plus this number, which is not reachable from outside."""
 
 RENEWAL = 30.0
-"""Seconds between attempts with a peer that does not answer. For each, the kernel forgets the peer and begins
-anew: it refuses handshakes with an earlier time than the last one, so two hosts whose clocks were set back by
-a day would not connect for a day."""
+"""Seconds between attempts with a peer that does not reply. For each, the kernel forgets the peer and begins
+anew: it refuses handshakes with an earlier time than the last handshake, so two hosts whose clocks were set
+back by a day would not connect for a day."""
 
 _OVERHEAD_6, _BLOCK = 80, 16
 """Bytes that WireGuard adds to a packet over IPv6, after padding it to a multiple of the second number."""
@@ -68,7 +68,7 @@ class WireguardPeer(msgspec.Struct, frozen=True, order=True):
 class _Known(msgspec.Struct):
     """The peer of a link. ``identity`` is its public key, or the reason why it has none.
 
-    ``neighbour`` has its address outside WireGuard, ``endpoint`` the one that the kernel is told first.
+    ``neighbour`` has its address outside WireGuard, ``endpoint`` the address that the kernel is told first.
     """
 
     neighbour: Neighbour
@@ -134,7 +134,7 @@ class WireguardTransport(VxlanTransport):
                 self._changed = True
 
     def found_at(self, link: LinkId, endpoint: UdpAddress) -> None:
-        """The sleeve has received an answer from this link's peer at this endpoint."""
+        """The sleeve has received a reply from this link's peer at this endpoint."""
         known = self._known.get(link)
         if known is not None and known.endpoint != endpoint:
             known.endpoint = endpoint
@@ -195,7 +195,7 @@ class WireguardTransport(VxlanTransport):
         return None
 
     def status(self, link: LinkId) -> TransportStatus:
-        """See ``VxlanTransport``. Over IPv6, the MTU is that of packets which are not fragmented."""
+        """See ``VxlanTransport``. Over IPv6, the MTU applies to packets that are not fragmented."""
         status = super().status(link)
         works = status.state is TransportState.ESTABLISHED
         mtu = status.mtu

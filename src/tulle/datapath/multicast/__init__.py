@@ -1,1 +1,5 @@
-"""Multicast that goes only where somebody listens: who wants which groups, and which copies that saves."""
+"""Multicast pruning: frames go only to hosts that have listeners for the group.
+
+Each host gossips its groups (``channel``, ``record``, ``wire``), and ``pruning`` computes the kernel's table
+entries from them. Pruning must never lose a frame: a host whose groups are unknown receives everything.
+"""

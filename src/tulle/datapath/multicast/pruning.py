@@ -91,7 +91,8 @@ def _tree_children(
     outages: Sequence[Outage],
     listeners: frozenset[PeerName],
 ) -> Iterator[tuple[TreeChild, frozenset[PeerName]]]:
-    """The children in the trees of live sources, with their listeners; not those with outages behind them."""
+    """The children in the trees of live sources, with their listeners; except children with outages behind
+    them."""
     behind = trees.behind_children(listeners)
     unpruned = trees.children_toward_leaves(host.neighbours for host in outages)
     for source, tree in sorted(tables.trees.items()):

@@ -24,23 +24,23 @@ class Interest(NamedTuple):
     version: int
     groups: frozenset[Group] = frozenset()
     everything: bool = False
-    """All groups, also those that are not listed."""
+    """All groups, even unlisted groups."""
 
     @property
     def order(self) -> tuple[int, bool, list[Group]]:
-        """The newer of two has the greater one."""
+        """The sort key: the newer record has the greater key."""
         return self.version, self.everything, sorted(self.groups)
 
 
 def group_of(address: IPv4Address | IPv6Address) -> Group:
-    """The group with this address. Raises ValueError if it is no multicast address."""
+    """The group with this address. Raises ValueError if it is not a multicast address."""
     if not address.is_multicast:
         raise ValueError(f"{address} is no multicast address")
     return Group(_MAPPED + address.packed if address.version == 4 else address.packed)
 
 
 def parse_group(packed: bytes) -> Group:
-    """The group in four or sixteen bytes. Raises BadMessage if it is no multicast address."""
+    """The group in four or sixteen bytes. Raises BadMessage if it is not a multicast address."""
     if len(packed) == 4 and packed[0] >> 4 == 0xE:
         return Group(_MAPPED + packed)
     if len(packed) == 16 and packed[0] == 0xFF:
@@ -67,5 +67,5 @@ def is_flooded(group: Group) -> bool:
 
 
 def prunable_groups(groups: Iterable[Group]) -> frozenset[Group]:
-    """Those of the groups whose frames do not go to every host."""
+    """The groups whose frames are not flooded to every host."""
     return frozenset(group for group in groups if not is_flooded(group))

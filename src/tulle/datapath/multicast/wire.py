@@ -1,7 +1,7 @@
 """Encodes the multicast groups of peers.
 
-One byte for the format, then for each peer: name (6 bytes), version (8), flags (1), number of IPv4 groups (2)
-and of IPv6 groups (2), and the groups. All in network byte order.
+One byte for the format, then for each peer: peer ID (6 bytes), version (8), flags (1), number of IPv4 groups
+(2) and of IPv6 groups (2), and the groups. All in network byte order.
 """
 
 import struct

@@ -38,10 +38,10 @@ class Keys:
 class NativePath:
     """A path to a peer that runs tulle. ``keys`` None: not encrypted.
 
-    Every datagram begins with ``send_index`` or ``receive_index`` (u64). Only the two ends know them, so
-    nobody can forge datagrams of an unencrypted path without seeing its traffic. ``peer``: the kernel must
-    know from which neighbour a frame came, also on a path on which we send no frames. ``SetPeerNames`` has
-    its short id.
+    Every datagram begins with ``send_index`` or ``receive_index`` (u64). Only the two ends know them, so an
+    attacker cannot forge datagrams of an unencrypted path without seeing its traffic. ``peer``: the kernel
+    must know from which neighbour a frame came, also on a path on which we send no frames. ``SetPeerNames``
+    has its short id.
     """
 
     peer: PeerName
@@ -81,8 +81,8 @@ class UsePath(msgspec.Struct, frozen=True):
 
     ``size`` is the largest UDP payload that passes. ``group`` is how many datagrams may be encrypted together
     and so depend on each other (1: none; 0: no limit). ``short_id`` None: send no frames by this path any
-    more. ``fragments``: larger datagrams pass, too, in IP fragments. ``tentative``: larger ones may also pass
-    whole, which is being tested (both only with Weave Net's format).
+    more. ``fragments``: larger datagrams pass, too, in IP fragments. ``tentative``: larger datagrams may also
+    pass whole, which is being tested (both only with Weave Net's format).
     """
 
     path: PathId
@@ -97,7 +97,7 @@ class UsePath(msgspec.Struct, frozen=True):
 class SendMessage(msgspec.Struct, frozen=True):
     """Send a message of the pure part in one datagram, padded to a UDP payload of ``size`` bytes (0: none).
 
-    ``df``: the network must not fragment it.
+    ``df``: the underlay must not fragment it.
     """
 
     path: PathId
@@ -108,7 +108,7 @@ class SendMessage(msgspec.Struct, frozen=True):
 
 
 class SetPeerNames(msgspec.Struct, frozen=True):
-    """Set the short ids of all peers. Frames in Weave Net's format contain names instead."""
+    """Set the short ids of all peers. Frames in Weave Net's format contain peer IDs instead."""
 
     names: Mapping[ShortId, PeerName]
 
@@ -118,7 +118,7 @@ class EncryptEndToEnd:
     """Encrypt frames from here that reach one of these peers over relays, for that peer alone.
 
     ``keys`` are the peers' public keys. ``common`` returns the secret that we share with the owner of a key,
-    or None. ``mtu`` is the overlay's: encrypted frames travel in packets like those of containers.
+    or None. ``mtu`` is the overlay's: encrypted frames travel in packets like ordinary container traffic.
     """
 
     me: PeerName
@@ -154,8 +154,8 @@ class SendRefused(NamedTuple):
 
 class PathCounters(NamedTuple):
     """The datagrams of one path since it was opened. ``expected`` is the number that the other end sent, so
-    ``expected - received`` were lost. ``dropped`` were forged, repeated, damaged or too late.
-    ``small``: those of ``sent`` with frames that pass every network, whatever its MTU is."""
+    ``expected - received`` were lost. ``dropped`` were forged, repeated, damaged or too late. ``small``: the
+    part of ``sent`` that is small enough for any MTU."""
 
     sent: int
     received: int

@@ -1,17 +1,17 @@
 """Measures packet loss, and limits how many datagrams are encrypted together.
 
-Datagrams that are encrypted as a group cost less processor time, but one lost datagram loses the whole group.
-So the groups become smaller as the loss increases. Loss is computed from the receiver's counters, and only
-from samples that are large enough.
+Datagrams that are encrypted as a group cost less CPU time, but one lost datagram loses the whole group. So
+the groups become smaller as the loss increases. Loss is computed from the receiver's counters, and only from
+samples that are large enough.
 """
 
 _SAMPLE = 400
-"""Datagrams that are a sample at once."""
+"""Number of datagrams that make a sample, however short the time."""
 _SMALL_SAMPLE = 20
 """Datagrams that are a sample after ``_LONG_SAMPLE`` seconds."""
 _LONG_SAMPLE = 10.0
 _MIN_LOST = 3
-"""Lost datagrams that count; fewer may be chance."""
+"""Minimum number of lost datagrams that is significant."""
 _SMOOTHING = 0.5
 
 _LEVELS = ((0.001, 0), (0.007, 16), (0.02, 8), (1.0, 4))
@@ -55,7 +55,7 @@ class LossMeter:
         self._received, self._expected, self._oversized = received, expected, oversized
 
     def _choose(self, share: float, lost: int) -> bool:
-        """Reduce groups at once, but increase them only when the loss is well below the limit."""
+        """Reduce groups immediately, but increase them only when the loss is well below the limit."""
         assert self.loss is not None
         before = self.group
         if lost >= _MIN_LOST:

@@ -1,8 +1,8 @@
 """Finds the path MTU with test packets (as in RFC 8899).
 
-Several padded probes of different sizes are sent at once; sizes that are answered pass. First come the sizes
+Several padded probes of different sizes are sent together; sizes that are answered pass. First come the sizes
 that are common in networks, then the range between them is narrowed down. The size in use is probed
-continuously. If such probes are lost while small ones pass, the path MTU has decreased: frames go in small
+continuously. If such probes are lost while small probes pass, the path MTU has decreased: frames go in small
 datagrams until it is measured again. Larger sizes are tried from time to time, because the MTU may increase.
 """
 
@@ -13,7 +13,7 @@ import msgspec
 from tulle.datapath.transport import TIMER_SLACK
 
 SAFE = 548
-"""Bytes of UDP payload that every network transports (RFC 1122: packets of 576 bytes)."""
+"""Bytes of UDP payload that every underlay carries (RFC 1122: packets of 576 bytes)."""
 MAX_SIZE = 8972
 """The payload of jumbo frames; larger datagrams gain nothing."""
 COMMON_SIZES = (652, 1232, 1352, 1372, 1392, 1400, 1412, 1422, 1444, 1452, 1464, 1472, 8952, MAX_SIZE)
@@ -24,7 +24,7 @@ CONFIRM_IDLE = 20.0
 SEARCH_AGAIN = 10.0
 SEARCH_AGAIN_IDLE = 60.0
 SHRUNK_AFTER = 3
-"""Consecutive probes of the size in use without an answer, after which the MTU is measured again."""
+"""Consecutive probes of the size in use without a reply, after which the MTU is measured again."""
 
 _ATTEMPTS = 2
 _PROBES_PER_ROUND = 5
@@ -81,9 +81,9 @@ class PathSizeSearch:
         self._busy = busy
 
     def due_probes(self, rtt: float | None, alive: bool, now: float) -> list[tuple[int, int]]:
-        """Evaluate answers when ``next_probe`` has come. Returns probes to send as (number, size).
+        """Evaluate replies when ``next_probe`` has come. Returns probes to send as (number, size).
 
-        ``alive``: small probes are answered now. Only then do missing answers mean that a size is too large.
+        ``alive``: small probes are answered now. Only then do missing replies mean that a size is too large.
         """
         if now + TIMER_SLACK < self.next_probe:
             return []
@@ -99,7 +99,7 @@ class PathSizeSearch:
         return probes
 
     def answered(self, number: int, now: float) -> bool:
-        """An answer has arrived, in time or late. Returns whether the usable size has increased."""
+        """A reply has arrived, in time or late. Returns whether the usable size has increased."""
         probe = self._waiting.pop(number, None) or self._expired.pop(number, None)
         if probe is None:
             return False

@@ -1,6 +1,6 @@
 """Tests a sleeve path to a tulle peer: whether it works, the peer's address, the MTU.
 
-Both ends send probes and answer them. An answer proves that the probed address works in both directions, and
+Both ends send probes and answer them. A reply proves that the probed address works in both directions, and
 frames only go to such addresses. The peer's address may change at any time (a NAT loses its mapping, a host
 moves). A new address is probed, and used if it answers. If two addresses work, the initiator chooses and the
 other end follows, so that they do not switch back and forth.
@@ -42,16 +42,16 @@ _REPEATS, _REPEAT_PAUSE = 5, 0.05
 """The other end may learn of the link a moment later. If frames wait for the path, the first probe is
 repeated a few times, and the pause doubles each time."""
 _LONG_FAILURE, _LONG_PAUSE = 60.0, 2.0
-"""A path that has failed for this time, or that is not needed now, is probed only in such intervals."""
+"""A path that has failed for this time, or that is not needed now, is probed only at this interval."""
 _COPIES = 3
-"""Copies of each probe while answers are missing, so that a path with much loss is not given up."""
+"""Copies of each probe while replies are missing, so that a path with much loss is not given up."""
 _CHALLENGE_PAUSE = 0.1
 _ANSWERS_PER_SECOND = 200.0
 _MAX_WAITING = 256
 
 
 class _Asked(msgspec.Struct, frozen=True):
-    """An open probe: its destination, and the parts that wait for its answer."""
+    """An open probe: its destination, and the parts that wait for its reply."""
 
     endpoint: UdpAddress
     echo: int | None = None
@@ -104,7 +104,7 @@ class NativePathMonitor:
         """Ignored: lost probes show the same."""
 
     def arrived(self, arrival: ReceivedMessage, now: Instant) -> None:
-        """Handle a probe or an answer."""
+        """Handle a probe or a reply."""
         self._received += 1
         try:
             message = decode(arrival.message)
@@ -118,19 +118,19 @@ class NativePathMonitor:
         self.tick(now)
 
     def add_addresses(self, endpoints: Iterable[UdpAddress], now: Instant) -> None:
-        """Also probe these addresses of the other end while the others do not answer."""
+        """Also probe these addresses of the other end while the others do not reply."""
         self._addresses.announce(endpoints)
         self.tick(now)
 
     def check_now(self, now: Instant) -> None:
-        """Probe at once, and more than once."""
+        """Probe immediately, and more than once."""
         self._echoes.check_now(now.mono)
         self.tick(now)
 
     def stand_by(self, standing_by: bool, now: Instant) -> None:
-        """Probe less often while frames take another path, and measure the MTU only when they take this one.
+        """Probe less often while frames take another path, and measure the MTU only when they take this path.
 
-        The first call means that frames will probably take another path; the second one that they do.
+        The first call means that frames will probably take another path; the second call that they do.
         """
         wait = STANDBY_DELAY if self._standing_by and not self._setup.leads else FIRST_DELAY
         if self._standing_by and not standing_by:
@@ -145,7 +145,8 @@ class NativePathMonitor:
     def counted(self, count: PathCounters, now: Instant) -> None:
         """Detect traffic: datagrams besides our own messages.
 
-        The MTU matters only for large ones. Small ones, such as ARP, also pass an otherwise idle path.
+        The MTU matters only for large datagrams. Small datagrams, such as ARP, also pass an otherwise idle
+        path.
         """
         before, self._count = self._count, count
         frames = count.sent - before.sent - self._sent, count.received - before.received - self._received
@@ -157,7 +158,7 @@ class NativePathMonitor:
             self._set_probe_interval(now.mono)
 
     def tick(self, now: Instant) -> None:
-        """Send probes that are due, and evaluate missing answers."""
+        """Send probes that are due, and evaluate missing replies."""
         if self.next_deadline() > now.mono + TIMER_SLACK:
             return
         self._set_probe_interval(now.mono)
@@ -175,7 +176,7 @@ class NativePathMonitor:
 
     @property
     def _never_probed(self) -> bool:
-        """Whether the path was never probed, because frames take another one."""
+        """Whether the path was never probed, because frames take another path."""
         return self._standing_by and not self._number
 
     @property
@@ -238,7 +239,7 @@ class NativePathMonitor:
         self._repeats += again
 
     def _probe_addresses(self) -> list[UdpAddress]:
-        """The current address; all addresses if it does not answer, and several times if it did before."""
+        """The current address; all addresses if it does not reply, and several times if it did before."""
         everywhere = self._addresses.all()
         if not self._echoes.healthy:
             return everywhere
@@ -289,7 +290,7 @@ class NativePathMonitor:
                 self._ask(_Asked(source, follow=True), now)
 
     def _rely_on_probes(self, here: bool, again: bool, now: float) -> None:
-        """Without traffic, only the initiator probes. If it must ask ``again``, our answers may be lost."""
+        """Without traffic, only the initiator probes. If it must ask ``again``, our replies may be lost."""
         if self._setup.leads or self._standing_by or now < self._busy_until or not self._established:
             return
         if here and not again:

@@ -76,16 +76,16 @@ class PathMonitor(Protocol):
         """The peer has another short id (see ``UsePath``), or none: then no frames can be sent to it."""
 
     def control(self, tag: int, payload: bytes, now: Instant) -> None:
-        """Handle a control message from the other end, over TCP. Unknown ones are ignored."""
+        """Handle a control message from the other end, over TCP. Unknown messages are ignored."""
 
     def arrived(self, arrival: ReceivedMessage, now: Instant) -> None:
-        """Handle a message from the path. It may contain anything; invalid ones are ignored."""
+        """Handle a message from the path. It may contain anything; invalid messages are ignored."""
 
     def check_now(self, now: Instant) -> None:
-        """Another path to the other end does not answer: test this one at once."""
+        """Another path to the other end does not reply: test this path immediately."""
 
     def stand_by(self, standing_by: bool, now: Instant) -> None:
-        """Set whether frames for the peer take another path, so that this one needs fewer probes."""
+        """Set whether frames for the peer take another path, so that this path needs fewer probes."""
 
     def counted(self, count: PathCounters, now: Instant) -> None:
         """Set new packet counters."""
@@ -100,7 +100,7 @@ class PathMonitor(Protocol):
         """When ``tick`` has something to do (monotonic)."""
 
     def busy_until(self) -> float:
-        """When frames last passed, or a little later (monotonic); -inf if nobody needs it."""
+        """When frames last passed, or a little later (monotonic); -inf if the value is not needed."""
 
     def status(self) -> TransportStatus:
         """The status of the path."""

@@ -11,11 +11,11 @@ MAX_SOURCES = 4
 
 
 class PeerAddresses:
-    """The addresses to probe, and the one to which frames go."""
+    """The addresses to probe, and the address to which frames go."""
 
     def __init__(self, announced: Iterable[UdpAddress]) -> None:
         self.current: UdpAddress | None = None
-        """Where the other end has answered; None until it has."""
+        """Where the other end has replied; None until it has."""
         self._announced = list(dict.fromkeys(announced))[:MAX_ANNOUNCED]
         self._sources: list[UdpAddress] = []
 
@@ -36,6 +36,6 @@ class PeerAddresses:
         return True
 
     def all(self) -> list[UdpAddress]:
-        """All addresses without duplicates, the current one first."""
+        """All addresses without duplicates, the current address first."""
         here = [] if self.current is None else [self.current]
         return list(dict.fromkeys([*here, *self._sources, *self._announced]))

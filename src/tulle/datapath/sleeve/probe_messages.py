@@ -1,7 +1,7 @@
 """The messages that test a sleeve path between tulle peers.
 
-A request may be padded, to test which sizes pass. The answer is never larger than the request, so it cannot
-be used for amplification.
+A request may be padded, to test which sizes pass. The reply is never larger than the request, so it cannot be
+used for amplification.
 """
 
 import struct
@@ -31,7 +31,7 @@ class Ask(msgspec.Struct, frozen=True):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """The answer to the request with this number, which came from the address ``seen``.
+    """The reply to the request with this number, which came from the address ``seen``.
 
     ``expected`` datagrams were sent by the requesting end since the path was opened, and ``received``
     arrived.

@@ -4,7 +4,7 @@ _WORD = 64
 _WORDS = 1024
 _FULL = (1 << _WORD) - 1
 REACH = (_WORDS - 1) * _WORD
-"""Datagrams are too late if their number is lower than the highest one by this much."""
+"""Datagrams are too late if their number is lower than the highest number by this much."""
 
 
 class ReplayWindow:
@@ -30,7 +30,8 @@ class ReplayWindow:
         return not self._words[word % _WORDS] >> (number & 63) & 1
 
     def mark(self, number: int, count: int = 1) -> None:
-        """Mark ``count`` numbers as received. Only the first one, that of the unit, is checked later."""
+        """Mark ``count`` numbers as received. Only the first number, which identifies the unit, is checked
+        later."""
         word = number >> 6
         top = self._top_word
         if word > top:

@@ -130,7 +130,7 @@ class SleeveTransport:
             self._update(path)
 
     def stand_by(self, link: LinkId, standing_by: bool, now: Instant) -> None:
-        """Set whether another transport transports the frames of this link."""
+        """Set whether another transport carries the frames of this link."""
         path = self._by_link.get(link)
         if path is not None:
             path.monitor.stand_by(standing_by, now)
@@ -154,7 +154,7 @@ class SleeveTransport:
     ) -> PathId:
         """Open a path to a peer without a link, which must do the same. ``DirectPathUp`` reports success.
 
-        Both ends have the same indexes and keys. The one with the lower name is the initiator.
+        Both ends have the same indexes and keys. The end with the lower peer ID is the initiator.
         """
         setup = Setup(
             path=self._next_id(),

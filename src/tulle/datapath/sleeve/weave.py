@@ -34,7 +34,7 @@ FRAGMENTATION_TRIES = 3
 """The test fails if one fragment is lost, so it is repeated; Weave Net does not do this."""
 
 ANSWERS_PER_SECOND = 200
-"""Limit for answers to tests. Without a password anybody can send some."""
+"""Limit for replies to tests. Without a password any host can send tests."""
 
 ENOUGH = 400
 """Datagrams needed for a loss rate, because the other end's kernel may have refused some of those counted."""
@@ -76,7 +76,7 @@ class WeavePathMonitor:
     # What the transport tells
 
     def start(self, now: Instant) -> None:
-        """The end that opened the connection sends first; the other one does not know its address before."""
+        """The end that opened the connection sends first; the other end does not know its address before."""
         if self._endpoint is not None:
             self._next_heartbeat = now.mono
         self.tick(now)
@@ -113,7 +113,7 @@ class WeavePathMonitor:
         self.tick(now)
 
     def check_now(self, now: Instant) -> None:
-        """See ``PathMonitor``. Tests are confirmed at once, unlike heartbeats."""
+        """See ``PathMonitor``. Tests are confirmed immediately, unlike heartbeats."""
         self._search.check_now(now.mono)
         self.tick(now)
 
@@ -199,7 +199,7 @@ class WeavePathMonitor:
         self._events.append(PathUp(self._search.in_use) if works else PathDown(self._reason()))
 
     def _loss(self) -> float | None:
-        """The share of datagrams lost on the way here; only encrypted ones are numbered by their sender."""
+        """The share of datagrams lost inbound; only encrypted datagrams are numbered by their sender."""
         if not self._setup.encrypted or self._count.expected < ENOUGH:
             return None
         return max(0.0, 1 - self._count.received / self._count.expected)
@@ -241,7 +241,7 @@ class WeavePathMonitor:
             self._send(bytes(size + ETHERNET_HEADER))
 
     def _test_fragmentation(self, now: float) -> None:
-        """Send the test; after several without an answer, fragments do not pass."""
+        """Send the test; after several without a reply, fragments do not pass."""
         if self._fragment_tries == FRAGMENTATION_TRIES:
             self._fragments = False
             self._fragment_tries = 0
@@ -258,7 +258,7 @@ class WeavePathMonitor:
         self._search.passed(mtu, now)
 
     def _may_answer(self, source: UdpAddress, now: float) -> bool:
-        """Whether to confirm a test; without a key only those from the address of the heartbeats."""
+        """Whether to confirm a test; without a key only tests from the address of the heartbeats."""
         if not self._setup.encrypted and source != self._endpoint:
             return False
         return self._answers.take(now)

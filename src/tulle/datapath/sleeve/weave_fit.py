@@ -1,7 +1,6 @@
 """Fits frames to the MTU of a path in Weave Net's format.
 
-The rules are those of Weave Net, with one addition: senders of IPv6 packets that are too big receive an
-answer.
+The rules follow Weave Net, with one addition: senders of IPv6 packets that are too big receive an ICMP error.
 """
 
 import struct
@@ -20,7 +19,7 @@ _ICMP, _ICMPV6 = 1, 58
 _ICMP_ERRORS = {3, 4, 5, 11, 12}
 _HOP_LIMIT = 64
 _QUOTED_IPV6 = 1232
-"""Bytes of the packet that are quoted in an answer, which must fit into the smallest MTU itself."""
+"""Bytes of the packet that are quoted in an ICMP error, which must fit into the smallest MTU itself."""
 
 
 class FittedFrame(NamedTuple):
@@ -34,9 +33,9 @@ class FittedFrame(NamedTuple):
 def fit(frame: bytes, mtu: int, fragments: bool, mac: bytes, tentative: bool = False) -> FittedFrame:
     """How to send a frame by a path with this ``mtu``.
 
-    ``fragments``: the network can fragment larger datagrams. ``mac`` is the source address of answers: one
-    that is reached in the direction of the frame. ``tentative``: the MTU may be larger, so no sender is told
-    of it yet, because it would remember the value for minutes.
+    ``fragments``: the underlay can fragment larger datagrams. ``mac`` is the source address of ICMP errors:
+    an address that is reached in the direction of the frame. ``tentative``: the MTU may be larger, so no
+    sender is told of it yet, because it would remember the value for minutes.
     """
     too_big = len(frame) > mtu + ETHERNET_HEADER
     if too_big and tentative:
@@ -82,7 +81,7 @@ def fragmented(frame: bytes, mtu: int) -> list[bytes]:
 
 
 def _fragmentation_needed(frame: bytes, mtu: int, mac: bytes) -> bytes | None:
-    """The ICMP answer to a packet with DF; None where RFC 1122, 3.2.2 forbids one."""
+    """The ICMP error for a packet with DF; None where RFC 1122, 3.2.2 forbids one."""
     header_size = (frame[14] & 15) * 4
     (flags,) = struct.unpack_from(">H", frame, 20)
     quoted = frame[14 : 14 + header_size + 8]
@@ -99,7 +98,7 @@ def _fragmentation_needed(frame: bytes, mtu: int, mac: bytes) -> bytes | None:
 
 
 def _packet_too_big(frame: bytes, mtu: int, mac: bytes) -> bytes | None:
-    """The same for IPv6 (RFC 4443, 3.2); None for multicast packets and invalid ones."""
+    """The same for IPv6 (RFC 4443, 3.2); None for multicast packets and invalid packets."""
     if frame[0] & 1 or len(frame) < 54 or frame[38] == 0xFF or (frame[20] == _ICMPV6 and frame[54] < 128):
         return None
     addresses = frame[38:54] + frame[22:38]

@@ -1,7 +1,7 @@
 """Encodes and decodes Weave Net's sleeve packets.
 
-A frame contains the names of the peers at its two ends, not of the relays between them. A datagram contains
-the name of the neighbour that sent it, and one or more frames. With a password, the frames are encrypted
+A frame contains the IDs of the peers at its two ends, not of the relays between them. A datagram contains the
+peer ID of the neighbour that sent it, and one or more frames. With a password, the frames are encrypted
 together as a NaCl box, preceded by the number for its nonce. Datagrams with and without DF are numbered
 separately; the number's highest bit tells which it is.
 """
@@ -48,7 +48,7 @@ class WeaveFrame(NamedTuple):
 
 
 class Frames(NamedTuple):
-    """The contents of a datagram. ``rest``: bytes at its end that are no frame; 0 unless it is damaged."""
+    """The contents of a datagram. ``rest``: bytes at its end that are not a frame; 0 unless it is damaged."""
 
     frames: list[WeaveFrame]
     rest: int
@@ -105,7 +105,7 @@ def bundles(frames: Iterable[bytes], room: int) -> Iterator[bytes]:
 
 
 def sender_of(datagram: bytes) -> PeerName:
-    """The sender's name in a datagram. Raises BadMessage if there is none."""
+    """The sender's peer ID in a datagram. Raises BadMessage if there is none."""
     if len(datagram) < _NAME:
         raise BadMessage("a datagram is too short for a peer name")
     return PeerName(int.from_bytes(datagram[:_NAME], "big"))
