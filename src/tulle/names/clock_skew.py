@@ -6,7 +6,7 @@ from tulle.events import Log
 from tulle.mesh.peername import PeerName, format_name
 
 TOLERATED_SKEW = 900
-"""Seconds by which clocks may differ before peers running Weave Net refuse to talk."""
+"""Seconds by which clocks may differ before peers running Weave Net disconnect."""
 
 
 class ClockSkew:

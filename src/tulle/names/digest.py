@@ -1,10 +1,11 @@
 """Digests of all live DNS records.
 
 Records are spread over buckets. A bucket is the exclusive or of the hashes of its records. Two peers whose
-digests differ find the differing buckets with one message, and then send each other the records in those.
+digests differ find the differing buckets with one message, and then send each other the records in those
+buckets.
 
-Tombstones do not count: a peer with one more has nothing that others need, and a peer with one less still has
-the live record.
+Tombstones are left out: a peer with one more has nothing that others need, and a peer with one fewer still
+has the live record.
 """
 
 from collections.abc import Iterable
@@ -35,7 +36,7 @@ class NamesDigest:
         return b"".join(bucket.to_bytes(_SIZE, "big") for bucket in self._buckets)
 
     def differing(self, fine: bytes, keys: Iterable[Key]) -> list[Key]:
-        """Those of ``keys`` whose buckets differ from the other peer's ``fine``. Raises ValueError."""
+        """The ``keys`` whose buckets differ from the other peer's ``fine``. Raises ValueError."""
         if len(fine) != BUCKETS * _SIZE:
             raise ValueError("a fine digest of the names has another length")
         theirs = [int.from_bytes(fine[at : at + _SIZE], "big") for at in range(0, len(fine), _SIZE)]

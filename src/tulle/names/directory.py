@@ -1,6 +1,6 @@
 """Looks up DNS records by name and by address.
 
-Every operation costs as much as the entries concerned, however many names there are.
+The cost of an operation depends only on the entries concerned, not on the total number of names.
 """
 
 from collections import Counter, defaultdict
@@ -19,20 +19,21 @@ class Directory:
     """
 
     def __init__(self, domain: str) -> None:
-        """``domain`` is complete and in lower case."""
+        """``domain`` is fully qualified and in lower case."""
         self.generation = 0
         self.has_ipv6: Callable[[IPv4Address], bool] = lambda address: False
-        """Whether a container has the IPv6 address that follows from this one. ``generation`` increases if
-        that changes."""
+        """Whether a container has the IPv6 address that follows from this IPv4 address. ``generation``
+        increases if that changes."""
         self._domain = wire_form(domain)
         self._by_name: dict[bytes, dict[Key, bytes]] = {}
         self._by_address: defaultdict[int, dict[Key, bytes]] = defaultdict(dict)
         self._parents: Counter[bytes] = Counter()
         self.services: set[str] = set()
         """The names that begin with an underscore, in lower case without their final dot: see
-        ``published_ports``."""
+        ``resources.ingress``."""
         self.changes: set[Key] | None = None
-        """Receives the keys that are added and removed, if somebody has set it and takes them out."""
+        """Receives the keys that are added and removed, if a consumer has set it; the consumer removes
+        them."""
         self.failed: frozenset[PeerName] = frozenset()
         """The hosts that frames do not reach."""
         self.drained: frozenset[PeerName] = frozenset()
@@ -52,8 +53,8 @@ class Directory:
             self._preference_changed()
 
     def preferred(self, keys: Collection[Key]) -> Collection[Key]:
-        """The entries that get new connections. Those of drained hosts, and then those of failed hosts, are
-        used only if there are no others."""
+        """The entries that get new connections. Entries on drained hosts, and then entries on failed hosts,
+        are used only if there are no others."""
         if not self.failed and not self.drained:
             return keys
         working = [key for key in keys if key.origin not in self.failed]
@@ -103,7 +104,7 @@ class Directory:
         return known
 
     def is_parent(self, name: bytes) -> bool:
-        """Whether there are names below this one, so that it exists without an address."""
+        """Whether there are names below this name, so that it exists without an address."""
         return name in self._parents
 
     def exists(self, name: bytes) -> bool:

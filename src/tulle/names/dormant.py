@@ -1,8 +1,8 @@
-"""Names of other hosts that are not answered now, but may be again.
+"""Names of other hosts that do not resolve now, but may again.
 
 A host without a daemon cannot announce its names. If this host loses them meanwhile, because its own daemon
-crashes or the link is down for a while, nobody sends them again, and policies stop allowing these containers.
-So they wait here until the kernel of their host replies.
+crashes or the link is down for a while, no peer sends them again, and policies stop allowing these
+containers. So they wait here until the kernel of their host replies.
 """
 
 from collections.abc import Iterable

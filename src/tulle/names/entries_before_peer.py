@@ -1,7 +1,7 @@
 """Keeps DNS records that arrive before the topology contains their peer.
 
 Only entries of peers in the topology are accepted, because nothing would ever remove the others. But a new
-peer sends its names at once, and the topology may arrive a second later. So its entries wait for a while.
+peer sends its names immediately, and the topology may arrive a second later. So its entries wait for a while.
 """
 
 import math
@@ -31,7 +31,7 @@ class EntriesBeforePeer:
         self._next_check = math.inf
 
     def add(self, entry: Entry, now: Instant) -> None:
-        """Let an entry wait. The newest one of a key replaces the others."""
+        """Let an entry wait. A newer entry replaces an older entry with the same key."""
         if self._count >= MAX_ENTRIES:
             return
         origin = entry.key.origin
@@ -43,7 +43,7 @@ class EntriesBeforePeer:
         self._next_check = min(self._next_check, now.mono + CHECK_INTERVAL)
 
     def take(self, known: Container[PeerName], now: Instant) -> list[Entry]:
-        """Remove and return the entries whose origin is known now. Drop those that waited too long."""
+        """Remove and return the entries whose origin is known now. Drop entries that waited too long."""
         if now.mono < self._next_check:
             return []
         found: list[Entry] = []

@@ -1,4 +1,4 @@
-"""One DNS record of one container.
+"""One DNS record of one container: an element of the names CRDT.
 
 Entries are never deleted from the shared state, only replaced: removing a name writes a tombstone with a
 higher version. The larger of two entries always wins, so peers agree even if changes arrive in any order,
@@ -14,7 +14,8 @@ from tulle.mesh.peername import PeerName
 
 
 class Key(NamedTuple):
-    """Identifies an entry. ``hostname`` is complete, with a final dot, in the case that its origin used."""
+    """Identifies an entry. ``hostname`` is fully qualified, with a final dot, in the case that its origin
+    used."""
 
     hostname: str
     origin: PeerName
@@ -40,7 +41,7 @@ class Entry(msgspec.Struct, frozen=True):
 
     @property
     def live(self) -> bool:
-        """Whether the name exists and is answered."""
+        """Whether the name exists and resolves."""
         return self.tombstone == 0
 
     def replaces(self, other: "Entry") -> bool:

@@ -23,7 +23,7 @@ def parse_domain(text: str) -> str:
 
 
 def complete(name: str, domain: str) -> str:
-    """The complete name, with a final dot: a single label is put under ``domain``.
+    """The fully qualified name, with a final dot: a single label is put under ``domain``.
 
     Upper and lower case stay as written. Raises UserError for an invalid host name.
     """
@@ -46,9 +46,9 @@ def complete_inside(name: str, domain: str) -> str:
 
 
 def of_container(name: str, domain: str) -> str:
-    """The complete name in ``domain`` of a container called ``name``. Raises UserError.
+    """The fully qualified name in ``domain`` of a container called ``name``. Raises UserError.
 
-    The name may have dots: ``web.1`` becomes ``web.1.tulle.internal.`` A single label is one of ours, also
+    The name may have dots: ``web.1`` becomes ``web.1.tulle.internal.`` A single label is in our domain, even
     with a final dot.
     """
     if (name.endswith(".") and "." in name[:-1]) or is_under(name, domain):
@@ -62,29 +62,29 @@ def is_under(name: str, domain: str) -> bool:
 
 
 def is_hostname(full: str) -> bool:
-    """Whether a complete name from the network could also be registered here."""
+    """Whether a fully qualified name from another host could also be registered here."""
     plain = full[:-1]
     return full.endswith(".") and len(plain) <= MAX_LENGTH and all(map(_LABEL.match, plain.split(".")))
 
 
 def is_of_port(name: str) -> bool:
-    """Whether a container publishes a port with this name: see ``published_ports``."""
+    """Whether a container publishes a port with this name: see ``resources.ingress``."""
     return _OF_PORT.search(name) is not None
 
 
 def is_internal(name: str) -> bool:
-    """Whether tulle registers this name for its own purposes: nobody calls a container so."""
+    """Whether tulle registers this name for its own purposes: it is never a container's own name."""
     return is_of_port(name) or f".{ONE_OFF}." in f".{name}"
 
 
 def own_first(name: str) -> tuple[bool, str]:
-    """Sorts the names of a container, internal ones last."""
+    """Sorts the names of a container, internal names last."""
     return is_internal(name), name
 
 
 def wire_form(full: str) -> bytes:
-    """A valid complete name in the form of DNS messages, in lower case: labels with their lengths, then a
-    zero.
+    """A valid fully qualified name in the form of DNS messages, in lower case: labels with their lengths,
+    then a zero.
 
     Names are looked up in this form, so the name in a query is compared without parsing it.
     """

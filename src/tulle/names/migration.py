@@ -6,7 +6,7 @@ from tulle.names.entry import Key
 
 
 class Migration:
-    """Finds stored names under another domain and their names under the current one."""
+    """Finds stored names under another domain and their names under the current domain."""
 
     def __init__(self, domain: str) -> None:
         self._domain = domain

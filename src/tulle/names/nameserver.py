@@ -1,4 +1,4 @@
-"""The DNS records of all containers on all hosts, kept equal by gossip.
+"""The DNS records of all containers on all hosts, replicated by gossip.
 
 Every peer has every record and answers from memory. A peer changes only its own entries, and corrects what
 others say about them (see ``_correction``).
@@ -34,7 +34,8 @@ from tulle.names.tombstones import Tombstones
 from tulle.names.unsaved_entries import UnsavedEntries
 
 MAX_ENTRIES = 1 << 18
-"""Limit for the names of all peers; more are ignored. Of as many tombstones, the oldest are forgotten."""
+"""Limit for the names of all peers; more are ignored. The same limit applies to tombstones, of which the
+oldest are forgotten."""
 
 LEARNING = 30.0
 """Seconds after the start of a daemon in which it may hear of names for the first time."""
@@ -48,7 +49,7 @@ _WALL = Struct(">q")
 class Nameserver:
     """The channel "nameserver", with the names of this peer's containers.
 
-    ``restored`` are the stored records; those of other modules are ignored.
+    ``restored`` are the stored records; other modules' records are ignored.
     """
 
     name = "nameserver"
@@ -63,7 +64,7 @@ class Nameserver:
         self._tombstones = Tombstones()
         self._before_peer = EntriesBeforePeer()
         self._without_daemon = Kept[dict[Key, Entry]](RESTART)
-        """The names of hosts without a daemon. They are answered, but do not belong to the shared state."""
+        """The names of hosts without a daemon. They resolve, but do not belong to the shared state."""
         self._clocks = ClockSkew()
         self._migration = Migration(self.domain)
         self._unsaved = UnsavedEntries()
@@ -82,7 +83,7 @@ class Nameserver:
         self._restore(restored)
 
     def learn(self, now: Instant) -> None:
-        """This host belongs to a network, and does not know the names of the others yet."""
+        """This host belongs to a cluster, and does not know the names of the others yet."""
         self.is_learning = True
         self._learning_until = now.mono + LEARNING
 
@@ -158,7 +159,7 @@ class Nameserver:
         return sorted(self._announced().values(), key=lambda entry: entry.key)
 
     def entries_without_daemon(self) -> list[Entry]:
-        """The entries of hosts without a daemon, which are still answered, sorted by name."""
+        """The entries of hosts without a daemon, which still resolve, sorted by name."""
         kept = self._without_daemon.values.values()
         return sorted((entry for entries in kept for entry in entries.values()), key=lambda entry: entry.key)
 
@@ -175,7 +176,7 @@ class Nameserver:
         return weave.encode_parts(int(now.wall), self._saved(entry for entry in entries if entry is not None))
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
-        """Merge entries; those of peers that are not in the topology wait until they are."""
+        """Merge entries; entries from peers that are not in the topology wait until they are."""
         message = weave.decode(payload)
         if self.is_learning and not broadcast:
             self._learning_until = min(self._learning_until, now.mono + REST)
@@ -241,7 +242,7 @@ class Nameserver:
     def peers_gone(self, names: Iterable[PeerName], now: Instant | None = None) -> None:
         """Drop the entries of peers that left the topology. All peers do the same, so nothing is sent.
 
-        With ``now``, live names are still answered for a while: their hosts may only have no daemon.
+        With ``now``, live names still resolve for a while: their hosts may only have no daemon.
         """
         gone = frozenset(names) - {self.peer}
         self._clocks.forget(gone)
@@ -258,8 +259,8 @@ class Nameserver:
     def save_others(self, now: Instant) -> None:
         """Save the names of other hosts when this daemon stops.
 
-        The next one answers them as if these had no daemon, as it may hear of them later: other daemons may
-        be restarted at the same time, or be down.
+        The next daemon resolves them as if these hosts had no daemon, as it may hear of them later: other
+        daemons may be restarted at the same time, or be down.
         """
         self._events.append(stored_names.save_others(self._of_others(), now.wall))
 
@@ -292,7 +293,7 @@ class Nameserver:
         self._without_daemon.renew(peer, now.mono)
 
     def forget_host(self, peer: PeerName) -> None:
-        """A host was removed permanently: do not answer its names any more."""
+        """A host was removed permanently: do not resolve its names any more."""
         self._dormant.take(peer)
         for key in self._without_daemon.drop(peer) or ():
             self._state.directory.discard(key)
@@ -370,15 +371,15 @@ class Nameserver:
         return entry is not None and entry.live
 
     def _renewed(self, key: Key) -> Entry:
-        """A live entry that replaces the one with this key."""
+        """A live entry that replaces the entry with this key."""
         old = self._state.entries.get(key)
         return Entry(key, next_version(old.version) if old else 0, 0)
 
     def _correction(self, theirs: Entry, now: Instant) -> Entry | None:
         """The correction to send if others have something newer about a name of ours; None if they have not.
 
-        This happens if the disk lost our last changes, or if another peer has our name. A name that we have
-        is sent again with a higher version; one that we do not have is removed.
+        This happens if the disk lost our last changes, or if another peer has our peer ID. A name that we
+        have is sent again with a higher version; a name that we do not have is removed.
         """
         ours = self._state.entries.get(theirs.key)
         if ours is None:
@@ -451,7 +452,7 @@ class Nameserver:
         return entry.live and self._is_live(other) and other not in self._unsaved
 
     def _saved(self, entries: Iterable[Entry]) -> Iterable[Entry]:
-        """Those of these entries that may be announced."""
+        """The subset of these entries that may be announced."""
         return (entry for entry in entries if entry.key not in self._unsaved)
 
     def _drop(self, key: Key) -> None:
@@ -486,12 +487,12 @@ class Nameserver:
         return True
 
     def _answer_saved(self, saved: stored_names.OtherNames, now: Instant) -> None:
-        """Answer the saved names of other hosts, unless they are too old: see ``save_others``."""
+        """Resolve the saved names of other hosts, unless they are too old: see ``save_others``."""
         if abs(now.wall - saved.time) <= SILENCE:
             self._keep_answering(saved.entries, now)
 
     def _keep_answering(self, entries: Iterable[Entry], now: Instant) -> None:
-        """Answer these names for a while, although their hosts have no daemon."""
+        """Resolve these names for a while, although their hosts have no daemon."""
         for entry in entries:
             if entry.live and entry.key not in self._state.entries:
                 kept = self._without_daemon.values.get(entry.key.origin, {})

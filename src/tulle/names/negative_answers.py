@@ -1,7 +1,7 @@
 """Answers queries for names that do not exist, without parsing each of them.
 
 There is no limit to such names, so their answers cannot be cached. But queries of one length and form get the
-same answer except for the name. So the answer of the first one becomes a template. For later ones, only
+same answer except for the name. So the answer to the first query becomes a template. For later queries, only
 a lookup checks that the name does not exist.
 """
 

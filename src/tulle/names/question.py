@@ -2,7 +2,7 @@
 
 Nearly every query has the same form: a plain header, one question, perhaps an EDNS record. ``parse_usual``
 parses this form by hand, because a complete DNS parser takes ten times as long as the rest of an answer.
-``parse_any`` parses all other queries with dnspython, which tells unusual ones from invalid ones.
+``parse_any`` parses all other queries with dnspython, which tells unusual queries from invalid queries.
 """
 
 import struct
@@ -202,7 +202,7 @@ def question_type(query: bytes) -> int:
 
 
 def truncate(reply: bytes, size: int) -> bytes:
-    """A reply that fits into ``size`` bytes: a longer one is reduced to its question and the flag TC."""
+    """A reply that fits into ``size`` bytes: a longer reply is reduced to its question and the flag TC."""
     if len(reply) <= size:
         return reply
     counts = struct.pack(">HHHH", 1, 0, 0, 0)

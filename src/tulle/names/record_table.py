@@ -15,7 +15,7 @@ Group = TypeVar("Group", PeerName, str)
 
 
 class RecordTable:
-    """Entries by key, by origin and, for the live ones of ``peer``, by container."""
+    """Entries by key, by origin and, for the live entries of ``peer``, by container."""
 
     def __init__(self, peer: PeerName, domain: str) -> None:
         self.peer = peer
@@ -28,7 +28,7 @@ class RecordTable:
         self._of_container: defaultdict[str, dict[Key, None]] = defaultdict(dict)
 
     def put(self, entry: Entry) -> None:
-        """Add an entry, or replace the one with the same key."""
+        """Add an entry, or replace the entry with the same key."""
         key = entry.key
         old = self.entries.get(key)
         for changed in (old, entry):

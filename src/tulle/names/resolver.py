@@ -37,7 +37,7 @@ _MAX_CACHED = 1 << 15
 
 _HOST_TYPES = frozenset({A, AAAA, ANY})
 _NO_RECORDS = frozenset({41, *range(249, 255)})
-"""Types that are no records: EDNS, key exchange, zone transfers."""
+"""Types that are not records: EDNS, key exchange, zone transfers."""
 
 
 class Verdict(enum.Enum):
@@ -50,8 +50,8 @@ class Verdict(enum.Enum):
 
 
 class Searched(NamedTuple):
-    """The answer to a query if a program has added the search ``domain`` (in wire form) to a name of ours
-    with this number of dots."""
+    """The answer to a query if an application has added the search ``domain`` (in wire form) to a name of
+    ours with this number of dots."""
 
     dots: int
     domain: bytes
@@ -231,7 +231,7 @@ class Resolver:
         return self._replies.no_data(question, True)
 
     def _find_name(self, question: Question, name: bytes, limit: int) -> bytes | AddressAnswer | None:
-        """The answer for a complete name in the domain; None if it does not exist."""
+        """The answer for a fully qualified name in the domain; None if it does not exist."""
         addresses = self._addresses_of(name, ipv6=question.rtype == AAAA)
         if addresses is not None and addresses.count and question.rtype in (A, AAAA, ANY):
             answer = AddressAnswer(question, addresses, limit)

@@ -1,4 +1,4 @@
-"""What people call containers."""
+"""The names by which containers are shown to users."""
 
 from collections.abc import Iterable, Sequence
 
@@ -17,14 +17,14 @@ def short_name(name: str, domain: str, network: str = "") -> str:
 
 
 def short_id(ident: str) -> str:
-    """The id of a container; if it is one of an engine, its first characters, as engines show it."""
+    """The id of a container; for an engine's container, the id's first characters, as engines show it."""
     return ident[:12] if is_engine_id(ident) else ident
 
 
 def container_name(
     ident: str, in_engine: str, in_dns: Sequence[str], domain: str = "", network: str = ""
 ) -> str:
-    """The name of a container for people: that in its engine, or in DNS, or else its id."""
+    """The display name of a container: its name in its engine, or else its DNS name, or else its id."""
     first = short_name(in_dns[0], domain, network) if in_dns else ""
     return in_engine or first or short_id(ident).removeprefix("netns:")
 

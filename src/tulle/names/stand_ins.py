@@ -2,7 +2,7 @@
 
 A container that is not ready is called ``_unhealthy.web`` (see ``visible``). Weave Net and older versions of
 tulle look for ``web`` alone. So while no ready container is called ``web``, its host also registers this name
-for it. Tulle peers recognize it by the other name.
+for it. tulle peers recognize it by the other name.
 """
 
 from tulle.names.directory import Directory
@@ -40,7 +40,7 @@ class StandIns:
         return bool(self._state.not_ready) and self._generation != self._state.directory.generation
 
     def missing_and_unneeded(self) -> tuple[list[Key], list[Key]]:
-        """The plain names to add, and those to remove because a ready container has them."""
+        """The plain names to add, and the names to remove because a ready container has them."""
         directory = self._state.directory
         missing, unneeded = [], []
         for key in self._state.not_ready:

@@ -1,4 +1,4 @@
-"""The stored DNS records: those of this host, and copies of all others."""
+"""The stored DNS records: this host's records, and copies of all other records."""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -35,7 +35,7 @@ def forget(key: Key) -> Save:
 
 
 def restore(record_key: str, value: bytes, origin: PeerName) -> Entry:
-    """The entry of a stored record, under the current name of this peer. Raises ValueError if damaged."""
+    """The entry of a stored record, under the current ID of this peer. Raises ValueError if damaged."""
     hostname, container, address = msgspec.json.decode(record_key.encode(), type=tuple[str, str, int])
     version, tombstone = msgspec.json.decode(value, type=tuple[int, int])
     return Entry(Key(hostname, origin, container, address), version, tombstone)

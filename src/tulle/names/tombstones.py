@@ -5,9 +5,10 @@ peer, so nobody's wall clock matters.
 
 It is sent to other peers for ``SPREAD_FOR``. After that it is ``silent``: it still prevents the record from
 coming back, but only a peer that sends an old copy of the record receives it. Without the silent phase
-tombstones would never end: a peer that forgot one would take a neighbour's later copy for a new one.
+tombstones would never disappear: a peer that forgot one would take a neighbour's later copy for a new
+tombstone.
 
-If everybody has forgotten it, a peer that returns with an old copy is corrected by the origin of the record.
+If every peer has forgotten it, a peer that returns with an old copy is corrected by the origin of the record.
 """
 
 import math
@@ -55,7 +56,7 @@ class Tombstones:
         return chain(reversed(self._spreading), reversed(self._silent), reversed(self._restored))
 
     def beyond(self, limit: int) -> list[Key]:
-        """The oldest tombstones, of which there are more than ``limit``."""
+        """The oldest tombstones beyond ``limit``."""
         return list(islice(chain(self._silent, self._spreading), max(0, len(self) - limit)))
 
     def expired(self, now: Instant) -> list[Key]:

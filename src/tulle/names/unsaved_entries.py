@@ -30,6 +30,6 @@ class UnsavedEntries:
         self._new = set()
 
     def written(self) -> set[Key]:
-        """All collected entries are on disk. Returns those that may be announced now."""
+        """All collected entries are on disk. Returns the entries that may be announced now."""
         waited, self._collected = self._collected, set()
         return waited

@@ -33,7 +33,7 @@ class Zone(msgspec.Struct, frozen=True):
 
 
 class View(msgspec.Struct, frozen=True):
-    """The names for a container on these isolated networks and, if ``shared``, on the shared one.
+    """The names for a container on these isolated networks and, if ``shared``, on the shared network.
 
     ``closed``: all of them are internal.
     """
@@ -88,7 +88,7 @@ class VisibleNames:
         return (key.ip for key in self._all.preferred(reached))
 
     def is_parent(self, name: bytes) -> bool:
-        """Whether there is a name below this one."""
+        """Whether there is a name below this name."""
         return self._all.is_parent(name)
 
     def exists(self, name: bytes) -> bool:

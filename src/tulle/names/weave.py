@@ -1,6 +1,6 @@
 """Encodes and decodes DNS records in Weave Net's format.
 
-Weave Net's process ends when a message has a key twice, and it drops the connection when entries are not
+Weave Net's process exits when a message has a key twice, and it drops the connection when entries are not
 sorted. So ``encode`` takes a mapping, in which keys are unique, and sorts it.
 """
 
@@ -66,8 +66,7 @@ def encode_parts(timestamp: int, entries: Iterable[Entry]) -> list[bytes]:
 def decode(payload: bytes) -> Names:
     """Parse a message. Raises BadMessage.
 
-    Entries that cannot be are left out, for example with names that are too long. A key may occur several
-    times.
+    Invalid entries are left out, for example with names that are too long. A key may occur several times.
     """
     (message,) = gob.decode(payload, _MESSAGE)
     entries = [_entry(row) for row in message["Entries"]]
