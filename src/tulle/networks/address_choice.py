@@ -7,7 +7,8 @@ corresponding address of a network (``Window``).
 For a small network, this is only a part of the reserve. A host that owns nothing there allocates from the
 second quarter of the subnet, of which each owner of a part of the reserve has a share (``Shares``). So each
 side of a partition has addresses for every network. The rest of the lower half is for the Docker Engine in
-which the network was created, which allocates the lowest addresses first, and for those that users choose.
+which the network was created, which allocates the lowest addresses first, and for addresses that users
+choose.
 """
 
 from collections.abc import Iterable, Iterator
@@ -112,7 +113,7 @@ class Shares(msgspec.Struct, frozen=True):
 def stand_ins(
     network: Network, allocation_range: IPv4Network, held: Iterable[IPv4Interface]
 ) -> set[IPv4Interface]:
-    """Those addresses of one holder that only represent its addresses on a network."""
+    """The addresses of one holder that only represent its addresses on a network."""
     held = list(held)
     window, shares = Window.of(network, allocation_range), Shares.of(network, allocation_range)
     found: set[IPv4Interface] = set()

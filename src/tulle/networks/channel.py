@@ -1,15 +1,15 @@
 """The gossip channel for isolated networks.
 
 Creating and removing a network increase its version, and the higher version is valid. Of two equal versions,
-the one in which the network exists is valid. If a network was removed, for example on the other side of a
+the version in which the network exists is valid. If a network was removed, for example on the other side of a
 partition, a host with containers on it creates it again, so running containers stay connected.
 
 The number of a network in MAC addresses follows from its id. If two networks have the same number, the
-second one, in the order of ids, gets another. All hosts choose the same one, and it does not change
+network with the higher id gets another number. All hosts choose the same number, and it does not change
 afterwards (``Entry.renumbered``).
 
-Another channel has the networks and addresses that each host uses (``host_advertisements``). Peers that
-do not know these channels forward them unread.
+Another channel has the networks and addresses that each host uses (``host_advertisements``). Peers that do
+not know these channels forward them unread.
 """
 
 from collections.abc import Iterable, Mapping, Sequence, Set
@@ -88,7 +88,7 @@ class Message(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NetworkChannel:
-    """The channel "tulle-networks". ``entries`` are the stored ones.
+    """The channel "tulle-networks". ``entries`` are the stored entries.
 
     ``shared_range``: the subnets of new networks are outside of it, unless users choose them. Inside it, one
     host may own all addresses of a network.
@@ -162,7 +162,7 @@ class NetworkChannel:
 
     @property
     def generation(self) -> tuple[int, ...]:
-        """Changes with the networks, the routes of other hosts, the results of ``strangers``, those of
+        """Changes with the networks, the routes of other hosts, the results of ``strangers``, the results of
         ``held_elsewhere`` for networks whose addresses an engine here allocates, and the users of networks
         with one name."""
         hosts, watched = self.hosts, bool(self._overlapping) or self._namesakes
@@ -199,7 +199,7 @@ class NetworkChannel:
 
     @property
     def known(self) -> int:
-        """The number of stored networks, including removed ones, and of notes of hosts."""
+        """The number of stored networks, including removed networks, and of notes of hosts."""
         return len(self._entries) + len(self._removed) + self.hosts.count
 
     def number(self, network: Network) -> NetworkNumber:
@@ -210,23 +210,23 @@ class NetworkChannel:
         return number_of(network.id, entry.renumbered if entry is not None else 0)
 
     def numbers_until_now(self, network: Network) -> Set[NetworkNumber]:
-        """The number of a network, and those that it may have had before."""
+        """The number of a network, and the numbers that it may have had before."""
         entry = self._latest(network.id)
         attempts = range(1 + (entry.renumbered if entry is not None else 0))
         return {number_of(network.id, attempt) for attempt in attempts}
 
     def find(self, name: str) -> Network | None:
-        """The network with this name or id. If several have the name, all hosts return the same one:
-        that of the latest generation with the lowest id."""
+        """The network with this name or id. If several have the name, all hosts return the same network: the
+        latest generation, with the lowest id."""
         return self.live.get(name) or self._by_name.get(name)
 
     def is_superseded(self, network: Network) -> bool:
-        """Whether a user has changed the definition of a network, so that a newer one has its name."""
+        """Whether a user has changed the definition of a network, so that a newer network has its name."""
         latest = self.find(network.name)
         return latest is not None and latest.generation > network.generation
 
     def strangers(self, network: Network) -> Set[PeerName]:
-        """The hosts without containers on this network, but with containers on another one with the same
+        """The hosts without containers on this network, but with containers on another network with the same
         subnet.
 
         Docker engines choose subnets independently, so the subnets of two networks can overlap.
@@ -246,7 +246,7 @@ class NetworkChannel:
         return self._rivals
 
     def taken(self) -> Set[IPv4Network]:
-        """The subnets that a new network must not overlap: those of other networks, and of routes on all
+        """The subnets that a new network must not overlap: other networks' subnets, and the routes of all
         hosts."""
         return self.hosts.routes() | self.subnets
 
@@ -268,7 +268,7 @@ class NetworkChannel:
         return [_encode(networks[at : at + PER_MESSAGE]) for at in range(0, len(networks), PER_MESSAGE)]
 
     def digest(self, fine: bool, now: Instant) -> bytes:
-        """See ``mesh.channel.Comparable``. Removals do not count."""
+        """See ``mesh.channel.Comparable``. Removals are left out."""
         networks = [self._entries[ident] for ident in sorted(self._entries)]
         return blake2b(_encode(networks), digest_size=16).digest()
 
@@ -319,7 +319,7 @@ class NetworkChannel:
             self._unsaved[oldest] = None
         if former is not None:
             if (not former.removed, former.renumbered) == (not entry.removed, entry.renumbered):
-                return  # only the version is another one
+                return  # only the version differs
             number = number_of(ident, former.renumbered)
             if self._numbers.get(number) == ident:
                 del self._numbers[number]
@@ -343,7 +343,7 @@ class NetworkChannel:
         return True
 
     def _take_number(self, ident: str) -> None:
-        """Register the number of a network. If another one has it, the first by id keeps it."""
+        """Register the number of a network. If another network has it, the lower id keeps it."""
         number = number_of(ident, self._entries[ident].renumbered)
         first, *others = sorted({ident, self._numbers.get(number, ident)})
         self._numbers[number] = first
@@ -363,7 +363,7 @@ def _encode(networks: Iterable[Entry]) -> bytes:
 
 
 def _decode(payload: bytes) -> list[Entry]:
-    """The networks in a message that can be; none if it has a later format. Raises BadMessage."""
+    """The valid networks in a message; none if it has a later format. Raises BadMessage."""
     message: Message = unpack(payload, FORMAT, Message, "networks") or Message()
     return [_counted(entry) for entry in message.networks if _is_possible(entry)]
 
@@ -379,7 +379,7 @@ def _is_possible(entry: Entry) -> bool:
 
 
 def _counted(entry: Entry) -> Entry:
-    """The entry without the time of its removal, and with a version that hosts can have counted. Otherwise
-    nobody could remove the network any more."""
+    """The entry without the time of its removal, and with a version in the plausible range. Otherwise the
+    network could never be removed."""
     version = entry.version if is_version(entry.version) else 1
     return msgspec.structs.replace(entry, version=version, removed=REMOVED if entry.removed else 0)

@@ -19,7 +19,7 @@ _MAC = re.compile(r"([0-9A-Fa-f]{2}:){5}[0-9A-Fa-f]{2}\Z")
 def chosen_addresses(given: Sequence[AddressSpec | str], subnet: IPv4Network | None) -> list[AddressSpec]:
     """The addresses, of which engines give some as text; IPv6 addresses follow from them. Raises UserError.
 
-    ``subnet``: that of addresses without a prefix length.
+    ``subnet``: the subnet for addresses without a prefix length.
     """
     ipv6 = [text for text in given if isinstance(text, str) and ":" in text]
     chosen = [
@@ -38,11 +38,12 @@ def chosen_addresses(given: Sequence[AddressSpec | str], subnet: IPv4Network | N
 
 
 def chosen_mac(mac: str, network: Network, following: Collection[str]) -> str | None:
-    """The MAC address that a container gets; None: that which follows from its address. Raises UserError.
+    """The MAC address that a container gets; None: the MAC address that follows from its address. Raises
+    UserError.
 
-    ``following``: those that follow from its addresses, on an isolated network, and those that tulle gave
-    containers which still run. A program that creates a container again repeats the one that tulle gave the
-    former container: nobody has chosen that.
+    ``following``: the MAC addresses that follow from its addresses on an isolated network, and the MAC
+    addresses that tulle gave running containers. A tool that recreates a container repeats the former
+    container's MAC address, which is not a user's choice.
     """
     mac = mac.lower()
     ours = (PREFIX, SHARED_PREFIX) if network.isolated else (PREFIX,)

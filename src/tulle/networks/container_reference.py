@@ -18,7 +18,7 @@ _FORMS = (
 EXPOSED_HOST = "weave:expose"
 EXTERNAL = "weave:extern"
 CLIENT = "tulle:client:"
-"""The beginning of the ids of laptops and phones."""
+"""The id prefix of VPN clients."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,8 +28,8 @@ class ContainerRef:
     ``id``: the key for its addresses and names, the same for all forms. ``netns_path``: the path of its
     network namespace. ``hostname``: its default name; None: it has none.
 
-    For a container of an engine, ``netns_path`` is empty, and ``id`` is its name, its id or the beginning of
-    its id. Only the engine knows more.
+    For a container of an engine, ``netns_path`` is empty, and ``id`` is its name, its id or a prefix of its
+    id. Only the engine knows more.
     """
 
     id: str

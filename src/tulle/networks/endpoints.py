@@ -22,8 +22,8 @@ class Engine:
 
     ``name`` is stored with each endpoint. ``moves_interface``: the engine, not tulle, moves the interface
     into the container and names it. ``keeps_addresses``: the service for the engine decides about the
-    addresses of a container that has ended; otherwise they are free at once. ``routed``: containers reach
-    other networks through their host. ``disables_ipv6``: the engine turns IPv6 off in its containers.
+    addresses of a container that has exited; otherwise they are free immediately. ``routed``: containers
+    reach other networks through their host. ``disables_ipv6``: the engine turns IPv6 off in its containers.
     """
 
     name: str
@@ -38,11 +38,11 @@ NAMESPACE = Engine("namespace")
 DOCKER = Engine("docker", keeps_addresses=True, disables_ipv6=True)
 """Docker containers that are attached by a command or by the API proxy."""
 DOCKER_NETWORK = Engine("docker-network", moves_interface=True, keeps_addresses=True, disables_ipv6=True)
-"""Docker containers on a network of Docker with tulle's driver."""
+"""Docker containers on a Docker network with tulle's driver."""
 CNI = Engine("cni", routed=True)
 """Containers whose runtime calls the CNI plugin."""
 PODMAN = Engine("podman", routed=True)
-"""Containers of Podman with netavark, which calls a plugin of its own."""
+"""Podman containers with netavark, which calls a plugin of its own."""
 
 ENGINES = {engine.name: engine for engine in (NAMESPACE, DOCKER, DOCKER_NETWORK, CNI, PODMAN)}
 
@@ -61,8 +61,8 @@ class Container:
 
     ``id`` identifies its addresses and names: the id in its engine, or ``reference`` without an engine.
     ``namespace`` is the unique id of its network namespace; empty until it is known. ``reference`` is the
-    name or file of that namespace; empty until the engine has told it. ``name`` is what the engine calls it,
-    if that runs a plugin.
+    name or file of that namespace; empty until the engine has reported it. ``name`` is what the engine calls
+    it, if that runs a plugin.
     """
 
     id: str
@@ -86,12 +86,12 @@ class Container:
 class Endpoint:
     """A container on a network.
 
-    ``port`` is the name of its port on the bridge, which identifies it, and ``index`` the interface index of
-    that; 0 if somebody has removed the interface. ``interface`` and ``mac`` belong to the container's end;
-    ``interface`` is empty if the engine names it. ``addresses`` are those that were allocated to it.
-    ``engine_network``: the id of the network in Docker, or of the container in CNI and Podman, also where a
-    user has attached it. ``ipv6``: it also has the IPv6 addresses that follow from ``addresses``.
-    ``leads_out``: its default route for IPv6 leads to this host, or will; that is not stored.
+    ``port`` is the name of its host-side veth, which identifies it, and ``index`` the veth's interface index;
+    0 if the interface was removed. ``interface`` and ``mac`` belong to the container's end; ``interface`` is
+    empty if the engine names it. ``addresses`` were allocated to it. ``engine_network``: the id of the
+    network in Docker, or of the container in CNI and Podman, even if a user has attached it. ``ipv6``: it
+    also has the IPv6 addresses that follow from ``addresses``. ``leads_out``: its default route for IPv6
+    points to this host, or will; that is not stored.
     """
 
     container: Container
@@ -108,7 +108,7 @@ class Endpoint:
 
     @property
     def ipv6_addresses(self) -> tuple[IPv6Interface, ...]:
-        """Those that follow from ``addresses``, if the container has them."""
+        """The IPv6 addresses that follow from ``addresses``, if the container has them."""
         return tuple(map(interface_with_prefix, self.addresses)) if self.ipv6 else ()
 
     @property
@@ -127,7 +127,8 @@ class Endpoint:
 
     @property
     def lock(self) -> str:
-        """What identifies the container's lock: its id, or the port while only an engine knows it."""
+        """What identifies the container's lock: its id, or the host-side veth while only an engine knows
+        it."""
         return self.container.id or self.port
 
     @property
@@ -149,7 +150,7 @@ class Change(msgspec.Struct, frozen=True):
 
     @property
     def endpoints(self) -> tuple[Endpoint, ...]:
-        """Those of both that are not None."""
+        """``before`` and ``after``, except where they are None."""
         return tuple(endpoint for endpoint in (self.before, self.after) if endpoint is not None)
 
 
@@ -159,7 +160,7 @@ class Endpoints:
     def __init__(self) -> None:
         self._by_port: dict[str, Endpoint] = {}
         self._ports: dict[tuple[str, object], dict[str, None]] = {}
-        """The ports with a property, by its kind and value, oldest first."""
+        """The host-side veths with a property, by its kind and value, oldest first."""
 
     def __iter__(self) -> Iterator[Endpoint]:
         return iter(list(self._by_port.values()))
@@ -168,7 +169,7 @@ class Endpoints:
         return len(self._by_port)
 
     def put(self, endpoint: Endpoint) -> Change:
-        """Add an endpoint, or replace the one at its port."""
+        """Add an endpoint, or replace the endpoint with the same host-side veth."""
         before = self._by_port.get(endpoint.port)
         if before is not None:
             self._forget(before)
@@ -178,26 +179,27 @@ class Endpoints:
         return Change(before, endpoint)
 
     def remove(self, port: str) -> Change:
-        """Remove the endpoint at a port, if there is one."""
+        """Remove the endpoint with this host-side veth, if there is one."""
         before = self._by_port.pop(port, None)
         if before is not None:
             self._forget(before)
         return Change(before, None)
 
     def at(self, port: str) -> Endpoint | None:
-        """The endpoint at this port."""
+        """The endpoint with this host-side veth."""
         return self._by_port.get(port)
 
     def with_index(self, index: int) -> Endpoint | None:
-        """The endpoint whose port has this interface index."""
+        """The endpoint whose host-side veth has this interface index."""
         return next(self._with("index", index), None)
 
     def with_address(self, address: IPv4Address) -> list[Endpoint]:
-        """The endpoints with an address. One may be left of a container that ended while no daemon ran."""
+        """The endpoints with an address. One may be left over from a container that exited while no daemon
+        ran."""
         return list(self._with("address", address))
 
     def of(self, container_id: str, network: Network | None = None) -> list[Endpoint]:
-        """The endpoints of a container, oldest first: all, or those on one network."""
+        """The endpoints of a container, oldest first: all, or only the endpoints on one network."""
         return [
             endpoint
             for endpoint in self._with("container", container_id)
@@ -205,7 +207,7 @@ class Endpoints:
         ]
 
     def beside(self, container: Container) -> list[Endpoint]:
-        """The endpoints in the network namespace of a container, whoever connected them."""
+        """The endpoints in the network namespace of a container, whichever engine connected them."""
         places = [place for place in (container.namespace, container.reference) if place]
         found = {endpoint.port: endpoint for place in places for endpoint in self._with("place", place)}
         return [endpoint for endpoint in found.values() if endpoint.container.may_share(container)]

@@ -3,7 +3,7 @@
 Each host publishes many small notes with their own versions, so a new container changes only a few bytes.
 Isolated networks are in the note for the first two digits of their ids, addresses in the note for their block
 of 256 addresses. Another note for each block says which containers have IPv6 addresses, too. An empty note
-removes an earlier one. Peers that do not know this channel forward it unread.
+removes an earlier note. Peers that do not know this channel forward it unread.
 """
 
 from collections import Counter, defaultdict
@@ -26,10 +26,10 @@ from tulle.mesh.peername import PeerName
 from tulle.networks.network import Network
 
 MAX_VERSION = 1 << 53
-"""Versions up to 0.5 refuse messages with a higher one."""
+"""Versions up to 0.5 refuse messages with a higher note version."""
 
 MAX_PARTS = 4096
-"""Maximum number of notes of one host, without empty ones."""
+"""Maximum number of notes of one host, without empty notes."""
 
 MAX_EMPTY = 16_384
 """Maximum number of empty notes of all hosts. The oldest are forgotten."""
@@ -73,7 +73,7 @@ class Advertisement(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_possible(self) -> bool:
-        """Whether a host can have said this."""
+        """Whether the note's values are plausible."""
         if not is_peer(self.peer) or not is_version(self.version) or len(self.bits) > _BLOCK // 8:
             return False
         if not 0 <= self.part < _ISOLATED + (1 << 24):
@@ -91,7 +91,7 @@ class AdvertisementKey(NamedTuple):
 
 
 class AddressBlock(NamedTuple):
-    """A bit for each of 256 addresses, which is 1 for those of containers, and their prefix length."""
+    """A bit for each of 256 addresses, which is 1 for a container's address, and their prefix length."""
 
     bits: bytes
     prefixlen: int
@@ -115,7 +115,8 @@ def has_shared_address(address: IPv4Interface) -> Fact:
 
 
 def has_isolated_address(network_id: str, address: IPv4Address) -> Fact:
-    """A container has this address on an isolated network. Others need to know those outside of the ring."""
+    """A container has this address on an isolated network. Others need to know the addresses outside of the
+    ring."""
     return Fact(_part_on_network(network_id, address), int(address) % _BLOCK)
 
 
@@ -151,11 +152,11 @@ class HostAdvertisements:
         self._engine_networks: frozenset[int] = frozenset()
         self._me = me
         self._notes: dict[PeerName, dict[int, Advertisement]] = {}
-        """Those that are not empty."""
+        """The notes that are not empty."""
         self._empty = RemovedRecords[AdvertisementKey, Advertisement](MAX_EMPTY)
         self._version = 0
-        """The highest version of a note of this host. All have different ones, so empty notes can be
-        forgotten."""
+        """The highest version of a note of this host. All notes have different versions, so empty notes can
+        be forgotten."""
         self._told: dict[str, frozenset[Fact]] = {}
         """The facts of this host by their source; see ``tell``."""
         self._contents = defaultdict[int, Counter[str | int]](Counter)
@@ -170,7 +171,7 @@ class HostAdvertisements:
     # -- notes of this host
 
     def tell(self, source: str, facts: Iterable[Fact]) -> None:
-        """Publish the facts of one source, for example a container, instead of its earlier ones.
+        """Publish the facts of one source, for example a container, instead of its earlier facts.
 
         Only the notes that change are compared and sent, however many sources there are.
         """
@@ -239,7 +240,7 @@ class HostAdvertisements:
         return True
 
     def _latest(self, key: AdvertisementKey) -> Advertisement:
-        """The latest version of a note; an empty one with version -1 if it is unknown."""
+        """The latest version of a note; an empty note with version -1 if it is unknown."""
         known = self._notes.get(key.peer, {}).get(key.part) or self._empty.get(key)
         return known or Advertisement(int(key.peer), key.part, -1)
 
@@ -297,7 +298,7 @@ class HostAdvertisements:
         return next(holders, None)
 
     def held_elsewhere(self, network: Network) -> set[IPv4Address]:
-        """The addresses of containers on other hosts, except those that tulle chose in the upper half."""
+        """The addresses of containers on other hosts, except addresses that tulle chose in the upper half."""
         first = _first_part(network.id)
         base = int(network.range.network_address) >> 16 << 16
         notes = (
@@ -370,7 +371,7 @@ class HostAdvertisements:
         return [_encode(notes[at : at + PER_MESSAGE]) for at in range(0, len(notes), PER_MESSAGE)]
 
     def digest(self, fine: bool, now: Instant) -> bytes:
-        """See ``mesh.channel.Comparable``. Empty notes do not count."""
+        """See ``mesh.channel.Comparable``. Empty notes are left out."""
         names = sorted(name for name in self._notes if name not in self._strangers)
         notes = [self._notes[name][part] for name in names for part in sorted(self._notes[name])]
         return blake2b(_encode(notes), digest_size=16).digest()
@@ -426,7 +427,7 @@ def _encode(notes: list[Advertisement]) -> bytes:
 
 
 def _decode(payload: bytes) -> list[Advertisement]:
-    """The notes in a message that can be; none if it has a later format. Raises BadMessage."""
+    """The valid notes in a message; none if it has a later format. Raises BadMessage."""
     notes: list[Advertisement] = unpack(payload, FORMAT, list[Advertisement], "hosts") or []
     return [note for note in notes if note.is_possible]
 

@@ -1,7 +1,7 @@
 """The IPv6 address of each container: a fixed prefix, and its IPv4 address.
 
 10.32.0.5 and fd74:756c:6c65::a20:5, which can be written fd74:756c:6c65::10.32.0.5, are the same container.
-So nobody has to allocate or store these addresses, and whoever owns the one owns the other.
+So IPv6 addresses are neither allocated nor stored: the owner of the IPv4 address also owns the IPv6 address.
 ``host/bpf/guard.h`` has the same prefix.
 """
 
@@ -15,7 +15,7 @@ _FIRST = int(PREFIX.network_address)
 
 
 def link_local_address(mac: str) -> IPv6Address:
-    """The address on the link that the kernel makes from a MAC address (EUI-64)."""
+    """The link-local address that the kernel derives from a MAC address (EUI-64)."""
     raw = mac_bytes(mac)
     return IPv6Address(b"\xfe\x80" + bytes(6) + bytes([raw[0] ^ 2]) + raw[1:3] + b"\xff\xfe" + raw[3:])
 
@@ -26,7 +26,7 @@ def with_prefix(address: IPv4Address) -> IPv6Address:
 
 
 def interface_with_prefix(address: IPv4Interface) -> IPv6Interface:
-    """The same with its subnet: that of the same containers as the IPv4 subnet."""
+    """The IPv6 address with its prefix length. The subnet covers the same containers as the IPv4 subnet."""
     return IPv6Interface((_FIRST | int(address.ip), PREFIX.prefixlen + address.network.prefixlen))
 
 
@@ -36,5 +36,5 @@ def subnet_with_prefix(subnet: IPv4Network) -> IPv6Network:
 
 
 def without_prefix(address: IPv6Address) -> IPv4Address | None:
-    """The IPv4 address of the container with this IPv6 address; None if it is not one of a container."""
+    """The IPv4 address of the container with this IPv6 address; None if it is not a container's address."""
     return IPv4Address(int(address) - _FIRST) if address in PREFIX else None

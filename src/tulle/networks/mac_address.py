@@ -1,8 +1,8 @@
 """MAC addresses that contain the number of a network.
 
-They consist of 76:6e, the number of the network, and the last two bytes of the container's IPv4 address. The
-port of a container accepts only frames with its own MAC address, so each frame contains its network on its
-whole path. All other MAC addresses belong to the shared network, number 0.
+They consist of 76:6e, the number of the network, and the last two bytes of the container's IPv4 address. A
+container's host-side veth accepts only frames with its own MAC address, so each frame contains its network on
+its whole path. All other MAC addresses belong to the shared network, number 0.
 
 tulle gives containers on the shared network addresses that begin with 76:6f, so that hosts can recognize
 them.

@@ -1,7 +1,7 @@
 """The properties of a network, which never change.
 
-The id is a digest of them. So if two hosts that cannot reach each other create the same isolated network, it
-is one.
+The id is a digest of them. So if two hosts that cannot reach each other create the same isolated network,
+they have created one network.
 """
 
 from functools import cached_property, lru_cache
@@ -38,10 +38,10 @@ class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
     """``engine``: the host whose Docker Engine allocates addresses in the lower half of the subnet; "": none;
     ``SWARM_ENGINE``: a swarm allocates all of them.
 
-    ``gateway`` is a container or machine that leads to other networks; "": the host of each container.
-    ``shared`` are addresses that all containers of the network may use. ``generation`` counts changes of
-    the definition: a changed network is a new one with the same name, and takes precedence over the earlier
-    one.
+    ``gateway`` is a container or machine that routes to other networks; "": the host of each container.
+    ``shared`` are addresses that all containers of the network may use. ``generation`` counts changes of the
+    definition: a changed network is a new network with the same name, and takes precedence over the earlier
+    network.
     """
 
     name: str
@@ -71,7 +71,7 @@ class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
 
     @property
     def isolated(self) -> bool:
-        """Whether it is one of the networks that users create, not the shared one."""
+        """Whether it is one of the networks that users create, not the shared network."""
         return bool(self.range.prefixlen)
 
     @cached_property
@@ -86,7 +86,8 @@ class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
 
     @cached_property
     def closed(self) -> bool:
-        """Whether its containers accept only what their rules allow; also if the option is not valid."""
+        """Whether the network is default-deny: its containers accept only what their allow rules permit. True
+        even if the option is invalid."""
         try:
             return chosen_options.closed(self.options)
         except UserError:
@@ -94,7 +95,7 @@ class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
 
     @cached_property
     def ipv6(self) -> bool:
-        """Whether its containers get IPv6 addresses; also if the option is not valid."""
+        """Whether its containers get IPv6 addresses; even if the option is not valid."""
         try:
             return chosen_options.ipv6(self.options)
         except UserError:
@@ -126,8 +127,8 @@ class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
 
 
 SHARED = Network(name="", subnet="0.0.0.0/0")
-"""The network of all containers whose user chose no other one. Its addresses come from the whole range, its
-names have no zone, and hosts with Weave Net see no other network."""
+"""The network of all containers whose user chose no other network. Its addresses come from the whole range,
+its names have no zone, and hosts with Weave Net see no other network."""
 
 
 def id_of(body: bytes) -> str:
@@ -146,7 +147,7 @@ def number_of(ident: str, attempt: int = 0) -> NetworkNumber:
 def parse_body(body: bytes) -> Network:
     """Decode a network from a message or record. Raises BadMessage.
 
-    Its id is that of these bytes, even if a later version has added properties that are unknown here.
+    Its id is the digest of these bytes, even if a later version has added properties that are unknown here.
     """
     try:
         network = msgspec.msgpack.decode(body, type=Network)

@@ -13,7 +13,7 @@ ALL = (*MTU, *MULTICAST, *IPV6, CLOSED)
 
 _SMALLEST_MTU, _LARGEST_MTU = 576, 65_535
 _DOCKERS_MTU = (MTU[1], "1500")
-"""The MTU of Docker's own networks, which people copy from them. It means the default here, too."""
+"""The MTU of Docker's own networks, which users copy from them. It means the default here, too."""
 
 
 def mtu(options: Mapping[str, str], largest: int = _LARGEST_MTU) -> int | None:
@@ -33,7 +33,7 @@ def multicast(options: Mapping[str, str], default: bool = True) -> bool:
 
 
 def closed(options: Mapping[str, str]) -> bool:
-    """Whether containers accept only what their rules allow. Raises UserError if that is not valid."""
+    """Whether the network is default-deny. Raises UserError if that is not valid."""
     return _switch(options, (CLOSED,), False)
 
 

@@ -65,7 +65,7 @@ def rivals(networks: Iterable[Network]) -> dict[str, list[Network]]:
 
 
 def private_part(routes: Iterable[IPv4Network]) -> frozenset[IPv4Network]:
-    """Those of these routes that overlap private ranges, without default routes and single addresses."""
+    """The routes that overlap private ranges, without default routes and single addresses."""
     inside = (
         subnet for subnet in routes if subnet.prefixlen and any(subnet.overlaps(part) for part in PRIVATE)
     )
