@@ -1,8 +1,8 @@
-"""The gossip channel for what users set on all hosts at once: published ports, gateways, clients, drains.
+"""The gossip channel for cluster-wide settings: published ports, egress gateways, VPN clients and drains.
 
-An entry never changes, and has an id that nobody else gives. Removing it leaves only the id, so a host that
-was away cannot bring it back. If both sides of a partition set the same, there are two entries. Whoever
-removes a setting removes all its entries. Invalid entries are left out, whoever sends them.
+An entry never changes, and has a unique id. Removing it leaves only the id as a tombstone, so a host that was
+away cannot bring it back. If both sides of a partition create the same setting, there are two entries.
+Removing a setting removes all its entries. Invalid entries are left out, whichever host sends them.
 
 A command's changes are *staged* until they are on disk: other hosts hear nothing of them, and a failed write
 drops them. So call ``add`` and ``remove``, and then ``NodeRunner.saved`` with no ``await`` between them: the
@@ -30,13 +30,13 @@ from tulle.resources.vpn import Client
 
 FORMAT = 1
 KIND = "setting"
-"""Of stored records; the key is the id in hexadecimal digits."""
+"""The kind of the stored records; the key is the id in hexadecimal digits."""
 MAX_SETTINGS = 4096
-"""More are refused."""
+"""The limit for settings; more are refused."""
 MAX_REMOVED = 1 << 16
-"""Ids of removed settings that are remembered. Those that existed here always are."""
+"""Maximum number of tombstones. Tombstones of settings that existed here are always kept."""
 MAX_HOSTS = 16
-"""Of one gateway or client."""
+"""Maximum number of hosts of one gateway or VPN client."""
 ID_SIZE = 8
 _LARGEST = 1024
 _HIGHEST_PORT = 65535
@@ -45,7 +45,7 @@ _HIGHEST_PORT = 65535
 class PublishedPort(msgspec.Struct, frozen=True, tag="port", array_like=True, order=True):
     """Connections to ``port`` of each host go to the port ``target`` of the containers called ``name``.
 
-    ``network`` is the name of an isolated one, "" for the shared one.
+    ``network`` is the name of an isolated network, "" for the shared network.
     """
 
     protocol: str
@@ -69,7 +69,7 @@ class ExtendedPort(PublishedPort, frozen=True, tag="extended-port"):
 class Gateway(msgspec.Struct, frozen=True, tag="gateway", array_like=True, order=True, dict=True):
     """Containers of all hosts reach these addresses through the first of these hosts that works.
 
-    The hosts are peer names. ``network``: see above. ``check``: the address that they ping; "": none.
+    The hosts are peer IDs. ``network``: see above. ``check``: the address that they ping; "": none.
     """
 
     prefix: str
@@ -79,23 +79,24 @@ class Gateway(msgspec.Struct, frozen=True, tag="gateway", array_like=True, order
 
     @cached_property
     def subnet(self) -> Subnet:
-        """Raises UserError if it is not valid."""
+        """The destination subnet. Raises UserError if it is not valid."""
         return parse_outside(self.prefix)
 
     @property
     def traffic(self) -> str:
-        """For sentences about packets."""
+        """A description of the gateway's traffic, for messages."""
         return f"from {self.network or 'the shared network'} to {shown(self.subnet)}"
 
     def subject(self, host: PeerName) -> str:
-        """That of the report of one of its hosts: see ``gateway_reports``."""
+        """The subject of the report from one of its hosts; see ``gateway_reports``."""
         return f"gateway {host} {self.prefix} {self.network}"
 
 
 class Drain(msgspec.Struct, frozen=True, tag="drain", array_like=True, order=True):
-    """The host with this peer name gets no new connections as backend or gateway.
+    """The host with this peer ID gets no new connections as backend or gateway.
 
-    ``nickname`` names it while it is off. ``for_shutdown``: it ends when that host is off, or starts again.
+    ``nickname`` is its host name, shown while it is off. ``for_shutdown``: it ends when that host is off, or
+    starts again.
     """
 
     host: int
@@ -119,13 +120,14 @@ class StagedChanges:
     def __init__(self) -> None:
         self.bodies: dict[bytes, bytes] = {}
         self.is_handed_over = False
-        """Whether their write has started; later changes belong to the next one."""
+        """Whether their write has started; later changes belong to the next write."""
         self.is_saved = False
         self.error: StorageError | None = None
 
 
 class SettingsChannel:
-    """The channel "tulle-settings". ``restored`` are the stored records; those of others are ignored."""
+    """The channel "tulle-settings". ``restored`` are the stored records; other modules' records are
+    ignored."""
 
     name = "tulle-settings"
 
@@ -140,7 +142,7 @@ class SettingsChannel:
         self._removed: dict[bytes, None] = {}
         self._unsaved: dict[bytes, Save] = {}
         self.waits_for_disk = False
-        """Set by whoever writes ``staged_records``. Otherwise changes take effect immediately."""
+        """Set by the caller that writes ``staged_records``. Otherwise changes take effect immediately."""
         self.staged: list[StagedChanges] = []
         """Oldest first."""
         for kind, key, value in restored:
@@ -161,7 +163,7 @@ class SettingsChannel:
         return [setting for setting in self.all() if isinstance(setting, kind)]
 
     def add(self, ident: bytes, setting: Setting) -> None:
-        """Set this on all hosts; ``ident`` is random, or a client's digest. Raises UserError."""
+        """Set this on all hosts; ``ident`` is random, or a VPN client's digest. Raises UserError."""
         check(setting)
         if ident in self._removed:
             raise UserError("this client was removed, and cannot return; give it a new key", 409)
@@ -256,7 +258,7 @@ class SettingsChannel:
     def _store(self, ident: bytes, body: bytes) -> bool:
         """Store an entry, or its removal. Returns whether that was new.
 
-        If somebody gives one id to two entries, the greater one counts on all hosts.
+        If two entries have the same id, the greater entry wins on all hosts.
         """
         before = self._bodies.get(ident, b"")
         if ident in self._removed or (body and body <= before):
@@ -281,7 +283,7 @@ class SettingsChannel:
 
 
 def _is_possible(ident: bytes, body: bytes) -> bool:
-    """Whether a host can have set this."""
+    """Whether the setting's values are plausible."""
     if len(body) > _LARGEST:
         return False
     try:
@@ -291,7 +293,7 @@ def _is_possible(ident: bytes, body: bytes) -> bool:
     return not isinstance(setting, Client) or ident == setting.digest(ID_SIZE)
 
 
-@lru_cache(MAX_SETTINGS)  # all arrive again and again, and signatures take long to check
+@lru_cache(MAX_SETTINGS)  # settings arrive repeatedly, and signatures are slow to verify
 def _decode(body: bytes) -> Setting | None:
     """The setting with this encoding; None if only a later version knows it. Raises BadMessage."""
     if not body:

@@ -1,4 +1,4 @@
-"""Addresses outside of the network, to which gateways lead."""
+"""Parses the external subnets to which egress gateways route."""
 
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_interface
 
@@ -8,7 +8,7 @@ Subnet = IPv4Network | IPv6Network
 Address = IPv4Address | IPv6Address
 
 INTERNET = IPv6Network("::/0")
-"""Includes IPv4, whose addresses are mapped into it. So neither version can leave another way."""
+"""Includes IPv4, whose addresses are mapped into it. So neither version can bypass the gateway."""
 _MAPPED = IPv6Network("::ffff:0:0/96")
 _OF_EACH_HOST = (IPv4Network("169.254.0.0/16"), IPv6Network("fe80::/10"))
 _ON_THE_INTERNET = (IPv4Address("192.0.2.1"), IPv6Address("2001:db8::1"))
@@ -63,5 +63,5 @@ def examples(subnet: Subnet) -> tuple[Address, ...]:
 
 
 def shown(subnet: Subnet) -> str:
-    """For sentences."""
+    """The subnet as shown in messages."""
     return "the internet" if subnet == INTERNET else str(subnet)

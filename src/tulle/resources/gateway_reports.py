@@ -1,7 +1,7 @@
-"""The gossip channel for what gateways observe: whether their way out works, and where each client is.
+"""The gossip channel for what gateways observe: whether their uplink works, and where each VPN client is.
 
-Each subject has one report, and the one with the higher version counts. Nothing is stored: gateways compare
-the reports with what they see, and correct them.
+Each subject has one report, and the higher version wins. Nothing is stored: gateways compare the reports with
+what they see, and correct them.
 """
 
 from collections.abc import Container, Sequence
@@ -15,13 +15,13 @@ from tulle.mesh.peername import PeerName
 
 FORMAT = 1
 MAX_REPORTS = 8192
-"""Further ones are ignored."""
+"""The limit for reports; more are ignored."""
 _LONGEST = 400
 """Characters of a subject, and of a problem."""
 
 
 class Report(NamedTuple):
-    """What the gateway ``host`` says. ``problem`` is for people; "" if there is none."""
+    """What the gateway ``host`` reports. ``problem`` is shown to users; "" if there is none."""
 
     version: int
     host: int
@@ -74,7 +74,7 @@ class GatewayReports:
         """Ignored: this channel has no messages to single peers."""
 
     def _store(self, subject: str, report: Report) -> bool:
-        """Returns whether the report is possible and new."""
+        """Store a report. Returns whether it is valid and new."""
         is_text = max(len(subject), len(report.problem)) <= _LONGEST and report.problem.isprintable()
         if not (is_text and is_version(report.version) and is_peer(report.host)):
             return False

@@ -1,12 +1,13 @@
-"""Which containers serve the ports that all hosts publish.
+"""Computes the backends of the ports that all hosts publish.
 
-A container says so by a DNS name of its own: ``_443-8443._tcp.web`` leads connections to TCP port 443 of each
-host to its port 8443. So these names follow it like all its others: to every host, after a failed health
-check, and at its end. Users can also publish a port for all containers with a name (``PublishedPort``).
+A container claims a port by a DNS name of its own: ``_443-8443._tcp.web`` forwards connections to TCP port
+443 of each host to its port 8443. So these names follow it like all its others: to every host, after a failed
+health check, and when it exits. Users can also publish a port for all containers with a name
+(``PublishedPort``).
 
-A port belongs to one name. Another one that asks for it takes the next place in a queue, as in
-``_443-8443-1._tcp.api``, and has it when those before are gone. If two sides of a partition gave one place to
-different names, the first in the alphabet comes first, on all hosts.
+A port belongs to one name. Another name that asks for it takes the next place in a queue, as in
+``_443-8443-1._tcp.api``, and gets the port when the names before it are gone. If two sides of a partition
+gave one place to different names, the first in the alphabet comes first, on all hosts.
 
 Further labels in front give a range, affinity or one address: ``_range-101._affinity._at-7f000001._443-…``.
 Version 0.6 does not read such a name as a claim, so it opens nothing for it.
@@ -32,9 +33,9 @@ from tulle.resources.port_forms import HIGHEST_PORT, check_range, parse_listen_a
 LABEL = "tulle.publish"
 """The label of containers whose value ``names_for`` reads."""
 MAX_IN_LABEL = 128
-"""Ports of one container. Each needs a name on all hosts."""
+"""Maximum ports of one container. Each needs a name on all hosts."""
 MAX_TARGETS = 64
-"""Containers behind one port. More would get too unequal numbers of connections."""
+"""Maximum backends of one port. With more, connections would be balanced too unevenly."""
 _LONGEST_NAME = 100
 """Leaves room for the ports, a network and the domain."""
 _WANTED = re.compile(
@@ -53,7 +54,7 @@ _ALL_OF_FAMILY = {False: "0.0.0.0", True: "::"}
 class Port(NamedTuple):
     """A port of all hosts, or a range of ``size`` ports from ``number``; ``protocol`` is "tcp" or "udp".
 
-    ``address``: the only one at which it is open; "": all. ``affinity``: a client's address alone chooses
+    ``address``: the only address at which it is open; "": all. ``affinity``: a client's address alone chooses
     its backend.
     """
 
@@ -100,8 +101,8 @@ class Target(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """The containers behind a port. ``name`` is theirs in DNS, without the domain; ``others`` are names that
-    want the same port."""
+    """The backends of a port. ``name`` is theirs in DNS, without the domain; ``others`` are names that want
+    the same port."""
 
     name: str
     targets: frozenset[Target]
@@ -174,7 +175,7 @@ def _dns_name(port: Port, target: int, name: str) -> str:
 
 
 class _Claim(NamedTuple):
-    """What such a name, or a setting, says. ``name``: that of the containers, without the domain."""
+    """What such a name, or a setting, says. ``name``: the containers' DNS name, without the domain."""
 
     place: int
     name: str
@@ -201,7 +202,7 @@ def queued(name: str, directory: Directory, domain: str, settings: Iterable[Publ
 
 @lru_cache(8192)  # all names are read again after each change
 def _claim(full: str, domain: str) -> _Claim | None:
-    """None if the name publishes no port, or an impossible one."""
+    """None if the name publishes no port, or an invalid port."""
     full = full.lower().rstrip(".")
     inside = full.removesuffix(f".{domain.lower().rstrip('.')}")
     match = _SERVICE.match(inside)
@@ -220,7 +221,7 @@ def _claim(full: str, domain: str) -> _Claim | None:
 
 
 def name_of(setting: PublishedPort) -> str:
-    """That of its containers in DNS, without the domain."""
+    """The DNS name of its containers, without the domain."""
     return f"{setting.name.lower()}.{zone_of(setting.network)}".rstrip(".")
 
 
@@ -235,11 +236,11 @@ def services(
     settings: Iterable[PublishedPort],
     takes_part: Callable[[PeerName], bool],
 ) -> dict[Port, Service]:
-    """The containers behind each published port. ``zones``: the labels of the isolated networks, each with
-    whether it is internal.
+    """The backends of each published port. ``zones``: the labels of the isolated networks, each with whether
+    it is internal.
 
-    Each container gets connections at one port: that of its own label, or else of the first setting.
-    ``takes_part``: whether the containers of a host can answer clients of other hosts.
+    Each container gets connections at one port: the port in its own label, or else in the first setting.
+    ``takes_part``: whether the containers of a host can serve external clients that connect to other hosts.
     """
     domain = domain.lower().rstrip(".")
     claims: dict[Port, list[tuple[_Claim, str]]] = {}  # each with the name of its containers
@@ -273,8 +274,8 @@ def services(
 def running_backends(
     directory: Directory, domain: str, zones: Container[str], settings: Iterable[PublishedPort]
 ) -> dict[Port, set[Target]]:
-    """All containers that may have open connections through each port, even if they get no new ones: they
-    are unhealthy, stopping, or on a drained host."""
+    """All containers that may have open connections through each port, even if they get no new connections:
+    they are unhealthy, stopping, or on a drained host."""
     domain = domain.lower().rstrip(".")
     claims = [(claim, claim.name) for claim in map(_claim_of_user, settings)]
     labelled = {name.removeprefix(f"{UNHEALTHY}.") for name in directory.services}
@@ -311,7 +312,7 @@ def parts_outside(port: Port, gaps: Iterable[range]) -> list[Port]:
 
 
 def overridden(ports: Collection[Port]) -> dict[Port, list[Port]]:
-    """For each port that overlaps others, those that take precedence, alike on all hosts.
+    """For each port that overlaps others, the ports that take precedence, the same on all hosts.
 
     The plain form comes first, because hosts with version 0.6 know no other; then the shorter range.
     """

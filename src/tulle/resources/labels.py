@@ -1,6 +1,6 @@
 """The container labels that tulle acts on, in any runtime.
 
-Runtimes merge the labels of the image into those of the container. Inherited labels are ignored: pulling an
+Runtimes merge the labels of the image into the container's labels. Inherited labels are ignored: pulling an
 image must not publish a port or open a container. A label with the image's value is treated as inherited.
 """
 
@@ -55,16 +55,17 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @classmethod
     def without_image(cls, merged: Mapping[str, str], error: str) -> "Labels":
-        """The image cannot be read, so no label applies. That is an error only if one was meant to."""
+        """The image cannot be read, so no label applies. That is an error only if a label was meant to
+        apply."""
         declared = _declarations(merged)
         return cls(undecided=declared, error=error if declared else "")
 
     @classmethod
     def of(cls, merged: Mapping[str, str], of_image: Iterable[tuple[str, str]]) -> "Labels":
-        """Separate the labels that a runtime shows from those of the image.
+        """Separate the labels that a runtime shows from the image's labels.
 
-        Compose also writes the service into the images that it builds. So the service applies if any label of
-        Compose is the container's own.
+        Compose also writes the service into the images that it builds. So the service applies if any Compose
+        label is the container's own.
         """
         image = set(map(_comparable, of_image))
         own = {key: value for key, value in merged.items() if _comparable((key, value)) not in image}
@@ -98,7 +99,7 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def may_restrict(self) -> bool:
-        """Whether a label restricts who may connect, or will if it turns out to be the container's own."""
+        """Whether a label sets a network policy, or will if it turns out to be the container's own."""
         return any(map(resembles_allow, [*self.own, *self.undecided]))
 
 
@@ -110,7 +111,7 @@ def is_for_tulle(key: str) -> bool:
 
 
 def nearest(key: str) -> str:
-    """The known label that is most like this one."""
+    """The known label that is most like this key."""
     return max(KNOWN, key=lambda known: _similarity(_last_part(key), _last_part(known)))
 
 

@@ -147,10 +147,12 @@ def permits(
     addresses: Callable[[str], Iterable[int]],
     is_outside: Callable[[int], bool] = lambda _: False,
 ) -> tuple[set[Permit], list[Rule]]:
-    """Who may connect to an endpoint, and the rules that are left out because that would be too many.
+    """The kernel entries that allow senders to reach an endpoint, and the rules that are left out because of
+    the limit.
 
-    ``addresses``: those of the containers with a name on its network. ``is_outside``: whether an address
-    is that of a VPN client or another sender behind a host. A sender that may use a port may also ping.
+    ``addresses``: the addresses of the containers with a name on its network. ``is_outside``: whether an
+    address belongs to a VPN client or another sender behind a host. A sender that may use a port may also
+    ping.
     """
     found, left_out = set[Permit](), []
     for rule in rules:
@@ -170,7 +172,8 @@ def permits(
 def accepts(
     allowed: Iterable[Permit], outside: bool, sender: IPv4Address | None, protocol: int, port: int
 ) -> bool:
-    """What the kernel decides about a beginning. ``sender`` None: an IPv6 address that tulle did not give."""
+    """What the kernel decides about a new connection. ``sender`` None: an IPv6 address that tulle did not
+    assign."""
     address = int(sender or _EVERYBODY.broadcast_address)
     return any(
         permit.outside == outside
@@ -183,8 +186,8 @@ def accepts(
 def _senders(
     rule: Rule, endpoint: Endpoint, addresses: Callable[[str], Iterable[int]]
 ) -> Iterator[tuple[bool, int, int]]:
-    """Addresses of the network count only in packets of containers. Others count in those of hosts, and of
-    containers only where these can be routers."""
+    """The network's own addresses match only packets from containers. Other addresses match packets from
+    hosts, and packets from containers only where containers can be routers."""
     if rule.who == OUTSIDE:
         yield True, 0, 0
     elif (subnet := rule.subnet) is None:

@@ -1,4 +1,4 @@
-"""Checks the ranges and addresses of published ports, whether a user or another host names them."""
+"""Checks the ranges and addresses of published ports, whether a user or another host specifies them."""
 
 from ipaddress import IPv6Address, ip_address
 
@@ -10,7 +10,7 @@ MAX_SHIFTED = 1024
 
 
 def check_range(first: int, target: int, size: int) -> None:
-    """Raise UserError unless ``size`` ports from ``first`` can forward to those from ``target``."""
+    """Raise UserError unless ``size`` ports from ``first`` can forward to the ports from ``target``."""
     if min(first, target, size) < 1 or max(first, target) + size - 1 > HIGHEST_PORT:
         raise UserError(f"ports go from 1 to {HIGHEST_PORT}; write a range like 10000-10100")
     if first != target and size > MAX_SHIFTED:

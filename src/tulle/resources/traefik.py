@@ -17,7 +17,8 @@ from tulle.resources.traefik_options import OFF, Path, parse_label
 PREFIX = "traefik."
 DEFAULT_PORT = "80"
 LARGEST = 1 << 16
-"""Characters in the labels of one container. Those of all containers of a host must fit into one answer."""
+"""Maximum characters in one container's labels. The labels of all containers of a host must fit into one RPC
+response."""
 
 _OPTION = re.compile(r"traefik\.((http|tcp|udp)\.|tls\.stores\.[^.]*\.defaultgeneratedcert\.)", re.IGNORECASE)
 _NOT_FOR_LABELS = re.compile(
@@ -32,13 +33,13 @@ _REFERENCES: dict[str, dict[tuple[str, ...], str]] = {
     "services": {("middlewares",): "middlewares"},
     "middlewares": {("chain", "middlewares"): "middlewares", ("errors", "service"): "services"},
 }
-"""For each kind of object: its options that name other objects, with the kind of those."""
+"""For each kind of object: its options that name other objects, with the kind of these objects."""
 
 Options = dict[str, Any]
 
 
 class Labelled(msgspec.Struct, frozen=True):
-    """A container on the shared network with such labels. ``name``: that of all its replicas."""
+    """A container on the shared network with such labels. ``name``: the name that all its replicas share."""
 
     name: str
     address: str
@@ -46,8 +47,8 @@ class Labelled(msgspec.Struct, frozen=True):
 
 
 def configuration(containers: Iterable[tuple[Labelled, bool]]) -> Options:
-    """For these containers, each with whether it is healthy. If they differ about a router, service or
-    middleware with one name, the first container in the alphabet decides.
+    """The configuration for these containers, each with whether it is healthy. If they differ about a router,
+    service or middleware with one name, the first container in the alphabet decides.
 
     A container with a wrong label is left out completely: without that label, a site might be open to all.
     """
@@ -122,7 +123,7 @@ def without_effect(labels: Mapping[str, str]) -> list[str]:
 
 
 def _nested(options: Mapping[Path, object]) -> Any:
-    """``tls.domains[0].main`` becomes {"tls": {"domains": [{"main": ...}]}}, also beside ``tls=true``."""
+    """``tls.domains[0].main`` becomes {"tls": {"domains": [{"main": ...}]}}, even beside ``tls=true``."""
     if options.get(()) == OFF:
         return OFF
     below: dict[str | int, dict[Path, object]] = {}

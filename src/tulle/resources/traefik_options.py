@@ -93,7 +93,7 @@ _DEEPEST = 16
 
 @cache
 def _tree() -> dict[str, Any]:
-    """Each part of a label leads to the next ones. "" has the type of an option."""
+    """Each part of a label maps to the parts that may follow. "" has the type of an option."""
     tree: dict[str, Any] = {}
     for line in _OPTIONS.replace("\n ", " ").strip().splitlines():
         places, options = (words.split() for words in line.split(":"))

@@ -33,6 +33,6 @@ def as_lines(unapplied: Sequence[Unapplied]) -> list[str]:
 
 
 def label_of(key: str, container: str) -> str:
-    """The subject for a container label. Keys are user text, so odd ones are quoted and cut."""
+    """The subject for a container label. Keys are user text, so unusual keys are quoted and cut."""
     is_plain = key.isascii() and key.isprintable() and " " not in key and len(key) <= 80
     return f"the label {key if is_plain else repr(key[:80])} of {container}"

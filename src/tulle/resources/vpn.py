@@ -1,4 +1,5 @@
-"""Clients: laptops and phones that are on a network through WireGuard, without anything of tulle."""
+"""VPN clients: laptops and phones that join a container network through plain WireGuard, without running
+tulle."""
 
 import re
 from functools import cached_property
@@ -21,9 +22,9 @@ _NETWORK_ID = re.compile(r"([0-9a-f]{16})?\Z")
 class Client(msgspec.Struct, frozen=True, tag="client", array_like=True, order=True, dict=True):
     """The client with the public WireGuard key ``key`` has ``address``, which includes its prefix length.
 
-    ``network``: the id of an isolated one, "" for the shared one. ``hosts``: the peer names of its gateways.
-    The host with the key ``added_by`` holds the address, and has signed all this. So a stolen host cannot add
-    a client that outlasts its revocation.
+    ``network``: the id of an isolated network, "" for the shared network. ``hosts``: the peer IDs of its VPN
+    endpoints. The host with the key ``added_by`` holds the address, and has signed all this. So a compromised
+    host cannot add a client that outlasts its revocation.
     """
 
     name: str
@@ -40,7 +41,7 @@ class Client(msgspec.Struct, frozen=True, tag="client", array_like=True, order=T
 
     @property
     def holder(self) -> str:
-        """Who has its address and its name, in place of a container."""
+        """The holder of its address and DNS name, in place of a container id."""
         return holder_of(self.key)
 
     def signed(self, by: HostKey) -> "Client":
@@ -49,7 +50,7 @@ class Client(msgspec.Struct, frozen=True, tag="client", array_like=True, order=T
         return msgspec.structs.replace(added, signature=by.sign(_CONTEXT, added._content()))
 
     def digest(self, size: int) -> bytes:
-        """Its id among the settings. With another one, somebody could bring it back after its removal."""
+        """Its id among the settings. With any other id, an attacker could bring it back after its removal."""
         return blake2b(self._content(), digest_size=size).digest()
 
     def check(self) -> None:
@@ -71,7 +72,7 @@ def holder_of(key: bytes) -> str:
 
 
 def check_client_name(name: str) -> None:
-    """Raise UserError unless it is one label of DNS."""
+    """Raise UserError unless it is a single DNS label."""
     if not _NAME.match(name):
         raise UserError(
             f"{name[:70]!r} cannot be the name of a client: use up to 63 small letters, digits and '-', like"

@@ -1,4 +1,5 @@
-"""Keeps the ruleset of one node current. The cost of a change follows its size, not that of the cluster."""
+"""Keeps the ruleset of one node current. The cost of a change depends on its size, not on the cluster's
+size."""
 
 from collections.abc import Iterable, Mapping
 
@@ -8,7 +9,7 @@ from tulle.resources.network_policy.ruleset import DIRECTIONS, CompiledPolicy, R
 from tulle.resources.network_policy.translation import PortName, Selection, SetDefinition, Translation
 
 MAX_SINGLE_UPDATES = 200
-"""If more addresses change at once, it is quicker to compute all sets again."""
+"""If more addresses change together, it is quicker to compute all sets again."""
 
 
 class PolicyCompiler:

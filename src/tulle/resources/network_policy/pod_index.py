@@ -84,7 +84,7 @@ class PodIndex:
         return selection.pods.matches(pod.metadata.labels)
 
     def selected(self, selection: Selection) -> frozenset[int]:
-        """Tests only the smallest group of pods that must contain all selected ones."""
+        """Tests only the smallest group of pods that must contain all selected pods."""
         if isinstance(selection.namespaces, str):
             in_namespaces = self._in_namespace.get(selection.namespaces, set())
         else:

@@ -104,7 +104,7 @@ class Ruleset(NamedTuple):
 
 
 class Verdict(NamedTuple):
-    """``policies``: those that allow a connection, or else those that isolate the pod."""
+    """``policies``: the policies that allow a connection, or else the policies that isolate the pod."""
 
     allowed: bool
     policies: tuple[str, ...]

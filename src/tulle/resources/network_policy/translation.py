@@ -33,7 +33,7 @@ _MAX_PORT = 65535
 
 
 class Selection(NamedTuple):
-    """The pods in one namespace, or in the selected namespaces. ``is_local``: only those of this node."""
+    """The pods in one namespace, or in the selected namespaces. ``is_local``: only the pods on this node."""
 
     namespaces: str | LabelSelector
     pods: LabelSelector
