@@ -1,5 +1,7 @@
-"""Finds out whether one container reaches another one, and if not, where its packets stop.
+"""The reasoning behind ``tulle trace``: whether one container reaches another, and if not, where its packets
+stop.
 
-``facts`` is what hosts tell each other for this, ``diagnosis`` draws the conclusions. The daemon asks the
-hosts (``features/trace``) and sends the packets (``host/probes``).
+``facts`` is what hosts report to each other, ``way`` collects the facts about one path, and ``diagnosis``
+draws the conclusions. The package does no I/O: the daemon queries the hosts (``features/trace``) and sends
+the probes (``host/probes``).
 """

@@ -27,7 +27,7 @@ def not_on_network(start: Place, name: str, elsewhere: Place) -> Trace:
 
 
 def other_meanings(name: str, chosen: Place, candidates: Sequence[Place]) -> list[Step]:
-    """A note if containers that are not on the network of the ``chosen`` one have the same name."""
+    """A note if containers that are not on the network of the ``chosen`` container have the same name."""
     replicas = {(place.peer, place.container) for place in candidates if place.network == chosen.network}
     others = [place for place in candidates if (place.peer, place.container) not in replicas]
     if not others:

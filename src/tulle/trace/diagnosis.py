@@ -1,7 +1,7 @@
-"""Draws conclusions from what was found out about a way.
+"""Draws conclusions from the facts about a traced path.
 
 ``CHECKS`` are the questions that a network engineer would ask. Each is a function that yields a step for each
-thing that it has to say. A way that works is never blamed: see ``diagnose``.
+thing that it has to say. A path that works is never blamed: see ``diagnose``.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -18,7 +18,7 @@ LITTLE_LOSS, MUCH_LOSS = 0.005, 0.15
 last 20 packets."""
 
 CLOCKS_DIFFER = 60.0
-"""Seconds."""
+"""The tolerated clock difference, in seconds."""
 
 NOT_PERMITTED = "Operation not permitted"
 """The error if a packet filter of the sender drops a packet."""
@@ -27,7 +27,7 @@ Check = Callable[[Way], Iterator[Step]]
 
 
 def diagnose(way: Way) -> Trace:
-    """All steps, in the order of the way. If the end is reached, whatever looks wrong is only a note."""
+    """All steps, in path order. If the destination is reached, whatever looks wrong is only a note."""
     steps = [step for check in CHECKS for step in check(way)]
     if way.is_reached:
         steps = [
@@ -58,7 +58,7 @@ def daemons(way: Way) -> Iterator[Step]:
 
 
 def _silence(way: Way, end: End) -> Silence | None:
-    """A host is not off if its container answers."""
+    """A host is not off if its container replies."""
     found = end.silence
     if found is not None and found.is_complete and way.answered:
         return Silence(f"the daemon of {end.place.host} has not answered, but its containers are reached")
@@ -83,7 +83,7 @@ def _is_cut_off(way: Way) -> bool:
 
 
 def interfaces(way: Way) -> Iterator[Step]:
-    """Interfaces must be as tulle made them."""
+    """Interfaces must be as tulle created them."""
     for end, _ in way.ends:
         found, address = end.interface, end.place.address
         if found is None or end.place.is_host:
@@ -122,7 +122,7 @@ def addresses(way: Way) -> Iterator[Step]:
 
 
 def routes(way: Way) -> Iterator[Step]:
-    """Packets and answers must leave through the interface of tulle."""
+    """Packets and replies must leave through tulle's interface."""
     for end, other in way.ends if way.on_one_network else ():
         found, target = end.interface, other.place.address
         if found is None or not found.up or end.place.address not in found.addresses:
@@ -171,7 +171,7 @@ def sending(way: Way) -> Iterator[Step]:
 
 
 def names(way: Way) -> Iterator[Step]:
-    """The name must resolve to the end, in the container."""
+    """The name must resolve to the destination, in the container."""
     found, wanted, start = way.names, way.wanted_name, way.start
     if found is None or not found.server or not (found.answered or start.is_connected):
         return
@@ -196,7 +196,7 @@ def names(way: Way) -> Iterator[Step]:
 
 
 def _namesakes(way: Way) -> Iterator[Step]:
-    """Programs use any of the containers with the name."""
+    """Applications use any of the containers with the name."""
     port = "" if way.port is None else f" on {_port(way)}"
     for address, answers in way.namesakes.items():
         if not answers.any or (way.port is not None and not way.udp and answers.port != "open"):
@@ -208,7 +208,7 @@ def _namesakes(way: Way) -> Iterator[Step]:
 
 
 def other_names(way: Way) -> Iterator[Step]:
-    """The DNS servers of the host answer for all names that are not of tulle."""
+    """The host's DNS servers answer for all names outside tulle's domain."""
     if way.names is not None and way.names.silent:
         place = way.start.place
         text = f"{silent(way.names)}, so containers find no names outside the cluster"
@@ -299,14 +299,14 @@ def full_size(way: Way) -> Iterator[Step]:
 
 
 def losses(way: Way) -> Iterator[Step]:
-    """Some packets may get lost anywhere on the way."""
+    """Some packets may get lost anywhere on the path."""
     if way.answers is not None and way.answers.lost:
         text = f"{way.answers.lost} of {way.answers.sent} pings got no answer"
         yield way.step("note", text, _check_network(way))
 
 
 def clocks(way: Way) -> Iterator[Step]:
-    """Programs refuse certificates and logins if the clocks of the hosts differ."""
+    """Applications refuse certificates and logins if the clocks of the hosts differ."""
     times = [end.interface.clock for end, _ in way.ends if end.interface is not None and end.interface.clock]
     if len(times) == 2 and abs(times[0] - times[1]) >= CLOCKS_DIFFER:
         minutes = round(abs(times[0] - times[1]) / 60)
@@ -326,7 +326,7 @@ def health(way: Way) -> Iterator[Step]:
 
 
 def paused(way: Way) -> Iterator[Step]:
-    """The kernel answers for programs that stand still."""
+    """The kernel still replies for paused processes."""
     for end, _ in way.ends:
         if end.interface is not None and end.interface.paused:
             command = f"run `{end.engine} unpause {end}`"
@@ -335,7 +335,7 @@ def paused(way: Way) -> Iterator[Step]:
 
 
 def access_rules(way: Way) -> Iterator[Step]:
-    """The policy of the end may refuse the start."""
+    """The destination's network policy may reject the source."""
     end = way.end
     if way.on_one_network and end.refusal is not None:
         yield end.refusal
@@ -363,7 +363,7 @@ def network_policies(way: Way) -> Iterator[Step]:
 
 
 def ping(way: Way) -> Iterator[Step]:
-    """Whether the end answers at all, or the start if the packets were sent from the end."""
+    """Whether the destination replies at all, or the source if the packets were sent from the destination."""
     answering = way.start if way.returned else way.end
     if way.answered and way.answers is not None and way.answers.ping:
         yield answering.step("ok", "answers ping")
@@ -372,7 +372,7 @@ def ping(way: Way) -> Iterator[Step]:
 
 
 def ip_versions(way: Way) -> Iterator[Step]:
-    """Whether only one of IPv4 and IPv6 works. Programs can use either."""
+    """Whether only one of IPv4 and IPv6 works. Applications can use either."""
     if way.answers is None or way.answers.ipv6 in (None, way.answered) or way.end.refusal is not None:
         return
     works, fails = ("IPv6", "IPv4") if way.answers.ipv6 else ("IPv4", "IPv6")
@@ -386,7 +386,7 @@ def ip_versions(way: Way) -> Iterator[Step]:
 
 
 def port(way: Way) -> Iterator[Step]:
-    """Whether the port of the end is open."""
+    """Whether the destination's port is open."""
     end, what, found = way.end, _port(way), way.end.interface
     listens, listens_on = ("", "") if found is None else (found.port, ", ".join(found.listens_on))
     if (
@@ -416,7 +416,7 @@ def port(way: Way) -> Iterator[Step]:
 
 
 def _closing_rules(way: Way) -> str:
-    """Where the rules are that drop the packets to a port: those in the end are most likely."""
+    """Where the rules are that drop the packets to a port: most likely in the destination itself."""
     for end in (way.end, way.start):
         seen = end.seen or Sightings()
         for chains, where in ((seen.rules, f"in {end}"), (seen.host_rules, f"on {end.place.host}")):

@@ -9,7 +9,7 @@ from tulle.trace.way import End, Way
 
 
 def unpublished(end: Place, port: str, others: Sequence[str]) -> Trace:
-    """``others``: the published ports that lead to the container."""
+    """``others``: the published ports that forward to the container."""
     name = f" --network {end.network}" if end.network else ""
     advice = f"run `tulle port add {port or 'PORT'} {end.name}{name}`"
     if others:
@@ -21,8 +21,8 @@ def unpublished(end: Place, port: str, others: Sequence[str]) -> Trace:
 def through_port(
     client: str, port: str, at: Mapping[str, Entrance | str], ends: Sequence[tuple[End, int]]
 ) -> Trace:
-    """From a client through a published port. ``at``: what each host says, or why it does not. ``ends``: the
-    containers behind the port, each with its own port."""
+    """From an external client through a published port. ``at``: what each host says, or why it does not.
+    ``ends``: the port's backends, each with its own port."""
     udp = "/udp" in port
     served = [_served(end, inside, udp, ":" in client) for end, inside in ends]
     # Hosts test the port from their own addresses, which a policy may refuse while it allows the client.
@@ -83,7 +83,7 @@ def _served(end: End, port: int, udp: bool, ipv6: bool = False) -> Step:
 
 
 def from_laptop(client: Place, gateways: Sequence[str], way: Way) -> Trace:
-    """From a laptop or phone. The ``host`` of the client is the gateway in use, where the way begins."""
+    """From a VPN client. The client's ``host`` is the VPN endpoint in use, where the path begins."""
     here, end = End(client), way.end
     if not client.host:
         advice = f"turn its tunnel on; it must reach the UDP port of {' or '.join(gateways)}"
@@ -102,14 +102,14 @@ def from_laptop(client: Place, gateways: Sequence[str], way: Way) -> Trace:
 
 
 def isolated(way: Way) -> Trace:
-    """From a program of a host, to a container of an isolated network."""
+    """From a process on a host, to a container of an isolated network."""
     text = f"is on the network {way.end.place.network}, so hosts reach it only through published ports"
     step = way.end.step("problem", text, "`tulle port ls` lists them, and `tulle port add` adds one")
     return Trace(reached=False, steps=[step], start=way.start.place, end=way.end.place)
 
 
 def from_host(way: Way) -> Trace:
-    """From a program of a host without an address in the network, to a container of the shared network."""
+    """From a process on a host without an address in the network, to a container of the shared network."""
     start, end, answers = way.start, way.end, way.answers or Answers()
     steps = [start.step("ok", "reaches the shared network without `tulle daemon expose`"), *hosts(way)]
     if end.refusal is not None:

@@ -1,4 +1,4 @@
-"""What is found out for a trace. Hosts send these objects to each other as answers to questions.
+"""The facts that a trace collects. Hosts send these objects to each other in RPC responses.
 
 New fields need a default, because hosts may run different versions.
 """
@@ -10,7 +10,7 @@ import msgspec
 from tulle.names.visible import UNHEALTHY
 
 PortUse = Literal["", "open", "elsewhere", "full", "closed"]
-"""Whether a program accepts packets on a port: also from others; only on other addresses; not before it has
+"""Whether a process accepts packets on a port: also from others; only on other addresses; not before it has
 accepted the connections that wait; or not at all. "": this is not known."""
 PortAnswer = Literal["", "open", "closed", "rejected", "silent"]
 
@@ -20,13 +20,12 @@ class _Fact(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Place(_Fact, frozen=True, kw_only=True):
-    """One end of the way: an address of a container, or a host.
+    """One end of the path: an address of a container, or a host.
 
-    ``host`` is the nickname of the host, ``peer`` its name. ``container`` is its id, as ``ps`` shows it; ""
-    for a host. ``address`` is "" for a host that is not connected to the container network itself, or that
-    ``is_silent``: it cannot tell, as it runs Weave Net or no daemon.
-    ``network``: the name of an isolated one. ``names``: the complete DNS names. ``engine``: "podman" for its
-    containers.
+    ``host`` is the host name, ``peer`` the peer ID. ``container`` is its id, as ``ps`` shows it; "" for a
+    host. ``address`` is "" for a host that is not connected to the container network itself, or that
+    ``is_silent``: it cannot tell, as it runs Weave Net or no daemon. ``network``: the name of an isolated
+    network. ``names``: the complete DNS names. ``engine``: "podman" for its containers.
     """
 
     peer: str
@@ -42,7 +41,7 @@ class Place(_Fact, frozen=True, kw_only=True):
 
     @property
     def is_host(self) -> bool:
-        """Whether it is a host, and no container."""
+        """Whether it is a host, not a container."""
         return not self.container
 
     @property
@@ -69,19 +68,20 @@ class Found(_Fact, frozen=True, kw_only=True):
 class Interface(_Fact, frozen=True, kw_only=True):
     """The state of a container's interface. ``name`` is "" if it no longer exists.
 
-    ``renamed_from``: its former name, if somebody changed it. ``mac_changed``: the same for its MAC address.
+    ``renamed_from``: its former name, if it was renamed. ``mac_changed``: the same for its MAC address.
     ``taken_over``: its address belongs to another host now.
 
     About the other end: ``is_near``: its address is in the subnet of this interface. ``route``: the interface
     through which packets to it leave; "": there is no route. ``gateway``: the router to which they go.
     ``neighbour``: the MAC address to which they go; "": not known yet.
 
-    ``port``: the use of the port of the trace. ``listens_on``: the addresses of the program. ``ipv6``: it
-    also has the IPv6 address that follows from its address. ``paused``: all programs stand still.
-    ``blocked_by``: the firewall chains of its host that drop all packets between containers.
-    ``clock``: the time of the host, in seconds since 1970.
+    ``port``: the use of the port of the trace. ``listens_on``: the addresses of the listening process.
+    ``ipv6``: it also has the IPv6 address that follows from its address. ``paused``: all processes are
+    paused. ``blocked_by``: the firewall chains of its host that drop all packets between containers.
+    ``clock``: the time of the host, in Unix seconds.
 
-    ``rules``: who may connect; "": everybody. ``needs_rule``: the one that is missing for the other end.
+    ``rules``: its allow rules; "": all traffic is allowed. ``needs_rule``: the rule that is missing for the
+    other end.
     """
 
     name: str = ""
@@ -118,20 +118,20 @@ class PolicyQuery(_Fact, frozen=True, kw_only=True):
 
 
 class PolicyVerdict(_Fact, frozen=True, kw_only=True):
-    """``policies``: the NetworkPolicy objects that allow it, or else those that isolate the pod."""
+    """``policies``: the NetworkPolicy objects that allow it, or else the objects that isolate the pod."""
 
     allowed: bool = True
     policies: list[str] = []
 
 
 class Answers(_Fact, frozen=True, kw_only=True):
-    """The answers to packets from a container.
+    """The replies to packets from a container.
 
     ``ping``: whether one was answered. ``error``: why the container's kernel did not send it. ``lost`` of
-    ``sent`` small packets got no answer. ``size``: that of the largest packet that passes; 0: not tested.
-    ``full_size``: that of the largest packet of the interface. ``port``: the result for TCP or UDP; without a
-    port in the request, "closed" and "open" mean that the other end answers TCP. ``ipv6``: whether a ping
-    over IPv6 was answered; None: none was sent.
+    ``sent`` small packets got no reply. ``size``: the size of the largest packet that passes; 0: not tested.
+    ``full_size``: the size of the largest packet that the interface allows. ``port``: the result for TCP or
+    UDP; without a port in the request, "closed" and "open" mean that the other end replies to TCP. ``ipv6``:
+    whether a ping over IPv6 was answered; None: none was sent.
     """
 
     ping: bool = False
@@ -145,12 +145,13 @@ class Answers(_Fact, frozen=True, kw_only=True):
 
     @property
     def any(self) -> bool:
-        """Whether there was any answer."""
+        """Whether there was any reply."""
         return self.ping or self.port in ("open", "closed")
 
 
 class Names(_Fact, frozen=True, kw_only=True):
-    """The answer that a container gets for a DNS name. ``server``: whom it asked; "": DNS is turned off.
+    """The answer that a container gets for a DNS name. ``server``: the server that it queried; "": DNS is
+    turned off.
 
     ``silent``: the host's own DNS servers, if none of them answers.
     """
@@ -165,7 +166,7 @@ class Hop(_Fact, frozen=True, kw_only=True):
     """How a host sends frames to the host ``to``: directly, or through the host ``via``.
 
     ``rtt`` in milliseconds, ``loss`` from 0 to 1. ``problem``: why it cannot be reached. ``advice``: what to
-    do about that, or for a better way. ``is_silent``: nothing at all comes back from that host.
+    do about that, or for a better path. ``is_silent``: nothing at all comes back from that host.
     """
 
     at: str
@@ -181,10 +182,10 @@ class Hop(_Fact, frozen=True, kw_only=True):
 
 
 class Sightings(_Fact, frozen=True, kw_only=True):
-    """Where a host has seen packets that a container sent to the other end, and those that it received.
+    """Where a host has seen packets that a container sent to the other end, and packets that it received.
 
-    The places are "container", "port" (its port on the bridge) and "tunnel". ``host_rules`` and ``rules``:
-    the chains of the host and of the container that may have dropped packets meanwhile.
+    The places are "container", "port" (its host-side veth) and "tunnel". ``host_rules`` and ``rules``: the
+    chains of the host and of the container that may have dropped packets meanwhile.
     """
 
     sent: list[str] = []
@@ -206,7 +207,8 @@ class Entrance(_Fact, frozen=True, kw_only=True):
 
 
 class Exit(_Fact, frozen=True, kw_only=True):
-    """The gateway of a container for an address: the name and the nickname of a host; "": none is reachable.
+    """A container's egress gateway for an address: the peer ID and host name of a host; "": none is
+    reachable.
 
     ``bypass``: why the container does not use it.
     """
@@ -220,7 +222,7 @@ Status = Literal["ok", "note", "unknown", "problem"]
 
 
 class Step(_Fact, frozen=True, kw_only=True, omit_defaults=False):
-    """A line of the result: what is true of a place or of the way, and what to do about it."""
+    """A line of the result: what is true of a place or of the path, and what to do about it."""
 
     place: str
     detail: str

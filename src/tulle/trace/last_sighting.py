@@ -7,11 +7,12 @@ from tulle.trace.facts import Sightings, Step
 from tulle.trace.way import End, Way
 
 LATE = 500.0
-"""Milliseconds after which an answer may come too late for a trace."""
+"""Milliseconds after which a reply may come too late for a trace."""
 
 
 class _Leg(NamedTuple):
-    """Packets from one end to the other: where its host saw them leave, and the other one saw them arrive."""
+    """Packets from one end to the other: where its host saw them leave, and the other host saw them
+    arrive."""
 
     source: End
     target: End
@@ -20,7 +21,7 @@ class _Leg(NamedTuple):
 
 
 def where_lost(way: Way) -> Step:
-    """The fault at the place after the last sighting."""
+    """The failure at the place after the last sighting."""
     start, end = way.start.seen, way.end.seen
     if start is None or end is None:
         return way.step("unknown", "no answer comes, and where the packets stop cannot be seen")
@@ -51,7 +52,7 @@ def _dropped_inside(end: End, text: str) -> Step:
 
 
 def _dropped_between(way: Way, leg: _Leg) -> Step:
-    """The packets did not arrive in the container: one of the hosts dropped them, or the network between."""
+    """The packets did not arrive in the container: one of the hosts dropped them, or the underlay."""
     what = f"packets from {leg.source} to {leg.target}"
     if leg.arrived or way.on_one_host:
         return _dropped_by_host(way, leg.target, what)

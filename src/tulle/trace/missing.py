@@ -1,4 +1,4 @@
-"""The result of a trace if one end is no container or host that was found."""
+"""The result of a trace if one end matches no container or host."""
 
 from collections.abc import Sequence
 
@@ -8,7 +8,8 @@ from tulle.trace.way import End
 
 
 def missing(text: str, found: Found, hops: Sequence[Hop], similar: Sequence[str] = ()) -> Trace:
-    """No reachable host has a container called ``text``. ``hops`` lead to other hosts, which may have it.
+    """No reachable host has a container called ``text``. ``hops`` are the paths to other hosts, which may
+    have it.
 
     ``similar``: names that the user may have meant.
     """
@@ -34,7 +35,7 @@ def missing(text: str, found: Found, hops: Sequence[Hop], similar: Sequence[str]
 
 
 def outside(start: Place, name: str, found: Names, way: Sequence[Step] = ()) -> Trace:
-    """The end is a DNS name outside of this network, so only DNS is tested. ``way``: through a gateway."""
+    """The destination is an external DNS name, so only DNS is tested. ``way``: through a gateway."""
     here = End(start)
     if found.addresses:
         steps = [
@@ -50,7 +51,7 @@ def outside(start: Place, name: str, found: Names, way: Sequence[Step] = ()) -> 
 
 
 def silent(found: Names) -> str:
-    """The fault of the DNS servers of a host."""
+    """The failure of a host's DNS servers."""
     return f"the DNS server {', '.join(found.silent)} does not answer"
 
 

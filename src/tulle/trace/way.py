@@ -1,4 +1,4 @@
-"""A path from one container or host to another one, with all that was found out about it."""
+"""A path from one container or host to another, with all that was found out about it."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -10,7 +10,7 @@ from tulle.trace.facts import Answers, Hop, Interface, Names, Place, PolicyVerdi
 
 @dataclass(frozen=True)
 class Silence:
-    """Why a host did not answer questions, and what to do; hosts of older versions never do.
+    """Why a host did not respond to requests, and what to do; hosts of older versions never do.
 
     ``is_complete``: nothing at all came back from it.
     """
@@ -26,7 +26,7 @@ class Silence:
 
 @dataclass(frozen=True)
 class End:
-    """One end of the way, and what its host tells about it. None: it does not, or was not asked."""
+    """One end of the path, and what its host reports about it. None: it does not, or was not asked."""
 
     place: Place
     interface: Interface | None = None
@@ -50,7 +50,7 @@ class End:
 
     @property
     def refusal(self) -> Step | None:
-        """The step that says that its rules do not let the other end in; None if they do."""
+        """The step that says that its allow rules reject the other end; None if they allow it."""
         if self.interface is None or not self.interface.needs_rule:
             return None
         rules, missing = self.interface.rules, self.interface.needs_rule
@@ -72,11 +72,12 @@ class End:
 class Way:
     """The facts about one traced path, from which ``diagnosis`` draws its conclusions.
 
-    ``wanted_name``: the DNS name that the user gave for the end. ``answers``: those to packets from the
-    start, or if its host could not be asked, to packets from the end (``returned``); None: nothing was sent.
-    ``namesakes``: the addresses of other containers with this name, and their answers. ``drops``: the chains
-    on the hosts that may drop packets, if there is no direct way between these. ``join``: the next command
-    to connect both ends to one network, if an engine has told it; see ``joining``.
+    ``wanted_name``: the DNS name that the user gave for the destination. ``answers``: the replies to packets
+    from the source, or if its host could not be asked, to packets from the destination (``returned``); None:
+    nothing was sent. ``namesakes``: the addresses of other containers with this name, and their replies.
+    ``drops``: the chains on the hosts that may drop packets, if there is no direct path between the hosts.
+    ``join``: the next command to connect both ends to one network, if an engine has reported it; see
+    ``joining``.
     """
 
     start: End
@@ -94,7 +95,7 @@ class Way:
 
     @property
     def ends(self) -> tuple[tuple[End, End], tuple[End, End]]:
-        """Each end, with the other one."""
+        """Each end, paired with the opposite end."""
         return (self.start, self.end), (self.end, self.start)
 
     @property
@@ -107,7 +108,7 @@ class Way:
 
     @property
     def joining(self) -> tuple[End, str]:
-        """The end to connect to the network of the other one, and that network."""
+        """The end to connect to the other end's network, and that network."""
         start, end = self.start, self.end
         return (start, end.place.network) if end.place.network else (end, start.place.network)
 
@@ -119,7 +120,7 @@ class Way:
 
     @property
     def answered(self) -> bool:
-        """Whether the other end has answered any packet."""
+        """Whether the other end has replied to any packet."""
         return self.answers is not None and self.answers.any
 
     @property
@@ -134,7 +135,7 @@ class Way:
 
     @property
     def is_clear(self) -> bool:
-        """Whether no further packets are needed to find out why there is no answer."""
+        """Whether no further packets are needed to find out why there is no reply."""
         answer = self.answers.port if self.answers is not None and self.port is not None else ""
         listens = self.end.interface is not None and self.end.interface.port == "open"
         is_blocked = (answer == "silent" and not self.udp) or (answer == "closed" and listens)
@@ -148,7 +149,8 @@ class Way:
 
     @property
     def is_resolved(self) -> bool:
-        """Whether the name that the user gave resolves to the end, or to others as the end is not ready."""
+        """Whether the name that the user gave resolves to the destination, or to other containers because the
+        destination is not ready."""
         if not self.wanted_name or self.names is None or not self.names.server:
             return True
         found, end = self.names.addresses, self.end.place
@@ -156,14 +158,14 @@ class Way:
 
     @property
     def port_is_open(self) -> bool:
-        """Whether the port answers. One of UDP need not, if a program listens."""
+        """Whether the port responds. A UDP port need not, if a process listens on it."""
         state = "" if self.answers is None or self.returned else self.answers.port
         listens = self.end.interface is not None and self.end.interface.port == "open"
         return state == "open" or (self.udp and state == "silent" and listens)
 
     @property
     def is_reached(self) -> bool:
-        """Whether a program in the start can use the end, or its port."""
+        """Whether a process at the source can reach the destination, or its port."""
         ends = [end.place for end, _ in self.ends]
         if self.answers is None and (
             all(place.is_host for place in ends) or any(place.is_silent for place in ends)
