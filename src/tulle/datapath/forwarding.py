@@ -245,12 +245,12 @@ class _Builder:
     def _direct(self) -> dict[ShortId, Hop]:
         view = self._view
         outages = {host.short_id: self._direct_to(host) for host in self._outages}
-        found = {short_id: hop for short_id, hop in outages.items() if hop is not None}
+        hops = {short_id: hop for short_id, hop in outages.items() if hop is not None}
         # Recent neighbours, too: the next daemon would otherwise think that they were reached over relays.
         for name, hop in {**view.recent, **view.direct}.items():
             if name in view.short_ids:
-                found[view.short_ids[name]] = hop
-        return found
+                hops[view.short_ids[name]] = hop
+        return hops
 
     def _direct_to(self, host: Outage) -> Hop | None:
         """A direct path in the kernel is tested through this hop, even while the other daemon is away."""

@@ -179,12 +179,12 @@ class WireguardTransport(VxlanTransport):
         if not (self._changed or again):
             return None
         self._changed = False
-        found: dict[bytes, WireguardPeer] = {}
+        by_key: dict[bytes, WireguardPeer] = {}
         for link, known in self._known.items():
             hop, key = self.hop(link), known.identity
             if hop is not None and isinstance(key, bytes):
-                found[key] = WireguardPeer(key, hop.remote_ip, known.endpoint, known.attempt)
-        peers = frozenset(found.values())
+                by_key[key] = WireguardPeer(key, hop.remote_ip, known.endpoint, known.attempt)
+        peers = frozenset(by_key.values())
         if peers == self._last_peers and not again:
             return None
         self._last_peers = peers

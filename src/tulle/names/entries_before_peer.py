@@ -46,14 +46,14 @@ class EntriesBeforePeer:
         """Remove and return the entries whose origin is known now. Drop entries that waited too long."""
         if now.mono < self._next_check:
             return []
-        found: list[Entry] = []
+        ready: list[Entry] = []
         for origin in list(self._waiting):
             arrived = origin in known
             if arrived or self._until[origin] <= now.mono:
                 entries = self.take_from(origin)
-                found += entries if arrived else ()
+                ready += entries if arrived else ()
         self._next_check = now.mono + CHECK_INTERVAL if self._waiting else math.inf
-        return found
+        return ready
 
     def take_from(self, origin: PeerName) -> list[Entry]:
         """Remove and return the entries of this peer."""

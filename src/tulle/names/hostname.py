@@ -93,12 +93,12 @@ def wire_form(full: str) -> bytes:
 
 def parents(wire: bytes, domain: bytes) -> list[bytes]:
     """The names between ``wire`` and its ``domain``, nearest first; all in wire form."""
-    found = []
+    ancestors = []
     at = 1 + wire[0]
     while len(wire) - at > len(domain):
-        found.append(wire[at:])
+        ancestors.append(wire[at:])
         at += 1 + wire[at]
-    return found
+    return ancestors
 
 
 def is_inside(name: bytes, domain: bytes) -> bool:

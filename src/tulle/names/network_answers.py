@@ -49,12 +49,12 @@ class NetworkAnswers:
                 self._by_client[address.packed] = self._resolver(view)
 
     def answer_udp(self, query: bytes, client: bytes) -> bytes | Verdict:
-        found = self._by_client.get(client, self._default).answer_udp(query)
-        return self._forwarded(client) if found is Verdict.FORWARD else found
+        result = self._by_client.get(client, self._default).answer_udp(query)
+        return self._forwarded(client) if result is Verdict.FORWARD else result
 
     def answer_tcp(self, query: bytes, client: bytes) -> bytes | Verdict:
-        found = self._by_client.get(client, self._default).answer_tcp(query)
-        return self._forwarded(client) if found is Verdict.FORWARD else found
+        result = self._by_client.get(client, self._default).answer_tcp(query)
+        return self._forwarded(client) if result is Verdict.FORWARD else result
 
     def _forwarded(self, client: bytes) -> Verdict:
         """A new daemon does not know yet whether a container on an isolated network may ask others."""

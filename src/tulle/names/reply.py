@@ -119,16 +119,16 @@ class Replies:
 
     def _soa(self, question: Question) -> bytes:
         """The SOA record, for a question in the domain, whose name it refers to."""
-        found = self._soas.get(len(question.name))
-        if found is None:
+        soa = self._soas.get(len(question.name))
+        if soa is None:
             at = HEADER + len(question.name) - len(self._domain)
             domain = bytes((0xC0 | at >> 8, at & 0xFF))
             times = _TIMES.pack(1, 3600, 600, 86400, self._ttl)
             data = domain + b"\x0ahostmaster" + domain + times
-            found = self._soas[len(question.name)] = (
+            soa = self._soas[len(question.name)] = (
                 domain + _RECORD_HEAD.pack(SOA, _IN, self._ttl, len(data)) + data
             )
-        return found
+        return soa
 
 
 def is_nxdomain(answer: bytes) -> bool:

@@ -144,10 +144,10 @@ class Resolver:
         if self._generation != self._directory.generation:
             self._clear_cache()
         limit = _LARGEST_TCP if tcp else question.size
-        found = self._find_name(question, question.name[:-1] + self._domain, limit)
-        if found is None:
+        result = self._find_name(question, question.name[:-1] + self._domain, limit)
+        if result is None:
             return None
-        return query[:2] + (found if isinstance(found, bytes) else found.next_answer())
+        return query[:2] + (result if isinstance(result, bytes) else result.next_answer())
 
     def answer_searched(self, query: bytes, _client: bytes = b"", tcp: bool = False) -> Sequence[Searched]:
         try:
@@ -156,7 +156,7 @@ class Resolver:
             return ()
         if self._generation != self._directory.generation:
             self._clear_cache()
-        limit, name, found = _LARGEST_TCP if tcp else question.size, question.name, []
+        limit, name, candidates = _LARGEST_TCP if tcp else question.size, question.name, []
         at = dots = 0
         while name[at] and name[at := at + 1 + name[at]]:
             complete = name[:at] + b"\0"
@@ -166,9 +166,9 @@ class Resolver:
                 reply := self._find_name(question, complete, limit)
             ):
                 text = reply if isinstance(reply, bytes) else reply.next_answer()
-                found.append(Searched(dots, name[at:], query[:2] + text))
+                candidates.append(Searched(dots, name[at:], query[:2] + text))
             dots += 1
-        return found
+        return candidates
 
     def stays_inside(self, _client: bytes = b"") -> bool:
         return self._closed
@@ -192,12 +192,12 @@ class Resolver:
             if self._first:
                 return Verdict.FORWARD
             return bare_error(query, dns.rcode.NOTIMP)
-        found = self._find(question, _LARGEST_TCP if tcp else question.size)
-        if isinstance(found, Verdict):
-            return found
+        result = self._find(question, _LARGEST_TCP if tcp else question.size)
+        if isinstance(result, Verdict):
+            return result
         if not tcp and question.rtype in (A, AAAA):
-            self._cache_answer(query, question, found)
-        return query[:2] + (found if isinstance(found, bytes) else found.next_answer())
+            self._cache_answer(query, question, result)
+        return query[:2] + (result if isinstance(result, bytes) else result.next_answer())
 
     def _cache_answer(self, query: bytes, question: Question, found: bytes | AddressAnswer) -> None:
         """Cache an answer for the next identical query. Names that do not exist only make a template, so that
@@ -216,13 +216,13 @@ class Resolver:
         if is_inside(name, self._domain):
             if len(name) == len(self._domain):
                 return self._find_domain(question)
-            found = self._find_name(question, name, limit)
-            if found is None and self._nameserver.is_learning:
+            result = self._find_name(question, name, limit)
+            if result is None and self._nameserver.is_learning:
                 return Verdict.WAIT
-            return found or self._replies.nxdomain(question, True)
+            return result or self._replies.nxdomain(question, True)
         if len(name) == name[0] + 2:
-            found = self._find_name(question, name[:-1] + self._domain, limit)
-            return found or self._find_unknown_label(question)
+            result = self._find_name(question, name[:-1] + self._domain, limit)
+            return result or self._find_unknown_label(question)
         return self._find_address(question)
 
     def _find_domain(self, question: Question) -> bytes:
@@ -258,9 +258,11 @@ class Resolver:
     def _addresses_of(self, name: bytes, ipv6: bool) -> Addresses | None:
         """The addresses of one version; None if the name has none of any version."""
         known = self._addresses.get((name, ipv6))
-        if known is None and (found := self._directory.addresses(name)):
+        if known is None and (registered := self._directory.addresses(name)):
             has_ipv6 = self._nameserver.directory.has_ipv6
-            shown = [with_prefix(address) for address in found if has_ipv6(address)] if ipv6 else found
+            shown = (
+                [with_prefix(address) for address in registered if has_ipv6(address)] if ipv6 else registered
+            )
             known = self._addresses[name, ipv6] = Addresses(shown, self._ttl, self._rng)
         return known
 

@@ -31,5 +31,7 @@ def container_name(
 
 def some_of(names: Iterable[str]) -> str:
     """For messages: the first of these names, and how many more there are."""
-    found, most = list(names), 5
-    return ", ".join(found[:most]) + (f" and {len(found) - most} more" if len(found) > most else "")
+    all_names, limit = list(names), 5
+    return ", ".join(all_names[:limit]) + (
+        f" and {len(all_names) - limit} more" if len(all_names) > limit else ""
+    )

@@ -68,17 +68,17 @@ class VisibleNames:
 
     def addresses(self, name: bytes) -> tuple[IPv4Address, ...]:
         """All reachable addresses of a name under the domain."""
-        found, not_ready = self._addresses(b"", name), self._addresses(_UNHEALTHY, name)
-        return tuple(address for address in found if address not in not_ready) or not_ready
+        ready, not_ready = self._addresses(b"", name), self._addresses(_UNHEALTHY, name)
+        return tuple(address for address in ready if address not in not_ready) or not_ready
 
     def _addresses(self, before: bytes, name: bytes) -> tuple[IPv4Address, ...]:
-        found = set(self._reached(before + name))
+        reached = set(self._reached(before + name))
         if self._zones:
             start = before + name[: -len(self._domain)]
             for zone, reachable in self._zones:
                 inside = self._reached(start + zone + self._domain)
-                found.update(address for address in inside if address in reachable.subnet)
-        return tuple(sorted(found))
+                reached.update(address for address in inside if address in reachable.subnet)
+        return tuple(sorted(reached))
 
     def _reached(self, name: bytes) -> Iterator[IPv4Address]:
         """The reachable addresses that are registered for exactly this name."""

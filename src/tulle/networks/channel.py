@@ -123,9 +123,9 @@ class NetworkChannel:
 
     def create(self, wanted: Network, now: Instant) -> Network:
         """Create a network, and choose its subnet if it has none. Raises UserError."""
-        there = self.find(wanted.name)
-        if there is not None and not wanted.engine:
-            raise UserError(f"there is a network {wanted.name} already ({there.subnet})", 409)
+        existing = self.find(wanted.name)
+        if existing is not None and not wanted.engine:
+            raise UserError(f"there is a network {wanted.name} already ({existing.subnet})", 409)
         if len(self.live) >= MAX_NETWORKS:
             raise UserError(f"there are {MAX_NETWORKS} networks; remove one that is not needed", 409)
         if not wanted.subnet:
@@ -263,8 +263,8 @@ class NetworkChannel:
         return self.encode_some(dialect, self._announced(), now)
 
     def encode_some(self, dialect: str, keys: Keys, now: Instant) -> list[bytes]:
-        found = (self._latest(key) for key in sorted(key for key in keys if isinstance(key, str)))
-        networks = [entry for entry in found if entry is not None]
+        entries = (self._latest(key) for key in sorted(key for key in keys if isinstance(key, str)))
+        networks = [entry for entry in entries if entry is not None]
         return [_encode(networks[at : at + PER_MESSAGE]) for at in range(0, len(networks), PER_MESSAGE)]
 
     def digest(self, fine: bool, now: Instant) -> bytes:
@@ -350,11 +350,11 @@ class NetworkChannel:
         for other in others:
             entry = self._entries[other]
             attempts = range(entry.renumbered + 1, MAX_NUMBERS)
-            found = next(
+            free_attempt = next(
                 (attempt for attempt in attempts if number_of(other, attempt) not in self._numbers), None
             )
-            if found is not None:
-                self._put(other, msgspec.structs.replace(entry, renumbered=found))
+            if free_attempt is not None:
+                self._put(other, msgspec.structs.replace(entry, renumbered=free_attempt))
                 self.outbox.append(Broadcast(frozenset((other,))))
 
 

@@ -209,8 +209,8 @@ class Endpoints:
     def beside(self, container: Container) -> list[Endpoint]:
         """The endpoints in the network namespace of a container, whichever engine connected them."""
         places = [place for place in (container.namespace, container.reference) if place]
-        found = {endpoint.port: endpoint for place in places for endpoint in self._with("place", place)}
-        return [endpoint for endpoint in found.values() if endpoint.container.may_share(container)]
+        by_port = {endpoint.port: endpoint for place in places for endpoint in self._with("place", place)}
+        return [endpoint for endpoint in by_port.values() if endpoint.container.may_share(container)]
 
     def on(self, network: Network) -> list[Endpoint]:
         """The endpoints on a network."""

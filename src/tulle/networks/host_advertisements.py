@@ -201,8 +201,8 @@ class HostAdvertisements:
 
     def _publish(self, part: int, words: tuple[str, ...], bits: bytes) -> bool:
         """Set a note of this host. Returns whether it has changed."""
-        said = self._latest(AdvertisementKey(self._me, part))
-        if (said.words, said.bits) == (words, bits):
+        previous = self._latest(AdvertisementKey(self._me, part))
+        if (previous.words, previous.bits) == (words, bits):
             return False
         self._version = next_version(self._version)
         self._put(Advertisement(int(self._me), part, self._version, words, bits))
@@ -308,13 +308,13 @@ class HostAdvertisements:
             for part, note in parts.items()
             if part >> 8 == first >> 8
         )
-        found = (
+        held = (
             IPv4Address(base + (note.part - first) * _BLOCK + bit)
             for note in notes
             for bit in range(8 * len(note.bits))
             if note.bits[bit // 8] >> bit % 8 & 1
         )
-        return {address for address in found if address in network.range}
+        return {address for address in held if address in network.range}
 
     def set_engine_networks(self, idents: Iterable[str]) -> None:
         """Set the ids of the networks whose addresses an engine of this host allocates."""
@@ -382,8 +382,8 @@ class HostAdvertisements:
 
     def _announced(self) -> frozenset[AdvertisementKey]:
         """The keys of the complete state."""
-        there = (AdvertisementKey(name, part) for name, notes in self._notes.items() for part in notes)
-        return frozenset(key for key in (*there, *self._empty.latest()) if key.peer not in self._strangers)
+        existing = (AdvertisementKey(name, part) for name, notes in self._notes.items() for part in notes)
+        return frozenset(key for key in (*existing, *self._empty.latest()) if key.peer not in self._strangers)
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
         """Merge notes that another host has sent. Raises BadMessage."""

@@ -53,15 +53,15 @@ def _candidates(body: bytes) -> Iterator[IPv4Network]:
 
 def rivals(networks: Iterable[Network]) -> dict[str, list[Network]]:
     """For each network with an overlapping subnet, by id, the networks that it overlaps."""
-    found = defaultdict[str, list[Network]](list)
+    overlapping = defaultdict[str, list[Network]](list)
     before: list[Network] = []
     for network in sorted(networks, key=lambda network: network.bounds[0]):
         before = [earlier for earlier in before if earlier.bounds[1] >= network.bounds[0]]
         for other in before:
-            found[network.id].append(other)
-            found[other.id].append(network)
+            overlapping[network.id].append(other)
+            overlapping[other.id].append(network)
         before.append(network)
-    return dict(found)
+    return dict(overlapping)
 
 
 def private_part(routes: Iterable[IPv4Network]) -> frozenset[IPv4Network]:

@@ -61,7 +61,7 @@ class AnnouncedAddresses(PeerValues):
         self._seen, before = self.generation, self.of_others
         values = {peer: self.value_of(peer) for peer in self._known if peer != self._me}
         self.of_others = {
-            peer: found for peer, value in values.items() if value and (found := _addresses(value))
+            peer: addresses for peer, value in values.items() if value and (addresses := _addresses(value))
         }
         return self.of_others != before
 

@@ -90,18 +90,18 @@ class Departures:
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
         """See ``Channel``. Raises BadMessage."""
-        said: list[_Departure] = unpack(payload, _FORMAT, list[_Departure], "hosts that have left") or []
-        told = [
+        received: list[_Departure] = unpack(payload, _FORMAT, list[_Departure], "hosts that have left") or []
+        valid = [
             departure
-            for departure in said
+            for departure in received
             if is_peer(departure.name) and 0 < departure.uid < 1 << 64 and departure.minutes > 0
         ]
         fresh = {
             PeerName(departure.name)
-            for departure in told
+            for departure in valid
             if self._add(PeerName(departure.name), departure.uid, min(60.0 * departure.minutes, SEARCH), now)
         }
-        return Merged(frozenset(PeerName(departure.name) for departure in told), frozenset(fresh))
+        return Merged(frozenset(PeerName(departure.name) for departure in valid), frozenset(fresh))
 
     def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
         """Ignored: this channel sends nothing to single peers."""

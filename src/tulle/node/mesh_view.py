@@ -37,11 +37,11 @@ class AnnouncedConnections(Mapping[PeerName, frozenset[PeerName]]):
         self._found: dict[PeerName, frozenset[PeerName]] = {}
 
     def __getitem__(self, name: PeerName) -> frozenset[PeerName]:
-        found = self._found.get(name)
-        if found is None:
+        cached = self._found.get(name)
+        if cached is None:
             links = self._peers[name].connections
-            found = self._found[name] = frozenset(link.name for link in links if link.established)
-        return found
+            cached = self._found[name] = frozenset(link.name for link in links if link.established)
+        return cached
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, AnnouncedConnections) and self._generation == other._generation

@@ -42,5 +42,5 @@ def _count(addresses: list[TargetView]) -> NamedHosts:
     own = min(count, sum(view.never for view in addresses))
     others = {view.peer for view in addresses if view.peer is not None and not view.never}
     unanswered = sum(view.peer is None and not view.never for view in addresses)
-    found = frozenset(view.peer for view in addresses if view.peer is not None)
-    return NamedHosts(count, own, found, min(unanswered, max(0, count - own - len(others))))
+    peers = frozenset(view.peer for view in addresses if view.peer is not None)
+    return NamedHosts(count, own, peers, min(unanswered, max(0, count - own - len(others))))

@@ -72,8 +72,8 @@ class OutageChannel:
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
         """See ``Channel``. Raises BadMessage."""
-        told: list[_Report] = unpack(payload, _FORMAT, list[_Report], "hosts without a daemon") or []
-        reports = [outage for outage in told if outage.is_possible]
+        received: list[_Report] = unpack(payload, _FORMAT, list[_Report], "hosts without a daemon") or []
+        reports = [outage for outage in received if outage.is_possible]
         fresh = set()
         for report in reports:
             neighbours = frozenset(map(PeerName, report.neighbours))

@@ -225,9 +225,9 @@ class Routing:
 
 def _by_address(parts: Parts) -> dict[str, PeerName]:
     """The neighbours of an earlier daemon, by the addresses that their hops may have."""
-    found = {}
+    by_address = {}
     for name, (ip, _) in parts.mesh.config.known_peers.items():
-        found[ip] = name
+        by_address[ip] = name
         if parts.wireguard_keys is not None and isinstance(key := parts.wireguard_keys.identify(name), bytes):
-            found[inside_address(key)] = name
-    return found
+            by_address[inside_address(key)] = name
+    return by_address

@@ -174,8 +174,8 @@ class SettingsChannel:
 
     def remove(self, setting: Setting) -> None:
         """Remove this from all hosts."""
-        if found := [ident for ident, known in self._current().items() if known == setting]:
-            self._change(dict.fromkeys(found, b""))
+        if idents := [ident for ident, known in self._current().items() if known == setting]:
+            self._change(dict.fromkeys(idents, b""))
 
     def staged_records(self) -> list[Save]:
         """The records of the staged changes. Report the result of their write to ``written``."""

@@ -111,16 +111,16 @@ class Service:
 
 def parse_ports(text: str) -> list[tuple[Port, int]]:
     """Ports of the hosts with the first port of the container, from "443:8443, 53/udp". Raises UserError."""
-    found: list[tuple[Port, int]] = []
+    pairs: list[tuple[Port, int]] = []
     words = text.replace(",", " ").split() or [""]
     if len(words) > MAX_IN_LABEL:
         raise UserError(f"these are {len(words)} ports, and {MAX_IN_LABEL} are allowed")
     for word in words:
         port, target = _parse_port(word)
-        if any(port.overlaps(earlier) for earlier, _ in found):
+        if any(port.overlaps(earlier) for earlier, _ in pairs):
             raise UserError(f"port {port} is there twice; name one port of the container for it")
-        found.append((port, target))
-    return found
+        pairs.append((port, target))
+    return pairs
 
 
 def _parse_port(word: str) -> tuple[Port, int]:
@@ -255,8 +255,8 @@ def services(
         ill = {key.address for key in directory.named(wire_form(f"{UNHEALTHY}.{name}.{domain}."))}
         keys = directory.named(wire_form(f"{name}.{domain}."))
         usable = [key for key in keys if takes_part(key.origin) and key.address not in ill]
-        found = {key.address for key in directory.preferred(usable)}
-        return [IPv4Address(address) for address in sorted(found)[:MAX_TARGETS]]
+        preferred = {key.address for key in directory.preferred(usable)}
+        return [IPv4Address(address) for address in sorted(preferred)[:MAX_TARGETS]]
 
     def choose(queue: Sequence[tuple[_Claim, str]]) -> Service:
         first, *others = dict.fromkeys(claim.name for claim, _ in sorted(queue))
@@ -288,12 +288,12 @@ def running_backends(
         forms = (wire_form(f"{state}{name}.{domain}.") for state in ("", f"{UNHEALTHY}."))
         return [key.ip for form in forms for key in directory.named(form)]
 
-    found: dict[Port, set[Target]] = {}
+    backends: dict[Port, set[Target]] = {}
     for claim, name in claims:
         zone = _zone_in(claim.name, zones)
         for address in addresses(name):
-            found.setdefault(claim.port, set()).add(Target(address, claim.target, zone))
-    return found
+            backends.setdefault(claim.port, set()).add(Target(address, claim.target, zone))
+    return backends
 
 
 def _zone_in(name: str, zones: Container[str]) -> str:

@@ -129,11 +129,11 @@ def _parse_who(who: str, word: str) -> str:
 
 def prefixed_addresses(text: str) -> list[IPv4Interface]:
     """The words such as 192.168.1.1/24 in rules: one address, although the user may have meant the subnet."""
-    found = []
+    prefixed = []
     for word in _PREFIXED.findall(text):
         with suppress(ValueError):  # parse_rules explains that
-            found.append(IPv4Interface(word))
-    return [address for address in found if address.ip != address.network.network_address]
+            prefixed.append(IPv4Interface(word))
+    return [address for address in prefixed if address.ip != address.network.network_address]
 
 
 def format_rules(rules: Iterable[Rule]) -> str:
@@ -154,19 +154,19 @@ def permits(
     address belongs to a VPN client or another sender behind a host. A sender that may use a port may also
     ping.
     """
-    found, left_out = set[Permit](), []
+    entries, left_out = set[Permit](), []
     for rule in rules:
         ports = [(protocol, port) for protocol in _PROTOCOLS[rule.protocol] for port in rule.ports]
         uses, senders = [(PING, 0), *(ports or [(ANY, 0)])], set(_senders(rule, endpoint, addresses))
         # Only if a rule names it alone: the subnet of a network stands for its containers.
         senders |= {(True, first, 32) for _, first, size in senders if size == 32 and is_outside(first)}
-        if len(found) + len(uses) * len(senders) > MAX_PERMITS:
+        if len(entries) + len(uses) * len(senders) > MAX_PERMITS:
             left_out.append(rule)
         else:
-            found.update(
+            entries.update(
                 Permit(outside, *use, first, size) for outside, first, size in senders for use in uses
             )
-    return found, left_out
+    return entries, left_out
 
 
 def accepts(

@@ -52,18 +52,20 @@ def configuration(containers: Iterable[tuple[Labelled, bool]]) -> Options:
 
     A container with a wrong label is left out completely: without that label, a site might be open to all.
     """
-    found: Options = {}
+    config: Options = {}
     for container, is_healthy in sorted(
         containers, key=lambda replica: (replica[0].name, replica[0].address)
     ):
         for protocol, kind, name, options in _parts(container):
-            there = found.setdefault(protocol, {}).setdefault(kind, {}).setdefault(name, options)
+            existing = config.setdefault(protocol, {}).setdefault(kind, {}).setdefault(name, options)
             if "loadbalancer" in options:
                 server = _server(protocol, container.address, options["loadbalancer"].pop("server", {}))
-                there.setdefault("loadbalancer", {}).setdefault("servers", []).extend([server] * is_healthy)
-    for kinds in found.values():
+                existing.setdefault("loadbalancer", {}).setdefault("servers", []).extend(
+                    [server] * is_healthy
+                )
+    for kinds in config.values():
         _resolve_references(kinds)
-    return found
+    return config
 
 
 def _resolve_references(kinds: Options) -> None:
@@ -108,8 +110,8 @@ def parse_labels(labels: Mapping[str, str]) -> Options:
             rejected.append(str(error))
     if rejected:
         raise UserError(some_of(rejected))
-    found: Options = _nested(options)
-    return found
+    config: Options = _nested(options)
+    return config
 
 
 def without_effect(labels: Mapping[str, str]) -> list[str]:

@@ -59,10 +59,10 @@ def daemons(way: Way) -> Iterator[Step]:
 
 def _silence(way: Way, end: End) -> Silence | None:
     """A host is not off if its container replies."""
-    found = end.silence
-    if found is not None and found.is_complete and way.answered:
+    silence = end.silence
+    if silence is not None and silence.is_complete and way.answered:
         return Silence(f"the daemon of {end.place.host} has not answered, but its containers are reached")
-    return found
+    return silence
 
 
 def exposed(way: Way) -> Iterator[Step]:
@@ -85,22 +85,27 @@ def _is_cut_off(way: Way) -> bool:
 def interfaces(way: Way) -> Iterator[Step]:
     """Interfaces must be as tulle created them."""
     for end, _ in way.ends:
-        found, address = end.interface, end.place.address
-        if found is None or end.place.is_host:
+        interface, address = end.interface, end.place.address
+        if interface is None or end.place.is_host:
             continue
-        if not found.name:
+        if not interface.name:
             yield end.step("problem", "its interface was removed", _again(end))
-        elif not found.up:
-            yield end.step("problem", f"its interface {found.name} is down", _again(end))
-        elif address not in found.addresses:
-            others = f"has {', '.join(found.addresses)}, and not" if found.addresses else "does not have"
-            text = f"its interface {found.name} {others} the address {address}"
+        elif not interface.up:
+            yield end.step("problem", f"its interface {interface.name} is down", _again(end))
+        elif address not in interface.addresses:
+            others = (
+                f"has {', '.join(interface.addresses)}, and not" if interface.addresses else "does not have"
+            )
+            text = f"its interface {interface.name} {others} the address {address}"
             yield end.step("problem", f"{text}: somebody changed it in the container", _again(end))
-        elif found.mac_changed and not way.answered:
-            text = f"the MAC address of its interface {found.name} was changed, so its packets are dropped"
+        elif interface.mac_changed and not way.answered:
+            text = (
+                f"the MAC address of its interface {interface.name} was changed, so its packets are dropped"
+            )
             yield end.step("problem", text, "detach the container and attach it again")
-        elif found.renamed_from:
-            text = f"its interface {found.renamed_from} was renamed to {found.name}, which removed routes"
+        elif interface.renamed_from:
+            former = interface.renamed_from
+            text = f"its interface {former} was renamed to {interface.name}, which removed routes"
             yield end.step("note", text, _again(end))
 
 
@@ -124,20 +129,22 @@ def addresses(way: Way) -> Iterator[Step]:
 def routes(way: Way) -> Iterator[Step]:
     """Packets and replies must leave through tulle's interface."""
     for end, other in way.ends if way.on_one_network else ():
-        found, target = end.interface, other.place.address
-        if found is None or not found.up or end.place.address not in found.addresses:
+        interface, target = end.interface, other.place.address
+        if interface is None or not interface.up or end.place.address not in interface.addresses:
             continue
-        if not found.route and found.is_near:
+        if not interface.route and interface.is_near:
             text = f"it has no route to {target}: somebody removed or blocked it in the container"
             yield end.step("problem", text, f"compare `ip route` in {end} with another container")
-        elif not found.route:
+        elif not interface.route:
             advice = "attach both with an address of one subnet, see `tulle ps`"
             yield end.step("problem", f"it has no route to {target}, which is in another subnet", advice)
-        elif found.route != found.name:
-            text = f"its packets to {target} leave through {found.route}, and not through {found.name}"
+        elif interface.route != interface.name:
+            text = (
+                f"its packets to {target} leave through {interface.route}, and not through {interface.name}"
+            )
             yield end.step("problem", text, f"remove that route in {end}")
-        elif found.gateway and found.is_near:
-            text = f"its packets to {target} go to the router {found.gateway}, and not directly"
+        elif interface.gateway and interface.is_near:
+            text = f"its packets to {target} go to the router {interface.gateway}, and not directly"
             yield end.step("problem", text, f"remove that route in {end}")
 
 
@@ -172,22 +179,26 @@ def sending(way: Way) -> Iterator[Step]:
 
 def names(way: Way) -> Iterator[Step]:
     """The name must resolve to the destination, in the container."""
-    found, wanted, start = way.names, way.wanted_name, way.start
-    if found is None or not found.server or not (found.answered or start.is_connected):
+    resolved, wanted, start = way.names, way.wanted_name, way.start
+    if resolved is None or not resolved.server or not (resolved.answered or start.is_connected):
         return
-    if not found.answered:
+    if not resolved.answered:
         advice = (
             f"let the firewalls of {start.place.host} and of the container accept UDP port 53, and check the"
             " container's resolv.conf"
         )
-        text = f"gets no answer from the DNS server {found.server}"
+        text = f"gets no answer from the DNS server {resolved.server}"
         yield start.step("problem" if wanted else "note", text, advice)
     elif wanted and way.is_resolved:
-        several = f", which resolves to {len(found.addresses)} addresses" if len(found.addresses) > 1 else ""
+        several = (
+            f", which resolves to {len(resolved.addresses)} addresses" if len(resolved.addresses) > 1 else ""
+        )
         yield start.step("ok", f"finds the name {wanted}{several}")
         yield from _namesakes(way)
     elif wanted:
-        others = f"resolves to {', '.join(found.addresses)}" if found.addresses else "does not exist for it"
+        others = (
+            f"resolves to {', '.join(resolved.addresses)}" if resolved.addresses else "does not exist for it"
+        )
         advice = (
             "`tulle dns ls` lists all names; containers find only those on their own networks, and in the"
             " --dns-domain of their host"
@@ -255,8 +266,10 @@ def hosts(way: Way) -> Iterator[Step]:
 
 def firewalls(way: Way) -> Iterator[Step]:
     """A firewall may drop only those packets between containers that pass the bridge."""
-    found = {end.place.host: end.interface.blocked_by for end, _ in way.ends if end.interface is not None}
-    for host, chains in found.items():
+    chains_by_host = {
+        end.place.host: end.interface.blocked_by for end, _ in way.ends if end.interface is not None
+    }
+    for host, chains in chains_by_host.items():
         if chains:
             text = f"a rule in {' and '.join(chains)} drops packets between containers"
             advice = f"on {host}, remove it, or accept traffic from and to the bridge before it"
@@ -265,8 +278,8 @@ def firewalls(way: Way) -> Iterator[Step]:
 
 def _rules(way: Way) -> str:
     """Where the firewalls of the hosts may drop the packets between them."""
-    found = [f"{', '.join(chains)} on {host}" for host, chains in way.drops.items()]
-    return f"; look for rules that drop packets in {' and '.join(found)}" if found else ""
+    places = [f"{', '.join(chains)} on {host}" for host, chains in way.drops.items()]
+    return f"; look for rules that drop packets in {' and '.join(places)}" if places else ""
 
 
 def _working_path(way: Way) -> Step:
@@ -387,8 +400,8 @@ def ip_versions(way: Way) -> Iterator[Step]:
 
 def port(way: Way) -> Iterator[Step]:
     """Whether the destination's port is open."""
-    end, what, found = way.end, _port(way), way.end.interface
-    listens, listens_on = ("", "") if found is None else (found.port, ", ".join(found.listens_on))
+    end, what, interface = way.end, _port(way), way.end.interface
+    listens, listens_on = ("", "") if interface is None else (interface.port, ", ".join(interface.listens_on))
     if (
         way.port is None
         or way.answers is None

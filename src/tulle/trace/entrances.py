@@ -27,7 +27,7 @@ def through_port(
     served = [_served(end, inside, udp, ":" in client) for end, inside in ends]
     # Hosts test the port from their own addresses, which a policy may refuse while it allows the client.
     has_policy = any(end.interface is not None and end.interface.rules and not end.refusal for end, _ in ends)
-    ways = [_entrance(host, client, port, found, has_policy) for host, found in at.items()]
+    ways = [_entrance(host, client, port, entrance, has_policy) for host, entrance in at.items()]
     reached = any(step.status == "ok" for step in ways) and all(step.status != "problem" for step in served)
     text = "is outside, so packets were sent from the hosts; firewalls and forward rules are not tested"
     steps = [Step(place=client, detail="", status="note", text=text), *ways, *served]
@@ -58,14 +58,14 @@ def _entrance(host: str, client: str, port: str, found: Entrance | str, has_poli
 
 
 def _served(end: End, port: int, udp: bool, ipv6: bool = False) -> Step:
-    what, found = f"{'UDP ' * udp}port {port}", end.interface or Interface()
+    what, interface = f"{'UDP ' * udp}port {port}", end.interface or Interface()
     if end.refusal is not None:
         return end.refusal
-    if ipv6 and found.name and not found.ipv6:
+    if ipv6 and interface.name and not interface.ipv6:
         return end.step(
             "problem", "has no IPv6 address, so IPv6 clients cannot reach it", "connect over IPv4"
         )
-    use = found.port_over_ipv6 if ipv6 else found.port
+    use = interface.port_over_ipv6 if ipv6 else interface.port
     match use:
         case "":
             return end.step("unknown", f"its host does not tell whether {what} is open")
@@ -74,9 +74,9 @@ def _served(end: End, port: int, udp: bool, ipv6: bool = False) -> Step:
                 "problem", f"{what} is closed: nothing listens", f"start the application in {end}"
             )
         case "elsewhere":
-            text = f"{what} is closed: the application listens only on {', '.join(found.listens_on)}"
+            text = f"{what} is closed: the application listens only on {', '.join(interface.listens_on)}"
             return end.step("problem", text, f"let it listen on {'::' if ipv6 else '0.0.0.0'}")
-    if found.paused or use == "full":
+    if interface.paused or use == "full":
         advice = f"see whether the application in {end} hangs or is paused"
         return end.step("problem", f"{what} does not accept connections", advice)
     return end.step("ok", f"{what} is open")

@@ -43,8 +43,8 @@ def where_lost(way: Way) -> Step:
 def look_at_rules(end: End) -> str:
     """What to do about a firewall in a container."""
     chains = (end.seen or Sightings()).rules
-    found = f"it has rules that drop packets in {', '.join(chains)}; " if chains else ""
-    return f"{found}run `nft list ruleset` in {end}"
+    finding = f"it has rules that drop packets in {', '.join(chains)}; " if chains else ""
+    return f"{finding}run `nft list ruleset` in {end}"
 
 
 def _dropped_inside(end: End, text: str) -> Step:

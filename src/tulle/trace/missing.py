@@ -45,8 +45,8 @@ def outside(start: Place, name: str, found: Names, way: Sequence[Step] = ()) -> 
     elif found.silent:
         steps = [here.step("problem", f"does not find the name {name}: {silent(found)}", correct(start))]
     else:
-        said = "does not exist" if found.answered else "gets no answer from DNS"
-        steps = [here.step("problem", f"the name {name} {said}", f"ask another DNS server about {name}")]
+        outcome = "does not exist" if found.answered else "gets no answer from DNS"
+        steps = [here.step("problem", f"the name {name} {outcome}", f"ask another DNS server about {name}")]
     return Trace(reached=False, steps=steps, start=start)
 
 

@@ -40,8 +40,8 @@ class End:
     @property
     def is_connected(self) -> bool:
         """Whether its interface can send and receive, as far as is known."""
-        found = self.interface
-        return found is None or (found.up and self.place.address in found.addresses)
+        interface = self.interface
+        return interface is None or (interface.up and self.place.address in interface.addresses)
 
     def step(self, status: Status, text: str, advice: str = "") -> Step:
         """A step at this end."""
@@ -144,8 +144,8 @@ class Way:
     @property
     def is_narrow(self) -> bool:
         """Whether small packets pass, but none of full size."""
-        found = self.answers
-        return found is not None and found.ping and bool(found.full_size) and not found.size
+        answers = self.answers
+        return answers is not None and answers.ping and bool(answers.full_size) and not answers.size
 
     @property
     def is_resolved(self) -> bool:
@@ -153,8 +153,8 @@ class Way:
         destination is not ready."""
         if not self.wanted_name or self.names is None or not self.names.server:
             return True
-        found, end = self.names.addresses, self.end.place
-        return end.address in found or (bool(found) and end.is_unhealthy)
+        resolved, end = self.names.addresses, self.end.place
+        return end.address in resolved or (bool(resolved) and end.is_unhealthy)
 
     @property
     def port_is_open(self) -> bool:

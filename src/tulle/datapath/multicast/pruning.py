@@ -71,9 +71,9 @@ def prune(
             branch_ids[peers] = branch if peers <= selective and fits else None
             if branch_ids[peers] is not None:
                 listening |= wanted
-        found = branch_ids[peers]
-        if found is not None and len(branches) < MAX_BRANCHES:
-            branches[child_key] = found
+        branch_id = branch_ids[peers]
+        if branch_id is not None and len(branches) < MAX_BRANCHES:
+            branches[child_key] = branch_id
     return GroupTables(branches, frozenset(listening))
 
 

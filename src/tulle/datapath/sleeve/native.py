@@ -211,8 +211,8 @@ class NativePathMonitor:
         if target is not None and target != self._target:
             self._target = target
             self._events.insert(0, target)
-        said, self._events = self._events, []
-        return said
+        pending, self._events = self._events, []
+        return pending
 
     # Asking
 

@@ -321,11 +321,11 @@ class Rendezvous(OnlyUnicasts):
         """Compute the keys and addresses of the attempt. Raises BadMessage."""
         me = End(self._me, public_key(encounter.private))
         path = agree(encounter.private, me, End(encounter.peer, theirs.key), self._proof(encounter.peer))
-        told = self._local_addresses.valid_candidates(theirs.candidates)
+        announced = self._local_addresses.valid_candidates(theirs.candidates)
         encounter.local = frozenset(
-            candidate.endpoint for candidate in told if candidate.origin is Origin.LOCAL
+            candidate.endpoint for candidate in announced if candidate.origin is Origin.LOCAL
         )
-        encounter.agreed = Agreed(path, tuple(dict.fromkeys(candidate.endpoint for candidate in told)))
+        encounter.agreed = Agreed(path, tuple(dict.fromkeys(candidate.endpoint for candidate in announced)))
 
     def _proof(self, peer: PeerName) -> bytes | None:
         """The secret shared with this peer. With older versions and Weave Net it is the password."""

@@ -60,8 +60,8 @@ class PodIndex:
 
     def set_sandboxes(self, sandboxes: Mapping[int, Sandbox]) -> set[int]:
         before, after = (
-            {(address, sandbox.pod_key) for address, sandbox in some.items()}
-            for some in (self.sandboxes, sandboxes)
+            {(address, sandbox.pod_key) for address, sandbox in by_address.items()}
+            for by_address in (self.sandboxes, sandboxes)
         )
         affected = {address for address, _ in before ^ after}
         self.sandboxes = sandboxes
@@ -129,8 +129,8 @@ class PodIndex:
 
 def _ipv4_addresses(pod: Pod | None) -> set[int]:
     """kubelet reports both addresses of a pod, even in a cluster with one IP version."""
-    found = map(parse_ip_address, pod.addresses if pod is not None else ())
-    return {int(address) for address in found if isinstance(address, IPv4Address)}
+    parsed = map(parse_ip_address, pod.addresses if pod is not None else ())
+    return {int(address) for address in parsed if isinstance(address, IPv4Address)}
 
 
 def _discard(index: dict[Key, set[Member]], key: Key, member: Member) -> None:

@@ -110,16 +110,16 @@ def _ranges(block: IpBlock) -> list[AddressRange]:
     """The block without its exceptions. Raises ValueError."""
     whole = ip_network(block.cidr, strict=False)
     holes = [ip_network(text, strict=False) for text in block.excluded]
-    start, end, found = int(whole[0]), int(whole[-1]), []
+    start, end, ranges = int(whole[0]), int(whole[-1]), []
     for first, last in sorted(
         (int(hole[0]), int(hole[-1])) for hole in holes if hole.version == whole.version
     ):
-        found.append((start, min(first - 1, end)))
+        ranges.append((start, min(first - 1, end)))
         start = max(start, last + 1)
     size = whole.max_prefixlen // 8
     return [
         AddressRange(ip_address(first.to_bytes(size)), ip_address(last.to_bytes(size)))
-        for first, last in (*found, (start, end))
+        for first, last in (*ranges, (start, end))
         if first <= last
     ]
 
