@@ -7,7 +7,7 @@ class Instant(NamedTuple):
     """Both clocks at one moment, in seconds.
 
     ``mono`` is the monotonic clock, for timers and deadlines. ``wall`` is Unix time, which may jump; it is
-    only for messages and for people.
+    only for messages and for display.
     """
 
     mono: float

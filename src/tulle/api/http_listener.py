@@ -1,4 +1,9 @@
-"""Serves HTTP with timeouts and a limit on clients."""
+"""Serves HTTP with timeouts and a limit on clients.
+
+Slow or idle clients must not exhaust the daemon's file descriptors, so reading a request has a timeout, and
+so has an idle connection. Handlers have no timeout, because a request may wait for an address. A handler is
+cancelled when its client disconnects.
+"""
 
 import asyncio
 import logging

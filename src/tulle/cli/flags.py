@@ -13,7 +13,7 @@ from tulle.mtu import DEFAULT_MTU
 class Flag(NamedTuple):
     """One flag. ``metavar`` None: it has no value. ``default`` is only for the help text.
 
-    ``{...}`` in ``default`` is a value that depends on the program name.
+    ``{...}`` in ``default`` is a value that depends on the executable's name.
     """
 
     field: str

@@ -32,7 +32,7 @@ _FOR_DOCKER = "tulle-docker.socket"
 _PROGRAM = re.compile(r"^ExecStart=(/usr/bin/env tulle|\S+)", re.MULTILINE)
 _STOP_PROGRAM = f"ExecStop=-{PACKAGED}"
 _PATIENCE, _PAUSE = 30.0, 0.2
-"""Seconds for other hosts to admit this one, and between polls."""
+"""Seconds for other hosts to admit this host, and between polls."""
 _SETTING = r"""^[ \t]*{}[ \t]*=[ \t]*(?:(["'])[^=]*?\1|(?:.*\\\n)*).*$"""
 """The value may have several lines, in quotes or with backslashes at their ends."""
 

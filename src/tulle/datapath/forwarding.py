@@ -145,7 +145,7 @@ class Forwarding:
         return self.outages.answered(short_id, now.mono, expects)
 
     def learn(self, host: Outage) -> bool:
-        """Another host reports this host, which has no daemon. Returns whether to call ``update``."""
+        """Add a host without a daemon that another host has reported. Returns whether to call ``update``."""
         return self._changed(self.outages.learn(host))
 
     def forget(self, peer: PeerName, ip: str | None) -> bool:

@@ -1,4 +1,9 @@
-"""Hosts without a daemon to which frames are still forwarded. ``tulle.mesh.outages`` says for how long."""
+"""Hosts without a daemon to which frames are still forwarded. ``tulle.mesh.outages`` says for how long.
+
+An entry keeps the host's last route and broadcast tree, so its containers stay reachable while the daemon
+restarts. Each echo reply from its kernel extends the entry. If no connection to the host is expected any
+more, the entry expires despite the replies.
+"""
 
 import math
 from collections.abc import Callable, Iterable, Mapping
@@ -76,13 +81,14 @@ class Outages:
         self.known.setdefault(host.short_id, host)
 
     def still_connected(self, name: PeerName) -> frozenset[PeerName]:
-        """The hosts without a daemon to which this host still sends directly."""
+        """The hosts without a daemon that were neighbours of ``name``, whose kernels still send to it
+        directly."""
         return frozenset(
             host.name for host in self.known.values() if host.name is not None and name in host.neighbours
         )
 
     def is_new(self, host: Outage) -> bool:
-        """Whether nothing useful is known of this host, which another host reports.
+        """Whether nothing useful is known of ``host``, which another host reports.
 
         The tables of an earlier daemon show best what the kernel of a direct neighbour expects.
         """
@@ -91,7 +97,7 @@ class Outages:
         return not useful and host.name not in self._given_up
 
     def learn(self, host: Outage) -> bool:
-        """Another host reports this host. Returns whether it is new."""
+        """Add an outage that another host has reported. Returns whether it is new."""
         if self.is_new(host):
             self.known[host.short_id] = host
             return True

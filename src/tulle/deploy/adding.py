@@ -1,4 +1,9 @@
-"""Adds one host to this host's cluster, and undoes everything there if that fails."""
+"""Adds one host to this host's cluster, and undoes everything there if that fails.
+
+The steps: install the package, write the peers and a join token to /etc/default/tulle, start the service,
+wait until the host is reachable, and remove the token from the file. A host that already runs a daemon of
+this cluster is only upgraded; a host of another cluster is refused.
+"""
 
 import json
 import threading

@@ -1,7 +1,7 @@
 """The content of each kind of statement.
 
-Lists of hosts consist of *marks*: the first 12 bytes of each host key. Nobody can create another key with the
-same mark.
+Lists of hosts consist of *marks*: the first 12 bytes of each host key. It is infeasible to create another key
+with the same mark.
 """
 
 from collections.abc import Iterable, Mapping

@@ -169,7 +169,7 @@ class Election:
         return self.can_vote and (voters is None or len(voters) + 1 >= self.elector.quorum)
 
     def _replace_observers(self, reachable: Set[PeerName]) -> None:
-        """Count everybody's votes if the peers named at launch are connected, but do not vote."""
+        """Count all votes if the peers named at launch are connected, but do not vote."""
         voters = self.elector.voters
         if voters is None:
             return

@@ -74,7 +74,7 @@ class Elector:
         self.me = me
         self.quorum = quorum
         self.voters: frozenset[PeerName] | None = None
-        """Whose votes count besides our own; None: everybody's."""
+        """Whose votes count besides our own; None: all votes count."""
         self.patient = True
         """Whether we wait for our voters before we follow a proposer that is not among them."""
         self.claims: dict[NodeId, Claims] = {} if own is None else {me: own}
@@ -91,7 +91,7 @@ class Elector:
 
     @property
     def present(self) -> int:
-        """How many of the peers whose votes count are in the election, this one included."""
+        """How many of the peers whose votes count are in the election, including this peer."""
         return len(self._counted([self.me, *self.claims]))
 
     def propose(self) -> None:

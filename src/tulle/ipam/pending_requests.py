@@ -1,4 +1,9 @@
-"""Chooses the address for each request, and queues the requests that must wait until space is available."""
+"""Chooses the address for each request, and queues the requests that must wait until space is available.
+
+A request waits for the IPAM bootstrap, for the startup grace period, or for space from another peer. An
+allocation fails only when every owner has denied space, so it keeps waiting while an owner is unreachable.
+Allocating is idempotent: a holder that already has an address in the subnet gets that address again.
+"""
 
 from ipaddress import IPv4Interface, IPv4Network
 

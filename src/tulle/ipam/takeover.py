@@ -8,7 +8,7 @@ off, and its containers keep running without the daemon. So the ranges of a peer
 Every other peer is first asked for its ring, because it may have got space from the lost peer that we do not
 know of. Owners that do not respond are listed, beforehand as a warning and afterwards in the result.
 
-The ring is fetched with a request for space outside the whole range. Nobody owns any there, so every peer,
+The ring is fetched with a request for space outside the whole range. No peer owns space there, so every peer,
 even a Weave Net peer, responds with a denial and its ring.
 
 Addresses of the lost peer that containers elsewhere use go to the hosts of these containers: a host that

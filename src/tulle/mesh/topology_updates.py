@@ -1,4 +1,9 @@
-"""Updates the topology when links change and when neighbours send descriptions."""
+"""Updates the topology when links change and when neighbours send descriptions.
+
+Every change of a link changes our own description, which is then gossiped. A neighbour that was unreachable
+or has restarted also gets the complete state of all channels. A neighbour whose topology digest differs gets
+all descriptions, unless the difference may be a change in flight.
+"""
 
 from collections.abc import Callable
 from random import Random

@@ -76,7 +76,7 @@ class Nameserver:
         self._alive_while_learning: set[PeerName] = set()
         self._restored_snapshot: list[Entry] = []
         self.is_learning = False
-        """Whether other hosts may have names that this one has not heard of since its start."""
+        """Whether other hosts may have names that this host has not heard of since its start."""
         self._learning_until = math.inf
         self._limit_logged = False
         self._events: list[Save | Log] = []

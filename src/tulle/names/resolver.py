@@ -89,7 +89,8 @@ class AnswersBeforeOthers(Answers, Protocol):
         """
 
     def may_learn(self, query: bytes, client: bytes) -> bool:
-        """Whether this is a single label, and other hosts may have a name that this one does not know yet."""
+        """Whether this is a single label, and other hosts may have a name that this host does not know
+        yet."""
 
 
 class Resolver:

@@ -1,7 +1,7 @@
 """How long the tombstones of deleted records are kept.
 
 A tombstone must outlive every copy of the record that it removed. Its age is counted from its arrival at this
-peer, so nobody's wall clock matters.
+peer, so no wall clock matters.
 
 It is sent to other peers for ``SPREAD_FOR``. After that it is ``silent``: it still prevents the record from
 coming back, but only a peer that sends an old copy of the record receives it. Without the silent phase

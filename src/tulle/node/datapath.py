@@ -1,4 +1,9 @@
-"""The node's data path: connects the transports and the direct paths with the mesh and the tables."""
+"""The node's data path: connects the transports and the direct paths with the mesh and the tables.
+
+Link events from the mesh start the transports' probes. Their results mark the link as established in the
+mesh, and the forwarding tables as stale. In an encrypted cluster, kernel tunnels may go only to a member's
+WireGuard address or to a trusted subnet (``_is_allowed``).
+"""
 
 from collections import Counter
 from collections.abc import Mapping, Set

@@ -28,8 +28,8 @@ class Setup(msgspec.Struct, frozen=True):
     ``conn_uid`` is the number of the link at both ends (0 without a link). ``leads``: this end opened the
     connection, so it sends first. ``encrypted``: the path has keys. ``candidates`` are possible addresses of
     the other end; without any, this end waits for its first datagram. ``mtu`` is the overlay's; ``port`` is
-    our UDP port, for messages. ``ordinal`` is the number of paths before this one, by which probes are spread
-    over time.
+    our UDP port, for messages. ``ordinal`` is the number of paths before this path, by which probes are
+    spread over time.
     """
 
     path: PathId

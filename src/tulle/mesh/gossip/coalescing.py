@@ -16,7 +16,7 @@ PAUSE_SECONDS = 0.1
 
 
 class Coalescing:
-    """Calls ``forward`` with a channel, the changed keys, and a neighbour to skip (None: nobody)."""
+    """Calls ``forward`` with a channel, the changed keys, and a neighbour to skip (None: no neighbour)."""
 
     def __init__(self, forward: Callable[[str, Keys, PeerName | None], None]) -> None:
         self._forward = forward

@@ -142,7 +142,7 @@ class Link:
         self._heartbeat = now.mono + HEARTBEAT_SECONDS
 
     def wait_as_duplicate(self, now: Instant) -> None:
-        """Another connection to this peer is preferred: wait for the other end to close this one."""
+        """Another connection to this peer is preferred: wait for the other end to close this connection."""
         self.state = LinkState.DUPLICATE
         self._deadline = now.mono + DUPLICATE_SECONDS
 

@@ -20,7 +20,7 @@ _FALSE = frozenset(("0", "f", "F", "false", "FALSE", "False"))
 _DECIMAL = re.compile(r"[0-9]{1,20}\Z")
 
 _FORWARDS_TOPOLOGY = "TopologyPush"
-"""A feature of tulle: the peer forwards changes of the topology to all neighbours with this feature that the
+"""A tulle feature: the peer forwards changes of the topology to all neighbours with this feature that the
 sender does not reach. So no other peer needs to do this. Weave Net ignores this and the following features.
 """
 

@@ -53,7 +53,7 @@ class Fanout:
         return neighbour not in reached and self._is_our_turn(neighbour, candidates)
 
     def neighbours_of(self, name: PeerName | None) -> set[PeerName]:
-        """The peers that this one has connections to."""
+        """The peers that this peer has connections to."""
         peer = self._topology.peers.get(name) if name is not None else None
         return peer.neighbours if peer else set()
 

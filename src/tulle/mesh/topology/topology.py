@@ -48,8 +48,8 @@ class Merge(msgspec.Struct, frozen=True):
 def supersedes(theirs: PeerSummary, ours: PeerSummary) -> bool:
     """Whether their description of a peer replaces ours.
 
-    Of two with the same version and uid, the one with a short id is newer: it completes what a handshake
-    said.
+    Of two with the same version and uid, the description with a short id is newer: it completes what a
+    handshake said.
     """
     if (theirs.version, theirs.uid) != (ours.version, ours.uid):
         return (theirs.version, theirs.uid) > (ours.version, ours.uid)

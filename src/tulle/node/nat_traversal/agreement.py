@@ -36,7 +36,7 @@ def public_key(private: bytes) -> bytes:
 def common_secret(private: bytes, me: End, other: End, proof: bytes | None, purpose: bytes) -> bytes:
     """The shared secret (32 bytes) of both ends for this purpose. ``proof``: the authentication secret.
 
-    Raises BadMessage for an invalid key, with which anybody could compute the secret.
+    Raises BadMessage for an invalid key, with which an attacker could compute the secret.
     """
     try:
         shared = crypto_scalarmult(private, other.key)
