@@ -60,7 +60,7 @@ it learns of the change."""
 class WireguardUse:
     """``key``: this host's private key; None if WireGuard is not used, for this ``reason`` ("" if there is no
     password). ``has_device``: whether a device exists, will be created, or existed when the tables that an
-    earlier daemon left were written.
+    previous daemon left were written.
     """
 
     key: bytes | None = field(repr=False)
@@ -76,7 +76,7 @@ NO_WIREGUARD = WireguardUse(None, "", False)
 
 
 class Kernel:
-    """Bridge, data path, firewall, container ports and host addresses of one daemon."""
+    """Bridge, data path, firewall, host-side veths and host addresses of one daemon."""
 
     def __init__(
         self,
@@ -105,7 +105,7 @@ class Kernel:
         """Whether everything is removed after ``close``: after a reset, and while the daemon starts unless an
         earlier one left a bridge."""
         self.was_gateway = bool(firewall.routed.networks)
-        """Whether an earlier daemon had made this host the gateway of containers."""
+        """Whether a previous daemon had made this host the gateway of containers."""
         self.reannouncer = Reannouncer(bridge.name)
         self._plan = plan
         self._firewall = firewall
@@ -115,12 +115,12 @@ class Kernel:
         self.reconciler = Reconciler(
             [self, KernelObjects(self.describe), firewall, self.published, self.client_tunnels, NoRouter()]
         )
-        """Restores what other programs change on this machine."""
+        """Restores what other processes change on this machine."""
         self.full_tables = FullTables()
         self.routed = RoutedNetworks(firewall, bridge.name)
         self._uses_sleeve = False
         self._held: Tables | None = None
-        """The latest tables, while they are not used yet."""
+        """The latest tables, while they are held back."""
         self._senders: dict[str, float] = {}
         self._wanted_peers: frozenset[str] | None = None
         self._members: frozenset[str] | None = None
@@ -133,7 +133,7 @@ class Kernel:
 
     @classmethod
     async def open(cls, plan: "Plan", missing: tuple[str, ...] = ()) -> "Kernel":
-        """Create everything, or take over what an earlier daemon left. Raises UserError.
+        """Create everything, or take over what a previous daemon left. Raises UserError.
 
         ``missing``: the kernel features that the kernel data path lacks. The firewall starts before the data
         path, so that no port is ever open that should be closed.
@@ -183,12 +183,13 @@ class Kernel:
 
     @property
     def blocked_by(self) -> Sequence[str]:
-        """The firewall chains of other programs that drop all packets between containers."""
+        """The firewall chains of other processes that drop all packets between containers."""
         return self._firewall.blocked_by
 
     def forget_path_mtus(self) -> None:
-        """Remove the path MTUs from the kernel's routing cache, so that it measures them again. Those of IPv6
-        cannot be removed."""
+        """Remove the path MTUs from the kernel's routing cache, so that it measures them again. IPv6 path
+        MTUs cannot be removed.
+        """
         try:
             sysctl.trigger("ipv4/route/flush")
         except UserError as error:
@@ -233,7 +234,7 @@ class Kernel:
             self.use_tables(held)
 
     def _allow_senders(self, addresses: Set[str]) -> None:
-        """Accept frames from these addresses, and for a while from those that were allowed before."""
+        """Accept frames from these addresses, and for a while from the addresses that were allowed before."""
         leaving_at = asyncio.get_running_loop().time() + SENDER_GRACE
         self._senders = {
             address: min(until, leaving_at) for address, until in self._senders.items()
@@ -351,18 +352,18 @@ class Plan:
     bypass: bool
     """Whether frames skip the bridge, and may take the fast path."""
     pm_qos: bool
-    """Whether the processors stay awake for small frames."""
+    """Whether the CPUs stay awake for small frames."""
     mark: str
     """See ``password_mark``. Tunnels of a daemon with another mark are closed."""
     keep_open: bool = False
-    """Whether unencrypted tunnels stay for a moment, because the network was just closed."""
+    """Whether unencrypted tunnels stay for a moment, because the cluster was just encrypted."""
 
     @property
     def tunnel_port(self) -> int:
         return self.port + 1
 
     def allowed_tables(self, found: Tables, mark: str) -> Tables:
-        """The part of an earlier daemon's forwarding tables that may still be used. ``mark`` is its mark."""
+        """The part of a previous daemon's forwarding tables that may still be used. ``mark`` is its mark."""
         if self.keep_open:
             return found
         return found.without_unencrypted(

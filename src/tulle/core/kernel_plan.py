@@ -1,4 +1,4 @@
-"""What the daemon wants in the kernel, by its options."""
+"""Derives the kernel's desired state from the daemon's options."""
 
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
 
@@ -19,7 +19,7 @@ _EVERYWHERE = (IPv4Network("0.0.0.0/0"), IPv6Network("::/0"))
 def kernel_plan(
     options: LaunchOptions, name: PeerName, mark: str = "", wireguard: WireguardUse = NO_WIREGUARD
 ) -> Plan:
-    """The plan for these options and this peer name."""
+    """The plan for these options and this peer ID."""
     resolver, mac = own_resolver(options), bridge_mac(name)
     return Plan(
         bridge=BridgeConfig(options.bridge, mac, options.mtu, resolver, options.kubernetes),
@@ -54,7 +54,7 @@ def kernel_plan(
 
 def own_resolver(options: LaunchOptions) -> IPv4Address | None:
     """The address of the DNS server on the bridge; None if it is off. Redirected queries of containers arrive
-    there, also if the DNS server listens on another address."""
+    there, even if the DNS server listens on another address."""
     return None if options.no_dns else DEFAULT_RESOLVER
 
 

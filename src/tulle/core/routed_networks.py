@@ -2,7 +2,7 @@
 
 Docker's driver, the other runtimes and egress gateways each have a source, which says what it needs now.
 Their union goes into the firewall (``host/firewall/default_gateway.py``), and forwarding is turned on for it.
-The networks of the earlier daemon stay until ``forget_earlier``, because the sources appear one after the
+The networks of the previous daemon stay until ``forget_earlier``, because the sources appear one after the
 other while containers keep running.
 """
 
@@ -36,7 +36,7 @@ class RoutedNetworks:
         self._sources.append(source)
 
     async def forget_earlier(self) -> None:
-        """All runtimes have started: remove the networks that no source names. Raises as ``reconcile``."""
+        """All runtimes have started: remove the networks that no source lists. Raises as ``reconcile``."""
         self._earlier = NOBODY
         await self.reconcile()
 

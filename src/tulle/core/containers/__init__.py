@@ -1,5 +1,9 @@
-"""Connects containers to networks: ``attachments`` say what each should have, and ``reconcile`` makes it
-so."""
+"""Connects containers to networks.
+
+``attachments`` stores the desired state of each container on disk, and ``reconcile`` applies it: veth pairs,
+addresses, DNS names, routes and port mappings. Every change holds the container's lock. An address is
+released only when no interface has it.
+"""
 
 from tulle.core.containers.attach import Containers
 

@@ -1,4 +1,8 @@
-"""The requests that connect and disconnect containers. Each changes the records, and then reconciles."""
+"""Handles the requests that connect and disconnect containers.
+
+Each request takes the container's lock, changes its records, and then reconciles. After an error, the
+container has what it had before.
+"""
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
@@ -33,7 +37,7 @@ class Containers(AttachmentReconciler):
         """Connect a container to a network, or give it more addresses there. Returns the requested ones.
 
         All is saved when this returns. After an error, the container has what it had before. Raises
-        RequestCancelled if it ends while it waits for an address.
+        RequestCancelled if it exits while it waits for an address.
         """
         ENGINES.setdefault(request.engine.name, request.engine)  # the record has only its name
         ref, network = request.container, self.network(request.network)
@@ -61,7 +65,7 @@ class Containers(AttachmentReconciler):
             addresses = await while_alive(ref.reference, wanted)
             await self.attachments.saved()
             await self.reconcile(ref.id, self.attachments.of(ref.id), repaired=network_key(network))
-            if request.engine == NAMESPACE:  # others write the files of their containers
+            if request.engine == NAMESPACE:  # runtimes write the files of their own containers
                 self.files.write(request, addresses)
         return addresses
 
@@ -73,7 +77,7 @@ class Containers(AttachmentReconciler):
         return request
 
     async def _end_former(self, container: Container) -> None:
-        """End the former container with the same name, of which only a process may be left."""
+        """Remove the previous container with the same name, of which only a process may be left."""
         records = self.attachments.of(container.id)
         if records and not records[0].kind.keeps_addresses:
             now = await naming.find_container(container.reference, container.id)
@@ -88,9 +92,10 @@ class Containers(AttachmentReconciler):
         specs: Iterable[AddressSpec],
         before: Attachment | None,
     ) -> list[IPv4Interface]:
-        """Write down what a container should have after a request, and return the requested addresses.
+        """Record what a container should have after a request, and return the requested addresses.
 
-        Addresses, record and names take one write, which the first name begins: so the record comes first.
+        Addresses, record and names share one disk write. The first name starts that write, so the record is
+        added before it.
         """
         held = self.addresses.held_by(container.id)
         try:
@@ -112,7 +117,7 @@ class Containers(AttachmentReconciler):
     async def _obtain(
         self, container_id: str, network: Network, specs: Iterable[AddressSpec], before: Attachment | None
     ) -> list[IPv4Interface]:
-        """The requested addresses for a container. Waits without a limit."""
+        """The requested addresses for a container. Waits without a timeout."""
         found = []
         for spec in specs:
             if not network.isolated:
@@ -166,8 +171,9 @@ class Containers(AttachmentReconciler):
                 await self.ports.describe(replace(endpoint, container=replace(endpoint.container, name=name)))
 
     async def detach(self, request: DetachRequest) -> list[IPv4Interface]:
-        """Remove the requested addresses; without any, those of the default subnet, or of an isolated
-        network. With the last one, the container loses its interface and its names."""
+        """Remove the requested addresses; without any, the addresses in the default subnet, or on an isolated
+        network. With its last address, the container loses its interface and its names.
+        """
         async with self.ports.locks.of(request.container.id):
             return await uncancelled(self._detach(request))
 
@@ -187,7 +193,7 @@ class Containers(AttachmentReconciler):
         if leaving:
             await self.withdraw(container_id, network, leaving)
         else:
-            await self.attachments.saved()  # this may repeat a request that the disk has refused
+            await self.attachments.saved()  # this may repeat a request that failed on a disk error
         return leaving
 
     async def connect(
@@ -229,7 +235,7 @@ class Containers(AttachmentReconciler):
 
 
 async def _check_exists(container_id: str) -> None:
-    """Raise UserError if a container that is not connected does not exist; its name may be mistyped."""
+    """Raise UserError if an unconnected container does not exist; its name may be mistyped."""
     try:
         await naming.find_container(container_id, container_id)
     except UserError as error:

@@ -26,14 +26,18 @@ Kind = TypeVar("Kind")
 
 
 class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a container should have on one network.
+    """The desired state of a container on one network.
 
-    ``container`` has no ``reference`` while it does not run. ``network`` is the id of an isolated one; empty
-    for the shared one. ``chosen`` are those of the ``addresses`` that a user chose; others can be replaced.
-    ``interface`` and ``mac`` are those that a user or an engine chose. ``hostname`` is the
-    name that a user chose, ``names`` are those that it has otherwise. ``engine_network``: see ``Endpoint``.
-    ``aliases`` are all that it had when it ended, with their addresses. ``allow`` holds the rules of a
-    request until that has succeeded, and the policy has stored them. The rest: see ``AttachRequest``.
+    - ``container`` has no ``reference`` while it does not run.
+    - ``network``: the id of an isolated network; empty for the shared network.
+    - ``chosen``: the ``addresses`` that a user chose; the others can be replaced.
+    - ``interface``, ``mac``: as a user or an engine chose them.
+    - ``hostname``: the DNS name that a user chose. Without it, the container has ``names``.
+    - ``engine_network``: see ``Endpoint``.
+    - ``aliases``: all DNS names that it had when it exited, with their addresses.
+    - ``allow``: the allow rules of a request, until the request has succeeded and the policy has stored them.
+
+    For the other fields, see ``AttachRequest``.
     """
 
     container: Container
@@ -57,7 +61,7 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @classmethod
     def of(cls, endpoint: Endpoint) -> "Attachment":
-        """The record of a container that is connected without one, by an earlier version."""
+        """A record for a container that an earlier version connected without storing one."""
         return cls(
             container=endpoint.container,
             network=network_key(endpoint.network),
@@ -135,7 +139,7 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class _DockerRecord(msgspec.Struct, frozen=True):
-    """What earlier versions have stored for an attached container of Docker."""
+    """What earlier versions have stored for an attached Docker container."""
 
     addresses: tuple[IPv4Interface, ...] = ()
     chosen: tuple[IPv4Interface, ...] = ()
@@ -148,7 +152,7 @@ class _DockerRecord(msgspec.Struct, frozen=True):
     extra_hosts: tuple[tuple[str, IPv4Address], ...] = ()
 
     def attachment(self, container_id: str) -> Attachment:
-        """The same in the present form."""
+        """This record in the current format."""
         return Attachment(
             container=Container(container_id, "", ""),
             engine=DOCKER.name,
@@ -214,7 +218,7 @@ class Attachments:
             self._keep(Save(_KIND, record.key, msgspec.json.encode(record, enc_hook=str)))
 
     def restore(self, container_id: str, records: Iterable[Attachment]) -> None:
-        """Let a container have only these records."""
+        """Replace all records of a container with these."""
         former = {record.network for record in self.of(container_id)}
         for record in records:
             self.put(record)
@@ -232,7 +236,7 @@ class Attachments:
 
 
 def network_key(network: Network) -> str:
-    """The id of an isolated network; empty for the shared one."""
+    """The id of an isolated network; empty for the shared network."""
     return network.id if network.isolated else ""
 
 

@@ -1,7 +1,7 @@
-"""The step of ``reconcile`` that makes this host the gateway of containers.
+"""The step of ``reconcile`` that makes this host the default gateway of containers.
 
-It is a source of ``RoutedNetworks``: from the first container that needs the host as its gateway, all
-networks are routed. Docker's network driver does that for its own networks.
+It is a source of ``RoutedNetworks``: as soon as one container needs the host as its gateway, all networks are
+routed. Docker's network driver does that for its own networks.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 
 
 class DefaultGateway:
-    """The gateway of containers that tulle connects itself."""
+    """The default gateway of containers that tulle connects itself."""
 
     def __init__(
         self, ports: Ports, addresses: Addresses, networks: IsolatedNetworks, routed: RoutedNetworks
@@ -38,7 +38,9 @@ class DefaultGateway:
             self.check.request()
 
     async def present(self, endpoint: Endpoint) -> None:
-        """Lead a container out, if its default route leads to this host. Raises UserError and OSError."""
+        """Route a container's egress traffic, if this host is its default gateway. Raises UserError and
+        OSError.
+        """
         if endpoint.engine.routed:
             await self._route_networks()
             await asyncio.to_thread(restore, loopback_access(self._ports.bridge))
@@ -49,7 +51,7 @@ class DefaultGateway:
                 log.warning("attached containers reach other networks over IPv4 only: %s", error)
 
     async def take_over(self, was_gateway: bool) -> None:
-        """Remain the gateway of containers that an earlier daemon connected."""
+        """Remain the gateway of containers that a previous daemon connected."""
         ours = [endpoint for endpoint in self._ports.endpoints if not endpoint.engine.moves_interface]
         if any(endpoint.engine.routed or (was_gateway and endpoint.ipv6) for endpoint in ours):
             await self._route_networks()

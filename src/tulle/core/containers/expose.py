@@ -1,4 +1,8 @@
-"""Gives the host itself addresses and a name in the network (``expose``)."""
+"""Gives the host itself addresses and a DNS name on the container network (``tulle expose``).
+
+The addresses are added to the bridge. An address is released only after the bridge has lost it, so that no
+container gets it too.
+"""
 
 import asyncio
 import logging
@@ -32,14 +36,14 @@ class Exposures:
         self._lock = asyncio.Lock()
         """Held while the addresses of the bridge change."""
         self._waiting: dict[object, Sequence[AddressSpec]] = {}
-        """What the requests want that are not answered yet."""
+        """The addresses that pending requests want."""
         self._unconfirmed: set[IPv4Interface] = set()
         """Addresses that the bridge has only because of requests that have not succeeded, or not yet."""
 
     async def adopt(self) -> None:
-        """Take over the addresses that an earlier daemon gave to the host.
+        """Take over the addresses that a previous daemon gave to the host.
 
-        Addresses that somebody removed from the bridge meanwhile are restored. If the bridge is new, they are
+        Addresses that were removed from the bridge meanwhile are restored. If the bridge is new, they are
         released.
         """
         there = await self._there()
@@ -56,7 +60,7 @@ class Exposures:
                 self._addresses.claim_later(EXPOSED_HOST, interface)
 
     async def expose(self, request: ExposeRequest, keep_masquerade: bool = False) -> list[IPv4Interface]:
-        """Give the host the requested addresses; without any, one of the default subnet.
+        """Give the host the requested addresses; without any, an address in the default subnet.
 
         ``keep_masquerade``: do not change it for addresses that the host has already.
         """
@@ -131,7 +135,8 @@ class Exposures:
 
     async def replace(self, address: IPv4Address) -> list[IPv4Interface]:
         """Give the host another address in place of this one, with the same names and masquerading. Returns
-        it; nothing if the host does not have this one."""
+        it; nothing if the host does not have the old address.
+        """
         names = [name for name, there in self._names.records_of(EXPOSED_HOST) if there == address]
         for former in await self._exposure.exposed():
             if former.address.ip == address and await self.hide((ManualAddress(former.address),)):
@@ -144,7 +149,7 @@ class Exposures:
         return []
 
     async def hide(self, specs: Sequence[AddressSpec]) -> list[IPv4Interface]:
-        """Remove addresses from the host; no specs mean those of the default subnet."""
+        """Remove addresses from the host; no specs mean its addresses in the default subnet."""
         return await uncancelled(self._hide(lambda address: self._addresses.matches(address, specs)))
 
     async def hide_all(self) -> None:

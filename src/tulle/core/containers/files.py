@@ -48,7 +48,7 @@ class ContainerFiles:
         return resolv_conf.search_domains(self._dns.domain, self._host_conf.current())
 
     def update(self, container_id: str) -> None:
-        """Correct a resolv.conf that an earlier daemon wrote, if the resolver moved or is now off."""
+        """Correct a resolv.conf that a previous daemon wrote, if the resolver moved or is now off."""
         name = namespace_name(container_id)
         if name is None or not resolv_conf.is_ours(name):
             return
@@ -68,7 +68,7 @@ class ContainerFiles:
             hosts.write_text(hosts.read_text().replace(f"\n{former}\t", f"\n{new}\t"))
 
     def namespace_using_dns(self, container_id: str) -> str | None:
-        """The name of a namespace whose resolv.conf names our DNS server; None for other containers."""
+        """The name of a namespace whose resolv.conf lists our DNS server; None for other containers."""
         name = namespace_name(container_id)
         return name if name is not None and resolv_conf.is_ours(name) else None
 

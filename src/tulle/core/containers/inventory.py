@@ -6,7 +6,7 @@ published ports, DNS names and Traefik only read, and hear of each write through
 
 On disk (kind ``container``) are the containers with labels or with an endpoint, without their run state. So
 which labels are a container's own is decided only once, although its image may be deleted later, and policy
-works while the runtime does not answer.
+works while the runtime is unreachable.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -39,7 +39,7 @@ class RunState(StrEnum):
 
 
 class Interface(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A container on a Docker network. ``port`` is the host-side veth, if the network is one of tulle's."""
+    """A container on a Docker network. ``port`` is the host-side veth, on a tulle network."""
 
     port: str = ""
     network_id: str = ""
@@ -51,9 +51,9 @@ class Interface(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A container, by its full ``id`` in its runtime.
 
-    ``namespace`` identifies the attachments of a Podman container. ``hostname``: the one that a user chose.
+    ``namespace`` identifies the attachments of a Podman container. ``hostname``: as a user chose it.
     ``healthy``: its health check has passed, or it has none. ``shares_network``: it uses the network
-    namespace of another container. ``volumes``: the named ones that it writes to. ``has_service_name``: it
+    namespace of another container. ``volumes``: the named volumes that it writes to. ``has_service_name``: it
     has the name of its Compose service as an alias. ``disables_ipv6``: by a sysctl of its user.
     """
 
@@ -127,7 +127,7 @@ class Inventory:
 
     @property
     def is_incomplete(self) -> bool:
-        """Whether connected containers of Docker are missing, because it has not answered yet."""
+        """Whether connected Docker containers are missing, because it has not responded yet."""
         of_docker = (endpoint for endpoint in self._endpoints if endpoint.engine in (DOCKER, DOCKER_NETWORK))
         return Runtime.DOCKER in self.unlisted and not all(map(self.of, of_docker))
 

@@ -1,4 +1,4 @@
-"""Answers which containers of this host a user means, or why one is not connected."""
+"""Finds out which containers of this host a user means, or why a container is not connected."""
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from ipaddress import IPv4Address
@@ -23,11 +23,11 @@ from tulle.trace.facts import Found, Place
 NetworkOf = Callable[[str], Awaitable[str | None]]
 """See ``Finder.network_of``."""
 HowToJoin = Callable[[str, str], Awaitable[str]]
-"""Returns the next command that connects a container of Docker to a network; "": the shared one."""
+"""Returns the next command that connects a Docker container to a network; "": the shared network."""
 
 
 class ContainerLookup:
-    """Answers the subject ``trace-find`` of questions. The body is what the user wrote."""
+    """Serves the RPC subject ``trace-find``. The request body is what the user typed."""
 
     def __init__(
         self,
@@ -54,12 +54,12 @@ class ContainerLookup:
         return [place for _, place in self._places(await self._containers())]
 
     async def called(self, text: str) -> list[Place]:
-        """Those of them that are called so: by name, id, reference or address."""
+        """The places that match by name, id, reference or address."""
         places = self._places(await self._containers())
         return [place for row, place in places if self._is_called(row, place, text)]
 
     async def find(self, body: object) -> Found:
-        """The containers of this host that are called so, or whose network one of that name uses."""
+        """The local containers that match, or whose network namespace a matching container shares."""
         text = msgspec.convert(body, str)
         if found := await self.called(text):
             return Found(places=found)
@@ -86,7 +86,9 @@ class ContainerLookup:
         return await self._how_to_join(container, network)
 
     def _is_called(self, row: ContainerReport, place: Place, text: str) -> bool:
-        """Whether a user means this place. An address selects one, other words all of a container."""
+        """Whether a user means this place. An address selects one place, other words all places of a
+        container.
+        """
         if place.is_host:
             return text in (EXPOSED_HOST, place.address)
         if text in (row.container, row.container.removeprefix("netns:"), row.name, place.address):
@@ -96,7 +98,9 @@ class ContainerLookup:
         return is_id or has_name(place.names, text, self._domain, place.network)
 
     async def _owner_of_network(self, text: str) -> str | None:
-        """The Docker container whose network this one uses; None if Docker has none called so."""
+        """The Docker container whose network namespace this container uses; None if Docker has no such
+        container.
+        """
         if self._network_of is None or naming.is_reference(text) or is_ip(text):
             return None
         return await self._network_of(text)

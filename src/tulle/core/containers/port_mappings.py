@@ -1,7 +1,7 @@
 """Publishes ports of containers on their host, for engines that leave this to the plugin.
 
-They are published like those of all hosts, with one container behind them. But each container has tables of
-its own: these are written before it starts, also while a new daemon must leave the other table alone.
+They are published like cluster-wide ports, with one backend. But each container has its own nftables tables:
+these are written before it starts, even while a new daemon must leave the other table alone.
 """
 
 import asyncio
@@ -31,21 +31,21 @@ Addresses = dict[int, IPv4Address]
 FORMER = "published-ports"
 """The kind of the records of earlier versions."""
 TABLE = "tulle-ports-"
-"""Before the name of the container's port on the bridge."""
+"""The prefix of the table name. The name of the host-side veth follows."""
 _PRIORITY = -101
-"""Before the port mappings of other programs."""
+"""Before the port mappings of other processes."""
 _PROTOCOLS = ("tcp", "udp")
 _LOOPBACK_6 = "::1"
 _FILTERS_BRIDGED = "bridge/bridge-nf-call-ip6tables"
-"""If this is on, the kernel translates answers to ::1 before they arrive at the bridge, and drops them there.
+"""If this is on, the kernel translates replies to ::1 before they arrive at the bridge, and drops them there.
 """
 
 
 class PortMappings:
     """The step of ``Containers`` that publishes ports.
 
-    If another program changes the tables, such as a firewall that starts again, or a container gets another
-    address, they are created again (``reconciler.Part``).
+    If another process changes the tables, such as a firewall that restarts, or a container gets another
+    address, the tables are created again (``reconciler.Part``).
     """
 
     def __init__(
@@ -58,11 +58,11 @@ class PortMappings:
             for kind, key, value in records
             if kind == FORMER
         }
-        """What an earlier version has stored, by the port of the container on the bridge."""
+        """What an earlier version has stored, by host-side veth."""
         self._there: dict[str, tuple[Addresses, Sequence[Published]]] = {}
-        """What is published, by the same."""
+        """What is published, by host-side veth."""
         self._tables: dict[str, dict[int, OwnedTable]] = {}
-        """By the same, and by IP version."""
+        """By host-side veth and IP version."""
         self._changing = asyncio.Lock()
 
     async def take_over(self, published: Mapping[str, Sequence[Published]]) -> None:
@@ -122,7 +122,7 @@ class PortMappings:
         return self._tables.setdefault(port, new)
 
     def _reachable(self, endpoint: Endpoint) -> Addresses:
-        """The addresses at which this host can reach a container. Over IPv6, answers need the gateway."""
+        """The addresses at which this host can reach a container. Over IPv6, replies need the gateway."""
         versions = (4, 6) if endpoint.ipv6 and self._ports.has_gateway else (4,)
         return {version: address.ip for address in endpoint.addresses[:1] for version in versions}
 
@@ -151,7 +151,7 @@ class PortMappings:
     async def _restore(self, port: str) -> None:
         async with self._changing:
             endpoint = self._ports.endpoints.at(port)
-            if endpoint is not None and port in self._there:  # otherwise it has ended meanwhile
+            if endpoint is not None and port in self._there:  # otherwise it has exited meanwhile
                 self._there[port] = self._reachable(endpoint), self._there[port][1]
                 await self._apply(port)
 
@@ -161,7 +161,7 @@ def _changed(tables: Iterable[tuple[str, OwnedTable]]) -> set[str]:
 
 
 async def remove_tables(but: Container[str] = ()) -> None:
-    """Remove the tables of all containers, except those at these ports of the bridge. Raises OSError."""
+    """Remove the tables of all containers, except the tables for these host-side veths. Raises OSError."""
     for family in FAMILIES.values():
         for name in await asyncio.to_thread(nft.table_names, family):
             if name.startswith(TABLE) and name.removeprefix(TABLE) not in but:
@@ -171,7 +171,7 @@ async def remove_tables(but: Container[str] = ()) -> None:
 def commands(
     container: str, version: int, addresses: Addresses, ports: Sequence[Published]
 ) -> list[nft.Command]:
-    """What replaces a table of the container at this port of the bridge; nothing if it needs none."""
+    """The commands that replace a table of the container with this host-side veth; empty if it needs none."""
     if version not in addresses:
         return []
     forwards = [found for port in ports for found in _forwards(port, addresses[version], version)]

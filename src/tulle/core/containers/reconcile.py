@@ -1,12 +1,12 @@
-"""Makes each container have what its records say.
+"""Reconciles each container's interfaces, addresses and names with its stored records.
 
-Why is a container not connected? If it has no record, nobody asked for it, or it has ended (``end_if_gone``).
-If its record has no ``reference``, its engine has not started it again. Otherwise ``reconcile`` has failed,
-and the container is in ``unreconciled`` until that succeeds. It is the same function at the first attempt,
-after an error and after a restart.
+Why is a container not connected? If it has no record, nobody asked for it, or it has exited
+(``end_if_gone``). If its record has no ``reference``, its engine has not started it again. Otherwise
+``reconcile`` has failed, and the container is in ``unreconciled`` until that succeeds. It is the same
+function at the first attempt, after an error and after a restart.
 
-Whoever wants a change takes the lock of the container, looks, changes the records, reconciles, and waits for
-the disk. What was read before does not count. An address is released when no interface has it any more.
+Every change takes the container's lock, reads the state, changes the records, reconciles, and waits for the
+disk. Anything read before taking the lock is stale. An address is released when no interface has it any more.
 """
 
 import logging
@@ -40,11 +40,11 @@ LOOK = 2.0
 
 
 async def _stay_inside(endpoint: Endpoint) -> None:
-    """This host is no gateway."""
+    """The default for ``add_default_route``: this host is not a gateway."""
 
 
 class AttachmentReconciler:
-    """The records of containers, and all that follows them. Whoever changes a container has its lock."""
+    """Applies the records of containers. Callers hold the lock of the container that they change."""
 
     def __init__(
         self,
@@ -73,13 +73,13 @@ class AttachmentReconciler:
         """Containers that could not be reconciled yet."""
         self._looks = Tasks()
         self.on_engine_container_ended: Callable[[str], None] = lambda container_id: None
-        """Called for each container of an engine that seems to have ended."""
+        """Called for each container of an engine that seems to have exited."""
         ports.listeners.append(self._endpoint_changed)
 
     async def reconcile(
         self, container_id: str, records: Iterable[Attachment], repaired: str | None = None
     ) -> None:
-        """Make a container have what these records say, and nothing else. The caller has its lock.
+        """Make a container have what these records say, and nothing else. The caller holds its lock.
 
         Without a difference, this does nothing. ``repaired``: also correct the settings of its interface on
         this network. Raises UserError and OSError.
@@ -167,9 +167,10 @@ class AttachmentReconciler:
 
     @asynccontextmanager
     async def or_as_before(self, container_id: str) -> AsyncIterator[None]:
-        """After an error, the records of a container are those from before, and it is reconciled again.
+        """After an error, restore the container's previous records and reconcile it again.
 
-        What it gets is saved first, and then in the kernel: before, the disk may still name another owner.
+        A new address is saved before it reaches the kernel: until then, the disk may still list another
+        owner.
         """
         records = self.attachments.of(container_id)
         held, names = self.addresses.held_by(container_id), self.names.records_of(container_id)
@@ -209,10 +210,10 @@ class AttachmentReconciler:
             self._forget(container_id)
         await self.attachments.saved()
 
-    # -- containers that end, and interfaces that others remove ----------------------------------------------
+    # -- containers that exit, and interfaces that others remove ---------------------------------------------
 
     def _endpoint_changed(self, change: Change) -> None:
-        """If an interface has disappeared, its container has ended, or another program has removed it."""
+        """If an interface has disappeared, its container has exited, or another process has removed it."""
         if change.after is not None and change.after.lacks_interface:
             self._looks.spawn(self._look(change.after.container.id))
 
@@ -249,13 +250,14 @@ class AttachmentReconciler:
         return True
 
     async def end(self, container_id: str) -> None:
-        """A container has ended, and nothing of it is kept. The caller has its lock."""
+        """Remove everything of a container that has exited. The caller holds its lock."""
         await self.reconcile(container_id, ())
         self.attachments.restore(container_id, ())
         self.release_all(container_id)
 
     async def pause(self, container_id: str) -> None:
-        """A container has ended. Its record stays, with all its names, and for now it holds its addresses."""
+        """A container has exited. Its record stays, with all its names, and for now it holds its
+        addresses."""
         records, names = self.attachments.of(container_id), self.names.records_of(container_id)
         await self.reconcile(container_id, ())
         for record in records:

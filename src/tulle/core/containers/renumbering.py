@@ -13,7 +13,9 @@ log = logging.getLogger(__name__)
 
 
 async def renumber(containers: AttachmentReconciler, endpoints: Iterable[Endpoint]) -> None:
-    """Give these endpoints the MAC addresses of their networks. That fails while an engine moves one."""
+    """Give these endpoints the MAC addresses of their networks. This fails while an engine moves an
+    interface.
+    """
     outdated = [
         endpoint.port for endpoint in endpoints if containers.networks.outdated_mac(endpoint) is not None
     ]
@@ -25,7 +27,9 @@ async def _renumber(containers: AttachmentReconciler, endpoint: Endpoint) -> Non
     if mac is None:
         return
     try:
-        containers.networks.guard.protect(replace(endpoint, mac=mac))  # its port takes only the new one now
+        containers.networks.guard.protect(
+            replace(endpoint, mac=mac)
+        )  # its host-side veth accepts only the new MAC address now
         containers.networks.forget_macs(endpoint.mac, mac)
         await containers.ports.change_mac(endpoint, mac)
     except (UserError, OSError) as error:

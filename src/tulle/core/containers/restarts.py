@@ -1,6 +1,6 @@
-"""Containers that keep their record when they end, because Docker starts them again.
+"""Containers that keep their record when they exit, because Docker starts them again.
 
-The caller has the lock of the container.
+The caller holds the container's lock.
 """
 
 import logging
@@ -21,7 +21,7 @@ log = logging.getLogger(__name__)
 
 
 async def resume(containers: AttachmentReconciler, container: Container, name: str) -> Attachment | None:
-    """A container runs: it gets what its record says, if possible with the addresses from before.
+    """Reconcile a restarted container with its record, if possible with its previous addresses.
 
     ``name`` is its default name. Returns the record if it was connected now. Raises UserError.
     """
@@ -32,7 +32,7 @@ async def resume(containers: AttachmentReconciler, container: Container, name: s
         _keep_name(containers, record, name)
         return None
     if there is not None:
-        await containers.pause(container.id)  # it was started again, and nobody has noticed that it ended
+        await containers.pause(container.id)  # it was restarted before its exit was noticed
         record = containers.attachments.get(container.id, SHARED) or record
     async with containers.or_as_before(container.id):
         wanted = _want_again(containers, structs.replace(record, container=container, names=(name,)))
@@ -43,7 +43,7 @@ async def resume(containers: AttachmentReconciler, container: Container, name: s
 
 
 async def _want_again(containers: AttachmentReconciler, record: Attachment) -> Attachment:
-    """Write down what a container gets when it starts again: other addresses, if its own are taken."""
+    """Record what a container gets when it starts again: other addresses, if its own are taken."""
     ident, found = record.container.id, []
     for address in record.addresses:
         try:
@@ -61,7 +61,7 @@ async def _want_again(containers: AttachmentReconciler, record: Attachment) -> A
 
 
 def _keep_name(containers: AttachmentReconciler, record: Attachment, name: str) -> None:
-    """Let the default name of a running container follow the one in its engine."""
+    """Let the default name of a running container follow its name in its engine."""
     ident, renamed = record.container.id, structs.replace(record, names=(name,))
     if record.names and record.names != renamed.names:
         containers.names.rename(ident, record.names[0], name)
@@ -71,7 +71,7 @@ def _keep_name(containers: AttachmentReconciler, record: Attachment, name: str) 
 
 
 async def free(containers: AttachmentReconciler, container_id: str, *addresses: IPv4Interface) -> None:
-    """Release these addresses of a container that has ended; without any, all that no user chose."""
+    """Release these addresses of a container that has exited; without any, all that no user chose."""
     chosen = {address for record in containers.attachments.of(container_id) for address in record.chosen}
     unchosen = (address for address in containers.addresses.held_by(container_id) if address not in chosen)
     containers.release_addresses(container_id, addresses or [*unchosen])

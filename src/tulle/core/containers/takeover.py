@@ -1,4 +1,7 @@
-"""Continues with the containers that an earlier daemon connected, also if its state is lost or older."""
+"""Takes over the containers that a previous daemon connected, even if its state is lost or older.
+
+The endpoints are found in the kernel and compared with the records. Addresses in use are claimed again.
+"""
 
 import logging
 from collections.abc import Iterable
@@ -25,10 +28,10 @@ async def take_over(
     names_lost: bool = False,
     names_were_off: bool = False,
 ) -> None:
-    """Continue with the containers that an earlier daemon connected.
+    """Take over the containers that a previous daemon connected.
 
-    ``names_lost``: the saved names could not be read, so containers that use our DNS server get their
-    default names again. ``names_were_off``: all containers without a name get their default one.
+    ``names_lost``: the saved names could not be read, so containers that use our DNS server get their default
+    names again. ``names_were_off``: all containers without a name get their default name.
     """
     await containers.ports.start(containers.networks.network_behind, applied)
     for endpoint in containers.endpoints:
@@ -59,7 +62,9 @@ async def compare_again(containers: AttachmentReconciler) -> None:
 def _compare(
     containers: AttachmentReconciler, endpoint: Endpoint, names_lost: bool, names_were_off: bool
 ) -> None:
-    """Compare an endpoint with its record. An earlier version has left none, or a crash an older one."""
+    """Compare an endpoint with its record. An earlier version may have left no record, and a crash an
+    outdated one.
+    """
     ident = endpoint.container.id
     containers.files.update(ident)
     held = containers.addresses.held_by(ident)
@@ -85,7 +90,7 @@ def _compare(
 
 
 async def compare_addresses(containers: AttachmentReconciler) -> None:
-    """Claim the addresses of connected containers, and release what others hold that have ended."""
+    """Claim the addresses of connected containers, and release the addresses of exited containers."""
     connected: dict[str, list[Endpoint]] = {}
     for endpoint in containers.endpoints:
         connected.setdefault(endpoint.container.id, []).append(endpoint)

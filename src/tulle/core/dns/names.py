@@ -40,7 +40,7 @@ def names_were_off(records: Iterable[tuple[str, str, bytes]]) -> bool:
 def learn_from_others(node: Node, others_named: bool) -> None:
     """Wait for the names of other hosts, unless this host has never had any.
 
-    ``others_named``: whether this launch names others.
+    ``others_named``: whether this launch specifies other hosts.
     """
     if node.names is None:
         return
@@ -118,7 +118,9 @@ class Names:
         return removed + self.nameserver.remove(container, hostname, address, now())
 
     def queued(self, name: str) -> str:
-        """A complete name that publishes a port, behind others that have it: see ``published_ports``."""
+        """A complete name that publishes a port, queued behind other holders of the name: see
+        ``published_ports``.
+        """
         ports = self._runner.node.settings.of_kind(PublishedPort)
         return queued(name, self.nameserver.directory, self.domain, ports)
 
@@ -144,7 +146,7 @@ class Names:
         return list(found or self.nameserver.lookup(f"{UNHEALTHY}.{full}"))
 
     def last_holder(self, address: IPv4Address, zone: str = "") -> tuple[str, str] | None:
-        """The container that has an address, or had it last, in words, and its host; None if unknown.
+        """The container that has an address or had it last, as text, with its host; None if unknown.
 
         A stopped container keeps an address that a user chose. Its names are still known for a while.
         ``zone``: see ``IsolatedNetworks.zone``.
@@ -179,7 +181,7 @@ class Names:
             self._runner.pump()
 
     def rename(self, container: str, former: str, hostname: str) -> None:
-        """Give a container another default name at each address where it has the former one."""
+        """Give a container another default name at each address where it has the former name."""
         known = f"{former.rstrip('.')}.".lower()
         full = known if known.endswith(f".{self.domain.lower()}") else f"{known}{self.domain}".lower()
         there = [address for name, address in self.records_of(container) if name.lower() == full]

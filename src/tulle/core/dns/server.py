@@ -40,7 +40,7 @@ def dns_service(options: LaunchOptions) -> DnsService | None:
 
 
 def missing_servers(options: LaunchOptions) -> list[str]:
-    """A warning if the file named with ``--resolv-conf`` names no DNS server."""
+    """A warning if the file given by ``--resolv-conf`` lists no DNS server."""
     file = Path(options.resolv_conf)
     if options.no_dns or options.resolv_conf == DEFAULT_RESOLV_CONF:
         return []
@@ -62,7 +62,7 @@ async def start_dns(options: LaunchOptions, node: Node, views: DnsViews, kernel:
     """Start the DNS server for containers; None if it is off."""
     dns = dns_service(options)
     if dns is None or options.dns_listen_address is not None:
-        await ResolverPort().remove()  # of an earlier daemon with other options
+        await ResolverPort().remove()  # of a previous daemon with other options
     if dns is None or node.names is None:
         return None
     if node.networks is not None and uses_ipv6(options.mtu):

@@ -1,4 +1,4 @@
-"""Which DNS names each container can resolve: those on its own networks."""
+"""Which DNS names each container can resolve: the names on its own networks."""
 
 from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Address
@@ -12,7 +12,7 @@ from tulle.node.node import Node
 
 
 class DnsViews:
-    """Tells the DNS answers of this host on which networks its containers are."""
+    """Tells this host's resolver which networks each local container is on."""
 
     def __init__(self, node: Node, endpoints: Endpoints) -> None:
         self._node = node
@@ -40,7 +40,7 @@ class DnsViews:
             answers.update_views(views)
 
     def set_clients(self, clients: Mapping[IPv4Address, Network]) -> None:
-        """Set the laptops and phones that ask this host, by address."""
+        """Set the VPN clients that query this host, by address."""
         if clients != self._clients:
             self._clients = clients
             self.networks_changed()

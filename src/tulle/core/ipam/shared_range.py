@@ -1,6 +1,6 @@
 """Remembers on the bridge that other hosts have a part of the address range.
 
-A host that has lost its state would otherwise divide the range a second time. The others would refuse it, and
+A host that has lost its state would otherwise bootstrap IPAM a second time. The others would refuse it, and
 addresses would be used twice. The bridge exists as long as the machine runs, or until ``tulle reset``.
 """
 
@@ -26,7 +26,9 @@ ALONE = Consensus(1)
 
 
 async def is_lost(options: LaunchOptions, records: Sequence[Record]) -> bool:
-    """Whether this host was in a network with others, but no longer knows who has which addresses."""
+    """Whether this host was in a cluster with other hosts, but no longer knows which host owns which
+    addresses.
+    """
     if options.ipalloc_range is None or options.ipalloc_init == ALONE:
         return False
     known = any(record.kind == RING for record in records)
@@ -34,7 +36,7 @@ async def is_lost(options: LaunchOptions, records: Sequence[Record]) -> bool:
 
 
 def without_division(options: LaunchOptions) -> LaunchOptions:
-    """The options for a host that waits until another one sends the division of the range."""
+    """The options for a host that waits until another host sends the IPAM ring."""
     return replace(options, ipalloc_init=Observer())
 
 
@@ -51,7 +53,7 @@ class SharedRange:
         """Also due for each new container, whose address the next daemon could give away again."""
 
     async def _mark(self) -> float:
-        """Mark the bridge once others know of the range, and again when somebody has replaced it."""
+        """Mark the bridge once others know of the range, and again when the bridge was replaced."""
         ipam = self._runner.node.ipam
         if ipam is not None and _is_shared(self._runner.node, ipam):
             if (index := interfaces.index_of(self._bridge)) != self._marked:
@@ -60,7 +62,7 @@ class SharedRange:
         return CHECK_INTERVAL if self._marked is None else REPAIR_INTERVAL
 
     def warnings(self) -> list[str]:
-        """What to do while no other host has told who has which addresses."""
+        """What to do while no other host has sent the IPAM ring."""
         ipam = self._runner.node.ipam
         if not self.lost or ipam is None or ipam.ring.owners:
             return []
@@ -72,9 +74,9 @@ class SharedRange:
 
 
 def bridge_mark(whole: IPv4Network) -> str:
-    """The mark names the range: one that all hosts have changed since may be divided again.
+    """The mark contains the range, so that IPAM can bootstrap again after all hosts have changed it.
 
-    It must not begin like the alias of a container's port (``host.containers.alias``).
+    It must not begin like the alias of a host-side veth (``host.containers.alias``).
     """
     return f"tulle-bridge shares {whole} with other hosts"
 

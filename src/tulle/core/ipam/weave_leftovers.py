@@ -14,7 +14,7 @@ HOLDER = "weave-net:"
 """The prefix of the holders of these addresses."""
 
 SHOWN = 3
-"""Containers that the warning names."""
+"""How many containers the warning lists."""
 
 
 class WeaveLeftovers:
@@ -30,8 +30,8 @@ class WeaveLeftovers:
     async def update(self) -> None:
         """Find these containers again, claim new addresses, and release those of containers that are gone.
 
-        The addresses may belong to the peer that Weave Net was on this host, which never answers. They can be
-        used again here nevertheless.
+        The addresses may belong to the peer that Weave Net was on this host, which never responds. They can
+        be used again here nevertheless.
         """
         before, self._ports = self._ports, await list_weave_ports()
         if self._addresses.default_subnet is None:
@@ -60,7 +60,7 @@ class WeaveLeftovers:
             await self.update()
 
     def warnings(self) -> list[str]:
-        """A warning that names some of these containers; none if there are none."""
+        """A warning that lists some of these containers; none if there are none."""
         if not self._ports:
             return []
         some = ", ".join(

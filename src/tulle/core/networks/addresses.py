@@ -1,7 +1,7 @@
 """Allocates addresses on isolated networks.
 
 Most are allocated through the part of the ring that stands for the network (``networks.addresses``). Their
-container holds two addresses: its own, and the one that represents it in the ring.
+container holds two addresses: its own, and the address that represents it in the ring.
 """
 
 import asyncio
@@ -149,7 +149,7 @@ class NetworkAddresses:
             await asyncio.sleep(RELEASE_PAUSE)
 
     def outside_of_ring(self, network: Network, addresses: Iterable[IPv4Interface]) -> list[IPv4Address]:
-        """Those addresses of a network that are not allocated through its window."""
+        """The addresses of a network that are not allocated through its window."""
         window = self._window(network)
         return [
             address.ip
@@ -160,9 +160,9 @@ class NetworkAddresses:
     async def _note(
         self, ident: str, held: IPv4Interface, found: IPv4Interface, had: Sequence[IPv4Interface]
     ) -> None:
-        """Record the address itself besides the one that stands for it in the ring.
+        """Record the address itself besides the address that stands for it in the ring.
 
-        If the holder ``had`` that one before, it also stands for an address on another network.
+        If the holder ``had`` that stand-in before, it also stands for an address on another network.
         """
         if held.ip != found.ip:
             try:
@@ -196,7 +196,7 @@ class NetworkAddresses:
         return {ident: shown for ident, (_, shown) in self._shown.items()}
 
     def _stand_ins(self, held: Sequence[IPv4Interface]) -> set[IPv4Interface]:
-        """Those addresses of one holder that only represent its addresses on isolated networks."""
+        """The addresses of one holder that only represent its addresses on isolated networks."""
         whole = self._addresses.allocator.config.allocation_range
         networks = (network for address in held for network in self._networks().with_subnet(address.network))
         return {address for network in networks for address in stand_ins(network, whole, held)}

@@ -1,4 +1,4 @@
-"""Tells the other hosts what they must know of the containers here. See ``networks.host_advertisements``."""
+"""Gossips what other hosts must know about this host's containers. See ``networks.host_advertisements``."""
 
 from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Interface, IPv4Network
@@ -20,7 +20,7 @@ from tulle.networks.network import Network
 
 
 class Advertiser:
-    """Tells it with each change. Without address allocation, there is nothing to tell."""
+    """Advertises each change. Without address allocation, there is nothing to advertise."""
 
     def __init__(self, runner: NodeRunner, addresses: Addresses, on_networks: NetworkAddresses) -> None:
         """``on_networks``: the addresses on isolated networks."""
@@ -30,7 +30,7 @@ class Advertiser:
         addresses.listeners.append(self.held_changed)
 
     def start(self) -> None:
-        """Tell what is held for stopped containers and the host."""
+        """Advertise the addresses held for stopped containers and the host."""
         for ident in self._addresses.held():
             if ident == EXPOSED_HOST or ON in ident:
                 self.held_changed(ident)

@@ -1,4 +1,7 @@
-"""Port checks: containers can use only their own hardware and IP addresses."""
+"""Anti-spoofing: containers can use only their own MAC and IP addresses.
+
+The allowed addresses of each host-side veth are written before the veth is up.
+"""
 
 import asyncio
 import logging
@@ -15,7 +18,7 @@ log = logging.getLogger(__name__)
 
 
 class AntiSpoofing:
-    """Sets the kernel's checks (``host.maps.anti_spoofing``) at the ports of containers."""
+    """Sets the kernel's checks (``host.maps.anti_spoofing``) at the host-side veths."""
 
     def __init__(self, path: Callable[[], DataPath], endpoints: Endpoints) -> None:
         """``path`` returns the current data path."""
@@ -23,7 +26,7 @@ class AntiSpoofing:
         self._endpoints = endpoints
 
     def protect(self, endpoint: Endpoint) -> None:
-        """Let a container use only its own hardware and IP addresses, before its port is up. Raises OSError.
+        """Let a container use only its own MAC and IP addresses, before its veth is up. Raises OSError.
 
         On the shared network, errors are only logged.
         """
@@ -62,12 +65,12 @@ class AntiSpoofing:
 
     @staticmethod
     def _permit(path: KernelPath, endpoint: Endpoint, owners: tuple[Endpoint, ...]) -> None:
-        """Allow the addresses of all ``owners`` at the port of one of them."""
+        """Allow the addresses of all ``owners`` at the host-side veth of one of them."""
         addresses = [address.ip for owner in owners for address in owner.addresses]
         path.guard.protect(endpoint.index, endpoint.mac, endpoint.network.range, addresses)
 
     async def forget_ports(self) -> None:
-        """Remove ports that no longer exist from the kernel's checks."""
+        """Remove host-side veths that no longer exist from the kernel's checks."""
         path = self._path()
         if isinstance(path, KernelPath):
             guarded = path.guard.ports()  # read before the existing ones, as new ones may be added meanwhile

@@ -1,7 +1,7 @@
-"""Keeps the subnets of this host and of others apart.
+"""Prevents subnet conflicts between hosts.
 
-The other hosts learn which private subnets this host has routes to. Theirs are reserved here, so that Docker
-chooses none of them.
+The other hosts learn which private subnets this host has routes to. Their subnets are reserved here, so that
+Docker chooses none of them.
 """
 
 import asyncio
@@ -42,7 +42,7 @@ class HostRoutes:
         self.problem: str | None = None
         """A warning about a route of this host into the range of the containers."""
         self.listeners: list[Callable[[list[route_conflicts.HostRoute]], None]] = []
-        """Called with this host's routes, other than those over the bridge, each time they were read."""
+        """Called with this host's routes, except the routes over the bridge, each time they were read."""
 
     def reserve(self) -> None:
         """Reserve the subnets that are used on other hosts."""
@@ -57,7 +57,7 @@ class HostRoutes:
     async def watch(self) -> None:
         """Follow the routes of this host forever.
 
-        At once after each change: Docker may choose a subnet on any host at any moment.
+        They are read immediately after each change: Docker may choose a subnet on any host at any moment.
         """
         if self._node.ipam is None:
             return

@@ -1,4 +1,7 @@
-"""Creates, finds and removes isolated networks."""
+"""Creates, finds and removes isolated networks.
+
+Their definitions are gossiped (``networks.channel``), so a network that is created here exists on all hosts.
+"""
 
 import asyncio
 import logging
@@ -28,12 +31,14 @@ from tulle.node.node_events import NetworksChanged
 log = logging.getLogger(__name__)
 
 RESTART_TIME = 5.0
-"""Seconds for which a network still counts as used here after its last container has ended. A container that
-restarts would not start if its network were created again in the engine meanwhile."""
+"""Seconds for which a network still counts as used here after its last container has exited. A container that
+restarts would not start if its network were created again in the engine meanwhile.
+"""
 
 REUSE_TIME = 10.0
-"""Seconds for which Docker may choose the subnet of a network again, after a user removed that from
-Docker."""
+"""Seconds for which Docker may choose the subnet of a network again, after a user removed the network from
+Docker.
+"""
 
 
 class IsolatedNetworks:
@@ -53,7 +58,7 @@ class IsolatedNetworks:
         self._bridge = bridge
         self._endpoints = endpoints
         self._just_ended: dict[str, asyncio.TimerHandle] = {}
-        """Networks whose last container here ended less than ``RESTART_TIME`` ago, by id."""
+        """Networks whose last container here exited less than ``RESTART_TIME`` ago, by id."""
         self.reusable: dict[IPv4Network, asyncio.TimerHandle] = {}
         """Subnets of networks that are not reserved on this host at the moment: see ``allow_reuse``."""
         self.listeners: list[Callable[[], None]] = []
@@ -89,7 +94,7 @@ class IsolatedNetworks:
         return found
 
     def with_id(self, ident: str) -> Network:
-        """The isolated network with this id; the shared one without an id. Raises UserError."""
+        """The isolated network with this id; the shared network without an id. Raises UserError."""
         if not ident:
             return SHARED
         found = self.channel.live.get(ident)
@@ -178,7 +183,7 @@ class IsolatedNetworks:
     # -- containers of this host
 
     def network_behind(self, ident: str, mac: str, addresses: Sequence[IPv4Interface]) -> Network:
-        """The network of a container that an earlier daemon connected; see ``alias.FindNetwork``.
+        """The network of a container that a previous daemon connected; see ``alias.FindNetwork``.
 
         Its MAC address may have a number that the network had before: see ``outdated_mac``.
         """
@@ -197,7 +202,7 @@ class IsolatedNetworks:
         return next(iter(networks), SHARED)
 
     def zone(self, network: Network) -> str:
-        """The DNS suffix for names of containers on a network; empty for the shared one."""
+        """The DNS suffix for names of containers on a network; empty for the shared network."""
         names = self._runner.node.names
         if names is None or not network.isolated:
             return ""
@@ -274,7 +279,9 @@ class IsolatedNetworks:
         ]
 
     def _created_twice(self) -> list[str]:
-        """A line if containers here are on other networks than those of other hosts, with the same names."""
+        """A line if containers here are on other networks than the containers of other hosts, but with the
+        same network names.
+        """
         joined = {
             network.id: network.name
             for network in self._endpoints.networks()

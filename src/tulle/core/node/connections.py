@@ -34,7 +34,7 @@ KEEP_ALIVE = 5
 """Seconds between TCP keep-alive packets, which also keep the mappings of NAT routers."""
 
 DEAD_AFTER = 20
-"""Seconds without an answer from the other machine, after which the connection is closed."""
+"""Seconds without a response from the other machine, after which the connection is closed."""
 
 
 class LinkHandler(Protocol):
@@ -130,7 +130,7 @@ class Links:
             connection.write_pending()
 
     def close_link(self, link: LinkId, final_message: bytes | None = None) -> None:
-        """Close at once, or after sending ``final_message``. The handler is not called for it again."""
+        """Close immediately, or after sending ``final_message``. The handler is not called for it again."""
         connection = self._open.pop(link, None)
         if connection is not None and final_message is not None:
             self._closing.add(connection)

@@ -50,7 +50,7 @@ class DiskWriter:
         await self._thread.run(self.store.check_room)
 
     async def _check_files(self) -> None:
-        """Find out whether somebody deleted the state file or made it read-only."""
+        """Find out whether the state file was deleted or made read-only."""
         try:
             for repaired in await self._thread.run(self.store.check_files):
                 log.error("%s", repaired)

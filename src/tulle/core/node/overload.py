@@ -1,11 +1,13 @@
-"""Notices that this host has too little processor time for its daemon."""
+"""Notices that this host has too little CPU time for its daemon."""
 
 from collections import deque
 
 LONG = 0.5
-"""Seconds that the daemon must wait for the processor to count as delayed."""
+"""Seconds that the daemon must wait for the CPU to count as delayed."""
 OFTEN, WITHIN = 3, 60.0
-"""So many delays within so many seconds are an overload. One can be a pause of the whole machine."""
+"""This many delays within this many seconds are an overload. A single delay can be a pause of the whole
+machine.
+"""
 
 
 class Overload:

@@ -1,6 +1,6 @@
-"""Finds out whether the machine of a lost peer still answers.
+"""Finds out whether the machine of a lost peer still responds.
 
-The result never proves that its containers are gone: the machine may be disconnected, a firewall may answer
+The result never proves that its containers are gone: the machine may be disconnected, a firewall may respond
 for it, and containers continue without their daemon.
 """
 
@@ -12,11 +12,11 @@ from tulle.mesh.mesh_events import Address
 from tulle.mesh.peer_addresses import format_address
 
 TIMEOUT = 3.0
-"""Seconds to wait for an answer."""
+"""Seconds to wait for a response."""
 
 
 class PortState(Enum):
-    """The result of a probe: the port answers, refuses connections, or does not answer."""
+    """The result of a probe: the port accepts connections, refuses them, or times out."""
 
     OPEN = auto()
     CLOSED = auto()

@@ -1,4 +1,4 @@
-"""Waits for the allocator's answers to requests."""
+"""Waits for the allocator's responses to requests."""
 
 import asyncio
 import itertools
@@ -11,7 +11,7 @@ from tulle.errors import UserError
 class Tickets:
     """Pending requests by number.
 
-    ``asked`` is called after each new one, and ``withdraw`` with one whose caller was cancelled.
+    ``asked`` is called after each new request, and ``withdraw`` with a request whose caller was cancelled.
     """
 
     def __init__(self, withdraw: Callable[[int], None], asked: Callable[[], None] = lambda: None) -> None:
@@ -21,8 +21,7 @@ class Tickets:
         self._asked = asked
 
     async def ask(self, make: Callable[[int], None], at_once: Callable[[], Any] = lambda: None) -> Any:
-        """Call ``make`` with a new ticket, and wait for the answer to it. Raises the UserError of the
-        answer.
+        """Call ``make`` with a new ticket, and wait for its response. Raises the UserError of the response.
 
         ``at_once``: returns the result if it is known already, but not on disk; otherwise None.
         """
@@ -41,7 +40,7 @@ class Tickets:
             del self._waiting[ticket]
 
     def done(self, ticket: int, result: object) -> None:
-        """Deliver an answer, unless the caller was cancelled."""
+        """Deliver a response, unless the caller was cancelled."""
         answer = self._waiting.get(ticket)
         if answer is not None and not answer.done():
             answer.set_result(result)

@@ -1,6 +1,6 @@
 """Runs a node: passes events to it, and executes what it returns.
 
-Everything runs in one event loop. Whoever calls the node calls ``pump`` afterwards. ``pump`` executes the
+Everything runs in one event loop. Every call of the node must be followed by ``pump``. ``pump`` executes the
 node's events until there are no more, and then sets one timer to the node's next deadline. For events that
 arrive in large numbers, such as frames and messages of peers, this happens once for all of them.
 """
@@ -67,10 +67,10 @@ def now() -> Instant:
 
 
 class NodeRunner:
-    """One node with its TCP connections, its timer, and the requests that wait for its answers."""
+    """One node with its TCP connections, its timer, and the requests that wait for its responses."""
 
     def __init__(self, node: Node, kernel: Kernel, disk: DiskWriter | None = None) -> None:
-        """``disk`` writes the node's records in the background; None: they are written at once."""
+        """``disk`` writes the node's records in the background; None: they are written immediately."""
         self.node = node
         self._kernel = kernel
         self._disk = disk
@@ -114,7 +114,7 @@ class NodeRunner:
         }
 
     def subscribe(self, kind: type[Announced], handler: Callable[[Announced], object]) -> None:
-        """Call ``handler`` for each event of this kind, after those that have subscribed before."""
+        """Call ``handler`` for each event of this kind, after earlier subscribers."""
         self._subscribers.setdefault(kind, []).append(handler)
 
     def _notify(self, event: NodeEvent) -> None:
@@ -194,7 +194,7 @@ class NodeRunner:
         await self.links.close()
 
     async def _leave(self) -> None:
-        """Tell the other hosts that this one leaves the network. They confirm it by closing connections."""
+        """Tell the other hosts that this host leaves the cluster. They confirm it by closing connections."""
         self.node.leave(now())
         self.pump()
         self.node.mesh.leave(now())
@@ -295,7 +295,7 @@ class NodeRunner:
     def _tick(self) -> None:
         delay = 0.0 if self._timer is None else now().mono - self._timer.when()
         late = delay > LATE
-        # What was already due when the timer was set has not waited for a processor.
+        # What was already due when the timer was set has not waited for a CPU.
         self.overload.waited(min(delay, now().mono - self._timer_set_at), now().mono)
         self._timer = None
         try:
