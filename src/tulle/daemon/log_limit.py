@@ -27,7 +27,7 @@ class _Count(msgspec.Struct):
 
 
 class LogLimit(logging.Filter):
-    """Drops messages after many similar ones; the next one that passes says how many were dropped.
+    """Drops messages after many similar ones; the next message that passes says how many were dropped.
 
     Messages at debug level always pass.
     """

@@ -45,7 +45,7 @@ def main() -> int:
     _set_up_logging(options, background)
     for library in ("asyncio", "aiohttp"):  # at debug level they log a traceback for every malformed request
         logging.getLogger(library).setLevel(max(logging.INFO, logging.getLogger().level))
-    faulthandler.enable()  # systemd ends a daemon that hangs with SIGABRT; then the log says where it was
+    faulthandler.enable()  # systemd kills a daemon that hangs with SIGABRT; then the log says where it was
     try:
         raise_file_limit()
         take_precedence()
@@ -64,7 +64,7 @@ def main() -> int:
 
 
 class _LogFile(RotatingFileHandler):
-    """A log file that is created again when somebody deletes it."""
+    """A log file that is created again when it was deleted."""
 
     def emit(self, record: logging.LogRecord) -> None:
         if self.stream is not None and not os.path.exists(self.baseFilename):
@@ -170,13 +170,13 @@ def _close_standard_streams() -> None:
 
 
 def _failed(text: str, background: bool, internal: Exception | None = None) -> int:
-    """Say why the daemon ends: in the log, to systemd, and to the command that has started it."""
+    """Report why the daemon exits: in the log, to systemd, and to the command that has started it."""
     logging.getLogger("tulle").error("%s", text, exc_info=internal)
     notify_failure(text)
     return _fail(text, 1) if background else 1
 
 
 def _fail(text: str, status: int) -> int:
-    with contextlib.suppress(OSError):  # whoever started us may have given up
+    with contextlib.suppress(OSError):  # the process that started us may have given up
         print(text, flush=True)
     return status

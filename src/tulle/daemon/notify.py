@@ -1,4 +1,4 @@
-"""Tells systemd how the daemon is: ready, still starting, or alive (sd_notify, WatchdogSec).
+"""Tells systemd the daemon's state: ready, still starting, or alive (sd_notify, WatchdogSec).
 
 Without systemd, nothing is sent. A daemon that hangs stops reporting, and systemd starts it again.
 """
@@ -55,12 +55,12 @@ async def report_life(ready: asyncio.Event, works: Callable[[], bool]) -> None:
 
 
 def notify_failure(reason: str) -> None:
-    """Tell systemd why the daemon ends; ``tulle enable`` and ``systemctl status`` show it."""
+    """Tell systemd why the daemon exits; ``tulle enable`` and ``systemctl status`` show it."""
     notify(f"STATUS={' '.join(reason.split())}")
 
 
 def _watchdog_seconds() -> float | None:
-    """Seconds without a report after which systemd ends the daemon; None: it does not."""
+    """Seconds without a report after which systemd kills the daemon; None: it does not."""
     text = os.environ.get("WATCHDOG_USEC", "")
     of_other = os.environ.get("WATCHDOG_PID", str(os.getpid())) != str(os.getpid())
     return int(text) / 1e6 if text.isdecimal() and int(text) and not of_other else None

@@ -1,4 +1,4 @@
-"""The identity of this daemon, and its records in the state file: peer name, UID, machine, bridge."""
+"""The identity of this daemon, and its records in the state file: peer ID, UID, machine, bridge."""
 
 import random
 from collections.abc import Iterable
@@ -19,7 +19,7 @@ _LOCALLY_ADMINISTERED, _GROUP = 0x02 << 40, 0x01 << 40
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """Who this host is in its network. ``members`` is None in a network without a password."""
+    """Who this host is in its cluster. ``members`` is None in a cluster without a password."""
 
     name: PeerName
     host_key: HostKey
@@ -27,7 +27,7 @@ class Identity(msgspec.Struct, frozen=True):
 
 
 def saved_name(records: Iterable[tuple[str, str, bytes]]) -> PeerName | None:
-    """The peer name of the last run; None if there was none."""
+    """The peer ID of the last run; None if there was none."""
     try:
         return parse_name(next(saved_values(records, _KIND, _KEY), b"").decode())
     except ValueError:
@@ -35,7 +35,7 @@ def saved_name(records: Iterable[tuple[str, str, bytes]]) -> PeerName | None:
 
 
 def random_name(rng: random.Random) -> PeerName:
-    """A new peer name that is also a valid MAC address."""
+    """A new peer ID that is also a valid MAC address."""
     return PeerName((rng.getrandbits(48) | _LOCALLY_ADMINISTERED) & ~_GROUP)
 
 
@@ -44,7 +44,7 @@ def name_record(name: PeerName) -> Record:
 
 
 def name_of_bridge(mac: str) -> PeerName | None:
-    """The peer name of the daemon that created a bridge with this MAC address (see ``bridge_mac``)."""
+    """The peer ID of the daemon that created a bridge with this MAC address (see ``bridge_mac``)."""
     try:
         return parse_name(mac)
     except ValueError:

@@ -1,4 +1,4 @@
-"""Detects that an earlier daemon used another password.
+"""Detects that a previous daemon used another password.
 
 The kernel's tunnels carry frames without a daemon, and must not continue after the password was changed. So
 the VXLAN device has a mark: a slow hash of the password with a salt. Every user can read the mark, but it is

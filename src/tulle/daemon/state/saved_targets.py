@@ -1,4 +1,4 @@
-"""Saves the peers that the user named, for ``launch --resume``."""
+"""Saves the peers that the user specified, for ``launch --resume``."""
 
 from collections.abc import Iterable, Sequence
 

@@ -137,7 +137,7 @@ def _direct_path(node: Node, path: DataPath, view: DirectPathView, now: float) -
 
 
 def _relay(mesh: Mesh, peer: PeerName) -> str:
-    """The nickname or name of the neighbour that forwards frames to this peer."""
+    """The host name or peer ID of the neighbour that forwards frames to this peer."""
     relay = mesh.routes.unicast.get(peer)
     return "" if relay is None or relay == peer else mesh.nickname(relay) or format_name(relay)
 

@@ -47,8 +47,9 @@ from tulle.report.schema import (
 def router_report(
     node: Node, path: DataPath, now: float, started: float, sleeve: dict[str, int]
 ) -> RouterReport:
-    """Mesh and data path. ``started``: when this daemon did. ``sleeve`` are the counters of that
-    transport."""
+    """Mesh and data path. ``started``: when this daemon started. ``sleeve`` are the counters of that
+    transport.
+    """
     mesh = node.mesh
     config = mesh.config
     return RouterReport(
@@ -165,7 +166,7 @@ def dns_report(
 
 
 def member_reports(members: MembersChannel | None) -> list[MemberReport]:
-    """All hosts with a key; empty in a network without a password."""
+    """All hosts with a key; empty in a cluster without a password."""
     if members is None:
         return []
     view, origins = members.view, members.origins()
@@ -236,7 +237,7 @@ def _peers(mesh: Mesh, versions: PeerVersions | None) -> list[PeerReport]:
 
 
 def _shown_address(reported: str) -> str:
-    """The address of a connection, in the format of all others. Only that of IPv6 differs in gossip."""
+    """The address of a connection, in the format of all others. Only an IPv6 address differs in gossip."""
     address = parse_address(reported) if "#" in reported else None
     return reported if address is None else format_address(address)
 
