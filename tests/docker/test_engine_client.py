@@ -107,7 +107,7 @@ async def test_what_happens_is_heard_through_the_death_of_the_engine() -> None:
             assert [one.state for one in lists[-1]] == ["exited"], "the engine ended it while it started"
             await asyncio.to_thread(engine.run, "second")
             await asyncio.to_thread(engine.docker, "rm", "-f", "second")
-            assert await heard.of("second", 4) == ["create", "start", "die", "destroy"]
+            assert await heard.of("second", 5) == ["create", "start", "kill", "die", "destroy"]
         finally:  # what is left open fails a later test
             await watch.stop()
             await client.close()

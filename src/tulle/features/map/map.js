@@ -247,7 +247,7 @@ function showProblems() {
 
 function pathProblem(path) {
   if (path.state === "broken") return pathText(path);
-  if (path.loss >= TOO_MUCH) return "the network between them loses many packets";
+  if (path.loss >= TOO_MUCH) return "the underlay between them loses many packets";
   return path.state === "slower" ? `uses ${path.carrier}, which is slower; ${path.reason}` : "";
 }
 
