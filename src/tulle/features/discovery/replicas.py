@@ -1,8 +1,8 @@
 """Finds Compose services that are meant to exist once, and run on several hosts.
 
 A plain ``compose up`` on a second host starts all services again, also a database, with an empty volume. Its
-name then resolves to both. Compose names the container alike on each host, which tells the same project from
-another one with the same service name.
+name then resolves to both. Compose names the container alike on each host, which distinguishes the same
+project from another project with the same service name.
 """
 
 import re

@@ -133,7 +133,7 @@ class Drains:
     # -- for people
 
     def reports(self) -> list[DrainReport]:
-        """Each drained host once. A user's drain outlasts that of a shutdown."""
+        """Each drained host once. A user's drain outlasts a shutdown's drain."""
         by_user = {drain.host for drain in self._all() if not drain.for_shutdown}
         hosts = dict.fromkeys(PeerName(drain.host) for drain in self._all())
         return [DrainReport(self._name(host), host not in by_user) for host in hosts]

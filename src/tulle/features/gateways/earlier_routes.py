@@ -1,4 +1,4 @@
-"""The egress routes that an earlier daemon left in the kernel, until this daemon knows better.
+"""The egress routes that a previous daemon left in the kernel, until this daemon knows better.
 
 A new daemon knows no other host yet, and no gateway if its database is damaged. Without a route, packets
 would leave through this host. So each route stays until a setting and its host are known, or until the

@@ -2,7 +2,7 @@
 
 Gateways are settings of the cluster (``SettingsChannel``). Each host chooses the active host of each gateway
 (``failover``), and writes it to the kernel (``host/maps/egress.py``). That host masquerades the packets like
-those of its own containers. A subnet with a gateway always has a route there, if only one that drops.
+its own containers' packets. A subnet with a gateway always has a route there, even if that route only drops.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ from tulle.resources.gateway_reports import GatewayReports
 MAX_GATEWAYS = 256
 """Subnets with gateways, on all networks together."""
 RECONNECT = 5.0
-"""Seconds that a new daemon has to reach the gateway of the earlier one, if their kernels have no tunnel."""
+"""Seconds that a new daemon has to reach the previous daemon's gateway, if their kernels have no tunnel."""
 _REMEDY = "bring one of its hosts back, or set others with `tulle gateway`"
 _NO_HOST = f"no host is left; {_REMEDY}"
 
@@ -74,15 +74,15 @@ class EgressGateways:
         self._failover = Failover()
         self._earlier = earlier
         self._inherited: dict[Gateway, ShortId] = {}
-        """The active hosts of an earlier daemon that this one has not reached yet."""
+        """The active hosts of a previous daemon that this daemon has not reached yet."""
         self._reconnect_until = now().mono + RECONNECT
 
     # -- settings of all hosts
 
     async def set(self, subnet: str, hosts: Sequence[str], network: str = "", machine: str = "") -> None:
-        """Route the containers of a network there through the first of these hosts that works.
+        """Route the containers of a network to a subnet through the first of these hosts that works.
 
-        ``machine``: the address that shows whether one does. Raises UserError and StorageError.
+        ``machine``: the address that shows whether a host works. Raises UserError and StorageError.
         """
         outside = parse_outside(subnet)
         found = self._networks.get(network) if network else SHARED
@@ -135,7 +135,9 @@ class EgressGateways:
         return [gateway for gateway in found if (gateway.prefix, gateway.network) == (prefix, network)]
 
     def all(self) -> list[Gateway]:
-        """One for each subnet and network: the first if two sides of a partition set different ones."""
+        """One gateway for each subnet and network: the first if two sides of a partition set different
+        ones.
+        """
         found: dict[tuple[str, str], Gateway] = {}
         for gateway in self._node.settings.of_kind(Gateway):
             found.setdefault((gateway.prefix, gateway.network), gateway)
@@ -144,7 +146,7 @@ class EgressGateways:
     # -- this host
 
     def own(self) -> list[Gateway]:
-        """Those that name this host."""
+        """The gateways that list this host."""
         return [gateway for gateway in self.all() if self._hosts.me in gateway.hosts]
 
     def own_networks(self) -> list[Network]:
@@ -157,7 +159,7 @@ class EgressGateways:
 
     @property
     def are_used(self) -> bool:
-        """Whether there is a gateway, or a route of one."""
+        """Whether there is a gateway, or a gateway route."""
         return bool(self.all() or self._earlier.remote())
 
     async def update(self, path: KernelPath) -> None:
@@ -230,7 +232,7 @@ class EgressGateways:
         return report.problem if report is not None else ""
 
     def _networks_of(self, gateway: Gateway) -> list[Network]:
-        """Several can have its name after a partition, and none after `docker compose down`."""
+        """Several networks can have its name after a partition, and none after `docker compose down`."""
         if not gateway.network:
             return [SHARED]
         live = self._node.networks.live.values() if self._node.networks is not None else ()
@@ -315,7 +317,7 @@ class EgressGateways:
 
 
 def _arguments(subnet: Subnet) -> str:
-    """How the command line names a subnet."""
+    """How the command line writes a subnet."""
     return "--internet" if subnet == INTERNET else str(subnet)
 
 

@@ -13,11 +13,11 @@ from tulle.resources.channel import Gateway
 from tulle.resources.egress import contains
 
 PAUSE, PAUSE_FOR_EACH = 2.0, 0.1
-"""Seconds between two looks, and further ones for each container: engines change routes without a word."""
+"""Seconds between two checks, plus seconds for each container. Engines change routes without any event."""
 
 
 class EgressBypasses:
-    """Looks into the containers of this host from time to time, and reports those that bypass a gateway."""
+    """Inspects the containers of this host from time to time, and reports those that bypass a gateway."""
 
     def __init__(self, endpoints: Endpoints, names: Nameserver | None) -> None:
         self._endpoints = endpoints
@@ -26,7 +26,7 @@ class EgressBypasses:
         self._due = 0.0
 
     async def look(self, gateways: Sequence[Gateway]) -> None:
-        """Look into the containers, if it is time. Raises OSError."""
+        """Inspect the containers, if it is time. Raises OSError."""
         if gateways and now().mono < self._due:
             return
         found: dict[Gateway, list[Endpoint]] = {}
@@ -68,7 +68,7 @@ class EgressBypasses:
 
 
 async def _macs_towards(endpoint: Endpoint, gateways: Sequence[Gateway]) -> list[str]:
-    """See ``mac_towards``; none if the container has not started, or has ended."""
+    """See ``mac_towards``; none if the container has not started, or has exited."""
     if not gateways or not endpoint.container.reference:
         return []
     try:

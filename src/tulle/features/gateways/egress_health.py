@@ -12,7 +12,7 @@ from tulle.resources.channel import Gateway
 from tulle.resources.gateway_reports import GatewayReports
 
 PATIENCE = 1.0
-"""Seconds for the answer to a ping."""
+"""Seconds for the reply to a ping."""
 AGREEING = 3
 """Results in a row that change the report. A failover ends the connections through this host."""
 

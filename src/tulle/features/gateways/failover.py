@@ -14,7 +14,7 @@ from tulle.mesh.peername import PeerName
 from tulle.resources.channel import Gateway
 
 FAILBACK_DELAY = 30.0
-"""Seconds for which a host must be reachable again before it replaces one that works."""
+"""Seconds for which a host must be reachable again before it replaces a host that works."""
 RESUME_DELAY = 5.0
 """Seconds for the reports of failed checks to reach a new daemon."""
 
@@ -42,12 +42,12 @@ class Failover:
         self._states: dict[Gateway, _State] = {}
 
     def resume(self, gateway: Gateway, active: PeerName, now: float) -> None:
-        """Continue with the choice of an earlier daemon, whose reasons may not have arrived here yet."""
+        """Continue with the choice of a previous daemon, whose reasons may not have arrived here yet."""
         ready_at = dict.fromkeys(map(PeerName, gateway.hosts), now + RESUME_DELAY)
         self._states[gateway] = _State(active, ready_at)
 
     def choose(self, gateway: Gateway, hosts: Mapping[PeerName, Health], now: float) -> PeerName | None:
-        """The active one of these hosts, which are in order of preference. Call this after each change.
+        """The active host among these, which are in order of preference. Call this after each change.
 
         While all are unreachable, the last active host stays; None if there was none.
         """

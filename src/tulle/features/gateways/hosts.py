@@ -22,7 +22,7 @@ def number_of(node: Node, network: Network) -> int:
 
 
 def subnet_of(node: Node, network: Network) -> IPv4Network | None:
-    """The addresses of a network; None for the shared one on a host that allocates none."""
+    """The addresses of a network; None for the shared network on a host that allocates none."""
     if network.isolated:
         return network.range
     return node.ipam.config.allocation_range if node.ipam is not None else None
@@ -35,11 +35,11 @@ class GatewayHosts:
         self._node = node
         self.me = node.mesh.self_name
         self._ids: dict[PeerName, ShortId] = {}
-        """Of the hosts that can be gateways."""
+        """The short ids of the hosts that can be gateways."""
         self._names: dict[PeerName, str] = {}
         self._synced_at = math.inf
         self._without_version: Mapping[PeerName, float] = {}
-        """Since when."""
+        """Since when each host has announced no version."""
 
     def update(self) -> None:
         """Remember which hosts can be gateways."""
@@ -84,7 +84,7 @@ class GatewayHosts:
         return sorted(self.name(host) for host in connected if host in old or self.is_able(host) is False)
 
     def name(self, host: PeerName) -> str:
-        """What people call a host."""
+        """The host's name for messages."""
         members = self._node.members
         member = members.view.hosts.get(members.view.keys.get(host, b"")) if members is not None else None
         known = self._node.mesh.nickname(host), self._names.get(host), member.nickname if member else ""

@@ -1,7 +1,7 @@
 """Adds and removes VPN clients: ``tulle client``.
 
-A client is a setting of all hosts. It belongs to the host that added it, which holds its address, and ends
-when that host is no member any more. ``vpn_presence`` admits it.
+A VPN client is a cluster setting. It belongs to the host that added it, which holds its address, and is
+removed when that host is no longer a member. ``vpn_presence`` admits it.
 """
 
 import asyncio
@@ -37,10 +37,11 @@ MIN_IPV6_MTU = 1280
 _SHOWN = 5
 """Clients with a line of their own in the status."""
 ADDRESS_WAIT = 10.0
-"""Seconds for other hosts to give this one addresses."""
+"""Seconds for other hosts to give this host addresses."""
 CERTAIN = 60.0
 """Seconds until the clients of a former member, which are revoked immediately, are removed for good.
-Statements about members arrive in any order, so a host can seem to be none for a moment."""
+Statements about members arrive in any order, so a host can briefly seem not to be a member.
+"""
 OPEN = (
     "VPN clients need an encrypted cluster, as only that knows its members: encrypt it with `tulle"
     " cluster encrypt`"
@@ -48,7 +49,7 @@ OPEN = (
 
 
 class NewClient(msgspec.Struct, frozen=True):
-    """What the configuration of a new client says, for the HTTP API. ``mtu``: that of the containers.
+    """What the configuration of a new client says, for the HTTP API. ``mtu``: the containers' MTU.
 
     ``address6`` and ``subnet6`` are "" if the client cannot have IPv6.
     """
@@ -76,7 +77,7 @@ class ClientReport(msgspec.Struct, frozen=True):
 
 
 class VpnClients:
-    """The commands for VPN clients. ``mtu``: that of the shared network."""
+    """The commands for VPN clients. ``mtu``: the shared network's MTU."""
 
     def __init__(
         self,
@@ -99,7 +100,7 @@ class VpnClients:
         self._changing = asyncio.Lock()
         self._claimed: set[str] = set()
         self._former: dict[bytes, float] = {}
-        """Since when the host with each key is no member."""
+        """Since when the host with each key has not been a member."""
 
     async def add(self, name: str, key: bytes, network: str = "", through: Sequence[str] = ()) -> NewClient:
         """Add the client with this public key. ``through``: see ``VpnServers.choose``.
@@ -172,7 +173,9 @@ class VpnClients:
         return await self._gateways.unconfirmed(found)
 
     def all(self) -> list[Client]:
-        """Those that members have added. None has the key of a host, whose tunnel it would replace."""
+        """The VPN clients that members have added. None has the key of a host, whose tunnel it would
+        replace.
+        """
         members, clients = self._node.members, self._node.settings.of_kind(Client)
         if members is None or not clients or members.own.public not in members.view.present:
             return []
@@ -197,7 +200,9 @@ class VpnClients:
         return self._node.networks.live.get(client.network) if self._node.networks is not None else None
 
     def reconcile(self) -> None:
-        """Remove the clients of former members, and hold the addresses of those that this host added."""
+        """Remove the clients of former members, and hold the addresses of the clients that this host
+        added.
+        """
         members = self._node.members
         if members is None or members.own.public not in members.view.present or self._changing.locked():
             return

@@ -52,10 +52,10 @@ class VpnPresence:
         self._reports = reports
         self._tunnels = tunnels
         self._heard: Mapping[bytes, _Heard] | None = None
-        """None before the first look, which shows only what has happened at some time."""
+        """None before the first check, which shows only what has happened at some time."""
         self._applied: Mapping[ClientAddress, Report | None] = {}
         self._admitted: set[str] | None = None
-        """The holders of the clients that WireGuard has; None while it has those of an earlier daemon."""
+        """The holders of the clients that WireGuard has; None while it has the previous daemon's clients."""
         self._changed = asyncio.Event()
 
     async def is_revoked(self, body: object) -> bool:
@@ -145,7 +145,7 @@ class VpnPresence:
         self._applied = reports
 
     def _gateway(self, client: Client, report: Report | None, before: ShortId) -> ShortId:
-        """Without a report, the gateway stays that which an earlier daemon knew, or is the first one."""
+        """Without a report, the previous daemon's gateway stays; failing that, the first gateway is used."""
         if report is not None and report.host in client.hosts:
             found = self._hosts.id_of(PeerName(report.host))
         else:

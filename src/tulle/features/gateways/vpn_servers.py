@@ -24,7 +24,7 @@ SUBJECT, HAS_IPV6, IS_REVOKED = "client-gateway", "client-ipv6", "client-revoked
 Ask = Callable[[PeerName, str, object], Awaitable[Any]]
 """See ``Rpc.call``."""
 _ASKED = 8
-"""Other hosts that are considered if the user names none."""
+"""Other hosts that are considered if the user specifies none."""
 
 
 class VpnServer(msgspec.Struct, frozen=True):
@@ -37,7 +37,7 @@ class VpnServer(msgspec.Struct, frozen=True):
 
 
 class VpnServers:
-    """The hosts as VPN endpoints. ``port``: that of the mesh."""
+    """The hosts as VPN endpoints. ``port``: the mesh port."""
 
     def __init__(self, node: Node, kernel: Kernel, hosts: GatewayHosts, ask: Ask, port: int) -> None:
         self._node = node
@@ -59,7 +59,7 @@ class VpnServers:
         raise UserError("it has no IP address")
 
     async def choose(self, members: MembersChannel, named: Sequence[str]) -> dict[PeerName, VpnServer]:
-        """The hosts ``named`` as HOST or HOST=ADDRESS, or else this one and another. Raises UserError."""
+        """The hosts ``named`` as HOST or HOST=ADDRESS, or else this host and another. Raises UserError."""
         wanted = [text.partition("=") for text in named]
         addresses = {self._node.mesh.find_peer(host): address for host, _, address in wanted}
         found = {}
@@ -138,7 +138,7 @@ class VpnServers:
         return address is not None and ip_address(address[0]).is_global
 
     async def _describe(self, members: MembersChannel, host: PeerName) -> VpnServer | str:
-        """A host as a gateway, or why it cannot be one. Its key is the one that it has signed."""
+        """A host as a gateway, or why it cannot be one. The key is taken from its signed statement."""
         try:
             address = parse_host_address(str(await self._ask(host, SUBJECT, None)))
         except UserError as error:

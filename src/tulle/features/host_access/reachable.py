@@ -1,4 +1,4 @@
-"""Lets programs of this host reach the containers of the shared network, on all hosts."""
+"""Lets this host's processes reach the containers of the shared network, on all hosts."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network
@@ -18,7 +18,7 @@ _BLOCK = 256
 
 
 class ReachableContainers:
-    """Compares the addresses that containers have with those in the kernel, in the blocks that change.
+    """Compares the addresses that containers have with the kernel's table, in the blocks that change.
 
     What else the host knows at an address comes first: a route into the range ``whole`` of the containers,
     another host, a DNS server. ``needed`` returns the addresses of these two.
@@ -68,7 +68,7 @@ class ReachableContainers:
                 yield int(address)
 
     def _is_used(self, address: int) -> bool:
-        """A host without a daemon tells no addresses, but the names of its containers stay."""
+        """A host without a daemon advertises no addresses, but the names of its containers stay."""
         if self._used.get(address - address % _BLOCK, 0) >> address % _BLOCK & 1:
             return True
         names = self._names

@@ -1,7 +1,7 @@
-"""Leads connections to the published ports of this host to containers on any host.
+"""Forwards connections to this host's published ports to backends on any host.
 
-``update`` compares what should be published with what is. It runs after changes of names and settings, and
-every few seconds, because programs of this host may have taken a port meanwhile.
+``update`` reconciles the nftables table with what should be published. It runs after changes of names and
+settings, and every few seconds, because a local process may have taken a port meanwhile.
 """
 
 import asyncio
@@ -57,11 +57,11 @@ _OTHER_ADDRESS = "this host does not publish ports on that address (--published-
 _SHOWN = 5
 """Maximum number of problems in the status."""
 CHECK = 2.0
-"""Seconds between two looks at the programs of this host."""
+"""Seconds between two checks of the ports that local processes use."""
 
 
 class OpenPorts(msgspec.Struct, frozen=True):
-    """The ports that others may publish on this host: ``allowed`` ranges, without ``own`` ones of tulle.
+    """The ports that others may publish on this host: ``allowed`` ranges, except tulle's ``own`` ports.
 
     ``addresses``: the subnets in which they open, besides loopback; without any, on all addresses.
     """
@@ -121,8 +121,9 @@ class IngressController:
         ports: Ports,
         shares_gateways: Callable[[], bool],
     ) -> None:
-        """``ports``: the containers of this host. ``shares_gateways``: whether those of other hosts can
-        answer clients of this one."""
+        """``ports``: the containers of this host. ``shares_gateways``: whether containers on other hosts can
+        reply to this host's external clients.
+        """
         self._runner = runner
         self._interfaces = ports
         self._networks = networks
@@ -132,21 +133,23 @@ class IngressController:
         self._shares_gateways = shares_gateways
         self._check = Check("the list of published ports", self._look, debounce=PAUSE)
         self._able: dict[PeerName, bool] = {}
-        """The hosts whose containers can answer clients of others, also while they have no daemon."""
+        """The hosts whose containers can reply to the external clients of other hosts, even while they have
+        no daemon.
+        """
         self._failed = FailedBackends()
         self._served: set[IPv4Address] = set()
         """Containers that may have connections."""
         self._answering: set[tuple[int, str, int, int]] = set()
-        """The servers of UDP here that were prepared: interface index, namespace, first port, ports."""
+        """The local UDP servers that were prepared: interface index, namespace, first port, ports."""
         self._programs: dict[int, str] = {}
-        """The programs that have published ports, by the inode of their socket."""
+        """The processes that use published ports, by the inode of their socket."""
         self._firewalls: list[str] = []
         self.status: Sequence[PortStatus] = ()
 
     # -- settings of all hosts
 
     async def add(self, wanted: PublishedPort) -> str:
-        """Publish a port on all hosts, also if it led to another port of these containers.
+        """Publish a port on all hosts, even if it forwarded to another port of these containers.
 
         Returns why this host does not open it; "" if it does. Raises UserError and StorageError.
         """
@@ -168,7 +171,7 @@ class IngressController:
         return "" if parts_outside(port, self._open.closed()) else _CLOSED
 
     async def withdraw(self, port: Port) -> None:
-        """Publish a port no longer, on all hosts. Raises UserError and StorageError."""
+        """Stop publishing a port on all hosts. Raises UserError and StorageError."""
         forms = port._replace(affinity=False), port._replace(affinity=True)
         found = [published for published in self._ports() if port_of(published) in forms]
         if not found:
@@ -232,7 +235,9 @@ class IngressController:
         return {zone: network.internal for zone, network in self._isolated().items()}
 
     def _takes_part(self, host: PeerName) -> bool:
-        """Whether containers of a host can answer clients of this one. It may have no daemon for now."""
+        """Whether containers of a host can reply to this host's external clients. It may have no daemon for
+        now.
+        """
         mesh, versions = self._node.mesh, self._node.versions
         if host == mesh.self_name or not self._shares_gateways():
             return host == mesh.self_name
@@ -242,7 +247,7 @@ class IngressController:
         return self._able.get(host, host not in mesh.peers())
 
     def opens(self, port: Port, address: IPv4Address | IPv6Address) -> bool:
-        """Whether a port that is open here is so at this address of the host."""
+        """Whether a port that is published here is open at this address of the host."""
         return port.is_open_at(str(address)) and self._open.has_address(str(address))
 
     def conflict(self, service: Service, client: IPv4Address | IPv6Address) -> str:
@@ -275,8 +280,9 @@ class IngressController:
         ]
 
     def problems(self) -> list[str]:
-        """Hosts that cannot take part, ports that should lead to containers here and do not, and those that
-        several names want."""
+        """Hosts that cannot take part, ports that should forward to backends here and do not, and ports that
+        several names want.
+        """
         faults = [
             f"port {port_status.port} forwards to {port_status.service.name} on other hosts, but not here:"
             f" {port_status.problem}"
@@ -368,12 +374,13 @@ class IngressController:
         self._firewalls = await self._published.default_denies() if self.status else []
 
     def _waits(self) -> bool:
-        """Whether the table of an earlier daemon stays: it may have containers that are not known yet."""
+        """Whether the table of a previous daemon stays: it may have containers that are not known yet."""
         return self._published.adopted and self._node.names is not None and self._node.names.is_learning
 
     async def _forget_ended(self) -> None:
-        """Let clients of containers that have ended reach others. Those that are only unhealthy continue with
-        their connections."""
+        """Let clients of exited backends reach other backends. Backends that are only unhealthy keep their
+        connections.
+        """
         names = self._node.names
         ended = {address for address in self._served if names is None or not names.directory.at(int(address))}
         self._served -= ended
@@ -382,8 +389,9 @@ class IngressController:
             await asyncio.to_thread(forget_connections, both, marks.PUBLISHED, marks.MASK)
 
     async def _answer_from_udp_ports(self, found: Mapping[Port, Service]) -> None:
-        """Many UDP servers let the kernel choose the source of an answer: see ``answers_of_server``. Their
-        clients also come through other hosts if the port is not open here."""
+        """Many UDP servers let the kernel choose the source of a reply: see ``answers_of_server``. Their
+        clients also come through other hosts if the port is not open here.
+        """
         targets = {
             (target, port.size) for port in found if port.protocol == "udp" for target in found[port].targets
         }
@@ -455,8 +463,9 @@ class IngressController:
         return "no healthy container" if self._shares_gateways() else "no healthy container here, and no eBPF"
 
     def _taken(self, ports: Collection[Port]) -> dict[Port, str]:
-        """The numbers among these ports that programs of this host have, or may have, as ports at all
-        addresses with the problem. Blocking."""
+        """The numbers among these ports that local processes use, or may use, as ports at all addresses with
+        the problem. Blocking.
+        """
         found: dict[Port, str] = {}
         inodes: dict[Port, int] = {}
         for protocol in {port.protocol for port in ports}:

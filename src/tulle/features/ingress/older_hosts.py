@@ -24,7 +24,7 @@ class OlderHosts:
     def __init__(self, rpc: Rpc, mesh: Mesh, extended: Callable[[], list[Port]]) -> None:
         self._rpc, self._mesh, self._extended = rpc, mesh, extended
         self._confirmed: dict[tuple[PeerName, int], bool] = {}
-        """By peer name and UID, which changes with each start."""
+        """By peer ID and UID, which changes with each start."""
         self.check = Check("the hosts that open port ranges", self._ask, INTERVAL)
         rpc.serve(SUBJECT, self._confirm)
 

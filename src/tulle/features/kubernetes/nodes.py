@@ -48,7 +48,7 @@ def departed_peers(
 
 
 class Nodes:
-    """The nickname of this host is the name of its Node."""
+    """The host name is the name of its Node."""
 
     def __init__(self, core: Core, client: Client) -> None:
         self._runner, self._addresses, self._client = core.runner, core.addresses, client

@@ -2,7 +2,7 @@
 
 Watches only note which objects have changed. A thread applies them to the compiler and writes the difference
 to the kernel, so the event loop never waits for either. Until everything was listed once, the tables of the
-earlier daemon stay as they are.
+previous daemon stay as they are.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ Setter = Callable[[str, Any], None]
 
 
 class Policies:
-    """``sandboxes`` returns those of the connected pods."""
+    """``sandboxes`` returns the sandboxes of the connected pods."""
 
     def __init__(self, client: Client, node: str, sandboxes: Callable[[], Mapping[int, Sandbox]]) -> None:
         self._node, self._sandboxes = node, sandboxes
@@ -72,7 +72,7 @@ class Policies:
         return self.ruleset is not None and not self._write_error
 
     def listed_addresses(self) -> set[str]:
-        """Those that other nodes attribute to a pod."""
+        """The addresses that other nodes attribute to a pod."""
         return {address for pod in self._pods.objects.values() for address in pod.addresses}
 
     def knows(self, key: str, uid: str) -> bool:
@@ -132,7 +132,7 @@ class Policies:
         self.ruleset = ruleset
 
     async def differences(self, complete: bool) -> list[Difference]:
-        """For the reconciler, which restores tables that another program has changed."""
+        """For the reconciler, which restores tables that another process has changed."""
         if not complete:
             return []
         async with self._lock:

@@ -1,9 +1,9 @@
 """The ConfigMap ``tulle``, which outlives all nodes.
 
 Each daemon announces there that its peer ID belongs to a node: only such peers lose their addresses without
-an operator. The ConfigMap also has a copy of the IPAM ring. A new node starts from that copy, so the address
-range is divided only once, even if all nodes are replaced at the same time. The copy may be behind; rings
-merge in any order.
+an operator. The ConfigMap also has a copy of the IPAM ring. A new node starts from that copy, so IPAM is
+bootstrapped only once, even if all nodes are replaced at the same time. The copy may be behind; rings merge
+in any order.
 """
 
 from contextlib import suppress

@@ -19,7 +19,7 @@ PASSWORD = "password"
 KNOWN_PASSWORDS = "known-passwords"
 """Digests of the passwords that were in force on this host, oldest first."""
 LAST_ADDRESS = "last-address"
-"""That of the newest pod, as a number."""
+"""The address of the newest pod, as a number."""
 
 
 def record(key: str, value: object) -> Save:

@@ -1,0 +1,5 @@
+"""``tulle map``: a web page that shows hosts, paths and containers, and the tables of ``tulle host ls``.
+
+It only reads: this host's report, gossip, and the views that other hosts return by RPC. Other hosts are
+queried only while a page or a command needs them.
+"""

@@ -21,9 +21,9 @@ _KEPT = (
 
 @asynccontextmanager
 async def serve_page(path: str) -> AsyncGenerator[tuple[str, str]]:
-    """Serve the page of the daemon at this unix socket. Returns its address, and one that works once.
+    """Serve the page of the daemon at this unix socket. Returns its address, and a single-use address.
 
-    All users can see the command line that opens a browser, so that has the second one.
+    All users can see the command line that opens a browser, so it gets the single-use address.
     """
     bridge = _Bridge(path)
     runner = web.AppRunner(bridge.app(), access_log=None, shutdown_timeout=0.5)

@@ -1,7 +1,7 @@
-"""What a host tells others for their map: its problems, the paths to its peers, and its containers.
+"""What a host reports to other hosts for their map: its problems, the paths to its peers, and its containers.
 
-Gossip brings the rest. A host answers such a question of any member, so this is the format of a message:
-only add fields with default values.
+Gossip brings the rest. A host returns it to any member, so this is the format of a message: only add fields
+with default values.
 """
 
 from collections.abc import Iterable
@@ -36,7 +36,7 @@ class PathView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 class ContainerView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A container. ``name``: as its engine calls it. ``names``: in DNS, without the domain.
 
-    ``rules``: who may connect; "": everybody. ``refused``: the packets that they have refused.
+    ``rules``: its allow rules; "": everybody. ``refused``: the packets that they have refused.
     """
 
     id: str
@@ -49,7 +49,7 @@ class ContainerView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 
 
 class HostView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a host tells of itself."""
+    """What a host reports about itself."""
 
     problems: list[str] = []
     paths: list[PathView] = []

@@ -1,4 +1,4 @@
-"""What other hosts tell of themselves for the map. They are asked only while somebody looks at it."""
+"""Queries other hosts for their views. They are queried only while the map is open."""
 
 import asyncio
 import time
@@ -20,20 +20,21 @@ WITHOUT_TRAFFIC = "without traffic"
 """The request body that saves the second of measuring. Version 0.6 ignores it."""
 MAX_CONCURRENT = 32
 IN_USE = 10.0
-"""Seconds for which the others are asked after somebody has looked."""
+"""Seconds for which other hosts are queried after the last request of a page."""
 
 ROUND, PAUSE = 2.0, 0.1
-"""Seconds in which all hosts are asked once, and at least between two questions: a hundred hosts take 10."""
+"""Seconds in which all hosts are asked once, and at least between two requests: a hundred hosts take 10."""
 
 FIRST_PAUSE = 0.01
-"""Seconds between two questions when somebody begins to look."""
+"""Seconds between two requests when the map is opened."""
 
 SHARE, LONGEST = 0.01, 10.0
-"""The share of a processor that answers may take, and the seconds for which one is used again at most."""
+"""The share of a CPU that responses may take, and the seconds for which a response is reused at most.
+"""
 
 
 class HostViews:
-    """Asks the others, and answers them. ``report`` is that of this daemon."""
+    """Queries other hosts, and serves their requests. ``report`` returns this daemon's report."""
 
     def __init__(
         self,
@@ -54,7 +55,7 @@ class HostViews:
         rpc.serve(SUBJECT, self._tell)
 
     def latest(self) -> Mapping[str, HostView | str]:
-        """What each host that can be reached has told, or why it has not. Returns at once."""
+        """What each host that can be reached has reported, or why it has not. Returns immediately."""
         self._in_use_until = time.monotonic() + IN_USE
         if not self._asking:
             self._asking = True

@@ -18,14 +18,14 @@ from tulle.report.schema import Report, nicknames
 from tulle.report.shares import shares
 
 Views = Mapping[str, HostView | str]
-"""What each host has told of itself by its name, or why it has not answered."""
+"""What each host has reported about itself by its name, or why it has not responded."""
 
 
 class MapHost(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A host. ``state`` is "here", "connected", "no daemon" or "unreachable".
 
-    ``address``: where others reach it. ``last_reached``: RFC 3339, if known. ``unknown``: why it has told
-    nothing of itself.
+    ``address``: where others reach it. ``last_reached``: RFC 3339, if known. ``unknown``: why it has reported
+    nothing about itself.
     """
 
     number: int
@@ -39,7 +39,7 @@ class MapHost(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class MapNetwork(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A network. ``name`` "": the shared one, which is the first."""
+    """A network. ``name`` "": the shared network, which is the first."""
 
     name: str
     subnet: str
@@ -51,7 +51,7 @@ Numbers = dict[str, int]
 
 
 def hosts(report: Report, views: Views, numbers: Numbers) -> list[MapHost]:
-    """All hosts that are known, also those that cannot be reached. New ones get a number."""
+    """All hosts that are known, including unreachable ones. New hosts get a number."""
     router = report.router
     called = nicknames(report) | {
         member.name: member.nick_name for member in report.members if member.nick_name
@@ -91,7 +91,9 @@ def _host_of(address: str) -> str:
 
 
 def unhealthy(report: Report) -> list[str]:
-    """The addresses of containers whose health check has not passed. All hosts tell that by DNS names."""
+    """The addresses of containers whose health check has not passed. All hosts announce that with DNS
+    names.
+    """
     entries = report.dns.entries if report.dns is not None else ()
     return sorted(
         {
@@ -117,7 +119,7 @@ def networks(report: Report, isolated: Sequence[NetworkReport]) -> list[MapNetwo
 
 
 def told(view: HostView, numbers: Numbers) -> dict[str, Any]:
-    """What a host has told of itself, in a short form."""
+    """What a host has reported about itself, in a short form."""
     return {
         "problems": view.problems,
         "paths": [_path(path, numbers[path.peer]) for path in view.paths if path.peer in numbers],
@@ -141,7 +143,7 @@ def _path(path_view: PathView, number: int) -> list[Any]:
 
 
 def heard(report: Report, hosts: Collection[str], numbers: Numbers) -> dict[str, dict[str, Any]]:
-    """The same for hosts that have told nothing, from gossip: connections, and containers with names.
+    """The same for hosts that have reported nothing, from gossip: connections, and containers with names.
 
     The transport is None, as it is unknown, and "" if no frames pass.
     """

@@ -1,6 +1,6 @@
-"""The messages with which one host closes an open network, and the others agree.
+"""The messages with which one host encrypts an unauthenticated cluster, and the others agree.
 
-These change what hosts do, unlike questions (``core.node.questions``).
+Unlike RPCs (``core.node.rpc``), these messages change what hosts do.
 """
 
 import asyncio
@@ -14,7 +14,8 @@ from tulle.mesh.gossip.packed_message import pack, unpack
 from tulle.mesh.peername import PeerName
 
 OFFER, ANSWER, BEGIN = range(3)
-"""Kinds of messages: the state of the closed network; "" or why a host does not accept it; to use it now."""
+"""Kinds of messages: the state of the encrypted cluster; "" or why a host does not accept it; to use it now.
+"""
 
 _FORMAT = 1
 

@@ -49,7 +49,7 @@ class Members:
 
     @property
     def channel(self) -> MembersChannel:
-        """Raises UserError in a network without a password."""
+        """Raises UserError in a cluster without a password."""
         if self._runner.node.members is None:
             raise UserError(NO_PASSWORD, 409)
         return self._runner.node.members
@@ -66,7 +66,7 @@ class Members:
     async def revoke(
         self, host: str, password: str | None, force: bool, terms: RevokeTerms
     ) -> PasswordChange:
-        """Lock a host out, and change the password of all others to this one, or to a random one."""
+        """Revoke a host, and change the password of all others to this one, or to a random one."""
         members = self.channel
         key = find_host(members.view, host)
         owner = None if terms.owner_key is None else parse_owner_key(terms.owner_key)
@@ -86,7 +86,7 @@ class Members:
         disconnected = self._without_key(force, except_for=members.view.hosts[key].name)
         members.revoke(key, _password_or_random(password), terms.since, owner)
         sent = await self._distribute(members, disconnected)
-        # Others may have locked some of them out, too.
+        # Others may have revoked some of them, too.
         restored = self._names(revoking.restored & members.view.present)
         return structs.replace(change, outdated=sent.outdated, disconnected=disconnected, restored=restored)
 
@@ -115,7 +115,7 @@ class Members:
         await self._runner.saved()
 
     async def leave(self) -> None:
-        """Tell the other hosts that this one leaves the network."""
+        """Tell the other hosts that this host leaves the cluster."""
         if self._runner.node.members is not None:
             self._runner.node.members.leave()
             self._runner.pump()

@@ -1,7 +1,7 @@
-"""Remembers the keys of the hosts in an open network, so that it can be closed, also while some are off.
+"""Remembers the host keys of an unauthenticated cluster, so that it can be encrypted while hosts are off.
 
-An open host follows the others if they have closed the network while it was away: they know its key then, and
-it knows theirs. So a host tells its key only when it has on disk what it needs to find the one that asks.
+A host follows the others if they encrypted the cluster while it was away: they know its key, and it knows
+theirs. So a host reveals its key only after it has saved what it needs to find the caller.
 """
 
 import asyncio
@@ -27,16 +27,19 @@ KEYS = "open-host-key"
 """The kind of the records: the key of a host, and then its address in MessagePack."""
 
 PAUSE, RETRY = 0.5, 30.0
-"""Seconds between two looks, and until a host that did not tell its key is asked again."""
+"""Seconds between two checks, and until a host that did not send its key is asked again."""
 
 AWAY = 5.0
-"""Seconds for which a host must be out of reach before this one looks whether it has closed the network."""
+"""Seconds for which a host must be unreachable before this host checks whether it has encrypted the cluster.
+"""
 
 _AT_ONCE, _PATIENCE = 4, 5.0
 
 
 class OpenHosts:
-    """See the module. ``ask`` returns the key of a host. Raises UserError."""
+    """Collects and stores the keys of the other hosts. ``ask`` returns the key of a host. Raises
+    UserError.
+    """
 
     def __init__(
         self,
@@ -48,7 +51,7 @@ class OpenHosts:
         saved = {parse_name(name): value for kind, name, value in records if kind == KEYS}
         self.keys = {peer: value[:PUBLIC_SIZE] for peer, value in saved.items()}
         self._addresses = {peer: _address(value[PUBLIC_SIZE:]) for peer, value in saved.items()}
-        """Where hosts were when they told their keys. The mesh saves that only some seconds later."""
+        """Where hosts were when they sent their keys. The mesh saves that only some seconds later."""
         self._runner = runner
         self._me = me
         self._ask = ask
@@ -70,7 +73,7 @@ class OpenHosts:
         return self._runner.node.mesh.address_of(peer) or self._addresses.get(peer)
 
     async def watch(self) -> list[Save]:
-        """Learn keys, until the others have closed the network. Returns the state with which to follow."""
+        """Learn keys, until the others have encrypted the cluster. Returns the state with which to follow."""
         while True:
             await asyncio.sleep(PAUSE)
             reachable = self._runner.node.mesh.routes.unicast_all.keys()
@@ -107,7 +110,7 @@ class OpenHosts:
         return key if len(key) == PUBLIC_SIZE else None
 
     async def _were_closed_out(self, reachable: Set[PeerName]) -> bool:
-        """Whether a host that is out of reach has closed the network, and knows this one."""
+        """Whether an unreachable host has encrypted the cluster, and knows this host."""
         at = now().mono
         self._left_at = {peer: self._left_at.get(peer, at) for peer in self.keys if peer not in reachable}
         away = [peer for peer, since in self._left_at.items() if at >= since + AWAY]

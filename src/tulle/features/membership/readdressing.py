@@ -45,7 +45,9 @@ class Readdressing:
         self._stored = stored
 
     async def reconcile(self) -> list[str]:
-        """Wait until each address in use here is ours or replaced. Returns a line for each replaced one."""
+        """Wait until each address in use here is ours or replaced. Returns a line for each replaced
+        address.
+        """
         began = time.monotonic()
         lines: list[str] = []
         tried: set[IPv4Address] = set()
@@ -62,7 +64,7 @@ class Readdressing:
         return lines
 
     async def _try(self, holder: str, address: IPv4Address) -> list[str]:
-        """Replace an address; returns what people should know."""
+        """Replace an address; returns a message for the user."""
         try:
             async with asyncio.timeout(LONGEST):
                 lines = await self._replace(holder, address)
@@ -115,7 +117,7 @@ class Readdressing:
         return new
 
     async def _free_address(self, network: Network, former: IPv4Interface) -> IPv4Interface:
-        """An address that another holder could get now: the container itself would get its former one."""
+        """An address that another holder could get now: the container itself would get its former address."""
         other = f"replacement:{secrets.token_hex(4)}"
         if network.isolated:
             found = await self._containers.networks.addresses.allocate(network, other)

@@ -19,7 +19,7 @@ from tulle.networks.endpoints import Change
 from tulle.networks.network import Network
 
 INTERVAL = 5.0
-"""Seconds between two comparisons while there are such addresses, because other programs may change
+"""Seconds between two comparisons while there are such addresses, because other processes may change
 routes."""
 
 

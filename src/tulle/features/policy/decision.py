@@ -50,7 +50,7 @@ NETWORK_DENIES = Decision(Access.BY_RULES, origin="network")
 def decide(
     stored: StoredPolicy, requested: str | None, labels: Labels, default_deny: bool, host_uses_labels: bool
 ) -> Decision:
-    """``requested``: the rules of a request that is in progress. ``default_deny``: that of the network.
+    """``requested``: the rules of a request that is in progress. ``default_deny``: the network's setting.
 
     ``host_uses_labels``: whether a container here has ever had the label. Otherwise a container whose labels
     cannot be read stays open, so that a change in Podman's files does not cut off users without a policy.

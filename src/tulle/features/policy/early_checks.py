@@ -110,7 +110,7 @@ class EarlyChecks:
 
 
 def _apply(hook: _Hook, change: _Change, program: int) -> None:
-    """Closes ``program``. The checks of an earlier daemon stay until the new ones are attached."""
+    """Closes ``program``. The checks of a previous daemon stay until the new ones are attached."""
     try:
         current = hook_order.id_of(program)
         if current in change.detach:  # the kernel attaches a program only once

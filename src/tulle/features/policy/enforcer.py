@@ -1,4 +1,4 @@
-"""Enforces who may connect to the containers of this host. No rule reaches another host.
+"""Enforces network policy for this host's containers. No rule reaches another host.
 
 The rules of an endpoint are a function of the inventory, the stored commands and its network (``decision``).
 ``_apply`` writes them into the eBPF maps. It runs when the endpoint, its container, its rules, or the
@@ -32,11 +32,11 @@ from tulle.resources.labels import Labels
 from tulle.resources.policy import LABEL, MAX_PERMITS, Permit, Rules, format_rules, parse_rules, permits
 
 CHECK = 0.5
-"""Seconds between two looks at what has no event, while containers have rules."""
+"""Seconds between two checks for changes that have no event, while containers have rules."""
 RETRY = 30.0
 """Seconds until rules are written again that the kernel has refused."""
 MAX_KEPT = 1000
-"""Rules of containers that do not run, and whose removal no engine tells."""
+"""Rules of containers that do not run, and whose removal no engine reports."""
 
 
 class PolicyEnforcer:
@@ -57,15 +57,15 @@ class PolicyEnforcer:
         self._knows_removed = False
         """Whether the rules were forgotten of containers that Docker has removed while no daemon ran."""
         self._seen: set[str] = set()
-        """Ports whose rules were known since the start."""
+        """Host-side veths whose rules were known since the start."""
         self._ruled: dict[str, Rules] = {}
         self._by_name = defaultdict[str, set[str]](set)
-        """The ports whose rules have each name."""
+        """The host-side veths whose rules have each name."""
         self._again: dict[str, float] = {}
-        """When to look again at ports that are not as they should be."""
+        """When to recheck host-side veths that are not as they should be."""
         self.check = Check("the list of rules", self._look, debounce=CHECK)
         self.faults: dict[str, Fault] = {}
-        """What is wrong with the rules at each port, and what to do."""
+        """What is wrong with the rules at each host-side veth, and what to do."""
 
     # -- what is known ---------------------------------------------------------------------------------------
 
@@ -96,7 +96,7 @@ class PolicyEnforcer:
         return list(filter(None, map(self._endpoints.at, self._ruled)))
 
     def permits_at(self, endpoint: Endpoint) -> Set[Permit] | None:
-        """Who may connect according to the kernel; None: it checks nothing."""
+        """The allowed senders according to the kernel; None: it checks nothing."""
         path = self._path()
         if not isinstance(path, KernelPath) or not path.guard.rules_at(endpoint.index):
             return None
@@ -108,7 +108,7 @@ class PolicyEnforcer:
         return path.rules.refused(endpoint.index) if isinstance(path, KernelPath) else 0
 
     def awaits_docker(self) -> bool:
-        """Whether a new endpoint of Docker may belong to a container with rules."""
+        """Whether a new Docker endpoint may belong to a container with rules."""
         return self.holds_for_docker and bool(self._labelled_in_docker or self.stored.in_docker)
 
     # -- changes of rules ------------------------------------------------------------------------------------
@@ -153,7 +153,7 @@ class PolicyEnforcer:
         self._runner.pump()
 
     def command(self, endpoint: Endpoint, in_docker: str, rules: Rules | None) -> None:
-        """Replace the rules of a container; None: by those of its label. ``in_docker`` is its id there.
+        """Replace the rules of a container; None: by the rules in its label. ``in_docker`` is its id there.
 
         They are saved soon. Raises UserError and StorageError.
         """
@@ -187,7 +187,9 @@ class PolicyEnforcer:
     # -- changes of containers and names ---------------------------------------------------------------------
 
     def hold(self, endpoint: Endpoint) -> None:
-        """Close a new port that may get rules, before it is up. Runs in a thread. Raises OSError."""
+        """Block a new host-side veth that may get rules, before it is up. Runs in a thread. Raises
+        OSError.
+        """
         path = self._path()
         if self.owner(endpoint):
             may_get_rules = self.decision(endpoint) != OPEN
@@ -239,7 +241,9 @@ class PolicyEnforcer:
             self._ended(ident)
 
     def _ended(self, ident: str) -> None:
-        """Engines start a container again with its id. Podman tells its label again, but not its removal."""
+        """Engines restart a container with the same id. Podman reports its label again, but not its
+        removal.
+        """
         given = self.stored.get(ident)
         if given.in_docker:
             return
@@ -280,7 +284,7 @@ class PolicyEnforcer:
         self._apply_at(self._ruled)
 
     def _look(self) -> float | None:
-        """Do what no event causes."""
+        """Do the periodic work that no event triggers."""
         if isinstance(path := self._path(), KernelPath):
             if not self._ruled:
                 self.senders.stop(path.rules)
@@ -328,7 +332,7 @@ class PolicyEnforcer:
             )
 
     def _has_lost_rules(self, endpoint: Endpoint) -> bool:
-        """Whether an earlier daemon has set rules that are not stored. Without them, a container is open."""
+        """Whether a previous daemon has set rules that are not stored. Without them, a container is open."""
         path = self._path()
         if not isinstance(path, KernelPath) or path.guard.rules_at(endpoint.index) is not RuleState.SET:
             return False
@@ -348,11 +352,13 @@ class PolicyEnforcer:
             self._by_name[name].add(port)
 
     def _names_in(self, rules: Rules) -> set[str]:
-        """Addresses are included: one can become that of a VPN client."""
+        """Addresses are included: an address can be assigned to a VPN client."""
         return {self.senders.short(rule.who) for rule in rules}
 
     def _enforce(self, path: KernelPath, endpoint: Endpoint, rules: Rules | None, only_add: bool) -> None:
-        """``only_add``: a new daemon lets in who was let in, until it has heard the names of other hosts."""
+        """``only_add``: a new daemon keeps allowing the senders that were allowed, until it has heard the
+        names of other hosts.
+        """
         index = endpoint.index
         if rules is None:
             path.set_rule_state(index, RuleState.NONE)
@@ -383,5 +389,5 @@ class PolicyEnforcer:
 
 
 def _may_be_held(container: ContainerInfo) -> bool:
-    """Whether a new endpoint of Docker must wait, because it may belong to this container."""
+    """Whether a new Docker endpoint must wait, because it may belong to this container."""
     return container.runtime is Runtime.DOCKER and container.labels.may_restrict

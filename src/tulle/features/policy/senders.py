@@ -47,11 +47,11 @@ class Senders:
 
     @property
     def are_incomplete(self) -> bool:
-        """Whether other hosts may have names that this one has not heard of since its start."""
+        """Whether other hosts may have names that this host has not heard of since its start."""
         return self._node.names is not None and self._node.names.is_learning
 
     def short(self, name: str) -> str:
-        """A name without the domain. That of a one-off container is the name of its service."""
+        """A name without the domain. A one-off container gets the name of its service."""
         domain = self._node.names.domain if self._node.names is not None else ""
         return short_name(name, domain).lower().removeprefix(f"{ONE_OFF}.")
 

@@ -1,4 +1,4 @@
-"""The stored rules of who may connect to the containers of this host."""
+"""Stores the allow rules of this host's containers in the state file."""
 
 import logging
 from collections.abc import Callable, Iterable
@@ -19,7 +19,7 @@ class StoredPolicy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
 
     ``label`` came with the request of a runtime; version 0.6 also stored container labels here. ``command``
     was set by a user afterwards, and replaces the label. ``of_image``: version 0.6 has found that the
-    container's label is inherited. ``in_docker``: Docker tells when the container is removed.
+    container's label is inherited. ``in_docker``: Docker reports when the container is removed.
     """
 
     label: str | None = None
@@ -29,7 +29,7 @@ class StoredPolicy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
 
     @property
     def text(self) -> str | None:
-        """The rules that count; None: it has none."""
+        """The rules that apply; None: it has none."""
         return self.label if self.command is None else self.command
 
 
@@ -43,7 +43,7 @@ class PolicyStore:
         self._keep = keep
         self._known: dict[str, StoredPolicy] = {}
         self.in_docker: set[str] = set()
-        """The containers of Docker with rules."""
+        """The Docker containers with rules."""
         self.label_seen = False
         """Whether a container on this host has ever had the label."""
         for kind, key, value in records:

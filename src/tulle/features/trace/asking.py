@@ -9,23 +9,23 @@ from tulle.mesh.peername import parse_name
 T = TypeVar("T")
 
 SOON = 1.5
-"""Seconds for an answer that needs no packets."""
+"""Seconds for a response that needs no packets."""
 
 
 class Asking:
-    """Hosts are named by their peer names, as text."""
+    """Hosts are identified by their peer IDs, as text."""
 
     def __init__(self, rpc: Rpc) -> None:
         self._rpc = rpc
 
     async def ask(self, peer: str, subject: str, body: object, kind: type[T], seconds: float = SOON) -> T:
-        """The answer of a host. Raises UserError if there is none, with the reason."""
+        """The response of a host. Raises UserError if there is none, with the reason."""
         return await self._rpc.call_for(parse_name(peer), f"trace-{subject}", body, kind, seconds)
 
     async def attempt(
         self, peer: str, subject: str, body: object, kind: type[T], seconds: float = SOON
     ) -> tuple[T | None, str]:
-        """The answer, or None and the reason why there is none."""
+        """The response, or None and the reason why there is none."""
         try:
             return await self.ask(peer, subject, body, kind, seconds), ""
         except UserError as error:

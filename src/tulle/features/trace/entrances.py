@@ -1,4 +1,4 @@
-"""Answers what this host knows about ways from and to addresses outside, for traces that any host makes.
+"""Reports what this host knows about ingress and egress paths, for traces started on any host.
 
 Packets are only sent to containers.
 """
@@ -31,7 +31,7 @@ _SECONDS = 1.0
 
 
 class Entrances:
-    """Implements the subjects ``trace-entrance``, ``trace-reach`` and ``trace-exit`` of questions."""
+    """Implements the RPC subjects ``trace-entrance``, ``trace-reach`` and ``trace-exit``."""
 
     def __init__(
         self, rpc: Rpc, node: Node, kernel: Kernel, publishing: IngressController, probes: Probes
@@ -76,7 +76,7 @@ class Entrances:
         )
 
     async def reach(self, probe: Probe) -> Answers:
-        """Send packets to the container at ``address``, as a program of this host does."""
+        """Send packets to the container at ``address``, as a local process does."""
         target, ipam = IPv4Address(probe.address), self._node.ipam
         if ipam is None or target not in ipam.config.allocation_range:
             raise UserError(f"{target} is not in the range of the containers")

@@ -1,4 +1,4 @@
-"""Tells how this host sends frames to another one, or why it cannot."""
+"""Reports how this host sends frames to another host, or why it cannot."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -21,14 +21,15 @@ from tulle.report.schema import ConnectionAttrs, Report, nicknames
 from tulle.trace.facts import Hop, PortAnswer
 
 LOCKED_OUT = ("revoked", "excluded")
-"""The states of hosts that are no members any more."""
+"""The states of hosts that are no longer members."""
 SECONDS = 1.0
-"""For an answer of another host, and to see which firewall rules drop packets."""
+"""Seconds for a response from another host, and to see which firewall rules drop packets."""
 
 
 class Hops:
-    """Answers the subjects ``trace-hop`` and ``trace-host``, whose body is the name of the other host, and
-    ``trace-drops``."""
+    """Serves the RPC subjects ``trace-hop`` and ``trace-host``, whose body is the name of the other host, and
+    ``trace-drops``.
+    """
 
     def __init__(self, rpc: Rpc, mesh: Mesh, report: Callable[[], Awaitable[Report]]) -> None:
         self._mesh = mesh
@@ -38,7 +39,7 @@ class Hops:
         rpc.serve("trace-drops", self.drops)
 
     async def hop(self, body: object) -> Hop:
-        """The next hop on the way to this host."""
+        """The next hop on the path to this host."""
         peer, report = _peer(body), await self._report()
         router, names = report.router, nicknames(report)
         here, there = router.nick_name, names.get(peer) or peer
@@ -71,7 +72,7 @@ class Hops:
         return msgspec.structs.replace(hop, via=names.get(via) or via, via_peer=via, advice=advice)
 
     async def host(self, body: object) -> Hop:
-        """Why a connected host does not answer questions; no problem is known of those behind a relay."""
+        """Why a connected host does not respond to RPCs; no problem is known of hosts behind a relay."""
         peer, report = _peer(body), await self._report()
         there = nicknames(report).get(peer) or peer
         if not _is_connected(report, peer):
@@ -79,7 +80,7 @@ class Hops:
         return await self._unreachable(report, peer, there, "")
 
     async def drops(self, _: object) -> list[str]:
-        """The chains of other programs on this host that may drop packets now."""
+        """The chains of other processes on this host that may drop packets now."""
         return await run_in_new_thread(lambda: find_drops(SECONDS))
 
     async def _unreachable(
@@ -146,7 +147,7 @@ def _is_connected(report: Report, peer: str) -> bool:
 
 
 def _peer(body: object) -> str:
-    """The name of a host in a question. Raises UserError."""
+    """The name of a host in a request. Raises UserError."""
     try:
         return format_name(parse_name(msgspec.convert(body, str)))
     except ValueError as error:

@@ -1,4 +1,6 @@
-"""Traces ways that begin or end outside of the containers. ``trace.entrances`` draws the conclusions."""
+"""Traces paths that begin or end outside the container networks. ``trace.entrances`` draws the
+conclusions.
+"""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -21,7 +23,7 @@ from tulle.trace.way import End, Way
 MAX_QUERIED = 8
 """Hosts and containers that are asked about a published port."""
 SECONDS = 3.0
-"""For an answer that needs packets."""
+"""Seconds for a response that needs packets."""
 
 
 class Outside:
@@ -90,7 +92,9 @@ class Outside:
         return End(place, (await self._asking.attempt(place.peer, "interface", probe, Interface))[0])
 
     async def from_host(self, way: Way) -> Way | None:
-        """The way with the answers to a program of a host; None if that cannot send packets for a trace."""
+        """The path with the replies to a process on a host; None if the host cannot send packets for a
+        trace.
+        """
         end = way.end.place
         probe = Probe(address=end.address, port=way.port, udp=way.udp)
         (answers, _), there = await asyncio.gather(
@@ -107,7 +111,7 @@ class Outside:
 
 
 def _leads_to(status: PortStatus, end: Place) -> bool:
-    """Also if the container is not healthy."""
+    """Even if the container is unhealthy."""
     is_target = any(str(target.address) == end.address for target in status.service.targets)
     return is_target or begins_name(end.names, status.service.name)
 

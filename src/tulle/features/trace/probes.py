@@ -1,6 +1,6 @@
-"""Answers what only this host knows about its containers, for traces that any host makes.
+"""Reports what only this host knows about its containers, for traces started on any host.
 
-Every answer is for one address of this host. Packets are only sent to other containers.
+Every response is about one address of this host. Packets are only sent to other containers.
 """
 
 import asyncio
@@ -36,7 +36,7 @@ from tulle.trace.facts import Answers, Interface, Names, PortAnswer, Sightings
 T = TypeVar("T")
 
 MAX_CONCURRENT = 8
-"""Answers to work on at the same time, as most need threads."""
+"""Requests to handle concurrently, as most need threads."""
 ENOUGH = 1.0
 """Seconds in which a ping is answered, if the other end answers TCP."""
 UPSTREAM_SECONDS = 1.0
@@ -46,7 +46,7 @@ UPSTREAM_SECONDS = 1.0
 class Probe(msgspec.Struct, frozen=True, kw_only=True):
     """A request: from this ``address``, to or about the ``other`` one. ``name``: a DNS name to look up.
 
-    A name outside of the network ends with a dot. ``ipv6``: both have IPv6 addresses, so test these, too.
+    A name outside the cluster ends with a dot. ``ipv6``: both have IPv6 addresses, so test these, too.
     ``outside``: the packets of the other end come from a host.
     """
 
@@ -61,7 +61,7 @@ class Probe(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Probes:
-    """Answers such requests. Implements the subjects ``trace-...`` of questions."""
+    """Serves the RPC subjects ``trace-...`` with such requests."""
 
     def __init__(
         self,
@@ -87,7 +87,7 @@ class Probes:
             rpc.serve(f"trace-{subject}", self.limited(work))
 
     def limited(self, work: Callable[[Probe], Awaitable[T]]) -> Callable[[object], Awaitable[T]]:
-        """A handler of questions that checks them, and works on few at a time."""
+        """An RPC handler that validates requests, and limits how many run concurrently."""
 
         async def answer(body: object) -> T:
             probe = msgspec.convert(body, Probe)
@@ -158,7 +158,7 @@ class Probes:
         )
 
     def _missing_rule(self, endpoint: Endpoint, probe: Probe) -> str:
-        """The rule that would let the other end in; "" if the kernel does so."""
+        """The rule that would allow the other end; "" if the kernel does so."""
         allowed, other = self._rules.permits_at(endpoint), IPv4Address(probe.other)
         transport = UDP if probe.udp else TCP
         protocol = PING if probe.port is None else transport

@@ -1,4 +1,4 @@
-"""Finds out which host has a container that a user names, and why none has it."""
+"""Finds out which host has a container that a user specifies, or why no host has it."""
 
 import asyncio
 from collections.abc import Collection, Sequence
@@ -22,7 +22,7 @@ from tulle.report.schema import Report, nicknames
 from tulle.trace.facts import Found, Hop, Place
 
 _MAX_ABSENT = 5
-"""Hosts that cannot be reached of which the reason is found out, if no other has the container."""
+"""Limit for the unreachable hosts that are diagnosed, if no other host has the container."""
 _PROBING = 2.0
 """Seconds for this."""
 
@@ -44,17 +44,17 @@ def parse_end(text: str) -> tuple[str, int | None]:
 
 
 class Search:
-    """Searches all hosts. ``report`` is the current one of this host."""
+    """Searches all hosts. ``report`` is this host's current report."""
 
     def __init__(self, asking: Asking, report: Report) -> None:
         self._asking = asking
         self._report = report
 
     async def find(self, text: str) -> Found:
-        """The containers or the host called so.
+        """The containers or the host that match.
 
-        This host is asked first, then those that DNS names, then all. For hosts that do not answer, DNS
-        counts.
+        This host is asked first, then the hosts that DNS points to, then all. For unreachable hosts, DNS
+        decides.
         """
         report, me = self._report, self._report.router.name
         everybody = {peer.name for peer in report.router.peers}
@@ -75,13 +75,13 @@ class Search:
         return msgspec.structs.replace(max(denials.values(), key=_tells_most), full=all_are_full)
 
     async def everywhere(self, text: str) -> list[Place]:
-        """The containers called so on all hosts that reply."""
+        """The matching containers on all hosts that reply."""
         peers = sorted(peer.name for peer in self._report.router.peers)
         replies = await asyncio.gather(*(self._asking.attempt(peer, "find", text, Found) for peer in peers))
         return [place for found, _ in replies if found is not None for place in found.places]
 
     async def _first(self, peers: Collection[str], text: str, denials: dict[str, Found]) -> Found | None:
-        """The answer of the first of these hosts that has such a container. ``denials`` gets the others."""
+        """The response of the first of these hosts that has such a container. ``denials`` gets the others."""
 
         async def ask(peer: str) -> tuple[str, Found | None]:
             return peer, (await self._asking.attempt(peer, "find", text, Found))[0]
@@ -119,7 +119,9 @@ class Search:
 
 
 def _tells_most(found: Found) -> tuple[bool, bool, bool]:
-    """The order of answers of hosts without such a container: one for which it waits says most."""
+    """Orders the responses of hosts without such a container: a host that is waiting for it is most
+    informative.
+    """
     return bool(found.problem and found.waiting), bool(found.problem), bool(found.waiting)
 
 
@@ -145,7 +147,7 @@ def _from_names(report: Report, text: str) -> list[Place]:
 
 
 def _host(report: Report, text: str) -> Place | None:
-    """The host with this nickname, name or address, even if it cannot be reached."""
+    """The host with this host name, peer ID or address, even if it cannot be reached."""
     known = nicknames(report) | {member.name: member.nick_name for member in report.members}
     found = called(text, {peer: (peer, nickname) for peer, nickname in known.items()}) or _at(report, text)
     if not found:
@@ -174,14 +176,14 @@ def _owner(report: Report, text: str) -> Place | None:
 
 
 def _alone(report: Report) -> Hop:
-    """Hosts that were launched without a peer each have a network of their own."""
+    """Hosts that were launched without a peer each form a cluster of their own."""
     here = report.router.nick_name
     advice = f"if there are others, run `tulle join HOST` on {here}, with the address of one of them"
     return Hop(at=here, to="other hosts", problem=f"{here} is the only host of its network", advice=advice)
 
 
 def _refused(report: Report) -> list[Hop]:
-    """Why other hosts are not in the network, such as another password."""
+    """Why other hosts are not in the cluster, such as another password."""
     here = report.router.nick_name
     advice = f"see `tulle status connections` on {here}"
     found = [

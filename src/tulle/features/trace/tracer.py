@@ -1,7 +1,7 @@
 """Traces the path between two containers or hosts of the cluster, from any host.
 
-The hosts of both ends are asked what only they know, and that of the start sends packets from inside. If no
-answer comes, both watch where further packets stop. ``tulle.trace.diagnosis`` draws the conclusions.
+The hosts of both ends are asked what only they know, and the source's host sends packets from inside. If no
+reply comes, both watch where further packets stop. ``tulle.trace.diagnosis`` draws the conclusions.
 """
 
 import asyncio
@@ -46,9 +46,9 @@ from tulle.trace.missing import missing, outside
 from tulle.trace.way import End, Silence, Way
 
 SENDING, WATCHING = 1.8, 1.2
-"""Seconds for an answer to packets, and for a second look if there was none."""
+"""Seconds for a reply to packets, and for a second look if there was none."""
 MORE = 2.0
-"""Seconds for further tests after the first answer, and for the way to the host that sends."""
+"""Seconds for further tests after the first reply, and for the path to the host that sends."""
 MAX_HOPS = 8
 MAX_NAMESAKES = 4
 """Other containers with the name of the end that are tested, too."""
@@ -64,7 +64,7 @@ class Tracer:
         published: Callable[[], Sequence[PortStatus]],
         clients: Callable[[], Sequence[ClientReport]],
     ) -> None:
-        """``published``: see ``Outside``. ``clients`` returns the laptops and phones."""
+        """``published``: see ``Outside``. ``clients`` returns the VPN clients."""
         self._clients = clients
         self._asking = Asking(rpc)
         self._outside = Outside(self._asking, published)
@@ -152,7 +152,7 @@ class Tracer:
         )
 
     async def _leave(self, report: Report, starts: Sequence[Place], address: str) -> list[Step]:
-        """The way from a container to an address behind a gateway; none if there is no gateway for it."""
+        """The path from a container to an address behind a gateway; none if there is no gateway for it."""
         ways: list[list[Step]] = []
         for start in starts if is_ip(address) else ():
             if not start.is_host and (found := await self._outside.exit(report, start, address)):
@@ -179,7 +179,7 @@ class Tracer:
         return (await self._asking.attempt(joins.place.peer, "join", question, str))[0] or ""
 
     async def _look_up(self, report: Report, start: Place, name: str) -> Trace:
-        """Look up a name that is outside of this network, and the gateway for it."""
+        """Look up a name that is outside the cluster, and the gateway for it."""
         if start.is_host:
             raise UserError(f"{name} is outside the cluster; name a container that should find it")
         probe = Probe(address=start.address, name=f"{name.rstrip('.')}.")
@@ -189,7 +189,7 @@ class Tracer:
         )
 
     async def _test(self, me: str, way: Way) -> Way:
-        """Ask the hosts of both ends, send packets, and if there is no answer, watch them."""
+        """Ask the hosts of both ends, send packets, and if there is no reply, watch them."""
         start, end = way.start.place, way.end.place
         if not (start.address and end.address):
             return way
@@ -229,7 +229,7 @@ class Tracer:
         return (await self._asking.attempt(pod.peer, "policy", query, PolicyVerdict))[0]
 
     async def _why_silent(self, me: str, place: Place, error: str) -> Silence | None:
-        """Why the host of an end did not answer a question, after this error; None without an error."""
+        """Why the host of an end did not respond, after this error; None without an error."""
         if SILENT in error:
             hop, _ = await self._asking.attempt(me, "host", place.peer, Hop, MORE)
             if hop is not None and hop.problem:
@@ -269,7 +269,7 @@ class Tracer:
         return (await self._asking.attempt(place.peer, "watch", probe, Sightings, WATCHING + SOON))[0]
 
     async def _sent(self, place: Place, probe: Probe, after: float = 0.0) -> Answers | None:
-        """The answers to packets from this end."""
+        """The replies to packets from this end."""
         await asyncio.sleep(after)
         return (await self._asking.attempt(place.peer, "send", probe, Answers, probe.seconds + MORE))[0]
 
@@ -283,7 +283,7 @@ class Tracer:
         return (await self._asking.attempt(start.peer, "names", asked, Names, SENDING + MORE))[0]
 
     async def _namesakes(self, way: Way, there: Probe) -> dict[str, Answers]:
-        """The answers of other containers to which the name of the end leads."""
+        """The replies of other containers to which the name of the end resolves."""
         found = way.names.addresses if way.names is not None and way.wanted_name else []
         others = [candidate for candidate in found if candidate != there.other][:MAX_NAMESAKES]
         probes = (
@@ -294,7 +294,7 @@ class Tracer:
         return {other: answer for other, answer in zip(others, answers, strict=True) if answer is not None}
 
     async def _between(self, me: str, start: Place, end: Place) -> tuple[Sequence[Hop], dict[str, list[str]]]:
-        """The way from host to host, and if it is not direct, the chains on both that may drop packets."""
+        """The path from host to host, and if it is not direct, the chains on both that may drop packets."""
         hops = await self._hops(me, start, end)
         if not any(hop.problem or hop.via for hop in hops):
             return hops, {}
@@ -304,7 +304,7 @@ class Tracer:
         return hops, {host: chains for host, chains in zip(peers, found, strict=True) if chains}
 
     async def _hops(self, me: str, start: Place, end: Place) -> Sequence[Hop]:
-        """The way from host to host, as far as they answer; if the first one does not, the way to it."""
+        """The path from host to host, as far as they respond; if the first host does not, the path to it."""
         hops: list[Hop] = []
         at = start.peer if start.peer != end.peer else ""
         while at and len(hops) < MAX_HOPS:
@@ -336,13 +336,13 @@ def _as_written(place: Place, text: str) -> Place:
 
 
 def _is_outside_address(report: Report, text: str) -> bool:
-    """Whether this is an address that is not one of the shared network."""
+    """Whether this is an address outside the shared network."""
     address = parse_ip_address(text)
     return address is not None and (report.ipam is None or address not in ip_network(report.ipam.range))
 
 
 def _is_outside_name(report: Report, text: str) -> bool:
-    """Whether this is a DNS name that is not of this network."""
+    """Whether this is a DNS name outside the cluster."""
     return (
         report.dns is not None and "." in text and not is_ip(text) and not is_under(text, report.dns.domain)
     )

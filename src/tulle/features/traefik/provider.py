@@ -1,4 +1,6 @@
-"""Collects the ``traefik.*`` labels of the containers on all hosts. These are asked only if Traefik asks."""
+"""Collects the ``traefik.*`` labels of the containers on all hosts. Hosts are queried only when Traefik
+polls.
+"""
 
 import asyncio
 import logging
@@ -19,20 +21,20 @@ log = logging.getLogger(__name__)
 
 SUBJECT = "traefik"
 TIMEOUT = 2.0
-"""Seconds for the answers of other hosts. Traefik waits for five."""
+"""Seconds for the responses of other hosts. Traefik waits for five."""
 FRESH = 1.0
-"""Seconds for which these answers are used again."""
+"""Seconds for which these responses are cached."""
 
 
 class Traefik:
-    """Asks the other hosts, and answers them from the inventory."""
+    """Queries the other hosts, and serves their requests from the inventory."""
 
     def __init__(self, node: Node, rpc: Rpc, inventory: Inventory, rules_at: RulesAt) -> None:
         self._node, self._rpc, self._inventory, self._rules_at = node, rpc, inventory, rules_at
         self.was_asked = False
         """Whether a Traefik on any host has asked since this daemon started."""
         self._told: dict[PeerName, list[Labelled]] = {}
-        """The last answer of each host. Its containers continue to serve while it has no daemon."""
+        """The last response of each host. Its containers continue to serve while it has no daemon."""
         self._asking = asyncio.Lock()
         self._fresh_until = 0.0
         rpc.serve(SUBJECT, self._tell)
@@ -69,7 +71,7 @@ class Traefik:
         return desired_site(container, self._inventory.endpoints_of(container), self._rules_at)
 
     async def _tell(self, _: Any) -> list[Labelled]:
-        """The sites of this host. Raises UserError while they are not known: the last answer then stays."""
+        """The sites of this host. Raises UserError while they are not known: the last response then stays."""
         self.was_asked = True
         containers = self._inventory.active()
         if any(container.labels.pending for container in containers) or self._inventory.is_incomplete:

@@ -1,4 +1,4 @@
-"""Says who talks to whom, from the kernel's counters, when somebody asks."""
+"""Measures who talks to whom from the kernel's counters, on request."""
 
 import asyncio
 import math
@@ -27,11 +27,11 @@ from tulle.report.schema import ContainerReport
 INTERVAL = 1.0
 """Seconds for which traffic is measured if nobody has asked before."""
 SHORTEST, LONGEST = 0.5, 5.0
-"""Seconds between two requests: sooner, both get the same answer; later, the traffic is measured again."""
+"""Seconds between two requests: sooner, both get the same response; later, the traffic is measured again."""
 FORGOTTEN = 60.0
 """Seconds after which nobody is expected to ask again."""
 MAX_PARTNERS = 1000
-"""How many rows about partners an answer has. Sums include the others."""
+"""How many rows about partners a response has. Sums include the others."""
 
 
 class TrafficMeter:
@@ -45,7 +45,7 @@ class TrafficMeter:
         containers: Callable[[], Awaitable[Sequence[ContainerReport]]],
         shared_network: str,
     ) -> None:
-        """``shared_network`` is the name for it in answers."""
+        """``shared_network`` is the name for it in responses."""
         self._runner = runner
         self._kernel = kernel
         self._rpc = rpc
@@ -113,7 +113,7 @@ class TrafficMeter:
         return pairs, peers, self._since - began
 
     def _peers(self) -> dict[PeerName, Volume]:
-        """What this host has exchanged with each other one."""
+        """What this host has exchanged with each other host."""
         mesh = self._runner.node.mesh
         found = {}
         for short_id, name in mesh.short_ids.items():

@@ -1,4 +1,4 @@
-"""Names whoever is behind a MAC address: a container, a host, or many of them."""
+"""Identifies the owner of a MAC address: a container, a host, or many of them."""
 
 from collections.abc import Mapping
 from socket import inet_ntoa
@@ -35,7 +35,7 @@ class Partners:
         self._here = here
 
     def describe(self, mac: bytes, address: bytes, network: Network) -> PartnerTraffic:
-        """Whoever has this MAC address on a network. ``address`` is an IPv4 address, or zeros."""
+        """The owner of this MAC address on a network. ``address`` is an IPv4 address, or zeros."""
         if mac == ANY_GROUP:
             return PartnerTraffic(kind="group", name="broadcasts")
         peer, text = self._peer_of(mac), mac.hex(":")

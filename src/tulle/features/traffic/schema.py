@@ -29,7 +29,7 @@ class PartnerTraffic(Rates, frozen=True, kw_only=True):
 
     ``kind`` is "container", "host" (also for what it forwards, for example to the internet), or "group" for
     broadcasts and multicast, which are only counted where they are sent. ``name`` is never empty; without a
-    name, it is the IP or MAC address. ``container`` is the id. ``host`` and ``nickname`` are those of the
+    name, it is the IP or MAC address. ``container`` is the id. ``host`` and ``nickname`` identify the
     partner's host. What is unknown is "".
     """
 

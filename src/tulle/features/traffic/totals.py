@@ -20,7 +20,7 @@ MAX_ENDED = 1000
 
 
 class Volume(msgspec.Struct):
-    """What somebody has sent and received, with the fields of ``report.schema.Traffic``."""
+    """What was sent and received, with the fields of ``report.schema.Traffic``."""
 
     sent_packets: int = 0
     sent_bytes: int = 0
@@ -77,7 +77,7 @@ class TrafficTotals:
             del self._by_port[port]
 
     def name_of(self, network: Network) -> str:
-        """The name of a network in metrics and answers."""
+        """The name of a network in metrics and responses."""
         return network.name or self._shared_network
 
     def by_network(self) -> list[NetworkTotals]:
