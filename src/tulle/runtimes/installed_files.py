@@ -24,7 +24,7 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,199}\Z")
 class InstalledFiles:
     """The files for the engines of this host.
 
-    ``name`` is that of the shared network in engines. ``cni``: whether there are networks for CNI; None: only
+    ``name`` is the shared network's name in engines. ``cni``: whether there are networks for CNI; None: only
     if an earlier version has installed them.
     """
 
@@ -61,7 +61,7 @@ class InstalledFiles:
         return found
 
     def for_podman(self, container: str) -> str:
-        """How to connect a container if it is one of Podman; "" if that is not installed."""
+        """How to connect a container if it is a Podman container; "" if Podman is not installed."""
         if not self._podman.exists or self._program is None:
             return ""
         if self._podman.has_plugin or (self._cni.has_networks and self._podman.uses_cni):

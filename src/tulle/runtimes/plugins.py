@@ -1,6 +1,6 @@
 """The part of the daemon behind the plugins for CNI and Podman.
 
-It answers their calls, and keeps the plugins and the descriptions of all networks installed where the
+It handles their calls, and keeps the plugins and the descriptions of all networks installed where the
 runtimes of this host look for them (``installed_files``).
 """
 
@@ -33,7 +33,7 @@ def installed_files(name: str, socket: str, cni: bool | None = None) -> Installe
 
 
 class Plugins(Feature):
-    """Answers the plugins, and keeps them installed."""
+    """Serves the plugins, and keeps them installed."""
 
     def __init__(self, core: Core, create: Callable[[NetworkRequest], Awaitable[object]]) -> None:
         """``create`` creates a network on all hosts."""
@@ -71,7 +71,7 @@ class Plugins(Feature):
         return [*renamed, *self.podman.problems()]
 
     async def netavark(self, arguments: Sequence[str], text: bytes) -> tuple[bool, bytes]:
-        """Answer a call of Podman's plugin: see ``Netavark.call``."""
+        """Handle a call of Podman's plugin: see ``Netavark.call``."""
         if arguments[:1] == ["create"]:
             self.update()  # the user may have removed a network of this name just now
         return await self._netavark(arguments, text)
@@ -94,7 +94,7 @@ class Plugins(Feature):
         spawn(Check("the plugin of engines", self.update, _NEW_ENGINES).run(at_once=False))
 
     async def _look(self, files: InstalledFiles) -> None:
-        """Changes of networks count once users have finished them."""
+        """Changes of networks apply once users have finished them."""
         await self.connecting.rename(self._podman_names.read())
         before, self._seen = self._seen, files.changes()
         if before == self._seen != self._handled:

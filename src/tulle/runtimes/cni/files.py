@@ -1,7 +1,7 @@
 """Installs the plugin for CNI, and describes the networks for it.
 
-The plugin changes nothing for others. Networks do, so they need the word of a user: Podman 4 uses CNI for all
-its networks if it finds one at its first start, containerd connects containers to the first one, and
+The plugin alone affects no runtime. Network configurations do, so a user must opt in: Podman 4 uses CNI for
+all its networks if it finds one at its first start, containerd connects containers to the first one, and
 Kubernetes takes it for the network of the cluster.
 """
 
@@ -51,7 +51,7 @@ class CniFiles:
         self._shared = shared
         self._wanted = wanted
         self.renamed: dict[str, str] = {}
-        """The names here of networks that have another one on all hosts, by that."""
+        """The local names of renamed networks, by their cluster-wide name."""
 
     @property
     def is_used(self) -> bool:
@@ -114,7 +114,7 @@ class CniFiles:
         for link in self._links():
             self._files.change(link, None)
         for place in (PROGRAMS[0], NOMAD_NETWORKS, "opt/cni"):
-            with suppress(OSError):  # it has files of other programs, or does not exist
+            with suppress(OSError):  # it has files of other processes, or does not exist
                 (self._files.root / place).rmdir()
 
     def update(self, networks: Iterable[Network]) -> None:
@@ -164,7 +164,7 @@ class CniFiles:
 
 
 def conflist(name: str, isolated: str, maps_ports: bool) -> str:
-    """The description of a network. ``isolated`` is empty for the shared one."""
+    """The description of a network. ``isolated`` is empty for the shared network."""
     capabilities = {"ips": True, "mac": True, "aliases": True}
     ours: dict[str, Any] = {"type": "tulle", "capabilities": capabilities}
     plugins = [ours]

@@ -1,6 +1,6 @@
 """Translates the calls of CNI runtimes (specification 0.3 to 1.1).
 
-A call is the environment and the standard input of the plugin; the answer is its standard output.
+A call is the environment and the standard input of the plugin; the response is its standard output.
 """
 
 import re
@@ -18,7 +18,7 @@ from tulle.runtimes.connecting import Connecting, ConnectRequest
 from tulle.runtimes.engine_files import second_name
 
 VERSIONS = ("0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0")
-"""The versions that ``host/programs/plugin.c`` names, too."""
+"""The versions that ``host/programs/plugin.c`` lists, too."""
 
 WRONG_VERSION, WRONG_ENVIRONMENT, UNREADABLE, WRONG_CONFIGURATION, TRY_AGAIN = 1, 4, 6, 7, 11
 """Error codes of CNI."""
@@ -48,8 +48,9 @@ class Attachment(msgspec.Struct):
 
 
 class Configuration(msgspec.Struct):
-    """The configuration of the plugin. ``network``: the name of an isolated network; None: the shared one.
-    ``allow``: the rules of its containers."""
+    """The configuration of the plugin. ``network``: the name of an isolated network; None: the shared
+    network. ``allow``: the rules of its containers.
+    """
 
     version: str = msgspec.field(name="cniVersion", default="1.0.0")
     name: str = ""
@@ -69,7 +70,7 @@ class CniError(Exception):
 
 
 class Cni:
-    """Answers calls. ``shared`` is the name of the shared network in CNI."""
+    """Handles calls. ``shared`` is the name of the shared network in CNI."""
 
     def __init__(self, connecting: Connecting, shared: str) -> None:
         self._connecting = connecting
@@ -124,7 +125,9 @@ class Cni:
         return None
 
     def _copy(self, asked: Configuration) -> str:
-        """What tells containers on a user's copy of a network from those on the network itself."""
+        """What distinguishes containers on a user's copy of a network from containers on the network
+        itself.
+        """
         name = asked.network or self._shared
         if asked.name in (name, second_name(name, self._shared)):
             return ""
@@ -174,7 +177,7 @@ def connect_request(environment: Mapping[str, str], asked: Configuration) -> Con
 def result(
     endpoint: Endpoint, namespace: str, asked: Configuration, gateways: Mapping[int, str]
 ) -> dict[str, Any]:
-    """The answer to ADD, added to that of earlier plugins of the chain. ``gateways``: by IP version."""
+    """The result of ADD, added to the result of earlier plugins in the chain. ``gateways``: by IP version."""
     before = asked.previous or {}
     there = before.get("interfaces", [])
     made = [{"name": endpoint.interface, "mac": endpoint.mac, "sandbox": namespace}, {"name": endpoint.port}]

@@ -30,14 +30,14 @@ _LONGEST_EVENT = 1 << 20
 
 
 class EngineUnreachable(UserError):
-    """No engine answers on the socket. ``Kind.SILENT``: it accepts connections, but hangs."""
+    """No engine responds on the socket. ``Kind.SILENT``: it accepts connections, but hangs."""
 
     def __init__(self, socket: str, reason: str, kind: Kind = Kind.OTHER) -> None:
         super().__init__(f"Docker does not answer on {socket} ({reason}); is it running?", 503, kind)
 
 
 class EngineRefused(UserError):
-    """The engine answered with an error: its message and HTTP status."""
+    """The engine responded with an error: its message and HTTP status."""
 
 
 class Health(msgspec.Struct, frozen=True, rename="pascal"):
@@ -117,7 +117,7 @@ class EndpointIpamConfig(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 class EndpointSettings(msgspec.Struct, frozen=True, rename="pascal"):
-    """The connection of a container to a network, also while the container does not run."""
+    """The connection of a container to a network, even while the container does not run."""
 
     network_id: str = msgspec.field(name="NetworkID", default="")
     endpoint: str = msgspec.field(name="EndpointID", default="")
@@ -181,7 +181,7 @@ class Summary(msgspec.Struct, frozen=True, rename="pascal"):
 
     @property
     def networks(self) -> Mapping[str, EndpointSettings]:
-        """Its networks by name, also while it does not run."""
+        """Its networks by name, even while it does not run."""
         return self.network_settings.networks or {}
 
     @property
@@ -245,17 +245,17 @@ class DockerClient:
         body: object = None,
         timeout: float = TIMEOUT,
     ) -> bytes:
-        """The body of the answer. Raises EngineRefused when the status is an error."""
+        """The body of the response. Raises EngineRefused when the status is an error."""
         with self._explained():
             async with asyncio.timeout(timeout), await self._send(method, path, query, body) as answer:
                 return await answer.read()
 
     async def get(self, path: str, kind: type[Answer], query: Mapping[str, str] | None = None) -> Answer:
-        """The decoded answer. Raises EngineRefused, also if the answer cannot be understood."""
+        """The decoded response. Raises EngineRefused, even if the response cannot be understood."""
         return _decoded(await self.request("GET", path, query=query), kind)
 
     async def inspect(self, container: str) -> Inspected:
-        """A container by id, by the beginning of it, or by name. EngineRefused with 404: there is none."""
+        """A container by id, id prefix or name. EngineRefused with 404: there is none."""
         return await self.get(f"/containers/{quote(container, safe='')}/json", Inspected)
 
     async def remaps_users(self) -> bool:
@@ -294,7 +294,7 @@ class DockerClient:
         if since is not None:
             query["since"] = f"{since // 10**9}.{since % 10**9:09}"
         with self._explained():
-            async with asyncio.timeout(TIMEOUT):  # events have no limit, but begin at once
+            async with asyncio.timeout(TIMEOUT):  # events have no timeout, but begin immediately
                 answer = await self._send("GET", "/events", query, None)
         async with answer:
             yield self._each_event(answer)
@@ -310,10 +310,10 @@ class DockerClient:
     async def _send(
         self, method: str, path: str, query: Mapping[str, str] | None, body: object
     ) -> aiohttp.ClientResponse:
-        """The answer, whose body is not read yet. Raises EngineRefused.
+        """The response, whose body is not read yet. Raises EngineRefused.
 
-        The caller limits the time. A limit of aiohttp hides a cancellation that comes at the same moment, and
-        whoever then tries again cannot be stopped.
+        The caller limits the time. An aiohttp timeout hides a cancellation that comes at the same moment, and
+        a caller that then retries cannot be stopped.
         """
         if self._session is None:
             connector = aiohttp.UnixConnector(self.socket, limit=0)

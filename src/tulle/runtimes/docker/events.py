@@ -25,7 +25,7 @@ FIRST_PAUSE, LONGEST_PAUSE = 0.1, 2.0
 
 
 CHECK_INTERVAL, PATIENCE = 20.0, 20.0
-"""Seconds between checks whether the engine still answers, and for its answer on a busy machine."""
+"""Seconds between checks whether the engine still responds, and for its response on a busy machine."""
 
 
 class Listener(Protocol):
@@ -39,7 +39,7 @@ class Listener(Protocol):
 
 
 class Watch:
-    """Follows an engine. ``start`` returns at once, whether the engine runs or not."""
+    """Follows an engine. ``start`` returns immediately, whether the engine runs or not."""
 
     def __init__(self, engine: DockerClient) -> None:
         self._engine = engine
@@ -50,7 +50,7 @@ class Watch:
         self._failure: UserError | None = None
         """Why there is no connection, as it was logged."""
         self._silence: UserError | None = None
-        """The error if the engine still has our connection, but does not answer."""
+        """The error if the engine still has our connection, but does not respond."""
         self.connected = False
         """Whether events are being received."""
 
@@ -91,12 +91,12 @@ class Watch:
 
     @property
     def problem(self) -> str:
-        """Why the engine does not answer; empty if it does, or was not contacted yet."""
+        """Why the engine does not respond; empty if it does, or was not contacted yet."""
         return str(self._error or "")
 
     @property
     def hangs(self) -> bool:
-        """Whether the engine accepts connections, but does not answer."""
+        """Whether the engine accepts connections, but does not respond."""
         return self._error is not None and self._error.kind is Kind.SILENT
 
     @property
@@ -121,8 +121,9 @@ class Watch:
         return os.path.exists(self._engine.socket)
 
     async def _follow(self) -> None:
-        """Receive events until the engine ends. The containers are listed after the events begin, so no
-        change is missed."""
+        """Receive events until the engine stops. The containers are listed after the events begin, so no
+        change is missed.
+        """
         wanted = {"type": ["container", "network"], "event": ACTIONS}
         async with self._engine.events(wanted, self._newest) as events:
             containers = await self._engine.containers()

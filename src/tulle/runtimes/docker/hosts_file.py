@@ -64,6 +64,6 @@ def write_attached_hosts(found: Inspected, record: Attachment) -> None:
 
 
 def _is_entry_of(line: str, names: Sequence[str]) -> bool:
-    """Whether a line has an IPv4 address of one of the names. Loopback addresses do not count."""
+    """Whether a line has an IPv4 address of one of the names. Loopback addresses are ignored."""
     address, *given = line.partition("#")[0].split() or [""]
     return "." in address and not address.startswith("127.") and not set(given).isdisjoint(names)

@@ -30,7 +30,7 @@ from tulle.runtimes.docker.plugin.network_driver import port_of
 from tulle.runtimes.docker.rechecks import Rechecks
 
 PARALLEL = 8
-"""Concurrent requests: the engine does not answer for a container while it starts that container."""
+"""Concurrent requests: the engine does not respond for a container while it starts that container."""
 STOP_TIMEOUT = 10
 """Docker's default for the seconds between the stop signal and SIGKILL."""
 SURVIVAL_MARGIN = 3.0
@@ -53,7 +53,7 @@ class DockerInventory:
         inventory.unlisted.add(Runtime.DOCKER)
 
     async def start(self) -> None:
-        """Nothing to do before Docker answers."""
+        """Nothing to do before Docker responds."""
 
     async def stop(self) -> None:
         """Cancel all requests."""

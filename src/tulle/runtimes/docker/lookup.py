@@ -14,7 +14,7 @@ log = logging.getLogger(__name__)
 
 
 class Finder:
-    """Queries the engine. ``known`` returns the ids that the daemon knows, also while the engine is down."""
+    """Queries the engine. ``known`` returns the ids that the daemon knows, even while the engine is down."""
 
     def __init__(self, engine: DockerClient, domain: str, known: Callable[[], Iterable[str]]) -> None:
         self._known = known
@@ -22,7 +22,7 @@ class Finder:
         self._domain = domain
 
     async def inspect(self, text: str) -> Inspected | None:
-        """A container by id, beginning of an id, or name; None when there is none. Raises UserError."""
+        """A container by id, id prefix or name; None when there is none. Raises UserError."""
         try:
             return await self._engine.inspect(text)
         except EngineRefused as error:
@@ -31,7 +31,7 @@ class Finder:
             raise
 
     async def has(self, text: str) -> bool:
-        """Whether Docker answers, and has a container called so."""
+        """Whether Docker responds, and has such a container."""
         try:
             return await self.inspect(text) is not None
         except EngineUnreachable:
@@ -52,7 +52,7 @@ class Finder:
         raise unreachable or no_such(text)
 
     async def runs(self, container_id: str) -> bool:
-        """Whether a container runs; True while the engine does not answer."""
+        """Whether a container runs; True while the engine is unreachable."""
         try:
             found = await self.inspect(container_id)
         except UserError:
@@ -60,8 +60,9 @@ class Finder:
         return found is not None and found.state.pid != 0
 
     async def network_of(self, text: str) -> str | None:
-        """The id of the container whose network this one uses, mostly its own; None if there is no such
-        container. Raises UserError if it does not run, or uses the host's network."""
+        """The id of the container whose network namespace this container uses, usually its own; None if there
+        is no such container. Raises UserError if it does not run, or uses the host's network.
+        """
         try:
             found = await self.inspect(text)
             if found is None:
@@ -108,7 +109,7 @@ class Finder:
             return found.name.removeprefix("/")
 
     async def namespace_of(self, found: Inspected) -> Container | None:
-        """The network namespace of a running container; None if it has ended.
+        """The network namespace of a running container; None if it has exited.
 
         Process ids are reused, so the container is checked again afterwards.
         """

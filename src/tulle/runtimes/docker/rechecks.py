@@ -1,4 +1,4 @@
-"""The checks of a service for Docker: one for each subject, as long as that has something to do."""
+"""Runs the checks of a Docker service: one for each subject, as long as that subject has work left."""
 
 from collections.abc import Awaitable, Callable, Hashable
 from functools import partial
@@ -15,7 +15,7 @@ INTERVAL = 60.0
 
 
 class Rechecks:
-    """``what`` is their subject in the log. ``engine_events`` reports an engine that does not answer."""
+    """``what`` is their subject in the log. ``events.Watch`` reports an unreachable engine."""
 
     def __init__(self, what: str) -> None:
         self._what = what

@@ -181,7 +181,7 @@ class StartGate:
         await loop.sock_sendall(connection, _QUIT + text)
 
     async def _attached(self, container_id: str, connection: socket.socket) -> bool:
-        """Attach the container; False if it ended meanwhile."""
+        """Attach the container; False if it exited meanwhile."""
         task = self._attachment(container_id)
         gone = asyncio.ensure_future(_closed(connection))
         try:

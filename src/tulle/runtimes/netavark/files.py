@@ -78,7 +78,7 @@ class PodmanFiles:
 
     @property
     def renamed(self) -> dict[str, str]:
-        """The names here of networks that have another one on all hosts, by that."""
+        """The local names of renamed networks, by their cluster-wide name."""
         return {network.name: name for name, network in self._there.items() if name != network.name}
 
     def install(self, program: bytes) -> None:

@@ -1,6 +1,6 @@
-"""Translates the calls of netavark, Podman's program for networks (plugin protocol 1.0.0).
+"""Translates the calls of netavark, Podman's network backend (plugin protocol 1.0.0).
 
-A call has the arguments and the standard input of the plugin; the answer is its standard output.
+A call has the arguments and the standard input of the plugin; the response is its standard output.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -18,7 +18,7 @@ from tulle.runtimes.engine_files import second_name
 from tulle.runtimes.netavark.networks import CreatedNetwork, is_same, network_request
 
 OWN_ADDRESSES = {"driver": "none"}
-"""Podman allocates no addresses: it does not know those of other hosts."""
+"""Podman allocates no addresses: it does not know the addresses of other hosts."""
 
 
 class Network(msgspec.Struct):
@@ -48,7 +48,7 @@ class Call(msgspec.Struct):
 
 
 class Netavark:
-    """Answers calls. ``shared`` is the name of the shared network in Podman, ``create`` creates others."""
+    """Handles calls. ``shared`` is the name of the shared network in Podman, ``create`` creates others."""
 
     def __init__(
         self, connecting: Connecting, shared: str, create: Callable[[NetworkRequest], Awaitable[object]]
@@ -102,7 +102,7 @@ class Netavark:
         return answer | {"dns_search_domains": self._connecting.search_domains()}
 
     def _network(self, network: Network) -> str | None:
-        """The name of an isolated network on all hosts; None: the shared one."""
+        """The name of an isolated network on all hosts; None: the shared network."""
         name = network.name
         if name == self._shared:
             return None
@@ -133,7 +133,7 @@ def connect_request(namespace: str, call: Call, network: str | None) -> ConnectR
 
 
 def result(endpoint: Endpoint, gateways: Mapping[int, str]) -> dict[str, Any]:
-    """The answer to ``setup``. ``gateways``, by IP version: Podman shows them, and "<nil>" without one."""
+    """The response to ``setup``. ``gateways``, by IP version: Podman shows them, and "<nil>" without one."""
     subnets = [
         {"ipnet": str(base_address), "gateway": gateways.get(base_address.version)}
         for base_address in (*endpoint.addresses, *endpoint.ipv6_addresses)

@@ -45,7 +45,7 @@ class PodmanInventory:
         """The last read of each database, with its version."""
         self._connecting: list[str] = []
         self._errors: list[str] = []
-        """Those of the last two polls. A single one may have met a file that was being written."""
+        """The errors of the last two polls. A single one may have met a file that was being written."""
         self.check = Check(
             "the state of Podman's containers", self._poll, debounce=POLL, expected=READ_ERRORS
         )

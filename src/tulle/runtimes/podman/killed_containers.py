@@ -1,7 +1,7 @@
-"""Notices containers that were killed together with everything that would report their end.
+"""Notices containers that were killed together with everything that would report their exit.
 
-Podman keeps the network namespace of such a container until somebody starts or removes it. So the container
-has ended if no process is in its namespace.
+Podman keeps the network namespace of such a container until a user starts or removes it. So the container has
+ended if no process is in its namespace.
 """
 
 import asyncio
@@ -60,7 +60,7 @@ class KilledContainers:
 
 
 def _without_processes(references: dict[str, str]) -> set[str]:
-    """Those of these containers whose namespace has no process. One that is gone is noticed elsewhere."""
+    """The containers whose namespace has no process. A namespace that is gone is noticed elsewhere."""
     used = {0, *(_inode(path / "ns/net") for path in Path("/proc").iterdir() if path.name.isdecimal())}
     return {
         ident

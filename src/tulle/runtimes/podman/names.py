@@ -22,7 +22,8 @@ class _Metadata(msgspec.Struct):
 
 class PodmanNames:
     """The present names of containers that were renamed, by id. Others can have another name on the network
-    than in these files, such as those of pods."""
+    than in these files, such as the containers of pods.
+    """
 
     def __init__(self, root: Path = Path("/")) -> None:
         self._root = root
@@ -49,7 +50,7 @@ class PodmanNames:
         return self._renamed
 
     def _is_renamed(self, stored: _Stored) -> bool:
-        """Also if it was given its first name back."""
+        """Even if it was given its first name back."""
         created = ""
         with suppress(msgspec.MsgspecError):
             created = msgspec.json.decode(stored.metadata, type=_Metadata).name

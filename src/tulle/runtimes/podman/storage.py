@@ -62,7 +62,7 @@ def configured(
 def in_use() -> Iterator[Storage]:
     """The storages of the Podman commands and containers that run now. Blocking.
 
-    Only root's processes outside of containers are believed: the storage says what a container may publish.
+    Only root's processes outside of containers are trusted: the storage says what a container may publish.
     """
     own_namespace, seen = os.readlink("/proc/self/ns/pid"), set[Storage]()
     for process in Path("/proc").iterdir():
@@ -104,5 +104,5 @@ def _section(file: Path, name: str) -> dict[str, Any]:
 
 @lru_cache(maxsize=32)
 def _parsed(file: Path, _changed: int) -> dict[str, Any]:
-    """Cached, because the files are polled, and those of distributions have hundreds of lines."""
+    """Cached, because the files are polled, and the files of distributions have hundreds of lines."""
     return tomllib.loads(file.read_text(errors="replace"))

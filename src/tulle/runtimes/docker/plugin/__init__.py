@@ -1,1 +1,6 @@
-"""The network plugin: Docker's remote network and IPAM drivers, answered by the daemon."""
+"""The network plugin: Docker's remote network and IPAM drivers, served by the daemon.
+
+It stores Docker's networks in the state file, creates veth pairs for endpoints, and creates the cluster's
+networks in the local engine. While no daemon runs, ``responder`` serves the socket, so that Docker does not
+hang.
+"""

@@ -29,7 +29,7 @@ START_TIMEOUT = 60.0
 """Seconds for the start of a container."""
 
 ENDING = 2.0
-"""Seconds for which a container without its interface may be ending."""
+"""Seconds for which a container without its interface may be exiting."""
 
 _FORMER = "tulle is not running on this host; start it with"
 """What responders of version 0.5 and earlier say without a code. They run until the host restarts."""
@@ -45,7 +45,7 @@ class ContainerRepair:
         self._engine = engine
         self._endpoints = endpoints
         self._removed: dict[str, float] = {}
-        """Since when each port has been without its interface, on the monotonic clock."""
+        """Since when each host-side veth has been without its interface, on the monotonic clock."""
         self._is_first = True
         self._caused_by_us = re.compile(
             rf'{re.escape(NOT_READY)}|{_FORMER}|plugin "{re.escape(driver)}" not found'
@@ -56,8 +56,8 @@ class ContainerRepair:
         """Give each container its connections, and start those that failed without tulle.
 
         ``networks`` are the ids of our networks by name. Returns whether to repeat this soon: a container may
-        be ending, or wait for its restart policy. Docker does not change that one, and stops it at the next
-        attempt. Raises EngineUnreachable.
+        be exiting, or wait for its restart policy. Docker does not change such a container, and stops it at
+        the next attempt. Raises EngineUnreachable.
         """
         containers, ours, now = await self._engine.containers(), set(networks.values()), time.monotonic()
         removed = [
@@ -92,7 +92,8 @@ class ContainerRepair:
         return port in self._removed and time.monotonic() >= self._removed[port] + ENDING
 
     async def readdress(self, port: str) -> str:
-        """Connect the running container at this port again, so that it gets another address. Returns that.
+        """Connect the running container with this host-side veth again, so that it gets another address.
+        Returns the address.
 
         An address that a user chose is given up. Raises UserError.
         """

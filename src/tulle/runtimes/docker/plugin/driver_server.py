@@ -49,7 +49,7 @@ class DriverServer:
         self._http: HttpListener | None = None
 
     async def listen(self, listener: socket.socket) -> None:
-        """Answer requests on this socket instead of an earlier one."""
+        """Serve requests on this socket instead of an earlier one."""
         if self._http is not None:
             await self._http.move_to(listener)
             return
@@ -57,7 +57,7 @@ class DriverServer:
         await self._http.start()
 
     async def close(self) -> None:
-        """Answer no more, and finish the requests that have begun."""
+        """Stop serving, and finish the requests that have begun."""
         if self._http is not None:
             await self._http.stop()
 

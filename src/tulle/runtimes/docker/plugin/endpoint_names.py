@@ -79,7 +79,7 @@ class EndpointNames:
             self._rechecks.request(self._correct_macs, container.id)
 
     def _register(self, container: ContainerInfo, interface: Interface) -> None:
-        """Replace the names of an address. Those that stay are never removed."""
+        """Replace the names of an address. Names that stay are never removed."""
         address = IPv4Address(interface.address)
         ident = self._ipam.holder(address)
         if ident is None or not self._ipam.is_used(address, ident):

@@ -1,7 +1,7 @@
 """Docker's IPAM driver.
 
 Docker does not say for which container an address is, so each address has an ident of its own. Only the
-allocator stores them, so nothing is lost when the daemon ends.
+allocator stores them, so nothing is lost when the daemon stops.
 """
 
 import asyncio
@@ -49,7 +49,7 @@ class Ipam:
     """The handlers of the driver. ``whole`` is the range of the cluster; None: tulle allocates no addresses.
 
     ``on_idle`` is called when a chosen address is no longer used; it must cause a call of ``free_idle``.
-    Without it such addresses are freed at once.
+    Without it such addresses are freed immediately.
     """
 
     def __init__(
@@ -68,7 +68,7 @@ class Ipam:
         self._on_idle = on_idle
         self.ipv6 = Ipv6Addresses()
         self._offers = 0
-        """Answers with the default subnet since Docker last created a network."""
+        """Responses with the default subnet since Docker last created a network."""
 
     def covers(self, subnet: IPv4Network) -> bool:
         """Whether tulle allocates the addresses of a subnet."""
@@ -242,7 +242,7 @@ class Ipam:
     async def set_idle(self, used: Container[IPv4Address]) -> None:
         """After a restart, find the chosen addresses that are not ``used``, and remove their names.
 
-        Their containers ended while no daemon was running.
+        Their containers exited while no daemon was running.
         """
         held = self.held()
         self.idle = {
@@ -292,8 +292,9 @@ class Ipam:
         }
 
     def _seen_by_docker(self, held: Sequence[IPv4Interface]) -> IPv4Address:
-        """The address that Docker knows. On an isolated network, the ident has a second one in the range of
-        the cluster."""
+        """The address that Docker knows. On an isolated network, the ident has a second address in the range
+        of the cluster.
+        """
         outside = (
             address.ip for address in held if self._whole is not None and address.ip not in self._whole
         )

@@ -1,8 +1,8 @@
 """Docker's requests for IPv6 addresses, in networks that were created with ``--ipv6``.
 
 The IPv6 address of a container follows from its IPv4 address. Docker requests the IPv4 address first and then
-the other one, without saying that they belong together. It creates one endpoint of a network at a time, but
-several networks can have the same pool.
+the IPv6 address, without saying that they belong together. It creates one endpoint of a network at a time,
+but several networks can have the same pool.
 """
 
 from collections import defaultdict
@@ -19,18 +19,18 @@ from tulle.runtimes.docker.plugin.pools import Pool, parse_pool
 Answer = dict[str, Any]
 
 _POOL = "ipv6 "
-"""The beginning of a pool's id; that of the pool with the IPv4 addresses follows."""
+"""The prefix of an IPv6 pool's id. The id of the IPv4 pool follows."""
 
 PATIENCE, PAUSE = 1.5, 0.02
 """Seconds to wait until only one address can be meant, and between two checks."""
 
 
 class Ipv6Addresses:
-    """Answers these requests. The driver tells it of all IPv4 addresses and pools."""
+    """Handles these requests. The driver tells it of all IPv4 addresses and pools."""
 
     def __init__(self) -> None:
         self.last_pool: Pool | None = None
-        """The last one that Docker requested. Docker requests the IPv6 pool of a network next."""
+        """The last pool that Docker requested. Docker requests the IPv6 pool of a network next."""
         self._starting = defaultdict[str, list[IPv4Address]](list)
         """Addresses that have no endpoint yet, by the id of their pool."""
 

@@ -11,13 +11,13 @@ container there uses it. Then tulle allocates everywhere.
 `docker network rm` removes a network on all hosts. Docker does not know whether containers of other hosts use
 it. If they do, only this engine loses it, until a user creates a network of this name here. `docker network
 prune` removes it only as long as no host has stopped containers that need it. After `docker compose down`,
-the network returns at once, so that the next `up` does not have to create it.
+the network returns immediately, so that the next `up` does not have to create it.
 
-A network that a user creates with the name of an existing one is that network, if its settings agree. If a
-Compose file has changed, it becomes the next generation of the network; other differences are refused.
+A network that a user creates with the name of an existing network is that network, if its settings agree. If
+a Compose file has changed, it becomes the next generation of the network; other differences are refused.
 
-An engine can have a network of its own with the name of one that all hosts share. There the shared one has
-another name (``name_here``), so containers can join either.
+An engine can have a network of its own with the name of a cluster-wide network. There the cluster-wide
+network has another name (``name_here``), so containers can join either.
 """
 
 import asyncio
@@ -56,7 +56,9 @@ PATIENCE, PAUSE = 15.0, 0.02
 
 
 class IsolatedNetworkSync:
-    """Synchronizes the engine's isolated networks with those of all hosts. ``driver`` is the name of ours."""
+    """Synchronizes the engine's isolated networks with the cluster's networks. ``driver`` is the name of
+    tulle's driver.
+    """
 
     def __init__(
         self, engine: DockerClient, networks: IsolatedNetworks, known: NetworkRecords, ipam: Ipam, driver: str
@@ -85,7 +87,7 @@ class IsolatedNetworkSync:
         self._synchronizing = asyncio.Lock()
 
     async def of(self, record: NetworkRecord) -> Network:
-        """The network behind one of the engine."""
+        """The tulle network behind a Docker network."""
         if record.isolated is None:
             return SHARED
         if record.isolated:
@@ -133,11 +135,11 @@ class IsolatedNetworkSync:
         return msgspec.structs.replace(record, isolated=ident)
 
     def name_here(self, network: Network) -> str:
-        """The name of a network in this engine, which may have another one of that name."""
+        """The name of a network in this engine, which may have a local network with the same name."""
         return f"{network.name}{self._suffix}" if network.name in self._taken else network.name
 
     def renamed(self) -> dict[str, str]:
-        """The names here of networks that have another one on all hosts, by that."""
+        """The local names of renamed networks, by their cluster-wide name."""
         names = {
             network.name: self.name_here(network)
             for network in self.networks.all()
@@ -146,7 +148,7 @@ class IsolatedNetworkSync:
         return {name: here for name, here in names.items() if here != name}
 
     def problems(self) -> list[str]:
-        """Which networks of all hosts containers here cannot join, or not by their name."""
+        """Which cluster-wide networks containers here cannot join, or not by their name."""
         there = self._taken.union(network.name for network in self.networks.all())
         renamed = [
             f"Docker here has a network {name} of its own, so the {name} of all hosts is called {here}. To"
@@ -296,10 +298,10 @@ class IsolatedNetworkSync:
                 self.networks.restore(record.isolated)
 
     async def synchronize(self) -> bool:
-        """Create and remove networks in the engine to match those of all hosts.
+        """Create and remove networks in the engine to match the cluster's networks.
 
         Returns whether to call it again soon: a network that was removed on another host stays until then,
-        because somebody may be replacing it.
+        because a user may be replacing it.
         """
         async with self._synchronizing:
             return await self._synchronize()
@@ -341,7 +343,7 @@ class IsolatedNetworkSync:
             if ident not in staying and ident not in leaving:
                 remain |= await self._remove(linked[ident], there[ident].name)
                 name = current[ident].name if ident in current else there[ident].name
-                await self._create_missing(name, complete)  # at once: containers may be about to start
+                await self._create_missing(name, complete)  # immediately: containers may be about to start
         for name in dict.fromkeys(network.name for network in self.networks.all()):
             await self._create_missing(name, complete)
         self._remove_replaced()
@@ -373,11 +375,11 @@ class IsolatedNetworkSync:
         }
 
     async def _link(self, there: Mapping[str, ListedNetwork]) -> None:
-        """Find the networks of all hosts behind those of the engine."""
+        """Find the cluster-wide networks behind the engine's networks."""
         for record in self._known.all():
             listed = there.get(record.ident)
             if listed is not None and record.isolated == "":
-                try:  # if nobody publishes it, the daemon ended before it had done so
+                try:  # if nobody publishes it, the daemon stopped before it had done so
                     await self.publish(record.ident)
                 except UserError as error:
                     self._refuse(listed.name, error)
@@ -396,7 +398,7 @@ class IsolatedNetworkSync:
     def _remove_replaced(self) -> None:
         """Remove networks that were created here at the same time as others of the same name elsewhere.
 
-        This engine has the other one now. Without this, ours would return when a user removes that.
+        This engine has the other network now. Without this, ours would return when a user removes that.
         """
         here = {record.isolated for record in self._known.all()}
         channel = self.networks.channel
@@ -499,7 +501,7 @@ class IsolatedNetworkSync:
     async def _remove(self, record: NetworkRecord, name: str) -> bool:
         """Remove a network from the engine, which refuses while containers use it.
 
-        Returns whether to try again soon: the engine reports the end of the last container before it allows
+        Returns whether to try again soon: the engine reports the exit of the last container before it allows
         the removal.
         """
         self._removing.add(record.ident)

@@ -10,19 +10,20 @@ from tulle.runtimes.docker.plugin.network_driver import Driver
 from tulle.runtimes.docker.rechecks import INTERVAL
 
 SECOND_LOOK = 20.0
-"""Seconds until the second look after the start of the daemon; Docker starts a container in less."""
+"""Seconds until the second check after the start of the daemon; Docker starts a container in less."""
 
 
 class Leftovers:
-    """What no container has loses its names at once. It is removed at the second look, because Docker may be
-    starting the container."""
+    """What no container has loses its names immediately. It is removed at the second check, because Docker
+    may be starting the container.
+    """
 
     def __init__(self, driver: Driver) -> None:
         self._driver, self._ipam = driver, driver.ipam
         self._unclaimed: set[str] = set()
-        """Ports of containers whose addresses are not allocated, because our state was lost."""
+        """Host-side veths of containers whose addresses are not allocated, because our state was lost."""
         self._unused: set[str] | None = None
-        """The ports, and the idents of the addresses, that no container had at the last look."""
+        """The host-side veths, and the idents of the addresses, that no container had at the last check."""
 
     async def take_over(self) -> None:
         """Find out what has happened without a daemon. Call this before Docker can ask for addresses."""
@@ -32,7 +33,7 @@ class Leftovers:
         await self._ipam.set_idle(self._needed(running))
 
     async def remove(self) -> float:
-        """Look once. Returns the seconds until the next look. Raises OSError and UserError."""
+        """Check once. Returns the seconds until the next check. Raises OSError and UserError."""
         running = await self._driver.running()
         self._claim(running)
         ports, needed = {endpoint.port for endpoint in running}, self._needed(running) | self._ipam.idle

@@ -109,12 +109,14 @@ class ManagedPlugin:
         """Nothing to do: the swarm manages names and addresses."""
 
     def on_resync(self, containers: Sequence[Summary]) -> None:
-        """Look for peers as soon as Docker answers."""
+        """Look for peers as soon as Docker responds."""
         managed_entry.link_namespaces()
         self._rechecks.request(self._find_peers)
 
     async def container_ids(self) -> Mapping[str, str]:
-        """The ids of Docker's containers on our networks, by port, which replaces them if Docker is slow."""
+        """The ids of Docker's containers on our networks, by host-side veth, which replaces them if Docker is
+        slow.
+        """
         ids: dict[str, str] = {}
         with suppress(UserError):
             containers = await self._engine.containers(LIST_TIMEOUT)

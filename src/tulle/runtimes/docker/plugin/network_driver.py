@@ -1,7 +1,7 @@
 """Docker's network driver.
 
-Translates Docker's requests into those of ``core.containers``. Docker moves the interface of an endpoint
-into the container, names it, and gives it the address.
+Translates Docker's requests into the requests of ``core.containers``. Docker moves the interface of an
+endpoint into the container, names it, and gives it the address.
 """
 
 import asyncio
@@ -71,7 +71,7 @@ class InterfaceOptions(msgspec.Struct, frozen=True):
 
 
 def port_of(endpoint_id: str) -> str:
-    """The port for an endpoint of Docker. Raises UserError if it has no valid id."""
+    """The host-side veth for an endpoint of Docker. Raises UserError if it has no valid id."""
     if not _IDENT.match(endpoint_id):
         raise UserError(f"{endpoint_id[:70]!r} is not an endpoint id of Docker's")
     return f"te{endpoint_id[:12]}"
@@ -81,7 +81,7 @@ class Driver:
     """The handlers of the driver.
 
     ``routed`` makes the host the gateway of networks; None: containers need another gateway. ``isolated``
-    None: all networks are parts of the shared one.
+    None: all networks are parts of the shared network.
     """
 
     def __init__(
@@ -109,7 +109,7 @@ class Driver:
         """The last call of ``route`` that a network has caused."""
 
     async def start(self) -> None:
-        """Apply the current settings to the endpoints that an earlier daemon created."""
+        """Apply the current settings to the endpoints that a previous daemon created."""
         for endpoint in self.endpoints():
             self.networks.joined.add(endpoint.engine_network)
             await self._note_gateway(endpoint.port)
@@ -151,7 +151,7 @@ class Driver:
         return [endpoint for endpoint in self.containers.endpoints if endpoint.engine == DOCKER_NETWORK]
 
     async def running(self) -> list[Endpoint]:
-        """Those whose interface is in a container, according to the kernel."""
+        """The endpoints whose interface is in a container, according to the kernel."""
         taken = await self.containers.ports.in_containers() if self.endpoints() else ()
         return [endpoint for endpoint in self.endpoints() if endpoint.port in taken]
 
@@ -239,7 +239,7 @@ class Driver:
     async def delete_endpoint(self, request: EndpointReference) -> Answer:
         """Remove the endpoint, and free its address unless Docker asks the IPAM driver to do so.
 
-        An unknown one is no error.
+        An unknown endpoint is no error.
         """
         endpoint = self.containers.endpoints.at(port_of(request.endpoint_id))
         if endpoint is not None:
@@ -341,8 +341,8 @@ class Driver:
         none.
 
         Docker sets up interfaces in any order, refuses duplicate routes, and puts the default route on the
-        interface with the best route to the gateway. So each interface has a prefix of its own, and those of
-        routed networks are the longest.
+        interface with the best route to the gateway. So each interface has a prefix of its own, and routed
+        networks have the longest prefixes.
         """
         resolver = self._wire.resolver
         if resolver is None:

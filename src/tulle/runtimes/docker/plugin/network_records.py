@@ -38,10 +38,10 @@ _FIXED = {
 class NetworkRecord(msgspec.Struct, frozen=True):
     """One network. ``mtu`` None: the default.
 
-    ``gateway`` is the one that the user chose. ``own_ipam``: our IPAM driver allocates its addresses, not
-    Docker's. ``reserved`` addresses are not allocated automatically. ``isolated`` is the id of the isolated
-    network on all hosts; None: it is a part of the shared network; empty: it was just created and is not
-    published yet. ``swarm`` is its name if a swarm has created it to be isolated.
+    ``gateway`` is the user's choice. ``own_ipam``: our IPAM driver allocates its addresses, not Docker's.
+    ``reserved`` addresses are not allocated automatically. ``isolated`` is the id of the isolated network on
+    all hosts; None: it is a part of the shared network; empty: it was just created and is not published yet.
+    ``swarm`` is its name if a swarm has created it to be isolated.
     """
 
     ident: str

@@ -3,7 +3,7 @@
 Docker's requests make most changes (``network_driver``). Three checks correct what they miss; events only say
 which one is due:
 
-- ``_reconcile``: the engine has the networks of all hosts, and its containers have their connections.
+- ``_reconcile``: the engine has the cluster's networks, and its containers have their connections.
 - ``_free_idle``: a chosen address stays allocated only for a container that exists.
 - ``_remove_leftovers``: each endpoint and address belongs to a container. This works without the engine.
 """
@@ -110,7 +110,9 @@ class Plugin:
         return self._options.sockets / f"{self._options.name}.sock"
 
     async def start(self) -> None:
-        """Open the socket at once if Docker runs or has networks of ours; otherwise when Docker answers."""
+        """Open the socket immediately if Docker runs or has tulle networks; otherwise when Docker
+        responds.
+        """
         await self._driver.start()
         await self._leftovers.take_over()
         engine_runs = await asyncio.to_thread(os.path.exists, self._engine.socket)
@@ -151,7 +153,9 @@ class Plugin:
         self._rechecks.request(self._reconcile)
 
     async def container_ids(self) -> Mapping[str, str]:
-        """The ids of Docker's containers on our networks, by port; those of their addresses if unknown."""
+        """The ids of Docker's containers on our networks, by host-side veth; if unknown, the idents of their
+        addresses.
+        """
         holders = self._ipam.held()
         there = await self._containers.ports.in_containers()
         return {
@@ -211,7 +215,9 @@ class Plugin:
         return SOON if remains else None
 
     async def _reconcile_networks(self) -> bool:
-        """Let our records follow the engine, and the engine all hosts. Returns whether something remains."""
+        """Reconcile our records with the engine, and the engine with the cluster. Returns whether something
+        remains.
+        """
         listed = await self._list()
         for ident in self._former - {docker_network.id for docker_network in listed}:
             self._networks.remove(ident)
@@ -250,11 +256,12 @@ class Plugin:
             self._rechecks.request(self._reconcile)
 
     def problems(self) -> list[str]:
-        """What keeps containers of Docker from joining networks."""
+        """What keeps Docker containers from joining networks."""
         return self._isolated.problems() if self._isolated is not None else []
 
     async def how_to_join(self, container: str, network: str) -> str:
-        """The next command that connects a container to a network; "" for the shared one. Raises UserError.
+        """The next command that connects a container to a network; "" for the shared network. Raises
+        UserError.
 
         Docker connects no container to two networks with overlapping subnets.
         """
@@ -268,7 +275,7 @@ class Plugin:
         return f"docker network connect {wanted} {container}"
 
     async def readdress(self, endpoint: Endpoint) -> str:
-        """Let Docker give a running container another address. Returns that. Raises UserError."""
+        """Let Docker give a running container another address. Returns the address. Raises UserError."""
         return await self._repair.readdress(endpoint.port)
 
     async def _list(self) -> list[ListedNetwork]:
@@ -303,9 +310,9 @@ class Plugin:
         log.info("created the network %s in Docker, %s", name, subnet)
 
     async def _is_wanted(self) -> bool:
-        """Whether Docker still has networks of ours, after the default one was removed if it is unused.
+        """Whether Docker still has tulle networks, after the default one was removed if it is unused.
 
-        For these, the responder must answer, or Docker would wait for the driver again and again.
+        For these, the responder must stay, or Docker would wait for the driver again and again.
         """
         try:
             used = {

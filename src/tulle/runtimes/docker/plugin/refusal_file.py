@@ -1,4 +1,4 @@
-"""Makes Docker fail at once, and not after 15 seconds, if the driver's socket does not exist.
+"""Makes Docker fail immediately, and not after 15 seconds, if the driver's socket does not exist.
 
 At boot, Docker looks for the driver of each network and container, first by its socket and then by this file.
 The file describes a driver whose address is the explanation for users. It has no protocol, so Docker does not
@@ -18,7 +18,7 @@ log = logging.getLogger(__name__)
 
 
 def write(driver: str, directory: Path = DIRECTORY) -> None:
-    """Write the file, unless another program wrote one for this driver."""
+    """Write the file, unless another process wrote one for this driver."""
     path = directory / f"{driver}.json"
     wanted = {"Name": driver, "Addr": f"{_NO_PROTOCOL}{REFUSAL['Err']}"}
     try:

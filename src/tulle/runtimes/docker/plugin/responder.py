@@ -1,8 +1,8 @@
-"""Answers Docker while no daemon runs.
+"""Responds to Docker while no daemon runs.
 
 Docker contacts the driver of its networks at boot and whenever a container on one starts or stops, and
 retries for 15 seconds each time. This small process holds the socket and lends it to the daemon (``lease``).
-When the daemon ends, the process answers itself: it accepts everything that frees resources, which the next
+When the daemon stops, the process responds itself: it accepts everything that frees resources, which the next
 daemon detects, and refuses everything else with the reason. New requests wait for RESTART_TIME in case the
 daemon is restarting.
 
@@ -43,17 +43,17 @@ FIXED: dict[str, Answer] = {
         "GlobalDefaultAddressSpace": "TulleLocal",
     },
 }
-"""Constant answers, the same as those of the daemon."""
+"""Constant responses, the same as the daemon's."""
 
 NOT_READY = "[tulle 503]"
 """The end of each error that a later attempt can avoid. Docker stores errors of containers only as text."""
 
 REFUSAL: Answer = {"Err": f"tulle is not running on this host; start it with `tulle up` {NOT_READY}"}
 END = b"end"
-"""The daemon's message to end this process, when Docker has no networks of ours left."""
+"""The daemon's message to end this process, when Docker has no tulle networks left."""
 
 RESTART_TIME = 5.0
-"""Seconds for which new requests wait after the daemon has ended, because it may be restarting."""
+"""Seconds for which new requests wait after the daemon has stopped, because it may be restarting."""
 
 CHECK_INTERVAL = 2.0
 """Seconds between checks that the files of the sockets exist."""
@@ -124,7 +124,7 @@ class Responder:
         return self._lent.wait(max(0.0, self._ended + RESTART_TIME - time.monotonic()))
 
     def ask_daemon(self, call: str, body: bytes) -> tuple[int, bytes]:
-        """Status and body of the daemon's answer. Raises OSError or HTTPException."""
+        """Status and body of the daemon's response. Raises OSError or HTTPException."""
         connection = http.client.HTTPConnection("localhost")
         with contextlib.closing(connection), socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as way:
             way.settimeout(_DAEMON_TIMEOUT)
@@ -189,7 +189,7 @@ class Responder:
             socket.send_fds(borrower, [b"yours"], [self._listener.fileno()])
 
     def _ends(self) -> bool:
-        """Whether the daemon has sent END. If the daemon has ended, take the socket back."""
+        """Whether the daemon has sent END. If the daemon has stopped, take the socket back."""
         borrower = self._borrower
         assert borrower is not None
         try:

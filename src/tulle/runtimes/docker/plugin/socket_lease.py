@@ -20,14 +20,14 @@ _TIMEOUT = 10.0
 
 
 class Lease:
-    """The borrowed socket. It returns to the responder when this process ends, or with ``give_back``."""
+    """The borrowed socket. It returns to the responder when this process exits, or with ``give_back``."""
 
     def __init__(self, listener: socket.socket, lender: socket.socket) -> None:
         self.listener = listener
         self._lender = lender
 
     def give_back(self, end: bool) -> None:
-        """Return the socket to the responder. With ``end``, the responder ends and removes it."""
+        """Return the socket to the responder. With ``end``, the responder exits and removes it."""
         with contextlib.suppress(OSError):
             if end:
                 self._lender.send(END)
@@ -79,7 +79,7 @@ def _received(lender: socket.socket) -> socket.socket | str:
 
 
 def _start(path: Path, lease: Path) -> None:
-    """Start the responder, which continues in the background when the daemon ends."""
+    """Start the responder, which continues in the background when the daemon stops."""
     command = [sys.executable, "-ISE", str(_RESPONDER), str(path), str(lease)]
     try:
         done = subprocess.run(command, capture_output=True, text=True, timeout=_TIMEOUT, check=False)

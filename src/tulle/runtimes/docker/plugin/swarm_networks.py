@@ -1,8 +1,8 @@
 """Isolates the networks of a swarm from each other.
 
 The swarm allocates their subnets and addresses, and creates a network in the engine of a node when the first
-task there needs it. A manager asks the driver once for each new network (``allocate``), and passes the answer
-to all nodes as the options of the network. So all of them isolate the same networks.
+task there needs it. A manager asks the driver once for each new network (``allocate``), and passes the
+response to all nodes as the options of the network. So all of them isolate the same networks.
 """
 
 import logging
@@ -20,11 +20,11 @@ from tulle.runtimes.docker.plugin.plugin_messages import NetworkAllocation
 log = logging.getLogger(__name__)
 
 TIMEOUT = 5.0
-"""Seconds for the manager's answer. It may be just starting."""
+"""Seconds for the manager's response. It may be just starting."""
 
 
 class SwarmNetworks:
-    """The isolated networks behind those of a swarm, for the network driver."""
+    """The isolated networks behind a swarm's networks, for the network driver."""
 
     def __init__(self, engine: DockerClient, networks: IsolatedNetworks) -> None:
         self.networks = networks
@@ -33,7 +33,7 @@ class SwarmNetworks:
     async def allocate(self, request: NetworkAllocation) -> dict[str, dict[str, str]]:
         """The options of a network for all nodes, which refuse wrong ones where users see it.
 
-        After an election, a manager asks again for existing networks. Those that earlier versions created
+        After an election, a manager asks again for existing networks. Networks that earlier versions created
         have no options, and stay a part of the shared network.
         """
         options = request.options or {}
@@ -55,11 +55,11 @@ class SwarmNetworks:
         return msgspec.structs.replace(record, isolated=isolated)
 
     async def of(self, record: NetworkRecord) -> Network:
-        """The network behind one of the engine."""
+        """The tulle network behind a Docker network."""
         return self._network(record) if record.isolated else SHARED
 
     async def removed(self, record: NetworkRecord) -> None:
-        """The last task of this node that used a network has ended. The last node removes it everywhere."""
+        """The last task of this node that used a network has exited. The last node removes it everywhere."""
         network = self.networks.channel.live.get(record.isolated or "")
         if network is not None and not self.networks.channel.hosts.users(network):
             self.networks.remove(network)

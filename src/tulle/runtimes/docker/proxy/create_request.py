@@ -15,7 +15,7 @@ INSIDE = "/.tulle"
 
 HELPER = f"{INSIDE}/wait"
 VARIABLES = ("TULLE_CIDR", "WEAVE_CIDR")
-"""Environment variables with the addresses of a container. The first one that is set counts."""
+"""Environment variables with the addresses of a container. The first one that is set applies."""
 
 _LONGEST_HOSTNAME = 63
 _ATTACHED_MODES = ("", "default", "bridge", "none")
@@ -46,7 +46,8 @@ class JoinOptions:
 def addresses_wanted(
     environment: Sequence[str], network_mode: str, no_default: bool
 ) -> tuple[AddressSpec, ...] | None:
-    """The addresses for a container; empty: one of the default subnet; None: the container is not attached.
+    """The addresses for a container; empty: an address in the default subnet; None: the container is not
+    attached.
 
     Raises UserError if its environment contains an invalid address.
     """
@@ -68,7 +69,7 @@ def addresses_wanted(
 def rewritten(asked: Json, image: Mapping[str, object], name: str, joining: JoinOptions) -> Json | None:
     """The changed body of a request that creates a container; None: it stays unchanged.
 
-    ``image`` is the configuration of the image, and ``name`` that of the container, empty if the client gave
+    ``image`` is the configuration of the image, and ``name`` the container's name, empty if the client gave
     none. Raises UserError for invalid addresses.
     """
     body = copy.deepcopy(asked)
@@ -86,7 +87,7 @@ def rewritten(asked: Json, image: Mapping[str, object], name: str, joining: Join
 
 
 def rewritten_host_config(asked: Json, joining: JoinOptions) -> Json:
-    """The HostConfig that old clients send with a start. It replaces that of the create request."""
+    """The HostConfig that old clients send with a start. It replaces the HostConfig of the create request."""
     body = copy.deepcopy(asked)
     inner = key_of(body, "HostConfig") in body  # the engine accepts both forms
     _add_mount_and_dns(part(body, "HostConfig") if inner else body, joining)
@@ -96,7 +97,7 @@ def rewritten_host_config(asked: Json, joining: JoinOptions) -> Json:
 def rewritten_commit(asked: Json | None, container: Json) -> Json:
     """The configuration for an image that is created from a container: its command without the helper.
 
-    ``asked`` is the configuration from the client, ``container`` that of the container.
+    ``asked`` is the configuration from the client, ``container`` the container's configuration.
     """
     body = copy.deepcopy(container if asked is None else asked)
     if asked is None or not words(body, "Entrypoint"):
@@ -109,7 +110,7 @@ def _put_helper_first(body: Json, image: Json) -> bool:
     """Put the helper before the container's command. False if there is none: the engine reports that
     error."""
     entrypoint, command = words(body, "Entrypoint"), words(body, "Cmd")
-    if not entrypoint:  # the engine uses those of the image only without an entry point
+    if not entrypoint:  # the engine uses the image's values only without an entry point
         if not command:
             command = words(image, "Cmd")
         if entrypoint is None:

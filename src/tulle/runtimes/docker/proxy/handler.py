@@ -42,14 +42,14 @@ _REQUEST_TIMEOUT = 60.0
 """Seconds for the head of a request."""
 
 _LINGER = 1.0
-"""Seconds for a client to read the answer and disconnect."""
+"""Seconds for a client to read the response and disconnect."""
 
 _HANDLED = re.compile(
     r"(?:/v[0-9.]+)?/(?:(?P<whole>containers/create|commit)"
     r"|containers/(?P<name>[^/]+)/(?P<what>start|restart|json|exec))\Z"
 )
 _METHODS = {"json": "GET"}
-"""Of the others it is POST."""
+"""All other actions use POST."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +63,7 @@ class Handler:
     dial: Callable[[], Awaitable[Stream]]
 
     async def serve(self, client: Stream, received: Callable[[], None] = lambda: None) -> None:
-        """Answer one request. Calls ``received`` when it has arrived.
+        """Serve one request. Calls ``received`` when it has arrived.
 
         Raises OSError if the client disconnects or sends nothing for too long.
         """
@@ -168,7 +168,7 @@ class Handler:
         return inspected.id if _begins_with_helper(inspected) else None
 
     async def _start_result(self, container_id: str, waiting: Waiting) -> Outcome:
-        """Wait until the container's command runs or has failed, or the container has ended."""
+        """Wait until the container's command runs or has failed, or the container has exited."""
         while True:
             done, _ = await asyncio.wait({waiting}, timeout=_CHECK_AFTER)
             if done:
@@ -228,7 +228,7 @@ async def _forward_unchanged(request: Request, client: Stream, engine: Stream) -
 
 
 async def _relay(client: Stream, engine: Stream) -> None:
-    """Copy in both directions until the engine has ended its answer or the client has disconnected."""
+    """Copy in both directions until the engine has ended its response or the client has disconnected."""
     upwards = asyncio.create_task(copy(client, engine))
     downwards = asyncio.create_task(copy(engine, client))
     try:
@@ -245,8 +245,9 @@ async def _relay(client: Stream, engine: Stream) -> None:
 
 
 async def _send_last(answer: Answer, client: Stream) -> None:
-    """Send the last answer and wait until it is read. Closing a socket with unread data discards the
-    answer."""
+    """Send the last response and wait until it is read. Closing a socket with unread data discards the
+    response.
+    """
     await client.send(answer.encode())
     await client.end()
     try:

@@ -1,4 +1,4 @@
-"""Parses the heads of HTTP requests and answers.
+"""Parses the heads of HTTP requests and responses.
 
 Only the head of a request is parsed before the proxy decides what to do. ``Connection: close`` is added to
 each, so there is one request per connection, and everything after the head can be copied without parsing it.
@@ -69,7 +69,7 @@ class Request:
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """An answer with its body."""
+    """A response with its body."""
 
     status: int
     headers: Headers
@@ -77,7 +77,7 @@ class Answer(msgspec.Struct, frozen=True):
     reason: bytes = b""
 
     def encode(self) -> bytes:
-        """The encoded answer, with ``Connection: close``."""
+        """The encoded response, with ``Connection: close``."""
         framing = (b"connection", b"content-length", b"transfer-encoding")
         kept = [(name, value) for name, value in self.headers if name.lower() not in framing]
         if self.status >= 200 and self.status not in (204, 304):
@@ -103,7 +103,7 @@ async def read_request(client: Stream) -> Request | None:
 
 
 async def read_answer(engine: Stream, method: str) -> Answer:
-    """The engine's answer to a request. Raises Malformed."""
+    """The engine's response to a request. Raises Malformed."""
     parser = h11.Connection(h11.CLIENT, max_incomplete_event_size=LONGEST_HEAD)
     parser.send(h11.Request(method=method, target="/", headers=[("Host", "docker"), ("Connection", "close")]))
     parser.send(h11.EndOfMessage())

@@ -8,7 +8,7 @@ from tulle.runtimes.docker.proxy.json_fields import Json
 
 
 def rewritten_inspection(body: bytes, containers: list[ContainerReport]) -> bytes:
-    """The engine's answer with the container's tulle address; unchanged if it has none."""
+    """The engine's response with the container's tulle address; unchanged if it has none."""
     try:
         inspected = json.loads(body)
         settings: Json = inspected["NetworkSettings"]
