@@ -82,7 +82,7 @@ def test_the_label_of_an_image_opens_nothing(pair: list[Engine]) -> None:
     serve(one, "modest", "--label", f"{LABEL}=8201:8080")
     wait_until(lambda: read(one.host, one.host, 8201) == "modest")
     assert "8200/tcp" not in one.host.tulle("publish")
-    assert "it is inherited from the image, so it is ignored" in one.host.log.read_text()
+    assert "it is inherited from the image" in one.host.log.read_text()
 
 
 def test_a_label_that_cannot_be_read_is_named(pair: list[Engine]) -> None:
@@ -158,22 +158,22 @@ def compose_labels(service: str, one_off: bool = False) -> list[str]:
 def test_one_off_and_stopping_containers_are_clients_but_no_backends(pair: list[Engine]) -> None:
     one, two = pair
     serve(two, "store", "--label", "tulle.allow=app:8080")
-    publish = "--label", f"{LABEL}=8500:8080"
+    publish = "--label", f"{LABEL}=8550:8080"
     serve(one, "task", *publish, *compose_labels("app", one_off=True))
     for name, timeout in (("shop-app-1", 600), ("shop-app-2", 5)):  # as the first process, it ignores signals
         serve(one, name, *publish, *compose_labels("app"), "--network-alias=app", f"--stop-timeout={timeout}")
     wait_until(lambda: reaches(one, "task", "store"), what="the one-off container counts as its service")
-    wait_until(lambda: backends(two.host, 8500) == 2)
+    wait_until(lambda: backends(two.host, 8550) == 2)
     assert len(two.host.knows("app")) == 2
 
     one.docker("kill", "--signal", "HUP", "shop-app-2")
     one.docker("kill", "--signal", "TERM", "shop-app-1")
-    wait_until(lambda: {read(two.host, two.host, 8500) for _ in range(12)} == {"shop-app-2"})
+    wait_until(lambda: {read(two.host, two.host, 8550) for _ in range(12)} == {"shop-app-2"})
     wait_until(lambda: len(two.host.knows("app")) == 1)
     assert reaches(one, "shop-app-1", "store")
     one.docker("kill", "--signal", "TERM", "shop-app-2")
-    wait_until(lambda: not read(two.host, two.host, 8500), what="both are stopping")
-    wait_until(lambda: read(two.host, two.host, 8500) == "shop-app-2", what="it has survived")
+    wait_until(lambda: not read(two.host, two.host, 8550), what="both are stopping")
+    wait_until(lambda: read(two.host, two.host, 8550) == "shop-app-2", what="it has survived")
     one.docker("rm", "-f", "task", "shop-app-1", "shop-app-2")
 
 

@@ -44,7 +44,7 @@ def test_a_label_opens_a_port_on_all_hosts(lab: Lab, kind: type[PodmanHost]) -> 
     one.podman("commit", "--change", f"LABEL {LABEL}=8200:80", "base", "greedy")
     start = ("run", "-d", "--pull=never", "--network", "tulle")
     one.podman(*start, "--name", "greedy", "greedy", "sleep", "100000")
-    wait_until(lambda: "it is inherited from the image, so it is ignored" in one.log.read_text())
+    wait_until(lambda: "it is inherited from the image" in one.log.read_text())
 
     labels = "--label", f"{LABEL}=443:80", "--label", "traefik.http.routers.shop.rule=Path(`/`)"
     one.podman(*start, "--name", "web", *labels, "greedy", "sh", "-c", SERVER)

@@ -52,7 +52,7 @@ def test_listeners_have_the_addresses_at_which_ipv4_reaches_them(
     udp = kind == socket.SOCK_DGRAM
     with listen(box, address, kind, only_ipv6) as server:
         port = server.getsockname()[1]
-        assert box.inside(lambda: find_listeners(port, udp)) == [Listener(found, False)]
+        assert box.inside(lambda: find_listeners(port, udp)) == [Listener(found, False, address == "::")]
         assert box.inside(lambda: find_listeners(port, not udp)) == []
 
 

@@ -40,7 +40,7 @@ def desired_backend(
     if labels.one_off or not endpoints:  # `compose run` gives a container no ports, either
         return Backend()
     if labels.inherited.get(LABEL, "").strip():
-        reason = "is ignored: it is inherited from the image, so it is ignored"
+        reason = "is ignored: it is inherited from the image"
         remedy = "set another value on the container (an empty one for no port), or use `tulle port add`"
         return Backend(unapplied=[Unapplied(subject, reason, remedy)])
     if not (text := labels.own.get(LABEL, "").strip()):

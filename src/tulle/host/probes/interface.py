@@ -67,7 +67,7 @@ def _use_over_ipv6(listeners: list[Listener], own: list[IPv4Address]) -> PortUse
     own_ipv6 = list(map(with_prefix, own))
     return _state(
         listeners,
-        [listener for listener in listeners if listener.is_dual_stack or listener.address in own_ipv6],
+        [listener for listener in listeners if listener.accepts_ipv6 or listener.address in own_ipv6],
     )
 
 

@@ -23,11 +23,11 @@ _LISTEN, _CLOSE = 10, 7
 
 class Listener(NamedTuple):
     """``address`` 0.0.0.0: it accepts IPv4 on all addresses. ``is_full``: no further connection is accepted
-    until the program takes those that wait. ``is_dual_stack``: it accepts IPv6 on all addresses, too."""
+    until the program takes those that wait. ``accepts_ipv6``: it accepts IPv6 on all addresses."""
 
     address: IPv4Address | IPv6Address
     is_full: bool
-    is_dual_stack: bool = False
+    accepts_ipv6: bool = False
 
 
 def find_listeners(port: int, udp: bool) -> list[Listener]:
