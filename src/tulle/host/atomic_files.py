@@ -1,4 +1,4 @@
-"""Replaces files in one step, so that neither readers nor a power failure see a part of one."""
+"""Replaces files atomically, so that neither readers nor a power failure see a partial file."""
 
 import os
 import tempfile
@@ -6,11 +6,11 @@ from pathlib import Path
 
 
 def replace_file(path: Path, data: bytes, mode: int, *, sync: bool = True) -> None:
-    """Create or replace the file. Raises OSError, and leaves the old one then.
+    """Create or replace the file. Raises OSError, and leaves the old file then.
 
     Without ``sync``, it does not wait for the disk, and a power failure may leave an empty file.
     """
-    # Hidden and with a random ending, so that programs that scan the directory ignore it. Mode 0600 at first.
+    # Hidden and with a random suffix, so that tools that scan the directory ignore it. Mode 0600 at first.
     handle, temporary = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}-")
     try:
         with os.fdopen(handle, "wb") as file:

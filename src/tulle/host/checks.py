@@ -1,6 +1,6 @@
-"""Schedules all work that compares what should be with what is, and corrects the differences.
+"""Schedules reconciliation: all work that compares the desired with the actual state, and corrects it.
 
-Events only say that a check is due. So lost, late and repeated ones do no harm.
+Events only say that a check is due. So lost, late and repeated events do no harm.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ Work = Callable[[], Awaitable[float | None] | float | None]
 class Check:
     """Calls ``work`` after requests, ``every`` so many seconds, when it asks for that, and after errors.
 
-    All requests during a call lead to one more call. A requested call waits ``debounce`` seconds for further
+    All requests during a call cause one more call. A requested call waits ``debounce`` seconds for further
     changes, and comes at least ``pace`` seconds after the last one. After errors, the pause doubles from
     ``SOON`` up to ``longest``.
 

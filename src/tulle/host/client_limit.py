@@ -13,7 +13,7 @@ from tulle.errors import UserError
 log = logging.getLogger(__name__)
 
 WANTED_FILES = 65_536
-"""The limit that the daemon sets at its start; the usual one of 1,024 is too low."""
+"""The limit that the daemon sets at its start; the usual limit of 1,024 is too low."""
 
 FEWEST_FILES = 128
 """Descriptors without which no daemon can work."""
@@ -52,7 +52,7 @@ def in_reserve(descriptor: int) -> bool:
 
 
 class ClientLimit:
-    """The clients of one listener, at most ``limit``. For one more, another is dropped.
+    """The clients of one listener, at most ``limit``. A further client displaces an existing one.
 
     That is the client that was idle longest, of the owner with the most clients. Clients with a request are
     dropped only for an owner with fewer, so no owner can keep out others.
@@ -86,7 +86,7 @@ class ClientLimit:
         return True
 
     def _excess(self, owner: Hashable) -> Hashable | None:
-        """The client to drop for one more of ``owner``; None if that one is too many itself."""
+        """The client to drop for one more of ``owner``; None if the new client must be dropped itself."""
         sizes = Counter(self._owners.values())
         most = max(sizes.values(), default=0)
         busy = self._busy if sizes[owner] + 1 < most else {}

@@ -37,7 +37,7 @@ _CONNECTIONS_FULL = (
 
 
 class FullTables:
-    """Compares the kernel's counters with those of the last ``check``."""
+    """Compares the kernel's counters with their values at the last ``check``."""
 
     def __init__(self, directory: Path = Path("/proc/net/stat")) -> None:
         self._directory = directory
@@ -64,7 +64,7 @@ class FullTables:
         return list(self._full_until)
 
     def _count(self, table: _Table) -> int:
-        """The sum over all processors; 0 if this kernel or namespace has no such statistics."""
+        """The sum over all CPUs; 0 if this kernel or namespace has no such statistics."""
         try:
             header, *rows = (self._directory / table.statistics).read_text().splitlines()
         except (OSError, ValueError):

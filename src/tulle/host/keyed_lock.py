@@ -26,5 +26,5 @@ class KeyedLock:
                 del self._users[key], self._locks[key]
 
     def taken(self, key: str) -> bool:
-        """Whether somebody holds the lock of this key or waits for it."""
+        """Whether a task holds the lock of this key or waits for it."""
         return key in self._users

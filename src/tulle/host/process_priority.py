@@ -1,6 +1,6 @@
-"""Gives the daemon precedence over containers when processors or memory are short.
+"""Gives the daemon precedence over containers when CPUs or memory are short.
 
-The traffic of all containers may go through it. Without precedence, a few busy containers delay its answers
+The traffic of all containers may go through it. Without precedence, a few busy containers delay its responses
 to other hosts, which then look for other paths.
 """
 
@@ -12,7 +12,7 @@ log = logging.getLogger(__name__)
 
 NICE = -5
 OOM_SCORE = -500
-"""As for the Docker engine: the kernel ends containers first."""
+"""As for the Docker engine: the kernel kills containers first."""
 
 
 def take_precedence() -> None:

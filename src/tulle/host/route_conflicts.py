@@ -37,7 +37,7 @@ class HostRoute(msgspec.Struct, frozen=True):
     def hides_part_of(self, subnet: IPv4Network) -> bool:
         """Whether packets to some addresses of ``subnet`` take this route, although containers have them.
 
-        A route through a router to a larger network does not count: many companies have one for all private
+        A route through a router to a larger network is ignored: many companies have one for all private
         addresses, and the kernel prefers the route to the smaller network.
         """
         larger = self.by_router and self.network.prefixlen < subnet.prefixlen
@@ -47,7 +47,7 @@ class HostRoute(msgspec.Struct, frozen=True):
 async def check_range(allocation_range: IPv4Network, bridge: str, joins: bool = False) -> None:
     """Raise UserError (409) if the range overlaps a route of this host.
 
-    Routes through ``bridge`` are ignored: an earlier daemon added them. A host that ``joins`` others cannot
+    Routes through ``bridge`` are ignored: a previous daemon added them. A host that ``joins`` others cannot
     choose the range, so there only routes that hide containers count.
     """
     routes = [route for route in await asyncio.to_thread(host_routes) if route.device != bridge]
@@ -59,7 +59,7 @@ async def check_range(allocation_range: IPv4Network, bridge: str, joins: bool = 
 
 
 def describe_hidden(allocation_range: IPv4Network, bridge: str, routes: Iterable[HostRoute]) -> str | None:
-    """A warning about a route that leads to addresses of the range; None if there is none."""
+    """A warning about a route that covers addresses in the range; None if there is none."""
     others = (route for route in routes if route.device != bridge and route.hides_part_of(allocation_range))
     problem = find_overlap(allocation_range, others)
     return f"{problem}: containers and that network do not reach each other" if problem else None
@@ -130,7 +130,7 @@ def host_routes() -> list[HostRoute]:
 
 
 def changes_subnet(data: bytes) -> bool:
-    """Whether a notification is about a route without a router, such as that of a new interface.
+    """Whether a notification is about a route without a router, such as a new interface's route.
 
     Hosts with a routing protocol receive many about other routes.
     """

@@ -2,11 +2,11 @@
 
 A commit is one transaction, which is on the disk when the call returns (write-ahead log,
 ``synchronous=FULL``). So an address that is handed out after a commit is never handed out again after a power
-failure. A lock file prevents that two daemons use the same state. A damaged file is renamed, never
+failure. A lock file prevents two daemons from using the same state. A damaged file is renamed, never
 overwritten. ``notes`` reports damaged and empty files.
 
-Somebody may delete or replace the files while they are open, and later writes would be lost. So all records
-are also kept in memory, and the files are written again from them.
+The files may be deleted or replaced while they are open, and later writes would be lost. So all records are
+also kept in memory, and the files are written again from them.
 
 A daemon also starts while the disk is full: records that did not change need no write, and SQLite needs no
 file for its index (``-shm``) if it has the database for itself.

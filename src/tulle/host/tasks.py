@@ -65,7 +65,7 @@ async def uncancelled(work: Coroutine[Any, Any, Result]) -> Result:
 
 
 def log_error(what: str, error: BaseException) -> None:
-    """Log an error of background work, with a traceback only if it is a fault in the code."""
+    """Log an error of background work, with a traceback only if it is a bug."""
     if isinstance(error, OSError | StorageError | UserError):
         log.error("%s: %s", what, error)
     else:

@@ -1,8 +1,9 @@
-"""Runs blocking calls in threads, and always answers, also while this host lacks memory or threads.
+"""Runs blocking calls in threads, and always returns an outcome, even while this host lacks memory or
+threads.
 
-Python's own pools can lose a call then: the thread ends, or cannot tell the event loop, and whoever waits
-waits for ever. Here, only the thread holds the object of its call. If that object is gone and there is no
-answer, the call has failed.
+Python's own pools can lose a call then: the thread ends, or cannot tell the event loop, and the caller waits
+forever. Here, only the thread holds the object of its call. If that object is gone and there is no outcome,
+the call has failed.
 """
 
 import asyncio
@@ -162,7 +163,7 @@ class _Answer(Generic[Result]):
 
 
 def _start(run: Callable[[], None]) -> None:
-    """Start a thread. ``threading.Thread`` would wait for ever for one that dies at once."""
+    """Start a thread. ``threading.Thread`` would wait forever for one that dies immediately."""
     try:
         start_new_thread(run, ())
     except RuntimeError as error:

@@ -1,6 +1,6 @@
 """Writes resolv.conf and hosts files for named network namespaces.
 
-``ip netns exec NAME`` mounts the files of ``/etc/netns/NAME`` over those of ``/etc``.
+``ip netns exec NAME`` mounts the files of ``/etc/netns/NAME`` over the files in ``/etc``.
 """
 
 import logging
@@ -42,7 +42,7 @@ class ContainerFiles:
             log.warning("%s: the files for its names could not be written: %s", request.container.id, error)
 
     def search_domains(self) -> list[str]:
-        """For runtimes that write resolv.conf themselves: the cluster's domain, then those of the host."""
+        """For runtimes that write resolv.conf themselves: the cluster's domain, then the host's domains."""
         if self._dns is None:
             return []
         return resolv_conf.search_domains(self._dns.domain, self._host_conf.current())

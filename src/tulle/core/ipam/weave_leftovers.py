@@ -28,7 +28,7 @@ class WeaveLeftovers:
         self._claims: dict[str, list[asyncio.Task[None]]] = {}
 
     async def update(self) -> None:
-        """Find these containers again, claim new addresses, and release those of containers that are gone.
+        """Find these containers again, claim new addresses, and release the addresses of removed ones.
 
         The addresses may belong to the peer that Weave Net was on this host, which never responds. They can
         be used again here nevertheless.

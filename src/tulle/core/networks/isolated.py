@@ -161,7 +161,7 @@ class IsolatedNetworks:
         return [self.report(network) for network in _by_name(self.channel)]
 
     def report(self, network: Network, ids: Mapping[str, str] | None = None) -> NetworkReport:
-        """One network, for the HTTP API. ``ids`` are those of containers in their engines, by MAC address."""
+        """One network, for the HTTP API. ``ids`` are the engines' container ids, by MAC address."""
         containers = {}
         for endpoint in self._endpoints.on(network):
             container = (ids or {}).get(endpoint.mac) or endpoint.container.id or endpoint.port

@@ -1,7 +1,7 @@
 """Refuses commands while the state cannot be written, before they have changed anything.
 
 Most commands change the memory first, and other hosts hear of that even if the write fails afterwards. So
-every route that does not only read is guarded, also those of features, unless ``UNGUARDED`` lists it.
+every route that does not only read is guarded, including features' routes, unless ``UNGUARDED`` lists it.
 """
 
 from collections.abc import Awaitable, Callable, Iterable

@@ -115,7 +115,7 @@ class PolicyEnforcer:
 
     @contextmanager
     def requested(self, request: AttachRequest) -> Iterator[None]:
-        """Refuse a request whose rules cannot be enforced (UserError), and store those of a successful one.
+        """Refuse a request whose rules cannot be enforced (UserError), and store the rules after success.
 
         Meanwhile they are part of the container's attachment, which is restored after an error.
         """

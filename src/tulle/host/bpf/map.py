@@ -152,7 +152,7 @@ class Map(RawMap, Generic[K, V]):
                 yield self.layout.key.unpack(key), self.layout.value.unpack(value)
 
     def keys(self) -> Iterator[K]:
-        """All keys, each with a system call: kernels before 5.16 have no other way for maps of prefixes."""
+        """All keys, each with a system call: kernels before 5.16 have no batch lookup for LPM tries."""
         key, size = None, self.layout.key.size
         while True:
             following = ctypes.create_string_buffer(size)
@@ -167,10 +167,10 @@ class Map(RawMap, Generic[K, V]):
 
 
 class PerCpuMap(Map[K, V]):
-    """A map with one value per processor: read it with ``per_cpu``."""
+    """A map with one value per CPU: read it with ``per_cpu``."""
 
     def per_cpu(self, key: K) -> list[V]:
-        """One value per possible processor."""
+        """One value per possible CPU."""
         size = self.layout.value.size
         stride = -(-size // _PER_CPU_ALIGNMENT) * _PER_CPU_ALIGNMENT
         processors = self._lib.call("libbpf_num_possible_cpus")

@@ -1,4 +1,4 @@
-"""The alias of an endpoint's port, which describes the endpoint.
+"""Describes each endpoint in the alias of its host-side veth.
 
 So a new daemon finds all endpoints in the kernel. One form is written. The two forms of earlier versions, one
 for attached containers and one for Docker's networks, are read.
@@ -27,7 +27,7 @@ _LONGEST = 255
 
 
 def shared(_ident: str, _mac: str, _addresses: Sequence[IPv4Interface]) -> Network:
-    """A ``FindNetwork`` for those who do not need the network."""
+    """A ``FindNetwork`` for callers that do not need the network."""
     return SHARED
 
 
@@ -63,7 +63,7 @@ def write(endpoint: Endpoint, bridge: str) -> str:
 
 
 def read(link: Link, bridge: str, find_network: FindNetwork = shared) -> Endpoint | None:
-    """The endpoint at a port; None for other links, and those of other bridges.
+    """The endpoint at a port; None for other links, and for ports of other bridges.
 
     Without ``addresses`` or ``mac``, these must be read from the container: see ``is_complete``.
     """
@@ -84,7 +84,7 @@ def read(link: Link, bridge: str, find_network: FindNetwork = shared) -> Endpoin
                 container, found, addresses, mac, "", link.name, link.index, DOCKER_NETWORK, network
             )
             return ours if there == bridge else None
-    except (ValueError, KeyError):  # somebody else's
+    except (ValueError, KeyError):  # another process set this alias
         return None
     return None
 

@@ -10,7 +10,7 @@ from tulle.host.netlink import sysctl
 
 def relax(interface: str) -> None:
     """Have the calling thread's container answer and notice the ARP requests of its host."""
-    for link in ("all", interface):  # the stricter one counts
+    for link in ("all", interface):  # the stricter setting applies
         settings = f"ipv4/conf/{link}"
         sysctl.write({f"{settings}/drop_gratuitous_arp": "0"})
         if sysctl.read(f"{settings}/arp_ignore") not in ("0", "1"):

@@ -1,9 +1,9 @@
 """Creates the host's bridge, which connects local containers and transports.
 
 The bridge has the address of the DNS server and gateway for each IP version, which are the same on every
-host. The host may have no route to the subnets of containers, or another one. So replies from these addresses
-use their own routing table, which sends everything to the bridge. That also satisfies strict reverse-path
-filtering.
+host. The host may have no route to the subnets of containers, or a route that goes elsewhere. So replies from
+these addresses use their own routing table, which sends everything to the bridge. That also satisfies strict
+reverse-path filtering.
 
 An existing bridge is taken over and corrected, so that containers stay connected while the daemon restarts.
 """
@@ -43,7 +43,7 @@ OPEN_PORT = {
     "IFLA_BRPORT_NEIGH_SUPPRESS": 0,
     "IFLA_BRPORT_LOCKED": 0,
 }
-"""Of a port that forwards everything, as a new one does."""
+"""The options of a port that forwards everything, as a new one does."""
 TRANSPORT_PORT = {"IFLA_BRPORT_MULTICAST_ROUTER": 2}
 """Option of ports to other hosts: the bridge sends them all multicast, as to a multicast router."""
 _SECOND = 100
@@ -64,7 +64,7 @@ class BridgeConfig(msgspec.Struct, frozen=True):
 
 
 class Bridge(msgspec.Struct, frozen=True):
-    """An existing bridge. ``adopted``: an earlier daemon created it."""
+    """An existing bridge. ``adopted``: a previous daemon created it."""
 
     name: str
     index: int
@@ -83,15 +83,15 @@ async def remove_bridge(name: str) -> None:
 
 
 async def mac_of_bridge(name: str) -> str | None:
-    """The MAC address of the bridge that an earlier daemon left; None without one."""
+    """The MAC address of the bridge that a previous daemon left; None without one."""
     return await asyncio.to_thread(_mac_of, name)
 
 
 async def add_port(bridge: str, port: str, *, transport: bool = False) -> None:
     """Make the link ``port`` a port of the bridge, and set it up. May be repeated.
 
-    ``transport``: it leads to other hosts, and receives all multicast, as their group members are not known
-    here.
+    ``transport``: it connects to other hosts, and receives all multicast, as their group members are not
+    known here.
     """
     await asyncio.to_thread(_add_port, bridge, port, transport)
 
@@ -190,9 +190,9 @@ def _both(resolver: IPv4Address, ipv6: bool) -> list[IPv4Address | IPv6Address]:
 
 
 def _routing_rules(bridge: str, resolver: IPv4Address | IPv6Address, has_pods: bool = False) -> RoutingRules:
-    """Route packets with marks, and those from the resolver's address.
+    """Route packets with marks, and packets from the resolver's address.
 
-    Over IPv6, containers can have a default route although their network has no way out. They are told so.
+    Over IPv6, containers can have a default route although their network has no egress. They are told so.
     """
     refuses = resolver.version == 6 and not has_pods
     refused = [Rule(RESOLVER_TABLE, incoming=bridge, refused=True)] if refuses else []
@@ -225,8 +225,9 @@ _TIMERS = {
     "IFLA_BR_MCAST_QUERIER_INTVL": 60 * _SECOND,
     "IFLA_BR_MCAST_MEMBERSHIP_INTVL": 150 * _SECOND,
 }
-"""Every host is a querier, and one that hears another is silent. If the other one disappears, this one must
-start again (querier interval) and receive answers before memberships expire."""
+"""Every host is a querier, and a querier that hears another is silent. If the other disappears, this host
+must start again (querier interval) and receive answers before memberships expire.
+"""
 
 
 def _settings(name: str) -> dict[str, str]:

@@ -33,8 +33,9 @@ log = logging.getLogger(__name__)
 
 class Sandbox(msgspec.Struct, frozen=True):
     """The network namespace of a container that Docker starts. ``namespace``: its id; empty if it cannot be
-    entered. ``default_gateways``: those of its default routes, "" for a route without one. ``destinations``:
-    those of all its routes."""
+    entered. ``default_gateways``: the gateways of its default routes, "" for a route without one.
+    ``destinations``: the destinations of all its routes.
+    """
 
     namespace: str
     default_gateways: frozenset[str] = frozenset()
@@ -60,7 +61,7 @@ class RemovedRoutes(msgspec.Struct, frozen=True):
 
 
 async def look(sandbox: str) -> Sandbox:
-    """What there is in the namespace with this file."""
+    """Inspect the namespace with this file."""
 
     def work(rtnl: Rtnl) -> Sandbox:
         routes = rtnl.dump(netlink.list_routes(netlink.MAIN_TABLE))
@@ -121,7 +122,7 @@ async def _inside(sandbox: str, work: Callable[[Rtnl], Result], otherwise: Resul
 
 
 def _link_routes(rtnl: Rtnl) -> list[Any]:
-    """The routes to directly connected networks. Those of IPv6 have no scope."""
+    """The routes to directly connected networks. IPv6 routes have no scope."""
     routes = rtnl.dump(netlink.list_routes(netlink.MAIN_TABLE))
     found = [route for route in routes if route["scope"] == netlink.SCOPE_LINK]
     if has_ipv6():

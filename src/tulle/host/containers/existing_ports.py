@@ -1,4 +1,4 @@
-"""Reads from the kernel which endpoints exist on a bridge, whoever created them."""
+"""Reads from the kernel which endpoints exist on a bridge, no matter what created them."""
 
 import asyncio
 import re
@@ -35,14 +35,16 @@ def removed_links(data: bytes) -> list[tuple[int, str]]:
 
 
 class Found(msgspec.Struct, frozen=True):
-    """The endpoints that an earlier daemon left. The port of the ``unbridged`` ones is on no bridge."""
+    """The endpoints that a previous daemon left. The port of the ``unbridged`` ones is on no bridge."""
 
     connected: tuple[Endpoint, ...]
     unbridged: tuple[Endpoint, ...]
 
 
 async def list_endpoints(bridge: str) -> list[Endpoint]:
-    """All endpoints on a bridge in the kernel, whoever created them. All are on the shared network here."""
+    """All endpoints on a bridge in the kernel, no matter what created them. All are on the shared network
+    here.
+    """
     found = await asyncio.to_thread(take_over, bridge, alias.shared, False)
     return [*found.connected, *found.unbridged]
 

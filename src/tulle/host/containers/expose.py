@@ -1,4 +1,4 @@
-"""Connects the host itself to the network: addresses on the bridge, and masquerading.
+"""Connects the host itself to the container network: addresses on the bridge, and masquerading.
 
 The state is in the kernel only: exposed addresses are those on the bridge except the DNS server's, and their
 label says whether masquerading is off.
@@ -34,12 +34,12 @@ class Exposure:
         self._announcer: Announcer | None = None
         self._known: list[Exposed] = []
         self._added_by_others: set[IPv4Interface] = set()
-        """Those that were not added by ``expose``; they are not restored if somebody removes them."""
+        """The addresses that were not added by ``expose``; they are not restored if they are removed."""
         self._lock = asyncio.Lock()
 
     @property
     def adopted(self) -> bool:
-        """Whether an earlier daemon created the bridge."""
+        """Whether a previous daemon created the bridge."""
         return self._bridge.adopted
 
     @property
@@ -48,7 +48,7 @@ class Exposure:
         return self._bridge.name
 
     async def start(self, transport: str = "") -> list[Exposed]:
-        """Take over the addresses that an earlier daemon exposed, and return them. The firewall must run.
+        """Take over the addresses that a previous daemon exposed, and return them. The firewall must run.
 
         ``transport``: see ``Announcer``.
         """

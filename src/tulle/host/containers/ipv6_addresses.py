@@ -63,7 +63,7 @@ def added(
     """Add the IPv6 addresses that belong to these to a link, which must be up. With the MAC address of the
     gateway, ``answers`` from them leave through it.
 
-    Many servers listen on IPv4 only, and some clients try only the first address of a name: so that must
+    Many servers listen on IPv4 only, and some clients try only the first address of a name: so the first must
     remain the IPv4 address.
     """
     there = [interface_with_prefix(address) for address in addresses]
@@ -79,7 +79,8 @@ def default_gateway(
 ) -> list[Request]:
     """Add a default route through the host, whose bridge has this MAC address.
 
-    If the host has no route, or does not let the network out, it says so at once, and programs try IPv4.
+    If the host has no route, or gives the network no egress, it rejects packets immediately, and applications
+    try IPv4.
     """
     if not network.routed or gateway_mac is None or not addresses:
         return []

@@ -1,8 +1,8 @@
 """Runs code in network namespaces, and identifies namespaces.
 
-Each thread is in one namespace. Work in another one runs in a new thread, which enters the namespace and ends
-with the work. No descriptor of a namespace stays open after a call, because it would keep the network of a
-container that has ended.
+Each thread is in one namespace. Work in another namespace runs in a new thread, which enters the namespace
+and ends with the work. No descriptor of a namespace stays open after a call, because it would keep an exited
+container's namespace alive.
 """
 
 import ctypes

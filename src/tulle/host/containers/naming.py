@@ -66,9 +66,10 @@ def expect_container(reference: str, container_id: str) -> Container:
 
 @contextmanager
 def inside(target: Container) -> Iterator[int]:
-    """Let the calling thread, a new one, be in the namespace of ``target``. Gives a descriptor of it.
+    """Move the calling thread, which must be new, into the namespace of ``target``. Yields a descriptor of
+    it.
 
-    Raises UserError if the container does not exist, ends meanwhile, or was replaced by another one with the
+    Raises UserError if the container does not exist, exits meanwhile, or was replaced by another one with the
     same name.
     """
     path = parse_reference(target.reference)
@@ -121,7 +122,7 @@ def means_gone(error: UserError) -> bool:
 
 
 def gone_error(target: Container) -> UserError:
-    """The error for a container that ended or was replaced during a request."""
+    """The error for a container that exited or was replaced during a request."""
     return UserError(f"{target.shown} has exited or was replaced by another container; try again", 404)
 
 

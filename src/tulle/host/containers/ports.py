@@ -1,6 +1,9 @@
 """The endpoints of one bridge: their list, and all changes of them in the kernel.
 
-The kernel removes a veth pair when its container ends; that is noticed here.
+The kernel removes a veth pair when its container exits; that is noticed here.
+
+A *port* is a container's host-side veth. Changes hold the container's lock, and are passed on to the
+``listeners``.
 """
 
 import asyncio
@@ -56,7 +59,9 @@ class Ports:
         self._transport = transport
         self._announcer: Announcer | None = None
         self.locks = KeyedLock()
-        """The lock of each container, by ``Endpoint.lock``. Whoever changes its endpoints has it."""
+        """The lock of each container, by ``Endpoint.lock``. It must be held to change the container's
+        endpoints.
+        """
         self._tasks = Tasks()
         self._since: dict[str, float] = {}
         """When each endpoint received its last address, by port."""
@@ -74,7 +79,7 @@ class Ports:
 
     @asynccontextmanager
     async def locked(self, port: str) -> AsyncIterator[Endpoint | None]:
-        """Have the lock of the container at a port. Gives its endpoint as it is then; None if it is gone."""
+        """Hold the lock of the container at a port. Yields its endpoint as it is then; None if it is gone."""
         known = self.endpoints.at(port)
         async with self.locks.of(known.lock if known is not None else port):
             yield self.endpoints.at(port)
@@ -82,7 +87,7 @@ class Ports:
     async def each(self, ports: Iterable[str], work: Callable[[Endpoint], Awaitable[None]]) -> None:
         """Do this work for the endpoints at these ports, with the lock of each.
 
-        Whoever has a lock may wait for an address without a limit, so those that are locked follow later.
+        The holder of a lock may wait indefinitely for an address, so locked endpoints are handled later.
         """
 
         async def do(port: str) -> None:
@@ -110,7 +115,7 @@ class Ports:
     async def start(
         self, find_network: FindNetwork = alias.shared, applied: AppliedSettings | None = None
     ) -> None:
-        """Start to watch, and take over the endpoints that an earlier daemon created."""
+        """Start to watch, and take over the endpoints that a previous daemon created."""
         self._applied = applied or self._applied
         for size in (veth.MAX_GSO_SIZE, veth.SLEEVE_GSO_SIZE):  # ``set_gso_size`` corrects it later
             config = replace(self._config, gso_size=size)
@@ -215,8 +220,9 @@ class Ports:
         self._tell(self.endpoints.remove(port))
 
     async def send_inside(self, endpoint: Endpoint, *requests: Callable[[int], Request]) -> None:
-        """Send requests about the interface with this index, inside the container. Ignored if that has
-        ended."""
+        """Send requests about the interface with this index, inside the container. Ignored if the container
+        has exited.
+        """
 
         def work() -> None:
             with Rtnl() as host:
@@ -394,7 +400,7 @@ class Ports:
                         self._check_ipv6_later(port)
                     return
                 await asyncio.sleep(_SETUP_PAUSE)
-        except (OSError, UserError) as error:  # mostly because the container has ended
+        except (OSError, UserError) as error:  # mostly because the container has exited
             log.info("the interface of the container at %s was not completed: %s", port, error)
 
     async def _find_namespace(self, port: str) -> None:

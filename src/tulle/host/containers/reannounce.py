@@ -1,7 +1,7 @@
 """Announces addresses again to hosts that were unreachable when these addresses moved.
 
-Containers there have the old MAC addresses in their neighbour tables, for up to half a minute. Those on this
-host do not need the announcements, and the kernel would copy each one to all of them.
+Containers there have the old MAC addresses in their neighbour tables, for up to half a minute. Local
+containers do not need the announcements, and the kernel would copy each one to all of them.
 """
 
 import asyncio
@@ -39,7 +39,7 @@ class Reannouncer:
     def __init__(self, device: str) -> None:
         self.sources: list[Callable[[], Iterable[Announcement]]] = []
         self.device = device
-        """The bridge, or only its port that leads to the other hosts."""
+        """The bridge, or only its port towards the other hosts."""
         self._since = math.inf
         self._rounds = 0
         self._task: asyncio.Task[None] | None = None

@@ -11,7 +11,7 @@ from tulle.host.netlink.links import find_link
 from tulle.host.netlink.requests import KernelRefused, Rtnl
 
 _PREFIX = "vethwepl"
-"""The beginning of the names of Weave Net's host ends."""
+"""The name prefix of Weave Net's host-side veths."""
 
 
 class WeavePort(msgspec.Struct, frozen=True):

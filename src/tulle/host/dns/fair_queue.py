@@ -1,8 +1,8 @@
 """Shares the forwarding of DNS queries between the containers of this host.
 
-Queries of one container must not delay those of others. So containers take turns, and each query is started
-between the answers that need no other server. The number of pending queries is limited. If it is reached, the
-container with the most pending queries loses one.
+Queries of one container must not delay the queries of others. So containers take turns, and each query is
+started between the answers that need no other server. The number of pending queries is limited. If it is
+reached, the container with the most pending queries loses one.
 """
 
 import asyncio
@@ -48,7 +48,7 @@ class FairQueue:
         self._pending: dict[str, dict[_Query, None]] = {}
         self._count = 0
         self._waiting: dict[str, deque[_Query]] = {}
-        """Those that are not started yet. The first client has the next turn."""
+        """The queries that are not started yet. The first client has the next turn."""
         self._tasks = Tasks()
         self._refusals: dict[str, Refusals] = {}
 

@@ -24,7 +24,7 @@ class Lease:
     """The lease of all containers on this host."""
 
     def __init__(self, resolver: IPv4Address, mac: str) -> None:
-        """``mac`` is that of the bridge, or isolated containers would not get the packets."""
+        """``mac`` is the bridge's MAC address, or isolated containers would not get the packets."""
         self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_CLOEXEC, 0)
         self._socket.setblocking(False)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, FROM_DAEMON)

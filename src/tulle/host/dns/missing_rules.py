@@ -1,7 +1,7 @@
-"""Finds containers in which another program has removed the redirection, for example `nft flush ruleset`.
+"""Finds containers in which another process has removed the redirection, for example `nft flush ruleset`.
 
 The rules in a container drop the packets that renew the lease. Without the rules, the container's kernel
-answers such a packet with an ICMP error, because no program listens on its port.
+answers such a packet with an ICMP error, because no process listens on its port.
 """
 
 import asyncio

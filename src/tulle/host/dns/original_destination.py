@@ -58,7 +58,7 @@ _NO_SERVER = frozenset(
 
 
 class _Inside:
-    """What is open in a container: a way to ask its kernel, and sockets for the next queries."""
+    """What is open in a container: a socket for conntrack queries, and sockets for the next queries."""
 
     def __init__(self, kernel: NetlinkSocket) -> None:
         self.kernel = kernel
@@ -185,7 +185,7 @@ class OriginalServers:
             asyncio.get_running_loop().call_later(_KEPT_FOR, self._close_unused, key)
 
     def _close_unused(self, key: _Key) -> None:
-        """Close everything, because an open socket keeps the network of a container that has ended."""
+        """Close everything, because an open socket keeps an exited container's namespace alive."""
         inside = self._inside.get(key)
         if inside is None:
             return

@@ -1,7 +1,7 @@
 """Checks whether containers reach this host's DNS server.
 
-Other programs can prevent that in many ways, for example with a firewall rule for port 53. So queries are
-sent from inside containers, as their programs do.
+Other processes can prevent that in many ways, for example with a firewall rule for port 53. So queries are
+sent from inside containers, as their applications do.
 """
 
 import itertools
@@ -50,7 +50,7 @@ class Reachability:
         bridge: str,
         containers: Callable[[], Sequence[Container]],
     ) -> None:
-        """``domain`` is that of the server, which answers queries for it without others."""
+        """``domain`` is the server's domain, which answers queries for it without others."""
         self._server = server
         self._ports = ports
         question = wire_form(domain) + struct.pack("!HH", _START_OF_AUTHORITY, _INTERNET)

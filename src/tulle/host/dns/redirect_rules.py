@@ -5,7 +5,7 @@ resolv.conf. Queries to all of them are redirected to the host's end of the cont
 answers them, or forwards them to the original server from inside the container (``redirected_queries``).
 
 The redirection is a lease: it ends if the daemon does not renew it with a packet to each container
-(``lease``). A daemon that died is noticed at once, because the host's kernel refuses the query.
+(``lease``). A daemon that died is noticed immediately, because the host's kernel refuses the query.
 """
 
 from collections.abc import Iterator, Sequence

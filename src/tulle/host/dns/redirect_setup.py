@@ -147,8 +147,7 @@ def _prepare_ipv6(interface: Interface) -> IPv6Address | None:
 
 
 def _loopback_route(kind: int, *link: tuple[str, int]) -> Request:
-    """Accept answers for ::1 from our interface, like ``route_localnet`` for IPv4. The metric is that of no
-    other.
+    """Accept answers for ::1 from our interface, like ``route_localnet`` for IPv4. The metric is unique.
 
     The kernel drops packets that come from outside with this address.
     """

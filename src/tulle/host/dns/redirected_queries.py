@@ -204,7 +204,7 @@ class RedirectedQueries:
         """Whether no server may get this query, as the container is only on internal networks.
 
         Docker's resolver runs on the host, and some versions ask the host's servers for such containers. It
-        gets only names without dots, which can be those of neighbours.
+        gets only names without dots, which can be the names of neighbouring containers.
         """
         if not self._answers.stays_inside(address_of(client).packed) or is_single_label(query):
             return False
@@ -252,8 +252,9 @@ class RedirectedQueries:
             return refused.reply or bare_error(query, dns.rcode.FORMERR)
 
     async def _connect(self, client: Address, kind: socket.SocketKind) -> socket.socket | None:
-        """See ``OriginalServers.connect``. Raises ConnectionError for clients that are no containers of
-        ours."""
+        """See ``OriginalServers.connect``. Raises ConnectionError for clients that are not tulle
+        containers.
+        """
         member = self._locate(address_of(client))
         if member is None:
             raise ConnectionAbortedError("the container is not connected yet, or no longer")

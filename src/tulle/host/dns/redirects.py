@@ -65,15 +65,15 @@ class Redirects:
         self._probed: set[str] = set()
         """The ports of containers that were probed for missing rules and have not answered."""
         self._refused: set[str] = set()
-        """Those whose users want no redirection."""
+        """The ports of containers whose users want no redirection."""
         self._tasks = Tasks()
         self._lease: Lease | None = None
         self._missing_rules: MissingRules | None = None
 
     async def start(self) -> None:
-        """Renew the redirection that an earlier daemon left, and add what is missing.
+        """Renew the redirection that a previous daemon left, and add what is missing.
 
-        If that one was killed after it had installed the same rules in all containers, only those are
+        If that daemon was killed after it had installed the same rules in all containers, only those are
         installed again that turn out to be missing (``MissingRules``).
         """
         await asyncio.to_thread(_remove_former, self._bridge)
@@ -168,7 +168,7 @@ class Redirects:
             await _inside(container, self._use_other_interface)
 
     def _restore(self, address: IPv4Address) -> None:
-        """Another program has removed the rules in a container, or its user wants none."""
+        """Another process has removed the rules in a container, or its user wants none."""
         endpoint = self._by_address.get(address)
         if endpoint is None or endpoint.port not in self._probed:
             return
@@ -266,7 +266,7 @@ async def _each(containers: Iterable[Container], work: Callable[[], None]) -> No
 
 
 async def _inside(container: Container, work: Callable[[], object]) -> None:
-    """Call ``work`` in a container's network namespace. One that has ended is no error."""
+    """Call ``work`` in a container's network namespace. An exited container is not an error."""
     try:
         await naming.run_inside(container, work)
     except UserError as error:

@@ -34,7 +34,7 @@ class _State(NamedTuple):
 
 
 def is_running() -> bool:
-    """Whether systemd-resolved answers the programs in this network namespace. Blocking. Raises OSError."""
+    """Whether systemd-resolved answers the processes in this network namespace. Blocking. Raises OSError."""
     if not _STATE.is_dir() or shutil.which("resolvectl") is None:
         return False
     return any(listener.address == _STUB for listener in find_listeners(53, udp=False))
@@ -88,7 +88,7 @@ class Resolved:
         self._reconciled = self._state()
 
     async def revert(self) -> None:
-        """Remove the settings, also those of an earlier daemon. Raises UserError and OSError."""
+        """Remove the settings, including the settings of a previous daemon. Raises UserError and OSError."""
         await asyncio.to_thread(_resolvectl, "revert", self._bridge)
         self._reconciled = self._state()
 

@@ -1,13 +1,13 @@
-"""Tells the short name of a container from the full name of a machine outside.
+"""Distinguishes a container's short name from the full name of an external machine.
 
-With ``search corp.example`` in its resolv.conf, a program that looks up ``db`` asks for ``db.corp.example``,
-exactly like a program that means that machine. Where tulle can, it avoids this by putting its own domain
-first. For the other containers, the rule is:
+With ``search corp.example`` in its resolv.conf, an application that looks up ``db`` asks for
+``db.corp.example``, exactly like an application that means that machine. Where tulle can, it avoids this by
+putting its own domain first. For the other containers, the rule is:
 
 - A query under a search domain that is not the first one is a full name: a short name of a container would
   have been answered at the first one.
 - Under the first search domain, the machine wins if the upstream server has a record for exactly this name.
-  Otherwise the container does. A wildcard record does not count, because it would hide all containers.
+  Otherwise the container does. A wildcard record is ignored, because it would hide all containers.
 """
 
 import asyncio
@@ -128,7 +128,7 @@ def _read(container: Container) -> Domains:
     domains: Domains = {}
     try:
         processes = [*processes_in(os.stat(naming.parse_reference(container.reference)))]
-    except (OSError, UserError):  # it has ended
+    except (OSError, UserError):  # it has exited
         return {}
     seen: set[int] = set()
     for process in processes:
@@ -138,13 +138,13 @@ def _read(container: Container) -> Domains:
                 continue
             seen.add(mounts)
             file = process / "root/etc/resolv.conf"
-            # A link in a container's own file system could lead to any file of this host.
+            # A link in a container's own file system could point to any file of this host.
             is_own_root = os.path.samefile(process / "root", "/")
             found = resolv_conf.read(file, 0 if is_own_root else os.O_NOFOLLOW)
         except OSError:
             continue
         if any(domain.startswith("svc.") for domain in found.search):
-            return {}  # a Kubernetes pod: its short names are those of Services
+            return {}  # a Kubernetes pod: its short names belong to Services
         for domain in found.search[:1]:
             wire = _wire_form(domain)
             domains[wire] = max(found.ndots, domains.get(wire, 0))

@@ -54,7 +54,7 @@ class DnsServer:
         self.name_of: Callable[[str], str] = lambda address: address
         """Describes the container with an address, for messages."""
         self.for_host: Callable[[], str] = lambda: ""
-        """Describes how programs of this host get the names."""
+        """Describes how local processes get the names."""
         self.search: SearchDomains | None = None
         """None: the search domains of containers are not known."""
         self.resolver_port = ResolverPort()
@@ -86,7 +86,7 @@ class DnsServer:
         return bool(self._ports)
 
     def problems(self) -> list[str]:
-        """The containers that recently sent too many queries for names outside of the network."""
+        """The containers that recently sent too many queries for names outside the cluster."""
         servers = ", ".join(self.upstream.servers())
         remedy = "find out what it looks up"
         if self.upstream.is_silent:
@@ -199,7 +199,7 @@ async def serve(
 
 
 class PortInUse(UserError):
-    """Another program listens on this port, perhaps on all addresses."""
+    """Another process listens on this port, perhaps on all addresses."""
 
 
 def _explain(host: str, port: int, problem: OSError) -> UserError:

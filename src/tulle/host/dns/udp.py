@@ -20,7 +20,7 @@ Address = tuple[Any, ...]
 """The address of a client in the form of the socket module."""
 
 Forward = Callable[[bytes, Send, Address], bytes | None]
-"""Forwards a query that cannot be answered (yet), or returns an error to send at once."""
+"""Forwards a query that cannot be answered (yet), or returns an error to send immediately."""
 
 
 def address_of(client: Address) -> IPv4Address | IPv6Address:

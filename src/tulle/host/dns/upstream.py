@@ -42,7 +42,7 @@ _USEFUL = (int(dns.rcode.NOERROR), int(dns.rcode.NXDOMAIN))
 class Upstream:
     """The servers of a resolv.conf, which may change at any time.
 
-    ``timeout`` is the limit for one query in seconds; ``is_self`` returns whether an address is that of our
+    ``timeout`` is the limit for one query in seconds; ``is_self`` returns whether an address belongs to our
     server. ``queue`` has the queries of all containers that are forwarded, here or to other servers.
     """
 

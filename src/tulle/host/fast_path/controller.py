@@ -63,7 +63,7 @@ class FastPath:
         undo.callback(self.close)
 
     async def start(self, *, enabled: bool) -> None:
-        """Replace the programs of an earlier daemon, and follow the host's configuration from now on."""
+        """Replace the programs of a previous daemon, and follow the host's configuration from now on."""
         if not tcx.is_available():
             self._off = "it needs Linux 6.6"
             return

@@ -1,4 +1,4 @@
-"""The traffic that chains of other programs must accept.
+"""The traffic that the chains of other firewalls must accept.
 
 The rules for it are added at the beginning of these chains, but after a jump to DOCKER-USER, where users of
 Docker have their own rules. The rule for external clients of published ports comes last instead, just before
@@ -11,7 +11,7 @@ from ipaddress import IPv4Network
 from tulle.host.firewall.ruleset import FirewallConfig, Wanted
 
 MARK = "tulle: "
-"""The beginning of the comments of tulle's rules in chains of other programs."""
+"""The beginning of the comments of tulle's rules in chains of other processes."""
 USER_CHAIN = "DOCKER-USER"
 LAST = f"{MARK}published to "
 """The beginning of the comment of the rule that comes last."""

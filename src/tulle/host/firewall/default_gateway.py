@@ -1,12 +1,12 @@
 """Makes the host the gateway of container networks.
 
 The default gateway of these containers is the DNS server's address, which every host has on its own bridge.
-The IPv6 address of a container contains its IPv4 address, so the same networks have a way out over both.
-Their packets are marked when they arrive (``marks``), and replies through connection tracking. So the host
-needs no routes to containers, and no connections to them are possible from outside.
+The IPv6 address of a container contains its IPv4 address, so the same networks have egress over both. Their
+packets are marked when they arrive (``marks``), and replies through connection tracking. So the host needs no
+routes to containers, and no connections to them are possible from outside.
 
 The host does not forward from one container network to another. For other bridges, with containers or virtual
-machines of other programs, their own rules decide.
+machines of other processes, their own rules decide.
 """
 
 from collections.abc import Iterable, Sequence

@@ -1,4 +1,4 @@
-"""Whether a chain of another program drops the packets about which none of its rules says anything specific.
+"""Decides whether another firewall's chain is default deny: whether it drops what no specific rule matches.
 
 That can be its policy, its last rule (``-j REJECT`` in the images of many clouds), or a chain that it jumps
 to.

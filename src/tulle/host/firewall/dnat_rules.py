@@ -1,9 +1,9 @@
-"""Forwards connections to published ports: those whose destination some program has replaced by a container.
+"""Forwards connections to published ports: all that tulle or another firewall has DNATed to a container.
 
 The host needs no address on the container's network. Clients can be anywhere, and the container sees their
-address: its answers find the way back through this host, also from another one (``host/bpf/gateway.h``). Only
-clients in containers, and programs that use a loopback address, get the address of the gateway. So do clients
-of UDP ports that other programs forward: many servers let the kernel choose the source of an answer, and that
+address: its replies return through this host, even from another host (``host/bpf/gateway.h``). Only clients
+in containers, and local processes that use a loopback address, get the address of the gateway. So do clients
+of UDP ports that other processes forward: many servers let the kernel choose the source of a reply, and that
 depends on the client's address. External clients with an address in a container network get ``STAND_IN``,
 because containers would look for them on their own link.
 """
@@ -49,7 +49,8 @@ def rules(
     on any host.
 
     ``exposed``: networks on which the host has an address. For clients outside of them, the rules for these
-    decide what containers see. So other programs can also forward a port to a host of an earlier version.
+    decide what containers see. So other processes can also forward a port to a host that runs an earlier
+    version.
     """
     if gateway is None or not (routed.networks or publishes):
         return []
@@ -112,7 +113,7 @@ def rules(
 
 
 def _clients_in_container_networks(gateway: Gateway) -> list[Rule]:
-    """Serve external clients whose IPv4 address looks like that of a container, as in a company's VPN.
+    """Serve external clients whose IPv4 address looks like a container's address, as in a company's VPN.
 
     Their replies must leave the host, although their destination is in a container network.
     """

@@ -1,4 +1,4 @@
-"""Finds the chains of other programs that drop packets now, to tell people where to look."""
+"""Finds the chains of other processes that drop packets now, to tell users where to look."""
 
 import struct
 import time

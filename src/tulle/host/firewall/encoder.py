@@ -2,7 +2,7 @@
 
 Rules are data with the names that `nft --json list ruleset` shows (see the manual page libnftables-json).
 Only what tulle uses can be encoded. Like `nft`, the encoder adds the conditions that others need: before a
-field of IPv4 is compared, the packet must be one of IPv4.
+field of IPv4 is compared, the packet must be an IPv4 packet.
 """
 
 import struct
@@ -22,7 +22,7 @@ _PARTS = 8
 
 
 class Type(NamedTuple):
-    """A type of values. ``number`` is that of nft for the elements of sets."""
+    """A type of values. ``number`` is nft's type number for the elements of sets."""
 
     number: int
     length: int

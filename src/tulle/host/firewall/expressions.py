@@ -81,6 +81,6 @@ IS_LOCAL = match(route("type"), "local")
 """Match packets to an address of this host."""
 
 HAS_SOCKET = match({"socket": {"key": "transparent"}}, {"range": [0, 1]})
-"""Match arriving packets that a program of this host waits for. Some kernels lack it (``nft_socket``)."""
+"""Match arriving packets that a local socket waits for. Some kernels lack it (``nft_socket``)."""
 
 TCP_UDP = match(meta("l4proto"), any_of(["tcp", "udp"]))

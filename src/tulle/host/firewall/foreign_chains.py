@@ -1,10 +1,10 @@
 """Adds accept rules to chains of Docker, ufw and firewalld that drop by default.
 
-An accept rule in tulle's table does not override a drop in another one, so those chains need accept rules
+An accept rule in tulle's table does not override a drop in another table, so those chains need accept rules
 too. They also see bridged traffic if ``bridge-nf-call-iptables`` is on, which Docker sets. Then prerouting
 chains need one if any of their rules drops: such rules expect each address on one interface only, but an
-isolated network can have the subnet of a Docker network. Chains of ebtables (family bridge) always see it.
-Of the other rules, only comments, verdicts, and conditions for interfaces and protocols are read.
+isolated network can have the subnet of a Docker network. Chains of ebtables (family bridge) always see it. Of
+the other rules, only comments, verdicts, and conditions for interfaces and protocols are read.
 """
 
 from collections.abc import Iterator, Sequence
@@ -45,7 +45,7 @@ from tulle.host.netlink.notifications import attributes
 
 _ALL_FAMILIES = {number: name for name, number in FAMILIES.items()}
 _FAMILIES = {FAMILIES[name]: name for name in ("ip", "ip6", "inet", "bridge")}
-"""Those whose chains are changed."""
+"""The families whose chains are changed."""
 _HOOKS = {0: "prerouting", 1: "input", 2: "forward", 3: "output"}
 _VERDICTS = {
     0: default_verdict.DROP,
@@ -74,7 +74,7 @@ _ADDRESSES = frozenset({(1, 12), (1, 16)})
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """A rule in a chain of another program."""
+    """A rule in a chain of another process."""
 
     handle: bytes
     comment: str
@@ -144,9 +144,10 @@ class Rule:
 
 @dataclass(frozen=True, slots=True)
 class Chain:
-    """A chain of another program. ``drops``: it drops all packets that no rule accepts, or, before routing,
-    any packets. ``blocks``: a rule before those of tulle drops all packets between containers.
-    ``default_deny``: the handle of the first rule that drops the rest; empty if only the policy does."""
+    """A chain of another process. ``drops``: it drops all packets that no rule accepts, or, before routing,
+    any packets. ``blocks``: a rule before tulle's rules drops all packets between containers.
+    ``default_deny``: the handle of the first rule that drops the rest; empty if only the policy does.
+    """
 
     family: int
     table: str
@@ -168,7 +169,8 @@ class Chain:
 
     def changes(self, wanted: dict[str, bytes], bridge: str) -> list[Message]:
         """The requests that replace tulle's rules in this chain; none if they are complete and in the right
-        place. ``bridge``: that of tulle."""
+        place. ``bridge``: tulle's bridge.
+        """
         ours = [rule for rule in self.rules if rule.comment.startswith(MARK) or rule.accepts_all_on(bridge)]
         others = [rule for rule in self.rules if rule not in ours]
         handles = [rule.handle for rule in others]
@@ -216,7 +218,7 @@ def needed(accepted: AcceptedTraffic, remove: bool = False) -> list[tuple[Chain,
 
 
 def _foreign_chains(bridged: Bridged | None = None) -> list[Chain]:
-    """The chains of other programs that the kernel calls for packets."""
+    """The chains of other processes that the kernel calls for packets."""
     with NftSocket() as kernel:
         listed = kernel.dump(GETCHAIN)
         return [
@@ -234,7 +236,7 @@ def default_denies() -> list[str]:
 
 
 def drops_output() -> bool:
-    """Whether another program drops what this host sends, unless it is accepted. Blocking. Raises OSError."""
+    """Whether another process drops what this host sends, unless it is accepted. Blocking. Raises OSError."""
     return any(chain.hook == "output" and chain.drops for chain in _foreign_chains())
 
 

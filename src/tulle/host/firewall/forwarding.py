@@ -62,7 +62,7 @@ class Forwarding:
             ipv6_forwarding.turn_on()
 
     def _needed(self, rtnl: Rtnl) -> list[str]:
-        """Our link, and that of the default route."""
+        """Our link, and the link of the default route."""
         route = rtnl.get(netlink.find_route(_INTERNET_ADDRESS))
         uplink = interfaces.name_of(route.get_attr("RTA_OIF") or 0) if route is not None else None
         return list(dict.fromkeys(filter(None, (self.link or self.bridge, uplink))))
@@ -73,7 +73,7 @@ class Forwarding:
 
 
 class NoRouter:
-    """Keeps the tables until somebody else makes this host a router. A ``reconciler.Part``."""
+    """Keeps the tables until another process makes this host a router. A ``reconciler.Part``."""
 
     def __init__(self) -> None:
         self._tables = {family: OwnedTable(TABLE, family) for family in _FAMILIES}
@@ -94,7 +94,7 @@ class NoRouter:
         if _is_router():
             table.remove()
             known.clear()
-        elif added := _kept_apart(family) - known:  # by ``Forwarding``, also that of an earlier daemon
+        elif added := _kept_apart(family) - known:  # by ``Forwarding``, possibly in a previous daemon
             known |= added
             table.expect(_commands(family, known))
         return table.difference()

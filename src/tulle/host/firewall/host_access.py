@@ -1,15 +1,15 @@
 """Routes the connections that processes of this host open to containers of the shared network to the bridge.
 
 A route to the range of the containers would change more: the host could not reach other machines in that
-range any more, would answer their connections on the bridge, and would choose another source for its answers
+range any more, would answer their connections on the bridge, and would choose another source for its replies
 to containers. So the firewall marks new connections to exactly those addresses that containers have.
 
-The answers come back as those to any client outside (``host/bpf/gateway.h``). Over TCP, containers see a
+Replies return like the replies to any external client (``host/bpf/gateway.h``). Over TCP, containers see a
 link-local address that differs between hosts: two that choose the same source port would otherwise end each
 other's connections. Else they see their gateway, the only address outside to which all have a route.
 
 The table also remembers the machines in that range that have replied to this host, so that ``status`` can
-report a container that takes the address of one.
+report a container that takes the address of such a machine.
 """
 
 import asyncio
@@ -66,7 +66,7 @@ class HostAccess:
     """The table for that. It works while no daemon runs. A ``reconciler.Part``."""
 
     def __init__(self, gateway: Gateway, port: int) -> None:
-        """``port``: that of the mesh. Connections to it are for other hosts, whatever address these have."""
+        """``port``: the mesh port. Connections to it are for other hosts, whatever address these have."""
         self._gateway, self._port = gateway, port
         self._table = OwnedTable(TABLE, dynamic_sets=[_MACHINES])
         self._lock = asyncio.Lock()
@@ -74,7 +74,7 @@ class HostAccess:
         """The IPv4 addresses of the containers that this host reaches."""
 
     async def start(self) -> None:
-        """Load the table, with the addresses that an earlier daemon left. Raises OSError."""
+        """Load the table, with the addresses that a previous daemon left. Raises OSError."""
         self.addresses = await asyncio.to_thread(self._members, _SETS[4])
         await self._load()
 
@@ -87,7 +87,7 @@ class HostAccess:
         return {int.from_bytes(key_of(member), "big") for member in self._table.members(set_name)}
 
     async def change(self, reached: Set[int], gone: Set[int]) -> None:
-        """Reach these containers, and those no longer. Raises OSError."""
+        """Add and remove reachable container addresses. Raises OSError."""
         async with self._lock:
             added, removed = reached - self.addresses, gone & self.addresses
             self.addresses |= added
@@ -95,7 +95,7 @@ class HostAccess:
             if added or removed:
                 try:
                     await asyncio.to_thread(self._table.change_addresses, _SETS, _both(added), _both(removed))
-                except OSError:  # another program has removed the table, or changed it
+                except OSError:  # another process has removed the table, or changed it
                     await asyncio.to_thread(self._replace)
 
     async def _load(self) -> None:

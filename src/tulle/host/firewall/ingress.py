@@ -1,13 +1,13 @@
-"""Published ports: connections to them go to containers on any host.
+"""Published ports: DNAT rules that balance connections over backends on any host.
 
-One table has the ports of all hosts. Those that a container publishes only on its own host have the same
+One table has the ports of all hosts. Ports that a container publishes only on its own host have the same
 rules in a table of their own (``core.containers.port_mappings``).
 
 Every host distributes connections in the same way, by the client's address and port. So another host can take
-over an address of one that failed, and the connections continue.
+over the address of a failed host, and the connections continue.
 
-Programs of this host keep their ports. Those that other container engines publish also come first, because
-their rules have the priority before ours.
+Local processes keep their ports. Ports that other container engines publish also come first, because their
+rules have the priority before ours.
 """
 
 import asyncio
@@ -63,13 +63,13 @@ FAMILIES = {4: "ip", 6: "ip6"}
 ANY: Mapping[int, IPv4Address | IPv6Address] = {4: IPv4Address(0), 6: IPv6Address(0)}
 """Stands for all addresses of the host, by IP version."""
 _LOOPBACK = IPv4Network("127.0.0.0/8")
-"""Only for programs of this host. The kernel would refuse others only after the address is replaced."""
+"""Only for local processes. The kernel would refuse others only after the address is replaced."""
 _UNREACHABLE = IPv6Network("::1"), IPv6Network("fe80::/10")
 """Addresses of the host whose connections the kernel does not always forward. They are refused, so that
 clients of "localhost" or the host's name continue with IPv4."""
 
 Behind = Mapping[Port, frozenset[Target]]
-"""The containers behind each port."""
+"""The backends of each port."""
 
 
 class Forward(NamedTuple):
@@ -113,7 +113,9 @@ class IngressTable:
         self._source_routing = SourceRouting(bridge)
         self._lock = asyncio.Lock()
         self.addresses: Sequence[IPv4Network | IPv6Network] = ()
-        """Ports open only at the host's addresses in these subnets, and at loopback; without any, at all."""
+        """Ports open only at the host's addresses in these subnets, and at loopback; without any, at all
+        addresses.
+        """
         self._forwards: dict[str, Forward] = {}
         self.ports: Behind = {}
         self.draining: Behind = {}
@@ -122,7 +124,7 @@ class IngressTable:
         self._index = 0
         """Of the bridge that knows the neighbours."""
         self.adopted = False
-        """Whether an earlier daemon published ports."""
+        """Whether a previous daemon published ports."""
         self._adopted_rules: set[str] = set()
 
     @property
@@ -131,13 +133,13 @@ class IngressTable:
         return self._lock.locked()
 
     async def start(self) -> None:
-        """Continue with the table of an earlier daemon. Raises OSError."""
+        """Continue with the table of a previous daemon. Raises OSError."""
         self._adopted_rules = await asyncio.to_thread(self._table.comments)
         self.adopted = await asyncio.to_thread(nft.exists, TABLE)
         await self._firewall.set_publishes(self.adopted)
 
     def has_adopted(self, port: Port) -> bool:
-        """Whether the earlier daemon published this port. Groups and parts of ranges are not told apart."""
+        """Whether the previous daemon published this port. Groups and parts of ranges are not told apart."""
         has_groups = any(comment.startswith(_GROUP) for comment in self._adopted_rules)
         return has_groups or port.size > 1 or f"port {port}" in self._adopted_rules
 
@@ -246,8 +248,8 @@ def _in_each_family(forwards: Iterable[Forward]) -> list[Forward]:
 
 
 async def move_udp_clients(ports: Mapping[Port, Iterable[Target]], also_others: bool = False) -> None:
-    """Let the rules decide again about clients of these ports that are not with these containers.
-    ``also_others``: and about the clients of all other ports that were published.
+    """Rebalance the clients of these ports whose flows go to none of these backends. ``also_others``: also
+    the clients of all other ports that were published.
 
     Conntrack keeps a UDP flow at the same place for as long as it has packets, even if that is a closed port.
     """
@@ -293,7 +295,7 @@ async def move_udp_clients(ports: Mapping[Port, Iterable[Target]], also_others: 
 def loopback_access(bridge: str) -> list[KernelObject]:
     """What this host needs to reach containers through 127.0.0.1 and ::1.
 
-    The kernel must route loopback addresses to the bridge, and accept ::1 in answers from there. The firewall
+    The kernel must route loopback addresses to the bridge, and accept ::1 in replies from there. The firewall
     drops IPv4 packets with such addresses from containers, and the kernel IPv6 ones.
     """
     found: list[KernelObject] = [Sysctl(f"ipv4/conf/{bridge}/route_localnet", "1")]
@@ -332,8 +334,9 @@ def table(
     spares_programs: bool = False,
     addresses: Sequence[IPv4Network | IPv6Network] = (),
 ) -> list[nft.Command]:
-    """The commands that replace a table. ``spares_programs``: a program that listens gets the clients
-    of other machines at once, even while no daemon runs. ``addresses``: see ``IngressTable``."""
+    """The commands that replace a table. ``spares_programs``: a local process that listens gets external
+    clients immediately, even while no daemon runs. ``addresses``: see ``IngressTable``.
+    """
     spared = [[match(field("ip", "daddr"), prefix(_LOOPBACK))]] if family != "ip6" else []
     spared += [[IS_LOCAL, HAS_SOCKET]] if spares_programs else []
     local = [IS_LOCAL, {"jump": {"target": _PORTS}}]

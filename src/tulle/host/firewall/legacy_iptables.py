@@ -1,7 +1,7 @@
 """Adds accept rules to legacy iptables, if it is in use.
 
 Docker and ufw may have set its chains to drop by default. nftables neither shows nor overrides them, so they
-need accept rules like those of ``foreign_chains``. They are changed with ``iptables-legacy`` and
+need accept rules like the rules in ``foreign_chains``. They are changed with ``iptables-legacy`` and
 ``ip6tables-legacy``, which every host with such rules has.
 """
 
@@ -32,10 +32,10 @@ from tulle.host.firewall.marks import BRIDGED, FOR_HOST, MASK, OTHER_BRIDGE, PUB
 _TABLES_IN_USE = Path("/proc/thread-self/net")
 _IPV4, _IPV6 = "iptables-legacy", "ip6tables-legacy"
 _PROGRAMS = {_IPV4: "ip_tables_names", _IPV6: "ip6_tables_names"}
-"""With the files that name their tables."""
+"""The executables, with the files that name their tables."""
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _TIMEOUT = 10
-"""Seconds for which a change waits for other programs that change the tables."""
+"""Seconds for which a change waits for other processes that change the tables."""
 _SHORT_TIMEOUT = 1
 """The same for a check."""
 _LOCK_FILE = Path("/run/xtables.lock")
@@ -48,7 +48,7 @@ _BROAD = re.compile(r"((^| )(! )?-[ip] [^ ]+)+")
 _INTERFACE = re.compile(r" ?(! )?-[io] ([^ ]+)")
 _NETWORK = re.compile(r" ?(! )?-[sd] ([0-9.]+/[0-9]+)")
 _LOCKED = 4
-"""Exit status if another program holds the lock for longer."""
+"""Exit status if another process holds the lock for longer."""
 
 Rule = tuple[str, ...]
 
@@ -58,7 +58,7 @@ class IptablesRefused(Exception):
 
 
 class _Locked(IptablesRefused):
-    """Another program holds the lock of the tables."""
+    """Another process holds the lock of the tables."""
 
 
 def in_use() -> bool:
@@ -69,7 +69,7 @@ def in_use() -> bool:
 async def differs(accepted: AcceptedTraffic) -> bool:
     """Whether the accept rules are missing or wrong. Raises IptablesRefused.
 
-    False while another program holds the lock of the tables, so that other checks do not wait for it.
+    False while another process holds the lock of the tables, so that other checks do not wait for it.
     """
 
     def check() -> bool:
@@ -94,7 +94,7 @@ async def remove() -> None:
 def drops_output() -> bool:
     """Whether outgoing packets are dropped by default. Blocking. Raises IptablesRefused.
 
-    False while another program holds the lock of the tables.
+    False while another process holds the lock of the tables.
     """
     try:
         return not _is_locked() and any(
@@ -108,7 +108,7 @@ def drops_output() -> bool:
 def default_denies() -> list[str]:
     """The input and forward chains that drop what no rule accepts. Blocking. Raises IptablesRefused.
 
-    None while another program holds the lock of the tables.
+    None while another process holds the lock of the tables.
     """
     try:
         programs = [] if _is_locked() else filter(_is_used, _PROGRAMS)
@@ -120,9 +120,9 @@ def default_denies() -> list[str]:
 
 
 def blocking(bridged: Bridged) -> list[str]:
-    """The chains in which a rule before those of tulle drops all packets between containers. Blocking.
+    """The chains in which a rule before tulle's rules drops all packets between containers. Blocking.
 
-    None while another program holds the lock of the tables. Raises IptablesRefused.
+    None while another process holds the lock of the tables. Raises IptablesRefused.
     """
 
     def is_blocked(table: Sequence[Rule]) -> bool:
@@ -332,7 +332,7 @@ def _needed(accepted: AcceptedTraffic | None, timeout: int) -> list[Rule]:
 
 
 def _is_locked() -> bool:
-    """Whether another program holds the lock now. The program itself waits for at least a second."""
+    """Whether another process holds the lock now. The program itself waits for at least a second."""
     try:
         with _LOCK_FILE.open() as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -4,7 +4,7 @@ The host has neither routes to the containers on its bridge nor an address in th
 marks the packets that it forwards for them (``tulle.host.firewall.default_gateway``), and the routing
 rules here use these marks.
 
-Other programs mark the same packets. Most own some bits: Kubernetes 0xc000, the port mappings of CNI and
+Other processes mark the same packets. Most own some bits: Kubernetes 0xc000, the port mappings of CNI and
 Podman 0x2000, Calico 0xffff0000, Tailscale 0xff0000, Cilium 0xf00, Amazon's CNI plugin 0x80. Some compare
 whole marks: wg-quick 0xca6c, Docker 0xd0c4e3, Mullvad 0x6d6f6c65. So tulle has the bits in ``MASK``, and sets
 and compares only these. In none of those whole marks, they look like a mark of tulle.
@@ -25,16 +25,18 @@ ROUTED = 0x1005
 OTHER_BRIDGE = 0x1006
 """For such packets to other bridges, whose own rules decide about them. No routing rule uses it."""
 PUBLISHED = 0x1014
-"""For packets to a container or a VPN client that a host forwards, until they are routed. Those of external
-clients keep it in the forward chains, where the administrator's rules come first."""
+"""For packets to a container or a VPN client that a host forwards, until they are routed. Packets of external
+clients keep it in the forward chains, where the administrator's rules come first.
+"""
 AWAITS_ROUTING = 0x1016
-"""Stands for ``PUBLISHED`` on arriving packets while other programs check their source: firewalld looks for
+"""Stands for ``PUBLISHED`` on arriving packets while other processes check their source: firewalld looks for
 the route back to the client with the packet's mark, and ``PUBLISHED`` routes to the bridge."""
 OF_HOST = 0x1015
-"""For connections that programs of this host open to containers: see ``host_access``."""
+"""For connections that local processes open to containers: see ``host_access``."""
 FOR_HOST = 0x1007
 """For packets to the host itself that tulle's table accepts: DNS queries, and packets of peers. If another
-program drops outgoing packets by default, also for those of the host to containers and peers."""
+program drops outgoing packets by default, also for the host's packets to containers and peers.
+"""
 BRIDGED = 0x1010
 """For packets between containers, only while prerouting chains see them."""
 
@@ -73,9 +75,9 @@ def remove() -> list[Expression]:
 
 
 def rules(bridge: str, table: int) -> list[Rule]:
-    """Route packets from the bridge to other bridges, or if they are marked, like those of the host.
+    """Route packets from the bridge to other bridges, or if they are marked, like the host's own packets.
 
-    Marked packets from elsewhere are routed by ``table``, which leads to the bridge. All rules also apply
+    Marked packets from elsewhere are routed by ``table``, which routes to the bridge. All rules also apply
     when the kernel checks the source address of a packet by its return route.
     """
     return [

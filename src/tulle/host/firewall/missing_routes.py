@@ -1,9 +1,9 @@
-"""Tells containers at once that their host has no route to an address.
+"""Tells containers immediately that their host has no route to an address.
 
-A host can have IPv4 or IPv6 alone, and containers have a default route for both. Programs then try the next
-address of a name as soon as they get an error. The kernel's own one does not arrive: it would need a route to
-the container, its number is limited, and a TCP socket ignores it in the first moment. So connections are
-reset.
+A host can have IPv4 or IPv6 alone, and containers have a default route for both. Applications then try the
+next address of a name as soon as they get an error. The kernel's own error does not arrive: it would need a
+route to the container, its number is limited, and a TCP socket ignores it in the first moment. So connections
+are reset.
 """
 
 import errno

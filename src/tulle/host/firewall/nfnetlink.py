@@ -124,7 +124,7 @@ class NftSocket(NetlinkSocket):
     def shape(self, family: int, name: str) -> Shape:
         """What defines a table, its rules and their chains; empty if it does not exist.
 
-        Chains are read by name, because the kernel lists only those of all tables together.
+        Chains are read by name, because the kernel lists only the chains of all tables together.
         """
         table, rules = attribute(TABLE, name_bytes(name)), self.rules(family, name)
         others = self._get(GETTABLE, ACK, family, table)

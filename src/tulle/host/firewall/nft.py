@@ -130,7 +130,7 @@ def exists(name: str, family: str = "inet") -> bool:
 
 
 def table_names(family: str = "") -> list[str]:
-    """The names of all tables, or those of one family. Blocking."""
+    """The names of all tables, or of one family's tables. Blocking."""
     with NftSocket() as kernel:
         found = kernel.dump(GETTABLE, FAMILIES[family] if family else 0)
     return [text_of(dict(attributes(message.body))[TABLE]) for message in found]

@@ -1,8 +1,9 @@
-"""The other bridges of this host, with containers or virtual machines of other programs.
+"""The other bridges of this host, with containers or virtual machines of other processes.
 
-Published ports lead containers to them. VPN clients and cloud images add routing rules for the addresses of
-containers, which would send these packets out of the host. So the routes to the other bridges are copied to
-a table that comes first (``marks.rules``). The kernel also uses it to check the sources of replies.
+Published ports forward containers' connections to them. VPN clients and cloud images add routing rules for
+the addresses of containers, which would send these packets out of the host. So the routes to the other
+bridges are copied to a table that comes first (``marks.rules``). The kernel also uses it to check the sources
+of replies.
 """
 
 from ipaddress import IPv4Network, IPv6Network, ip_network
@@ -16,7 +17,7 @@ from tulle.host.netlink.requests import Rtnl
 
 
 def route_to_other_bridges(own: str) -> tuple[str, ...]:
-    """Copy the routes, except those of bridges that lead out of this host: with a route to a gateway.
+    """Copy the routes, except for bridges that are uplinks, which have a route to a gateway.
 
     Returns these bridges, sorted. Blocking. Raises OSError.
     """

@@ -1,4 +1,4 @@
-"""Writes an nftables table that tulle owns, and notices when another program changes it."""
+"""Writes an nftables table that tulle owns, and notices when another process changes it."""
 
 import asyncio
 import threading
@@ -18,8 +18,8 @@ _RULE_PLACE = nfnetlink.TABLE, nfnetlink.RULE_CHAIN, nfnetlink.RULE_HANDLE
 class OwnedTable:
     """One table. All methods but ``differences`` block, and raise OSError.
 
-    The kernel lists rules in other words than it got them. So they are compared with the first list that has
-    the right number of them.
+    The kernel lists rules in a different form than it received them. So they are compared with the first list
+    that has the right number of them.
     """
 
     def __init__(self, name: str, family: str = "inet", dynamic_sets: Collection[str] = ()) -> None:
@@ -51,7 +51,7 @@ class OwnedTable:
             self._compare(kernel)
 
     def expect(self, commands: Sequence[nft.Command]) -> None:
-        """Continue with a table that somebody has written with these commands, such as an earlier daemon."""
+        """Continue with a table that was written with these commands, for example by a previous daemon."""
         with self._lock:
             self._expect(nft.encode(commands))
 
@@ -68,7 +68,7 @@ class OwnedTable:
             return kernel.members(self._number, self._name, name)
 
     def comments(self) -> set[str]:
-        """Those of the rules in the kernel."""
+        """The comments of the rules in the kernel."""
         with NftSocket() as kernel:
             return set(map(nfnetlink.comment_of, kernel.rules(self._number, self._name)))
 

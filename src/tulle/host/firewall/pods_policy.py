@@ -148,7 +148,7 @@ class PolicyTables:
         self._written = wanted
 
     def difference(self) -> str:
-        """What another program has done to the tables, as a clause; "" if nothing.
+        """What another process has done to the tables, as a clause; "" if nothing.
 
         Only the rules are counted: kube-proxy changes its tables all the time, and the sets can be large.
         """

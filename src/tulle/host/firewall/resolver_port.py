@@ -1,6 +1,6 @@
 """Serves DNS on port 53 of tulle's addresses without binding that port.
 
-A socket on port 53 of any one address keeps every other program from binding the wildcard address: Docker's
+A socket on port 53 of any one address keeps every other process from binding the wildcard address: Docker's
 ``-p 53:53``, Pi-hole, dnsmasq. So the DNS server binds a private port, and this nftables table rewrites the
 port of queries and replies.
 
@@ -48,7 +48,7 @@ class ResolverPort:
         await self._load()
 
     async def remove(self) -> None:
-        """Remove the table, also one of an earlier daemon."""
+        """Remove the table, also one of a previous daemon."""
         self._private_ports.clear()
         await asyncio.to_thread(self._table.remove)
 

@@ -40,7 +40,7 @@ PEERS = {4: "peers4", 6: "peers6"}
 """The sets with the addresses of peers, by IP version."""
 _ALL_MULTICAST = IPv4Network("224.0.0.0/4")
 _FOR_HOST = marks.give(marks.PACKET, marks.FOR_HOST)
-"""For the input chains of other programs: see ``tulle.host.firewall.foreign_chains``."""
+"""For the input chains of other processes: see ``tulle.host.firewall.foreign_chains``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,11 +81,10 @@ class OtherHosts:
 class Wanted:
     """The host's addresses on the container network, and the networks whose gateway it is.
 
-    ``uplinks``: bridges that lead out of this host. ``others``: hosts that cannot distinguish masqueraded
-    packets of containers from those of this host, so their ports are blocked here. ``drops_output``: another
-    program drops outgoing packets by default.
-    ``publishes``: connections to ports of this host go to containers on any host. ``has_clients``: laptops or
-    phones enter through this host.
+    ``uplinks``: bridges that connect to the underlay. ``others``: hosts that cannot distinguish masqueraded
+    packets of containers from this host's own packets, so their ports are blocked here. ``drops_output``:
+    another process drops outgoing packets by default. ``publishes``: connections to ports of this host go to
+    containers on any host. ``has_clients``: VPN clients enter through this host.
     """
 
     exposed: Sequence[Exposed] = ()
@@ -166,7 +165,7 @@ def _marks_leaving(wanted: Wanted) -> bool:
 
 def _bridged(config: FirewallConfig) -> list[Rule]:
     """Mark bridged packets, which the IP layer sees if ``bridge-nf-call-iptables`` is on, for the prerouting
-    chains of other programs: see ``tulle.host.firewall.foreign_chains``.
+    chains of other processes: see ``tulle.host.firewall.foreign_chains``.
 
     Do not track their connections, which would cost much time.
     """

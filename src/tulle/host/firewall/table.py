@@ -1,4 +1,4 @@
-"""Loads and updates tulle's nftables table, and its rules in chains of other programs.
+"""Loads and updates tulle's nftables table, and its rules in chains of other processes.
 
 ``differences`` compares both with their desired state, for ``host.reconcile``.
 """
@@ -52,10 +52,10 @@ class Firewall:
         """The generation of the kernel's tables at the last comparison without differences."""
         self._blocking: list[str] = []
         self.blocked_by: Sequence[str] = ()
-        """The chains that drop all packets between containers, with those of legacy iptables."""
+        """The chains that drop all packets between containers, including legacy iptables chains."""
 
     async def start(self, exposed: Sequence[Exposed] = (), publishes: bool = False) -> None:
-        """Load the table. Peers and networks from an earlier daemon's table are kept. ``publishes``: see
+        """Load the table. Peers and networks from a previous daemon's table are kept. ``publishes``: see
         ``set_publishes``.
 
         Raises UserError if the kernel has no nftables or rejects it.
@@ -75,7 +75,7 @@ class Firewall:
             self._routes.close()
 
     async def remove(self) -> None:
-        """Remove the table, and tulle's rules in chains of other programs."""
+        """Remove the table, and tulle's rules in chains of other processes."""
         await self.stop()
         async with self._lock:
             with _explained():
@@ -111,7 +111,7 @@ class Firewall:
         await self._want(publishes=publishes)
 
     async def set_has_clients(self, has_clients: bool) -> None:
-        """Forward between laptops or phones and their networks."""
+        """Forward between VPN clients and their networks."""
         await self._want(has_clients=has_clients)
 
     async def _want(self, **changes: Any) -> None:
@@ -149,7 +149,7 @@ class Firewall:
         return bool(self._wanted.exposed or self.routed.networks or self._wanted.publishes)
 
     async def default_denies(self) -> list[str]:
-        """The chains of other programs that would refuse clients by default. Raises UserError."""
+        """The chains of other processes that would refuse clients by default. Raises UserError."""
         with _explained():
             found = await asyncio.to_thread(foreign_chains.default_denies)
             return found + await asyncio.to_thread(legacy_iptables.default_denies)
@@ -220,7 +220,7 @@ class Firewall:
         return AcceptedTraffic.of(self.config, self._wanted)
 
     async def _missing_accepts(self) -> list[tuple[Chain, Difference]]:
-        """The missing accept rules in chains of other programs."""
+        """The missing accept rules in chains of other processes."""
         accepted = self._accepted()
         missing = []
         for chain, changes in await asyncio.to_thread(foreign_chains.needed, accepted):

@@ -1,4 +1,4 @@
-"""The table that marks what clients may exchange with their networks.
+"""The table that marks what VPN clients may exchange with their networks.
 
 The rules for the WireGuard device drop all other packets (``wireguard_rules``). WireGuard itself checks the
 source address of each client. Connections are not tracked, so no rule translates their addresses, and they

@@ -1,7 +1,7 @@
 """Rules for the WireGuard device.
 
 Tunnelled frames to addresses inside WireGuard are not encrypted yet. They may only leave through the
-WireGuard device, also while no daemon runs. Other packets to these addresses are not tulle's: some clouds use
+WireGuard device, even while no daemon runs. Other packets to these addresses are not tulle's: some clouds use
 them for hosts.
 
 WireGuard shares the mesh's UDP port with the sleeve, so that firewalls and NAT routers see one connection.
@@ -36,7 +36,7 @@ _MESSAGES = {
     "cookie": (3, 64, None),
 }
 """WireGuard's messages: first byte, length if it is fixed, and a part that is zero (offset and length). This
-part is the upper half of the packet counter, or the cookie of an answer, which is almost never used.
+part is the upper half of the packet counter, or the cookie of a response, which is almost never used.
 """
 
 

@@ -16,7 +16,7 @@ from tulle.networks.mac_address import SHARED, NetworkNumber, mac_bytes
 
 
 class RuleState(IntEnum):
-    """Whether a container has rules of who may connect, as in ``enum rules``."""
+    """Whether a container has allow rules, as in ``enum rules``."""
 
     NONE = 0
     AWAITED = 1

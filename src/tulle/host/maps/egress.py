@@ -1,4 +1,6 @@
-"""Which host leads containers to an address outside of their network, or to a client (``bpf/gateway.h``)."""
+"""The eBPF maps that choose the host through which containers reach an external address or a VPN client
+(``bpf/gateway.h``).
+"""
 
 import errno
 import socket
@@ -20,7 +22,7 @@ NOBODY = ShortId(SHORT_IDS)
 """No host has this id, so the kernel drops the packets."""
 _MAPPED = bytes(10) + b"\xff\xff"
 _STATIC, _OF_BRIDGE = 0x40, 0x04
-"""State and flag of an entry that a port of the bridge has for ever."""
+"""State and flag of an entry that a port of the bridge has permanently."""
 
 
 def is_gateway(mac: bytes) -> bool:
@@ -29,7 +31,9 @@ def is_gateway(mac: bytes) -> bool:
 
 
 class Destination(NamedTuple):
-    """Addresses outside, for the containers of the isolated network with this number; 0: the shared one."""
+    """External addresses, for the containers of the isolated network with this number; 0: the shared
+    network.
+    """
 
     network: int
     prefix: IPv4Network | IPv6Network
@@ -67,7 +71,7 @@ def _unpack_standby(raw: bytes) -> Standby:
 
 
 class ClientAddress(NamedTuple):
-    """The address of a client on the network with this number."""
+    """The address of a VPN client on the network with this number."""
 
     network: int
     address: IPv4Address
@@ -92,7 +96,7 @@ SERVED = Layout("served", _DESTINATION, _NETWORK)
 
 
 class Entries(Generic[K, V]):
-    """One of these maps, open. ``written`` is at first the content that an earlier daemon left."""
+    """One of these maps, open. ``written`` is at first the content that a previous daemon left."""
 
     def __init__(self, in_kernel: Map[K, V]) -> None:
         self._map = in_kernel

@@ -22,7 +22,7 @@ PRUNED_UNTIL = Layout("pruned_until", number("I", int), number("I", int))
 
 
 class GroupMaps:
-    """The open maps. At first they have the content of an earlier daemon."""
+    """The open maps. At first they have the content of a previous daemon."""
 
     def __init__(
         self,

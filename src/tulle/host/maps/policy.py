@@ -69,7 +69,7 @@ RULE_MAPS = (ALLOWED.name, NAMED.name, HOST_MACS.name, REFUSALS.name, REFUSED.na
 
 
 class PolicyMaps:
-    """The open maps. At first they have the content of an earlier daemon. Changes raise OSError."""
+    """The open maps. At first they have the content of a previous daemon. Changes raise OSError."""
 
     def __init__(self, open_map: Callable[[Layout[Any, Any]], Map[Any, Any]]) -> None:
         """``open_map`` also closes them at the end."""
@@ -88,11 +88,11 @@ class PolicyMaps:
         self._hosts = set(self._host_macs.keys())
 
     def permits(self, index: int) -> Set[Permit]:
-        """Who may connect to the container at a port."""
+        """The allowed senders of the container at a port."""
         return self._permits.get(index, frozenset())
 
     def allow(self, index: int, wanted: Set[Permit]) -> None:
-        """Let exactly these connect. Others are removed first, in case the map is full."""
+        """Allow exactly these senders. Others are removed first, in case the map is full."""
         if index not in self._permits:
             self._refused.set(index, 0)
         there = self._permits[index]

@@ -61,7 +61,7 @@ _NOTHING = _Count(0, 0, bytes(4))
 
 
 class _Reading(msgspec.Struct, frozen=True):
-    """The values in ``pairs``, and the sums of those in the processors' flow caches."""
+    """The values in ``pairs``, and the sums of the counts in the CPUs' flow caches."""
 
     saved: dict[bytes, bytes]
     cached: dict[bytes, _Count]
@@ -107,7 +107,7 @@ class PairCounters:
         return found
 
     def _read(self) -> tuple[_Reading, set[bytes]]:
-        """All counts, and the pairs whose counts a processor moved to ``pairs`` meanwhile: the result may
+        """All counts, and the pairs whose counts a CPU moved to ``pairs`` meanwhile: the result may
         have them twice."""
         first, saved, second = (
             self._cached(),

@@ -1,1 +1,6 @@
-"""Links, addresses and routes, read and changed through netlink."""
+"""Reads and changes links, addresses, routes, rules and conntrack entries through netlink.
+
+``encoding`` and ``netlink_socket`` implement the protocol, and ``requests`` builds the messages. A socket
+belongs to the network namespace of the thread that created it. Requests block; ``notifications`` are read in
+the event loop.
+"""

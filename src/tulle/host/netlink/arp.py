@@ -33,10 +33,11 @@ _PROBES, _TIMEOUT = 2, 0.3
 """Number of ARP requests to find out who uses an address, and seconds to wait for each answer."""
 _PAUSE = 0.01
 """Seconds until frames are sent, so that the request is answered first. Flooding them to a thousand ports
-blocks a processor for as long as the whole request takes."""
+blocks a CPU for as long as the whole request takes."""
 _REPEAT_AFTER = 2.2
-"""Seconds until other hosts get an announcement again. The first one can get lost on the way, and they drop
-it if the MAC address was just somewhere else (``MOVE_PAUSE`` in ``mac_table.h``)."""
+"""Seconds until other hosts get an announcement again. The first one can get lost in transit, and they drop
+it if the MAC address was just somewhere else (``MOVE_PAUSE`` in ``mac_table.h``).
+"""
 
 
 Address = IPv4Address | IPv6Address
@@ -50,7 +51,7 @@ class Announcer:
     """
 
     def __init__(self, bridge: str, transport: str = "") -> None:
-        """``transport``: the port of the bridge that leads to the other hosts."""
+        """``transport``: the port of the bridge towards the other hosts."""
         self._bridge = bridge
         self._transport = transport
         self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_CLOEXEC, 0)

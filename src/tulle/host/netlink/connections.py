@@ -1,4 +1,4 @@
-"""Ends connections that the kernel tracks (conntrack)."""
+"""Deletes conntrack entries."""
 
 import errno
 import socket
@@ -50,7 +50,7 @@ def forget_connections(to: Collection[IPv4Address | IPv6Address], mark: int, mas
 
 
 def forget_udp(is_wrong: Callable[[Connection], bool]) -> None:
-    """Forget some connections of UDP. Blocking. Raises OSError."""
+    """Delete some UDP entries. Blocking. Raises OSError."""
     _forget(_ONLY_UDP, is_wrong)
 
 

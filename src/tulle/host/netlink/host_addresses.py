@@ -65,11 +65,11 @@ class _Found(NamedTuple):
 
 
 def own_addresses(without: str) -> list[Interface]:
-    """The addresses of this host, except those of the bridge ``without`` and its WireGuard device.
+    """The addresses of this host, except the addresses on the bridge ``without`` and its WireGuard device.
 
-    First those of IPv4, then those of IPv6 that are valid on more than one link. In each family, the source
-    address for packets to the internet is the first one. Those that other hosts can reach follow, then those
-    of bridges for containers, and those of tunnels.
+    IPv4 addresses come first, then the IPv6 addresses that are valid on more than one link. In each family,
+    the source address for packets to the internet is the first one. Addresses that other hosts can reach
+    follow, then addresses on container bridges, and on tunnels.
     """
     return list(_in_order(_read_addresses(), without))
 
@@ -116,6 +116,8 @@ def _source_address(family: socket.AddressFamily, there: str) -> str:
 
 
 def _address_of(answer: Any) -> Interface:
-    """The address in an answer. "IFA_ADDRESS" is that of the other end if there is also a local one."""
+    """The address in a response. "IFA_ADDRESS" is the address of the other end if there is also a local
+    address.
+    """
     kind = IPv6Interface if answer["family"] == socket.AF_INET6 else IPv4Interface
     return kind((answer.get_attr("IFA_LOCAL") or answer.get_attr("IFA_ADDRESS"), answer["prefixlen"]))

@@ -1,6 +1,6 @@
 """Turns on forwarding of IPv6 packets, and changes nothing else on the host.
 
-With this setting, the kernel takes all interfaces for those of a router: it removes the default routes that
+With this setting, the kernel treats all interfaces as router interfaces: it removes the default routes that
 came by router advertisements, and ignores further ones. But only the global setting decides whether packets
 are forwarded. So each interface gets its own settings back.
 """

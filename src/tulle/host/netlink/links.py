@@ -23,7 +23,7 @@ class Link(msgspec.Struct, frozen=True):
 
 
 def list_links(rtnl: Rtnl, kind: str = "") -> list[Link]:
-    """All links of the namespace, or those of a kind."""
+    """All links of the namespace, or the links of one kind."""
     return [link for link in map(_link, rtnl.dump(netlink.list_links(kind))) if kind in ("", link.kind)]
 
 

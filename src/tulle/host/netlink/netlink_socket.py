@@ -60,7 +60,7 @@ class NetlinkSocket:
         self._socket.close()
 
     def request(self, kind: int, flags: int, body: bytes) -> list[tuple[int, bytes]]:
-        """Send a request with ``ACK`` or ``DUMP``; returns type and body of each message of the answer.
+        """Send a request with ``ACK`` or ``DUMP``; returns type and body of each message of the response.
 
         A list is requested again if it changed meanwhile. Raises KernelRefused.
         """
@@ -98,7 +98,7 @@ class NetlinkSocket:
 
 
 def refusal_in(kind: int, flags: int, body: bytes) -> KernelRefused | None:
-    """The error in a message that ends an answer; None for success."""
+    """The error in a message that ends a response; None for success."""
     code = -struct.unpack_from("=i", body)[0]
     if not code:
         return None

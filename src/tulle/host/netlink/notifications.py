@@ -26,7 +26,8 @@ _DATAGRAMS_PER_TURN = 64
 
 LATER = 0.02
 """Seconds of ``pause`` for readers that are in no hurry. Connecting a container causes dozens of
-notifications, and reading each at once would slow down the thread that connects it."""
+notifications, and reading each immediately would slow down the thread that connects it.
+"""
 
 
 class Notifications:

@@ -1,8 +1,8 @@
-"""Reserves subnets so that other programs on this host do not use them.
+"""Reserves subnets so that other processes on this host do not use them.
 
 Docker takes the first of its subnets that overlaps no route of the host. So a route to the last address of a
 subnet that is used elsewhere keeps Docker from taking it. No host has this address, so no packet is affected.
-Local routes of the same kind give the host the gateway addresses of networks. All routes lead to the bridge,
+Local routes of the same kind give the host the gateway addresses of networks. All routes point to the bridge,
 and are removed with it.
 """
 

@@ -1,4 +1,4 @@
-"""Reads the state of a container's interface, its way to another address, and the use of its ports."""
+"""Reads the state of a container's interface, its route to another address, and the use of its ports."""
 
 import errno
 import socket
@@ -13,7 +13,8 @@ from tulle.trace.facts import Interface, PortUse
 
 
 def describe(index: int, mac: str, other: IPv4Address, port: int | None, udp: bool) -> Interface:
-    """The interface with this index, which should have this MAC address. ``other``: the other end of the way.
+    """The interface with this index, which should have this MAC address. ``other``: the other end of the
+    path.
 
     Raises OSError.
     """

@@ -1,4 +1,4 @@
-"""Finds the interfaces of containers that are not on a network of tulle."""
+"""Finds the interfaces of containers that are not on a tulle network."""
 
 import socket
 from collections.abc import Mapping, Set
@@ -19,7 +19,7 @@ def other_interfaces(ours: Mapping[Container, Set[IPv4Address]]) -> dict[Contain
     """For each container, the interfaces with IPv4 addresses, but none of these. Call it in a new thread."""
     found = {}
     for container, addresses in ours.items():
-        with suppress(UserError, OSError), naming.inside(container), Rtnl() as inside:  # it may have ended
+        with suppress(UserError, OSError), naming.inside(container), Rtnl() as inside:  # it may have exited
             there = [
                 (message["index"], netlink.address_of(message).ip)
                 for message in inside.dump(netlink.list_addresses(_ALL))

@@ -1,4 +1,4 @@
-"""Sends packets as a program in this network namespace would, and waits for answers."""
+"""Sends packets as an application in this network namespace would, and waits for replies."""
 
 import errno
 import os
@@ -73,7 +73,7 @@ def _is_answer_6(message: bytes, request: bytes) -> bool:
 def ping(target: IPv4Address, mtu: int, seconds: float) -> Pinged:
     """Ping until there is an answer, then with some small packets, and with one of ``mtu`` bytes (0: not).
 
-    If the way has a smaller MTU and says so, the largest size that passes is found, as programs do.
+    If the path has a smaller MTU and says so, the largest size that passes is found, as applications do.
     """
     with socket.socket(socket.AF_INET, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.IPPROTO_ICMP) as raw:
         raw.setsockopt(socket.IPPROTO_IP, _IP_MTU_DISCOVER, _NEVER_FRAGMENT)
@@ -133,8 +133,7 @@ class _Echo:
         return False
 
     def answers(self, numbers: set[int], seconds: float, enough: int = 0) -> set[int]:
-        """Those of these requests that are answered within this time; returns early if they are ``enough``
-        (0: all)."""
+        """The requests that are answered within this time; returns early if they are ``enough`` (0: all)."""
         until = time.monotonic() + seconds
         answered: set[int] = set()
         while len(answered) < (enough or len(numbers)):
@@ -161,8 +160,8 @@ class _Echo:
 def connect(target: IPv4Address | IPv6Address, port: int, udp: bool, seconds: float) -> PortAnswer:
     """Open a TCP connection and close it, or send an empty UDP datagram.
 
-    Packets are sent again until there is an answer. Most programs do not answer such a datagram, so "silent"
-    says nothing then.
+    Packets are sent again until there is an answer. Most applications do not answer such a datagram, so
+    "silent" says nothing then.
     """
     kind = (socket.SOCK_DGRAM if udp else socket.SOCK_STREAM) | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
     family = socket.AF_INET if isinstance(target, IPv4Address) else socket.AF_INET6

@@ -1,4 +1,4 @@
-"""Finds out whether the programs in this network namespace stand still.
+"""Finds out whether the processes in this network namespace are paused.
 
 The kernel goes on answering pings and accepting connections for them.
 """
@@ -26,7 +26,7 @@ def _stands_still(process: Path) -> bool:
         state = process.joinpath("stat").read_bytes().rpartition(b")")[2].split()[0]
         groups = os.fsdecode(process.joinpath("cgroup").read_bytes()).splitlines()
         return state == b"T" or any(map(_is_frozen, groups))
-    except OSError:  # it has ended
+    except OSError:  # it has exited
         return False
 
 

@@ -16,17 +16,18 @@ def processes_in(namespace: os.stat_result) -> Iterator[Path]:
 def _is_in(process: Path, namespace: os.stat_result) -> bool:
     try:
         return os.path.samestat(os.stat(process / "ns/net"), namespace)
-    except OSError:  # it has ended
+    except OSError:  # it has exited
         return False
 
 
 def programs_with(sockets: Iterable[int]) -> dict[int, str]:
-    """The name of a process with each of these sockets, by inode; "" if there is none, as for those of the
-    kernel. Blocking."""
+    """The name of a process with each of these sockets, by inode; "" if there is none, as for kernel sockets.
+    Blocking.
+    """
     found = dict.fromkeys(sockets, "")
     links = {f"socket:[{inode}]": inode for inode in found}
     for process in PROCESSES.glob("[0-9]*") if links else ():
-        with suppress(OSError):  # it has ended
+        with suppress(OSError):  # it has exited
             for inode in filter(None, map(links.get, _open_files(process))):
                 if not found[inode] or process.name != "1":  # systemd keeps the sockets of its services
                     name = (process / "comm").read_text(errors="replace").strip()

@@ -1,4 +1,4 @@
-"""Finds out how packets leave the calling thread's network namespace, and whether that way works."""
+"""Finds out how packets leave the calling thread's network namespace, and whether that path works."""
 
 import errno
 import secrets
@@ -70,12 +70,14 @@ class NextHops:
         self._witnesses: list[str] = []
 
     def problem(self, attached: dict[Subnet, int]) -> str:
-        """Why the way does not work; "" if it may. Asks again for the next call. Blocking. Raises OSError."""
+        """Why the path does not work; "" if it may. Asks again for the next call. Blocking. Raises
+        OSError.
+        """
         with Rtnl() as rtnl:
             route = _route(rtnl, self._subnet)
             if route is None:
                 return "it has no route there"
-            # If the link to a LAN is down, the default route takes its place, but does not lead there.
+            # If the link to a LAN is down, the default route takes its place, but does not reach the LAN.
             own = attached.get(self._subnet) or route.get_attr("RTA_OIF")
             link = rtnl.get(netlink.get_link_by_index(own))
             if link is None or link["flags"] & _WORKING != _WORKING:
@@ -112,14 +114,14 @@ def _use(index: int, address: str) -> Request:
 
 
 class Ping:
-    """One echo request, which is sent at once. Nothing blocks. Raises OSError."""
+    """One echo request, which is sent immediately. Nothing blocks. Raises OSError."""
 
     def __init__(self, address: Address) -> None:
         protocol, request, self._reply = _ICMP[address.version]
         self._version, self._number = address.version, secrets.randbits(32)
         kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
         self._socket = socket.socket(netlink.FAMILY[address.version], kind, protocol)
-        summed = checksum(_ECHO.pack(request, 0, 0, self._number))  # the kernel replaces that of IPv6
+        summed = checksum(_ECHO.pack(request, 0, 0, self._number))  # the kernel replaces the IPv6 checksum
         with suppress(OSError):  # without a route, there is no answer either
             self._socket.connect((str(address), 0))
             self._socket.send(_ECHO.pack(request, 0, summed, self._number))

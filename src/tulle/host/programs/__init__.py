@@ -1,4 +1,4 @@
-"""Small static programs that others than the daemon start, where Python would take too long or is missing.
+"""Small static executables that container runtimes start, where Python would take too long or is missing.
 
 ``wait.c`` is the first process of containers made through the Docker API proxy, ``plugin.c`` the plugin of
 Podman and CNI runtimes. ``scripts/build-programs`` compiles them.
@@ -9,7 +9,7 @@ from importlib import resources
 
 
 def compiled(name: str) -> bytes | None:
-    """A program for this machine; None if there is none for its kind."""
+    """An executable for this machine; None if there is none for its architecture."""
     try:
         return resources.files(__name__).joinpath(f"{name}-{platform.machine()}").read_bytes()
     except FileNotFoundError:

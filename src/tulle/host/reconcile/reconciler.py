@@ -1,7 +1,7 @@
 """Restores everything on this machine that differs from its desired state.
 
 One check compares the desired with the actual state. It runs after notifications of the kernel, and every few
-seconds, because the kernel does not report every change. If another program changes something again and
+seconds, because the kernel does not report every change. If another process changes something again and
 again, it is left alone for a while, and ``problems`` reports it.
 """
 
@@ -52,8 +52,8 @@ COMPLETE_INTERVAL = 10
 DEBOUNCE = 0.2
 """Seconds to wait after a notification, because several changes often follow each other."""
 PACE = 1.0
-"""Minimum seconds between two comparisons, because every container that starts or ends causes
-notifications."""
+"""Minimum seconds between two comparisons, because every container that starts or exits causes notifications.
+"""
 _PASSES = 3
 """Comparisons in a row, because a repair can reveal other differences: a link that was down has lost its
 routes."""
@@ -81,7 +81,7 @@ class Difference(msgspec.Struct, frozen=True):
     restore: Callable[[], Awaitable[None]]
     """Raises OSError or UserError."""
     expected: bool = False
-    """Another program causes it in normal operation. It is restored each time, and is not counted or
+    """Another process causes it in normal operation. It is restored each time, and is not counted or
     logged."""
 
     def __str__(self) -> str:
@@ -101,7 +101,7 @@ class Part(Protocol):
 class KernelObjects:
     """A part that consists of kernel objects. ``describe`` returns them as they should be now.
 
-    Whoever releases an object first removes it from the description, and then from the kernel.
+    To release an object, remove it from the description first, and then from the kernel.
     """
 
     def __init__(self, describe: Callable[[], Iterable[KernelObject]]) -> None:
@@ -180,7 +180,7 @@ class Reconciler:
         return list(self._problems.values())
 
     async def adapt(self) -> None:
-        """Apply the settings of this launch to what an earlier daemon left. Does not count as repairs."""
+        """Apply the settings of this launch to what a previous daemon left. Does not count as repairs."""
         before = self.repairs.copy()
         if changed := await self.check(by_others=False):
             log.info("changed for this launch: %s", ", ".join(changed))
@@ -190,7 +190,7 @@ class Reconciler:
     async def check(self, by_others: bool = True, complete: bool = True) -> list[str]:
         """Compare everything now, and restore the differences; returns their descriptions.
 
-        ``by_others``: log them as changes by other programs. ``complete``: see Part.
+        ``by_others``: log them as changes by other processes. ``complete``: see Part.
         """
         async with self._lock:
             restored: dict[str, Difference] = {}
@@ -290,7 +290,7 @@ def _compare(description: Iterable[KernelObject]) -> list[tuple[KernelObject, st
 
 
 def _process(port: int) -> str:
-    """The name of the process with this netlink port; "" if it is this one or has ended."""
+    """The name of the process with this netlink port; "" if it is this one or has exited."""
     if port in (0, os.getpid()) or port >= _PID_LIMIT:  # further sockets of a process have such numbers
         return ""
     try:

@@ -1,4 +1,4 @@
-"""Decides when to stop restoring an object that another program changes again and again."""
+"""Decides when to stop restoring an object that another process changes again and again."""
 
 import msgspec
 

@@ -1,4 +1,4 @@
-"""Routing rules that come before those of other programs.
+"""Routing rules that come before the rules of other processes.
 
 VPN clients add rules for all packets, for example `wg-quick`, or Tailscale with an exit node, and cloud
 images for the addresses of containers. If these came first, replies to containers would leave the host.
@@ -40,7 +40,7 @@ _COPIED = (*_SELECTORS, "FRA_TABLE", "FRA_GOTO", "FRA_PRIORITY")
 class Rule(msgspec.Struct, frozen=True):
     """Selects ``table`` by addresses, UDP ports, incoming link, or the bits of the mark that are in ``mask``.
 
-    ``table`` None: the packets skip our other rules, and are routed like those of the host. ``refused``:
+    ``table`` None: the packets skip our other rules, and are routed like the host's own packets. ``refused``:
     their sender is told that there is no route.
     """
 
@@ -102,7 +102,7 @@ class Rule(msgspec.Struct, frozen=True):
 class RoutingRules(msgspec.Struct, frozen=True):
     """All our rules, in this order: a ``KernelObject``. Every rule with one of their tables or marks is ours.
 
-    ``priority`` is that of the last one, unless it has to be lower for them to be ``first``.
+    ``priority`` is the last rule's priority, unless it has to be lower for them to be ``first``.
     """
 
     rules: tuple[Rule, ...]
@@ -138,7 +138,7 @@ class RoutingRules(msgspec.Struct, frozen=True):
                 rtnl.send([_removal(found)])
 
     def remove(self, rtnl: Rtnl) -> None:
-        """Remove all our rules, also those of other versions."""
+        """Remove all our rules, including the rules of other versions."""
         rtnl.send([_removal(found) for found in self._list(rtnl) if self._is_ours(found)])
 
     def _list(self, rtnl: Rtnl) -> list[Any]:
@@ -153,7 +153,7 @@ class RoutingRules(msgspec.Struct, frozen=True):
 
 
 def _is_general(found: Any) -> bool:
-    """Whether a rule of another program can be for our packets, and ours can come before it."""
+    """Whether a rule of another process can be for our packets, and ours can come before it."""
     if (found.get_attr("FRA_PRIORITY") or 0) < _LOWEST:
         return False
     if found.get_attr("FRA_TABLE") in (_LOCAL_TABLE, *OWN_TABLES):

@@ -36,8 +36,8 @@ class Unit(NamedTuple):
 class Run(NamedTuple):
     """Consecutive datagrams of one unit, ``number`` of them beginning at ``position``.
 
-    ``body`` has their contents without headers. ``header`` is that of the first one and ``size`` its length
-    in bytes; ``path`` is the receiver's index of the path.
+    ``body`` has their contents without headers. ``header`` is the first datagram's header and ``size`` its
+    length in bytes; ``path`` is the receiver's index of the path.
     """
 
     header: bytes

@@ -44,14 +44,14 @@ LENGTH = struct.Struct(">H")
 
 
 def headers(first: bytes, count: int) -> bytearray:
-    """The headers of all datagrams of a unit; ``first`` is that of position 0."""
+    """The headers of all datagrams of a unit; ``first`` is the header at position 0."""
     made = bytearray(first * count)
     made[POSITION :: HEADER.size] = POSITIONS[:count]
     return made
 
 
 def continues(some: memoryview, position: int) -> bool:
-    """Whether these headers are those of consecutive datagrams of one unit, beginning at ``position``.
+    """Whether these headers belong to consecutive datagrams of one unit, beginning at ``position``.
 
     They are compared at once, because a loop would take longer than decryption.
     """

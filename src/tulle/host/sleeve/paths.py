@@ -34,11 +34,11 @@ class Path(Protocol):
         """Send a frame of the TAP device with its headers; it may be a superframe.
 
         The frame is at the beginning of a buffer, which is valid during the call and may be overwritten. The
-        path decides whether it sends the frame at once or with others at ``flush``.
+        path decides whether it sends the frame immediately or with others at ``flush``.
         """
 
     def alone(self, frame: memoryview) -> None:
-        """Send a frame of up to ``SMALL`` bytes at once. It is only called while no frames wait."""
+        """Send a frame of up to ``SMALL`` bytes immediately. It is only called while no frames wait."""
 
     def flush(self) -> None:
         """Send frames that wait: the TAP device has no more for now."""

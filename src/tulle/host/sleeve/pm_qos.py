@@ -1,8 +1,8 @@
-"""Keeps processors from sleeping while small frames arrive one by one.
+"""Keeps CPUs from sleeping while small frames arrive one by one.
 
-Waking a sleeping processor takes tens of microseconds, especially in a virtual machine, and each frame wakes
+Waking a sleeping CPU takes tens of microseconds, especially in a virtual machine, and each frame wakes
 several. With the kernel's power management (PM QoS) a process can limit the wake-up time as long as it holds
-a device open. This applies to all processors of the host, which then use power when they are idle.
+a device open. This applies to all CPUs of the host, which then use power when they are idle.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ log = logging.getLogger(__name__)
 DEVICE = "/dev/cpu_dma_latency"
 
 MIN_FRAMES = 10
-"""Frames within ``WINDOW`` that keep processors awake: about 70 per second."""
+"""Frames within ``WINDOW`` that keep CPUs awake: about 70 per second."""
 
 WINDOW = 0.15
 """Seconds."""
@@ -49,7 +49,7 @@ class PmQos:
         return frequent and self._open_device()
 
     def release(self) -> None:
-        """Allow processors to sleep."""
+        """Allow CPUs to sleep."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

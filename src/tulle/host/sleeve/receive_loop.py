@@ -1,4 +1,4 @@
-"""Reads the sleeve's socket: large datagrams in batches, small ones at once."""
+"""Reads the sleeve's socket: large datagrams in batches, small ones immediately."""
 
 import time
 from typing import Protocol

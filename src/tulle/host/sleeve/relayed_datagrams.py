@@ -69,7 +69,7 @@ class RelayedDatagrams:
         self._forward(self._frame[:end], self._header.via)
 
     def _headers(self, size: int, length: int) -> bytes:
-        """All headers before the payload; ``length`` is that of each datagram, 0 for a single one."""
+        """All headers before the payload; ``length`` is the length of each datagram, 0 for a single one."""
         size += _UDP.size
         partial, notes = 0, Vnet()
         if length:

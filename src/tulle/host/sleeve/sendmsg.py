@@ -2,7 +2,7 @@
 
 The socket module converts every buffer in every call. Here all C structures are reused, and only changes are
 written. Handling several superframes step by step also keeps the code and data of each step in the
-processor's cache.
+CPU's cache.
 """
 
 import ctypes
@@ -146,7 +146,9 @@ class Receiving:
         self._source = UdpAddress("0.0.0.0", 0)
 
     def receive(self, rooms: Sequence[Vectors]) -> list[Received]:
-        """Fill these buffers with waiting datagrams, each with those of one source. May raise OSError."""
+        """Fill these buffers with waiting datagrams, each with datagrams from one source. May raise
+        OSError.
+        """
         slots = self._slots
         for number, room in enumerate(rooms):
             slots.point(number, room.address, len(room.pieces), slots.control_size)

@@ -59,7 +59,7 @@ class Sleeve:
         clock: Callable[[], float] = time.monotonic,
         pm_qos: PmQos | None = None,
     ) -> None:
-        """Open the socket. Raises UserError if the port is in use. ``pm_qos`` None: processors may sleep."""
+        """Open the socket. Raises UserError if the port is in use. ``pm_qos`` None: CPUs may sleep."""
         self.socket = UdpSocket(port, address)
         self.unknown_datagrams = 0
         """Datagrams that belong to no path."""
@@ -70,7 +70,7 @@ class Sleeve:
         self._clock = clock
         self._pm_qos = pm_qos
         self._single_frame = False
-        """Whether the last single datagram had a frame; messages of daemons do not keep processors awake."""
+        """Whether the last single datagram had a frame; messages of daemons do not keep CPUs awake."""
         self._buffers = SealBuffers()
         self._receive_loop = ReceiveLoop(self.socket, self)
         self.socket.accept_only(())

@@ -2,7 +2,7 @@
 
 It is not a port of the bridge. The kernel programs send what the daemon writes there to a peer. From the
 device the daemon reads control frames, and data frames for neighbours that are reached by the sleeve. The
-device is removed when the daemon ends.
+device is removed when the daemon stops.
 
 Every frame has a header of ten bytes (``virtio_net_hdr``) for incomplete checksums and for frames that are
 larger than a packet. It is empty for control frames.
@@ -173,7 +173,7 @@ class Tap:
         """Read up to ``most`` waiting frames.
 
         All are read before the first one is handled: this keeps the code and data of each step in the
-        processor's cache.
+        CPU's cache.
         """
         found: list[memoryview] = []
         fd, read, add = self._fd, os.readv, found.append

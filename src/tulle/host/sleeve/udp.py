@@ -114,7 +114,9 @@ class UdpSocket:
         return size, stride, self._source
 
     def receive(self, rooms: Sequence[Vectors]) -> list[Received]:
-        """Receive waiting datagrams, each buffer with those of one source that the kernel has combined."""
+        """Receive waiting datagrams, each buffer with datagrams from one source that the kernel has
+        combined.
+        """
         try:
             return self._receiving.receive(rooms)
         except OSError as error:

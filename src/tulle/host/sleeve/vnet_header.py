@@ -38,7 +38,7 @@ HOPS = 64
 """Hop limit for frames from peers that do not count hops."""
 
 _LEAST_SEGMENT = 48
-"""Minimum payload of segments, below any TCP segment size; smaller values would only waste processor time."""
+"""Minimum payload of segments, below any TCP segment size; smaller values would only waste CPU time."""
 
 
 class Vnet(NamedTuple):

@@ -1,1 +1,6 @@
-"""The data path in user space, for machines without eBPF."""
+"""The fallback data path for machines without eBPF: the daemon switches frames between a TAP device on the
+bridge and the sleeve.
+
+It follows the same forwarding rules as the eBPF programs, but supports no isolated networks, and forwards
+nothing while the daemon is stopped.
+"""

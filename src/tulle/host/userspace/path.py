@@ -50,7 +50,7 @@ class UserSpacePath:
     async def ensure(cls, bridge: str, mtu: int, reason: str) -> "UserSpacePath":
         """Create the TAP device and add it to the bridge; removes an existing kernel path. Raises UserError.
 
-        ``mtu`` is that of the containers.
+        ``mtu`` is the containers' MTU.
         """
         names = Names.of(bridge)
         await remove_device(bridge)
@@ -103,7 +103,7 @@ class UserSpacePath:
         return self._switch.traffic(peer)
 
     def new_traffic(self) -> dict[Pair, PairTraffic]:
-        """What each container has exchanged with those of other hosts since the last call."""
+        """What each container has exchanged with containers on other hosts since the last call."""
         return self._switch.new_traffic()
 
     def peer_of(self, mac: bytes) -> ShortId | None:
@@ -125,11 +125,11 @@ class UserSpacePath:
         ]
 
     def missing(self) -> list[str]:
-        """The interfaces of this path that another program removed."""
+        """The interfaces of this path that another process removed."""
         return [self.tap.name] if interfaces.name_of(self.tap.ifindex) is None else []
 
     async def recreate(self, port: int, mtu: int) -> "UserSpacePath":
-        """Create a new path after another program removed the interface of this one. Raises UserError."""
+        """Create a new path after another process removed the interface of this one. Raises UserError."""
         self.tap.close()
         path = await UserSpacePath.ensure(self.names.bridge, mtu, self.reason)
         path._switch.continue_counters(self._switch)

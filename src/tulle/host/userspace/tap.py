@@ -54,7 +54,9 @@ class Copies:
 
 
 class BridgeTap(Tap):
-    """See the module text. Closing it removes the interface."""
+    """The TAP device on the bridge, which passes each frame through the ``Switch``. Closing it removes the
+    interface.
+    """
 
     def __init__(self, name: str, switch: Switch) -> None:
         super().__init__(name)

@@ -1,4 +1,4 @@
-"""Installs the eBPF programs on container ports: source guard, isolation, bridge bypass.
+"""Installs the eBPF programs on container ports (host-side veths): anti-spoofing, isolation, bridge bypass.
 
 Frames between containers and other hosts can skip the bridge and its packet filters. The programs continue
 without the daemon. New containers have them from the start; ports that another daemon created get them soon
@@ -111,7 +111,7 @@ class Bypass:
         return Link(name, index, self._mtu, master=self._name, port=_PORT_OPTIONS)
 
     def install_on_new(self, ports: Iterable[int]) -> None:
-        """Install the programs on those of these ports that do not have them. Removed ports are ignored.
+        """Install the programs on these ports where they are missing. Removed ports are ignored.
 
         Raises OSError after trying all ports if the kernel refuses one.
         """

@@ -39,7 +39,7 @@ class Ipv6Neighbours:
         return tables.translated(translate)
 
     def from_kernel(self, tables: Tables) -> Tables:
-        """The tables of an earlier daemon with addresses in place of the stand-ins."""
+        """The tables of a previous daemon with addresses in place of the stand-ins."""
         hops = {stand_in(peer): _hop(addresses) for peer, addresses in self._addresses.items()}
         return tables.translated(lambda hop: hops.get(hop.remote_ip, hop))
 

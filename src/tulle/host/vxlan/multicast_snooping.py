@@ -64,7 +64,7 @@ class Joined(msgspec.Struct, frozen=True):
 class GroupWatch:
     """Calls ``on_change`` with the groups at the start and after each change.
 
-    ``transport`` is the port of the bridge that leads to the other hosts.
+    ``transport`` is the port of the bridge towards the other hosts.
     """
 
     def __init__(self, bridge: str, transport: str, on_change: Callable[[Joined], None]) -> None:
@@ -123,7 +123,7 @@ def read_groups(bridge: str, transport: str) -> Joined | None:
 
 
 def parse_groups(answers: Iterator[bytes], bridge: int, transport: int) -> Joined:
-    """The groups of a bridge in the kernel's messages, without those of its port ``transport``."""
+    """The groups of a bridge in the kernel's messages, without the groups on its port ``transport``."""
     groups: set[Group] = set()
     routers: set[int] = set()
     for kind, content in _attributes_of(bridge, answers):
@@ -146,7 +146,7 @@ def concerns_groups(data: bytes) -> bool:
 
 
 def _groups_known(bridge: str) -> int:
-    """The number of memberships in the bridge's table, also while it does not use them."""
+    """The number of memberships in the bridge's table, even while it does not use them."""
     found = _attributes_of(bridge_index(bridge), _dump())
     return sum(len(list(_entries(content))) for kind, content in found if kind == _MDB)
 

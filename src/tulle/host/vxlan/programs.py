@@ -21,7 +21,7 @@ from tulle.host.bpf.map import K, Layout, Map, PerCpuMap, RawMap, V
 _MAX_MAPS = 64
 _LAST_LINES = 4
 _NOT_COPIED = frozenset({5, 6, 10, 9})
-"""Types of maps that are not copied: per-processor counters, and learned MAC addresses (an LRU hash)."""
+"""Types of maps that are not copied: per-CPU counters, and learned MAC addresses (an LRU hash)."""
 
 
 class MapShape(msgspec.Struct, frozen=True):
@@ -98,7 +98,7 @@ class BpfObject:
         return Map(self._map_descriptor(layout.name), layout)
 
     def per_cpu_map(self, layout: Layout[K, V]) -> PerCpuMap[K, V]:
-        """The same for a map with one value per processor."""
+        """The same for a map with one value per CPU."""
         return PerCpuMap(self._map_descriptor(layout.name), layout)
 
     def raw_map(self, name: str) -> RawMap:

@@ -53,7 +53,7 @@ def is_available() -> bool:
 
 
 class Wireguard:
-    """The device of one daemon. ``private`` is this host's key, ``mtu`` that of containers."""
+    """The device of one daemon. ``private`` is this host's key, ``mtu`` the containers' MTU."""
 
     def __init__(self, bridge: str, private: bytes, mesh_port: int, mtu: int) -> None:
         self.name = device_name(bridge)
@@ -223,7 +223,7 @@ def _rules(tunnel_port: int) -> RoutingRules:
 
 
 def _remove_former_routes(device: str) -> None:
-    """Remove those of version 0.3, which were for all packets to these addresses."""
+    """Remove the routes of version 0.3, which were for all packets to these addresses."""
     fields = {"family": socket.AF_INET, "dst_len": INSIDE.prefixlen, "scope": _ANY_SCOPE}
     place = [("RTA_DST", str(INSIDE.network_address)), ("RTA_TABLE", netlink.MAIN_TABLE)]
     through = ("RTA_OIF", interfaces.index_of(device))

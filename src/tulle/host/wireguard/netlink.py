@@ -106,7 +106,7 @@ class WireguardSocket(NetlinkSocket):
         self._ask(self._family, _SET_DEVICE, ACK, attribute(_IFNAME, name_bytes(name)) + body)
 
     def _ask(self, family: int, command: int, flags: int, body: bytes) -> list[list[tuple[int, bytes]]]:
-        """The attributes of each message of the answer."""
+        """The attributes of each message of the response."""
         answers = self.request(family, flags, _COMMAND.pack(command, 1, 0) + body)
         return [list(attributes(answer[_COMMAND.size :])) for _, answer in answers]
 
@@ -140,7 +140,7 @@ def _encode_peer(peer: Peer) -> bytes:
 
 
 KEEP_ALIVE = 25
-"""Seconds between packets that keep NAT mappings open, also while no daemon runs. Clients send their own."""
+"""Seconds between packets that keep NAT mappings open, even while no daemon runs. Clients send their own."""
 
 
 def _parse_device(messages: Iterable[Iterable[tuple[int, bytes]]]) -> Device:

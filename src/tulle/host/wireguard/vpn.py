@@ -1,4 +1,4 @@
-"""Lets clients into their networks, through the WireGuard device that the hosts use among themselves.
+"""Connects VPN clients to their networks, through the WireGuard device that the hosts use among themselves.
 
 So clients need no further port, and the key of each gateway is already signed and revoked with its host.
 Peers, routes and rules stay when the daemon stops.
@@ -30,7 +30,7 @@ _Address = IPv4Address | IPv6Address
 
 
 class Tunnel(NamedTuple):
-    """A client with its public key."""
+    """A VPN client with its public key."""
 
     key: bytes
     address: IPv4Address
@@ -46,12 +46,12 @@ class ClientTunnels:
         self._firewall = firewall
         self._bridge, self._device = bridge, device_name(bridge)
         self._tunnels: Sequence[Tunnel] | None = None
-        """None: those of an earlier daemon."""
+        """None: the previous daemon's tunnels."""
         self._table = OwnedTable(rules.TABLE)
         self._lock = asyncio.Lock()
 
     async def use(self, tunnels: Sequence[Tunnel]) -> None:
-        """Let exactly these clients in. Raises OSError and UserError."""
+        """Admit exactly these VPN clients. Raises OSError and UserError."""
         async with self._lock:
             if tunnels != self._tunnels:
                 await self._apply(tunnels)

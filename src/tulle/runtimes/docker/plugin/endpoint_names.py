@@ -50,7 +50,7 @@ class EndpointNames:
         if not self._names.domain:
             return
         named = set(self._names.holders())
-        users = {self._ipam.holder(address): address for address in used}  # also while they wait for it
+        users = {self._ipam.holder(address): address for address in used}  # even while they wait for it
         for ident in named.difference(users, self._ipam.held().values()):
             if ident.startswith(HOLDER):
                 await self._names.remove(NameRequest(ident, None))

@@ -252,7 +252,7 @@ class Ipam:
             await self._remove_names(held[address])
 
     def free_idle(self, addresses: Iterable[IPv4Address]) -> None:
-        """Free those of these addresses that are idle."""
+        """Free the idle addresses among these."""
         for address in self.idle.intersection(addresses):
             self.idle.remove(address)
             if (ident := self.holder(address)) is not None:
