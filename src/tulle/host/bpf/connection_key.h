@@ -1,4 +1,4 @@
-/* Finds the connection to which a packet between a container and an address outside belongs, and rewrites its outside port.
+/* Finds the connection to which a packet between a container and an external address belongs, and rewrites its outside port.
  *
  * Both directions of a connection have the same key. An ICMP error has the key of the packet that it quotes.
  */
@@ -52,7 +52,7 @@ static __always_inline void map_ipv4(struct in6_addr *address, __be32 ipv4)
 	address->s6_addr32[3] = ipv4;
 }
 
-/* The IPv4 address that is mapped into this one; 0 if it is one of IPv6. */
+/* The IPv4 address that is mapped into this one; 0 if it is an IPv6 address. */
 static __always_inline __be32 mapped_ipv4(const struct in6_addr *address)
 {
 	const __be32 *words = address->s6_addr32;
@@ -74,7 +74,7 @@ static __always_inline __u32 read_ipv4_header(struct __sk_buff *skb, __u32 at, b
 	return at + ip.ihl * 4;
 }
 
-/* Packets with other extension headers than that of fragments count as a protocol without ports. */
+/* Packets with extension headers other than the fragment header count as a protocol without ports. */
 static __always_inline __u32 read_ipv6_header(struct __sk_buff *skb, __u32 at, bool from_outside, struct packet *packet)
 {
 	__u32 address_at = at + (from_outside ? offsetof(struct ipv6hdr, saddr) : offsetof(struct ipv6hdr, daddr));

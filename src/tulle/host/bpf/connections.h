@@ -1,4 +1,4 @@
-/* The connection table: through which host each connection between a container of this host and an address outside passes.
+/* The connection table: through which host each connection between a container of this host and an external address passes.
  *
  * It behaves like the kernel's conntrack: entries expire by protocol and state, an established connection is never evicted, and a
  * full table refuses new ones. Conntrack itself cannot do this job. It separates equal addresses and ports only by zones, and a
@@ -32,7 +32,7 @@ struct tracked {
 	__u32 started, seen;        /* ticks of the first and the last packet */
 	__u16 peer;                 /* the host that gets the container's packets */
 	__u16 former_peer;          /* or NO_HOST */
-	__be16 client_port;         /* the outside port on the wire. If it differs from that of the key, it is translated */
+	__be16 client_port;         /* the outside port on the wire. If it differs from the key's port, it is translated */
 	__u8 flags_in, flags_out;   /* all TCP flags so far. A byte for each direction, as two CPUs may write at once */
 	__u8 is_reset;
 	__u8 is_outbound;           /* the container sent the first packet */
@@ -129,7 +129,7 @@ static __always_inline struct tracked *find_tracked(const struct connection *key
 	return entry && !has_expired(key, entry, now) ? entry : NULL;
 }
 
-/* Begin an entry, or replace that of an earlier connection. NULL: the table is full. */
+/* Create an entry, or replace the entry of an earlier connection. NULL: the table is full. */
 static __noinline struct tracked *start_tracking(const struct connection *key, __u32 peer, __u32 now)
 {
 	struct tracked fresh = {

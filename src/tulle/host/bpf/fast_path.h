@@ -1,7 +1,7 @@
 /* The fast path: tunnel packets skip the VXLAN device and the host's IP stack.
  *
  * The sender writes the outer headers at the container's veth and redirects to the uplink. The receiver removes them at its
- * uplink. The packets on the wire are the same as those of the regular path.
+ * uplink. The packets on the wire are the same as on the regular path.
  *
  * The fast path never decides anything about the underlay. It only repeats what the regular path has just done, on the same CPU
  * and for the same neighbour:
@@ -148,7 +148,7 @@ static __always_inline __u16 ip_checksum(const struct iphdr *ip)
 	return ~(sum + (sum >> 16));
 }
 
-/* The length on the wire of the frame at this offset, or of its segments. 0: it has segments, but not those of plain TCP. */
+/* The length on the wire of the frame at this offset, or of its segments. 0: it has segments, but they are not plain TCP. */
 static __always_inline __u32 segment_length(struct __sk_buff *skb, __u32 frame)
 {
 	__u32 headers;

@@ -1,7 +1,7 @@
 /* The flow cache: the route of frames from one MAC address to another.
  *
- * Copying frames of 64 KB displaces most other data from the processor's caches, so each lookup in a large map causes several
- * cache misses. Here, each processor has all that it needs for a flow in one small entry.
+ * Copying frames of 64 KB displaces most other data from the CPU's caches, so each lookup in a large map causes several
+ * cache misses. Here, each CPU has all that it needs for a flow in one small entry.
  */
 #ifndef TULLE_FLOW_CACHE_H
 #define TULLE_FLOW_CACHE_H

@@ -1,4 +1,4 @@
-/* Containers use the IP layer of a host as their gateway: mostly that of their own host, sometimes that of another one.
+/* Containers use the IP layer of a host as their gateway: usually their own host's, sometimes another host's.
  *
  * Which packets need which path:
  *
@@ -9,7 +9,7 @@
  * - Packets between containers need neither. On the host through which a connection enters or leaves, its packets pass the IP layer,
  *   where conntrack translates their addresses.
  *
- * Three maps say which host gets a container's packet for an address outside:
+ * Three maps say which host gets a container's packet for an external address:
  *
  * clients   at which host a VPN client is: set by the daemon, and learned from its packets
  * tracked   through which host an inbound connection came, so that the replies leave there (connections.h)
@@ -79,7 +79,7 @@ static __always_inline bool is_gateway_mac(mac_t mac)
 	return mac == gateway_mac(network_of(mac));
 }
 
-/* The host of the client with this address on the network of a container; NULL if there is no such client. */
+/* The host of the VPN client with this address on the network of a container; NULL if there is no such client. */
 static __always_inline __u32 *gateway_of_client(mac_t container, __be32 address)
 {
 	struct client client = { .network = network_of(container), .address = address };
@@ -88,7 +88,7 @@ static __always_inline __u32 *gateway_of_client(mac_t container, __be32 address)
 }
 
 /* Whether an address means something else on each host: link-local ones, which the DNS server and the metadata of clouds have, and
- * those of the metadata over IPv6 at Amazon and Google.
+ * the IPv6 metadata addresses of Amazon and Google.
  */
 static __always_inline bool is_of_each_host(const struct in6_addr *address)
 {
@@ -118,7 +118,8 @@ static __noinline bool is_standby(const struct connection *key, __u32 peer)
 	return bpf_map_lookup_elem(&standby, &to);
 }
 
-/* An outbound flow follows the current egress gateway. A TCP connection would not survive that, so it stays while its own works. */
+/* An outbound flow follows the current egress gateway. A TCP connection would not survive that, so it stays while its gateway
+ * works. */
 static __always_inline void follow_gateway(const struct config *cfg, const struct connection *key, struct tracked *entry)
 {
 	__u32 current = gateway_to(cfg, key);
@@ -127,7 +128,7 @@ static __always_inline void follow_gateway(const struct config *cfg, const struc
 		move_to(entry, current);
 }
 
-/* Turn the key of a packet into that of all fragments of its datagram. */
+/* Turn the key of a packet into the key shared by all fragments of its datagram. */
 static __always_inline void use_fragment_key(struct packet *packet)
 {
 	packet->key.protocol = IPPROTO_FRAGMENT;
@@ -206,7 +207,7 @@ static __always_inline __be16 spare_port(__be16 client_port, __u32 peer, __u32 a
 	return bpf_htons(FIRST_SPARE_PORT + (hash >> 8) % SPARE_PORTS);
 }
 
-/* The entry of a connection whose port is translated; then `key` is that of the entry. */
+/* The entry of a connection whose port is translated; then `key` is the entry's key. */
 static __noinline struct tracked *find_translated(struct connection *key, __u32 peer, __u32 now)
 {
 	__be16 client_port = key->outside_port;
@@ -327,7 +328,8 @@ __noinline int track_inbound(struct __sk_buff *skb, mac_t container, __u32 peer)
 	return 0;
 }
 
-/* Whether a container answers a packet of this host through its gateway, because the source is a client or not on its subnet. */
+/* Whether a container replies to a packet of this host through its gateway, because the source is a VPN client or not on its
+ * subnet. */
 static __noinline bool comes_from_outside(struct __sk_buff *skb, mac_t container)
 {
 	if (skb->protocol == bpf_htons(ETH_P_IP)) {

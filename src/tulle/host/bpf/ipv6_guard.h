@@ -55,7 +55,7 @@ static __always_inline mac_t mac_in(const struct in6_addr *address)
 	       (mac_t)half[6] << 32 | (mac_t)half[7] << 40;
 }
 
-/* Whether an address was made from the MAC address of another container than the one at this port. */
+/* Whether an address was made from the MAC address of another container than this port's. */
 static __noinline int is_address_of_another(const struct in6_addr *address, __u32 port)
 {
 	mac_t mac = mac_in(address);

@@ -39,7 +39,7 @@ static __noinline __u32 peer_of(mac_t mac)
 	return entry->peer;
 }
 
-/* Invalidate the flow caches of all processors. */
+/* Invalidate the flow caches of all CPUs. */
 static __always_inline void invalidate_flows(void)
 {
 	struct config *cfg = our_config();

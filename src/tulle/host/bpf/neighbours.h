@@ -1,7 +1,7 @@
-/* Answers ARP and neighbour discovery for those who cannot answer themselves.
+/* Answers ARP and neighbour discovery on behalf of remote containers and VPN clients.
  *
  * A host that is a gateway for an isolated network looks for containers on other hosts, which hear only their own network. Their
- * MAC addresses follow from their addresses. And containers look for clients, which are behind a gateway.
+ * MAC addresses follow from their addresses. And containers look for VPN clients, which are behind a gateway.
  */
 #ifndef TULLE_NEIGHBOURS_H
 #define TULLE_NEIGHBOURS_H
@@ -135,8 +135,8 @@ static __always_inline int answer_host(struct __sk_buff *skb, const struct confi
 	return ethertype == bpf_htons(ETH_P_IPV6) ? answer_solicitation_of_host(skb, cfg) : UNANSWERED;
 }
 
-/* What to do with ARP of a container that looks for a client, or poses as one; UNANSWERED for other ARP. A client has the MAC
- * address of the bridge, so packets for it take the way of all packets for the gateway.
+/* What to do with ARP of a container that looks for a VPN client, or poses as one; UNANSWERED for other ARP. A client has the MAC
+ * address of the bridge, so packets for it take the same path as all packets for the gateway.
  */
 static __noinline int answer_for_client(struct __sk_buff *skb, const struct config *cfg, mac_t container)
 {
@@ -175,7 +175,7 @@ __noinline int answer_ipv6_for_client(struct __sk_buff *skb, mac_t container)
 	return reply_to_solicitation(skb, &message, container, cfg->bridge) ? drop(DROP_SEND) : bpf_redirect(skb->ifindex, 0);
 }
 
-/* Whether a packet of this host comes from the IPv6 address of a VPN client, which looks like that of a container. */
+/* Whether a packet of this host comes from the IPv6 address of a VPN client, which looks like a container's address. */
 static __noinline bool comes_from_client_ipv6(struct __sk_buff *skb, mac_t container)
 {
 	struct in6_addr source;

@@ -3,7 +3,7 @@
  * A host counts a frame once: when it leaves a container, when it arrives from another host, or when the host itself sends it.
  * Broadcasts and multicast count only on the host of their sender.
  *
- * Any further access to memory for each frame would take noticeable time, so the counts of the present flows are in the flow
+ * Any further access to memory for each frame would take noticeable time, so the counts of current flows are in the flow
  * cache. They are added to `pairs` when a flow is renewed or another one needs its place. The traffic of a pair is the sum of
  * both.
  */

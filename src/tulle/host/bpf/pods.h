@@ -1,4 +1,4 @@
-/* On a Kubernetes node, each unicast IP packet of a pod passes the IP layer of the sender's node and that of the receiver's.
+/* On a Kubernetes node, each unicast IP packet of a pod passes the IP layer of both the sender's and the receiver's node.
  *
  * So conntrack sees both directions on both nodes, as kube-proxy and network policies need it. The node then sends the packet
  * to the bridge like one of its own. ARP, neighbour discovery and multicast stay bridged. No fast path may deliver other
@@ -31,7 +31,7 @@ static __noinline bool is_routed(struct __sk_buff *skb)
 	return type != NEIGHBOUR_SOLICIT && type != NEIGHBOUR_ADVERT;
 }
 
-/* 0: the MAC address is not that of a pod on this node. */
+/* 0: the MAC address does not belong to a pod on this node. */
 static __always_inline __u32 port_of_pod(mac_t mac)
 {
 	const struct mac_entry *entry = bpf_map_lookup_elem(&macs, &mac);

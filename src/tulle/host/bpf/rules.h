@@ -1,10 +1,10 @@
-/* Who may connect to a container: checked at its port, if its guard has rules.
+/* Network policy: a container's allow rules are checked at its port (the host-side veth), if its guard has rules.
  *
- * Only beginnings are compared with the rules. TCP shows them by its flags. For UDP, ping and other protocols, `exchanges` has
- * those that the container began, so that their answers pass. Fragments after the first one pass: alone, they are never
- * delivered to a program.
+ * The rules are stateful: only new connections are compared with them. TCP shows them by its flags. For UDP, ping and other
+ * protocols, `exchanges` has the flows that the container started, so that their replies pass. Fragments after the first one pass:
+ * alone, they are never delivered to an application.
  *
- * Whatever comes from the IP layer of a host is "outside", whichever source address it has. So nobody outside can pose as a
+ * Everything from the IP layer of a host is "outside", whichever source address it has. So nobody outside can pose as a
  * container, and no container as somebody outside.
  *
  * The functions that are not static are verified once, instead of for each call, so the daemon starts sooner.
@@ -28,7 +28,7 @@ struct permit {
 	__u32 port;
 	__u8 outside;
 	__u8 protocol;              /* IPPROTO_ICMP for both IP versions */
-	__be16 service;             /* the port of TCP or UDP */
+	__be16 service;             /* the TCP or UDP port */
 	__be32 address;             /* see sender_of() */
 };
 
@@ -108,11 +108,11 @@ enum packet_kind {
 	UNREADABLE,
 	NEEDS_NO_RULE,              /* ARP, errors, and what continues a TCP connection or a fragmented packet */
 	BEGINNING,
-	TCP_BEGINNING,              /* an ordinary one, which a reset can answer */
-	DATAGRAM                    /* a beginning, unless it belongs to an exchange */
+	TCP_BEGINNING,              /* an ordinary SYN, which a reset can answer */
+	DATAGRAM                    /* a new connection, unless it belongs to an exchange */
 };
 
-/* The part of a frame that is not read yet. `end` is that of the IP packet: the receiver ignores what follows it. */
+/* The part of a frame that is not read yet. `end` is the end of the IP packet: the receiver ignores what follows it. */
 struct unread {
 	__u32 at, end;
 };
@@ -148,7 +148,7 @@ static __always_inline int read_icmp(struct __sk_buff *skb, const struct unread 
 	return type < 32 && ICMP_ERRORS >> type & 1 ? NEEDS_NO_RULE : BEGINNING;
 }
 
-/* A first fragment must contain the flags of TCP, or a later one could bring others. */
+/* A first fragment must contain the TCP flags, or a later one could bring others. */
 static __always_inline int read_transport(struct __sk_buff *skb, const struct unread *rest, bool inward, struct exchange *found)
 {
 	__u32 plain = ETH_HLEN + (found->ethertype == bpf_htons(ETH_P_IP) ? sizeof(struct iphdr) : sizeof(struct ipv6hdr));
@@ -195,7 +195,7 @@ static __always_inline int skip_extensions(struct __sk_buff *skb, struct unread 
 }
 
 /* The kind of a frame to the container (`inward`) or from it. `found` has its `ethertype`, and gets the rest of the exchange. An
- * IP length of 0 is that of packets above 64 KB.
+ * IP length of 0 marks packets above 64 KB.
  */
 static __noinline int read_packet(struct __sk_buff *skb, bool inward, struct exchange *found)
 {
@@ -257,7 +257,7 @@ static __noinline bool is_allowed(const struct exchange *with)
 	return bpf_map_lookup_elem(&allowed, &key);
 }
 
-/* Whether this MAC address is that of the IP layer of a host. */
+/* Whether this MAC address belongs to the IP layer of a host. */
 static __always_inline bool is_outside(mac_t mac)
 {
 	const struct config *cfg = our_config();
@@ -272,7 +272,7 @@ static __always_inline void touch(__u32 *seen, __u32 now)
 		*seen = now;
 }
 
-/* Let answers to this frame of the container at `port` pass. Its own answers are not remembered: they would keep it open for
+/* Let replies to this frame of the container at `port` pass. Its own replies are not remembered: they would keep it open for
  * a sender that is no longer allowed.
  */
 __noinline int expect_answers(struct __sk_buff *skb, __u32 port)
@@ -393,8 +393,8 @@ static __noinline int reset_connection(struct __sk_buff *skb, bool ipv6)
 	return bpf_redirect(skb->ifindex, BPF_F_INGRESS);
 }
 
-/* On the egress of a port with rules. A sender whose names may be on their way gets no reset, so that it tries again. Frames for
- * groups, and those for others that the bridge sends to all ports, are no attempts to reach this container.
+/* On the egress of a port with rules. A sender whose names may still be in transit gets no reset, so that it tries again. Frames
+ * for groups, and those for others that the bridge sends to all ports, are no attempts to reach this container.
  */
 __noinline int apply_rules(struct __sk_buff *skb, __u32 rules, __u32 to_its_mac)
 {

@@ -1,4 +1,4 @@
-/* Sends frames to neighbours by all carriers, and copies them along broadcast trees. */
+/* Sends frames to neighbours over all transports, and copies them along broadcast trees. */
 #ifndef TULLE_SEND_H
 #define TULLE_SEND_H
 
@@ -87,7 +87,7 @@ static __always_inline const struct hop *known_hop(void *map, __u32 id)
 	return hop && hop->remote && (hop->carrier == CARRIER_VXLAN || hop->carrier == CARRIER_SLEEVE) ? hop : NULL;
 }
 
-/* Whether both identify the same neighbour. Each end may send by another carrier, so one can be an address and one a short id.
+/* Whether both identify the same neighbour. Each end may send by another transport, so one can be an address and one a short id.
  */
 static __noinline int is_same_neighbour(__u32 one, __u32 other)
 {
@@ -102,13 +102,13 @@ static __noinline int is_same_neighbour(__u32 one, __u32 other)
 	return hop && hop->remote == address;
 }
 
-/* The frame that is being copied. One for each processor, because before kernel 5.12 global functions accept only numbers. */
+/* The frame that is being copied. One for each CPU, because before kernel 5.12 global functions accept only numbers. */
 struct flood {
 	__u32 src;
 	__u32 hops_left;
 	__u32 from;             /* the neighbour that sent the frame, which gets no copy */
-	__u32 carrier;          /* only children with this carrier get a copy now */
-	__u32 others;           /* whether there are children with another carrier */
+	__u32 carrier;          /* only children with this transport get a copy now */
+	__u32 others;           /* whether there are children with another transport */
 	struct receivers receivers;
 };
 

@@ -1,5 +1,5 @@
-/* The plugin that Podman and CNI runtimes start for each container. It passes the call to the daemon, which has
- * the translation (tulle/engines), and prints the answer.
+/* The plugin that Podman and CNI runtimes start for each container. It passes the call to the daemon, which handles it
+ * (tulle/runtimes), and prints the response.
  *
  *   plugin setup /run/netns/... <options                   POST /netavark with the arguments
  *   CNI_COMMAND=ADD CNI_NETNS=... plugin <configuration    POST /cni with the variables
@@ -33,7 +33,7 @@ enum { ENOENT = 2, ECONNREFUSED = 111, SIGPIPE = 13, SIGALRM = 14 };
 
 static const char *error_format = NETAVARK_ERROR;
 
-static char buffer[LARGEST_BODY + 256]; /* the request, and then the answer */
+static char buffer[LARGEST_BODY + 256]; /* the request, and then the response */
 static size_t used;
 
 static void print(const char *text)
@@ -41,7 +41,7 @@ static void print(const char *text)
 	write_all(1, text, length(text));
 }
 
-/* End with an error in the engine's format. `reason`: one line of text. */
+/* Exit with an error in the engine's format. `reason`: one line of text. */
 static _Noreturn void fail(const char *reason)
 {
 	print(error_format);
@@ -133,7 +133,7 @@ static int connect_to_daemon(int retries)
 	}
 }
 
-/* Print the JSON in the answer of the daemon, or the text as an error; returns the exit status. */
+/* Print the JSON in the daemon's response, or the text as an error; returns the exit status. */
 static int print_answer(void)
 {
 	const char *status = after(buffer, "HTTP/1."), *end = buffer + used, *text = buffer;
@@ -182,7 +182,7 @@ static int ask(const char *path, char **words, const char *prefix, int adds, int
 		fail(is_rootless() ? ROOTLESS : NOT_RUNNING);
 	if (daemon < 0)
 		return 0;
-	write_all(daemon, buffer, used); /* an error shows in the answer */
+	write_all(daemon, buffer, used); /* an error shows in the response */
 	used = 0;
 	int complete = read_all(daemon);
 	if (!used && removes)

@@ -1,4 +1,4 @@
-/* The kernel, without a library in between: the few calls that these programs make, on each kind of machine. */
+/* The kernel, without a library in between: the few calls that these programs make, on each architecture. */
 
 typedef unsigned long size_t;
 

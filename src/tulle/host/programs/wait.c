@@ -2,7 +2,7 @@
  * container, and becomes the container's own command.
  *
  * It is linked with nothing, so it runs in an image that holds nothing else. The daemon's end of the
- * conversation is tulle/docker/start_gate:
+ * conversation is tulle/runtimes/docker/start_gate.py:
  *
  *   connect, read            'g': go.  'q' and a text: print the text and quit.  End of file: ask again.
  *   exec succeeded           the socket closes, because it is close-on-exec
@@ -37,7 +37,7 @@ static void end_on_signals(void)
 			sys_sigaction(numbers[i], &new, 0);
 }
 
-/* A connection to the daemon, or -1 when that cannot be had in this container, so that waiting is vain. */
+/* A connection to the daemon, or -1 if this container can never get one, so that waiting is pointless. */
 static int knock(void)
 {
 	static const struct { unsigned short family; char path[sizeof GATE]; } gate = {AF_UNIX, GATE};
@@ -141,7 +141,7 @@ static const char *find(const char *command, char **environment, enum failure *f
 	return 0;
 }
 
-/* Print what the daemon says about the failure: nothing, where it has told somebody itself. */
+/* Print what the daemon says about the failure: nothing, if it has reported the failure itself. */
 static void report(int gate, enum failure failure, long error)
 {
 	static char reply[4096];
