@@ -1,7 +1,7 @@
 """A demonstration of tulle with three hosts on this machine.
 
 Run it with ``make demo``. Hosts and containers are network namespaces; daemons and commands are the real
-ones. The exit status is 0 only if all checks succeed. Everything is removed at the end, also after an
+ones. The exit status is 0 only if all checks succeed. Everything is removed at the end, even after an
 interruption.
 """
 
@@ -72,8 +72,8 @@ class HostsDemo(Demo):
     def launch(self) -> None:
         self.stage.section(
             "Three hosts, a daemon on each",
-            "The first one starts a network, and invites the others. Nobody else can join. Outside of trusted"
-            " subnets, all traffic is encrypted.",
+            "The first host starts an encrypted cluster, and invites the others. No other host can join."
+            " Only traffic within trusted subnets is not encrypted.",
         )
         self.start_network()
         self.stage.claim("each host is connected to both others", self.all_connected, timeout=40)
@@ -81,7 +81,7 @@ class HostsDemo(Demo):
 
     def addresses(self) -> None:
         self.stage.section(
-            "Addresses",
+            "IP address management",
             "Each container gets a unique address. Each host allocates addresses from its own part of the"
             " range, without asking other hosts.",
         )
@@ -95,14 +95,14 @@ class HostsDemo(Demo):
 
     def names(self) -> None:
         self.stage.section(
-            "Names",
+            "DNS service discovery",
             "Attaching a container registers its name. The DNS server of every host knows all names.",
         )
         host, client, _ = self.containers["client"]
         self.stage.claim("host3 knows the client on host1", lambda: self.known(self.three, client.name))
-        self.stage.type(self.three, f"tulle dns-lookup {client.name}")
+        self.stage.type(self.three, f"tulle dns lookup {client.name}")
         self.stage.type(self.container("web3"), f"ping -c 1 {client.name}")
-        self.stage.type(host, "tulle status dns")
+        self.stage.type(host, "tulle dns ls")
 
     def known(self, host: Host, name: str) -> list[str]:
         return host.tulle("dns-lookup", name).split()
@@ -114,7 +114,7 @@ class HostsDemo(Demo):
             " addresses in random order.",
         )
         self.stage.claim("host1 knows all three", lambda: len(self.known(self.one, "web")) == 3)
-        self.stage.does("starts a small service in each of them, which answers with its name")
+        self.stage.does("starts a small service in each of them, which responds with its name")
         for short in ("web1", "web2", "web3"):
             self.container(short).start(sys.executable, PROGRAMS / "hello-server", short, "80")
         client = self.container("client")
@@ -122,7 +122,7 @@ class HostsDemo(Demo):
             self.stage.claim(f"{short} serves", lambda short=short: self.serves(client, self.address(short)))
         printed = self.stage.type(client, "ask web 80 60")
         self.stage.claim(
-            "all three have answered", lambda: all(f"web{n} answered" in printed for n in (1, 2, 3))
+            "all three have responded", lambda: all(f"web{n} answered" in printed for n in (1, 2, 3))
         )
 
     def serves(self, client: Container, address: IPv4Address) -> bool:
@@ -141,8 +141,8 @@ class HostsDemo(Demo):
     def multicast(self) -> None:
         self.stage.section(
             "Multicast",
-            "A packet to a multicast group reaches every member on all hosts once. The network between the"
-            " hosts drops multicast here, as clouds do.",
+            "A packet to a multicast group reaches every member on all hosts once. The underlay drops"
+            " multicast here, as clouds do.",
         )
         self.lab.switch.rules("ether type ip ip daddr 224.0.0.0/4 drop")
         members = ["web2", "web3"]
@@ -161,7 +161,7 @@ class HostsDemo(Demo):
 
     def partition(self) -> None:
         self.stage.section(
-            "A partition",
+            "A network partition",
             "host3 is disconnected from the others. Both sides continue to attach containers, allocate"
             " addresses and resolve names.",
         )
@@ -173,7 +173,7 @@ class HostsDemo(Demo):
         self.attach(self.three, "carol")
         self.attach(self.three, "dave")
         bob, dave = self.container("bob").name, self.container("dave").name
-        self.stage.claim("host1 knows the new name of host2", lambda: self.known(self.one, bob))
+        self.stage.claim("host1 knows the new name on host2", lambda: self.known(self.one, bob))
         self.stage.type(self.container("alice"), f"ping -c 1 {bob}")
         self.stage.type(self.container("carol"), f"ping -c 1 {dave}")
         self.stage.claim("host1 cannot know the other side's names", lambda: not self.one.knows(dave))
@@ -195,7 +195,7 @@ class HostsDemo(Demo):
             f"{len(found)} containers, {len(found)} addresses", lambda: len(set(found)) == len(found)
         )
         bob, dave = self.container("bob").name, self.container("dave").name
-        self.stage.claim("host1 knows a name of the other side", lambda: self.known(self.one, dave))
+        self.stage.claim("host1 knows a name from the other side", lambda: self.known(self.one, dave))
         self.stage.claim("host3 does, too", lambda: self.known(self.three, bob))
         self.stage.type(self.container("alice"), f"ping -c 2 -i 0.2 {dave}")
 
@@ -208,12 +208,12 @@ class HostsDemo(Demo):
         client, address = self.container("client"), self.address("web3")
         self.stage.does(f"pings web3 on host3 from client on host1, twenty times a second: {address}")
         stream = client.ping_stream(address, self.lab.directory / "ping.log")
-        self.stage.claim("there are answers", lambda: stream.answers > 5)
+        self.stage.claim("replies arrive", lambda: stream.answers > 5)
         (pid,) = self.one.pids()
         self.stage.type(self.one, f"kill -9 {pid}")
         before = stream.answers
-        self.stage.claim("there are answers without the daemon", lambda: stream.answers > before + 40)
-        self.stage.type(self.one, "tulle launch --resume --trusted-subnets 10.99.0.0/24")
+        self.stage.claim("replies arrive without the daemon", lambda: stream.answers > before + 40)
+        self.stage.type(self.one, "tulle daemon run --resume --trusted-subnets 10.99.0.0/24")
         self.stage.claim("the hosts are connected again", self.all_connected, timeout=40)
         self.stage.type(self.one, "tulle ps")
         sent, answered = stream.stop()
@@ -224,28 +224,28 @@ class HostsDemo(Demo):
 
     def publish(self) -> None:
         self.stage.section(
-            "A port on every host",
-            "A client outside reaches the containers called `web` through any host, also through one that has"
-            " none of them, and while another host fails.",
+            "A published port (ingress)",
+            "An external client reaches the containers called `web` through any host, even a host that runs"
+            " none of them, and even while another host fails.",
         )
-        self.stage.type(self.two, f"tulle detach {self.container('web2').reference}")
-        self.stage.type(self.one, "tulle publish 443 web:80")
+        self.stage.type(self.two, f"tulle container detach {self.container('web2').reference}")
+        self.stage.type(self.one, "tulle port add 443 web:80")
         laptop = self.lab.container("laptop")
         self.lab.switch.plug(laptop, "eth0", "plaptop")
         laptop.ip(f"address add {LAPTOP}/24 dev eth0")
         self.stage.claim(
-            "host2 leads to the containers of host1 and host3",
+            "host2 forwards to the backends on host1 and host3",
             lambda: self.answering(laptop) == {"web1", "web3"},
             timeout=40,
         )
         ask = f"ask {self.two.address} 443 20"
         self.stage.type(laptop, ask)
         self.stage.type(self.two, f"tulle trace {LAPTOP} web:443")
-        self.stage.does("kills host1: its daemon, and its cable")
+        self.stage.does("kills host1: its daemon and its link")
         for pid in self.one.pids():
             os.kill(pid, signal.SIGKILL)
         self.lab.switch.unplug(self.one.port)
-        self.stage.claim("host2 leads only to host3", lambda: self.answering(laptop) == {"web3"}, timeout=90)
+        self.stage.claim("host2 fails over to host3", lambda: self.answering(laptop) == {"web3"}, timeout=90)
         printed = self.stage.type(laptop, ask)
         self.stage.claim("every connection was answered", lambda: printed == "web3 answered 20 times")
 

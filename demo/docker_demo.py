@@ -1,7 +1,7 @@
 """A demonstration of tulle with three Docker engines on this machine.
 
 Run it with ``make demo-docker``. Engines, daemons and commands are the real ones; hosts are network
-namespaces. The exit status is 0 only if all checks succeed. Everything is removed at the end, also after an
+namespaces. The exit status is 0 only if all checks succeed. Everything is removed at the end, even after an
 interruption.
 
 With ``--firewalls``, one host has ufw, one firewalld and one systemd-networkd.
@@ -86,7 +86,7 @@ class DockerDemo(Demo):
         self.stage.claim("each host is connected to both others", self.all_connected, timeout=60)
         for engine in self.engines:
             self.stage.claim(
-                f"the engine of {engine.host.short} has a network tulle",
+                f"the engine of {engine.host.short} has the network tulle",
                 lambda engine=engine: engine.api("GET", "/networks/tulle")[0] == 200,
             )
         self.stage.type(self.one, "docker network ls")
@@ -102,7 +102,7 @@ class DockerDemo(Demo):
 
     def compose(self) -> None:
         self.stage.section(
-            "A compose application over three hosts",
+            "A Compose application across three hosts",
             "The same file is used on each host. The replicas of the service have one name, which resolves to"
             " all of them.",
         )
@@ -111,7 +111,7 @@ class DockerDemo(Demo):
         self.stage.claim("every host knows three replicas", lambda: self.replicas(3, 1, 2, 3))
         answered = self.ask(1)
         replicas = {self.replica(number) for number in (1, 2, 3)}
-        self.stage.claim("the client on host1 was answered by all three", lambda: answered == replicas)
+        self.stage.claim("all three responded to the client on host1", lambda: answered == replicas)
 
     def kill(self) -> None:
         self.stage.section(
@@ -123,7 +123,7 @@ class DockerDemo(Demo):
         self.stage.claim("every host knows two replicas", lambda: self.replicas(2, 1, 2, 3))
         answered = self.ask(3)
         self.stage.claim(
-            "only the others answer, and no request fails",
+            "only the other replicas respond, and no request fails",
             lambda: dead not in answered and "nobody" not in answered,
         )
         self.stage.type(self.two, "docker start app_web_1")
@@ -141,7 +141,7 @@ class DockerDemo(Demo):
 
     def partition(self) -> None:
         self.stage.section(
-            "A partition",
+            "A network partition",
             "host3 is disconnected. On both sides, new containers get addresses and names, and can reach each"
             " other.",
         )
@@ -155,7 +155,7 @@ class DockerDemo(Demo):
         self.stage.type(self.one, f"docker run --rm --network tulle {IMAGE} ping -c 1 left")
         answered = self.ask(3)
         mine = {self.replica(3), self.replica(3, 2)}
-        self.stage.claim("the client on host3 was answered by its side's two", lambda: answered == mine)
+        self.stage.claim("both replicas on host3 responded to its client", lambda: answered == mine)
 
     def heal(self) -> None:
         self.stage.section("After the partition", "The hosts connect again and exchange their changes.")
@@ -164,7 +164,7 @@ class DockerDemo(Demo):
         self.stage.claim("the hosts are connected again", self.all_connected, timeout=90)
         self.stage.claim("every host knows all four replicas", lambda: self.replicas(4, 1, 2, 3), timeout=60)
         self.stage.type(self.three, f"docker run --rm --network tulle {IMAGE} ping -c 1 left")
-        self.stage.type(self.three, "tulle status dns")
+        self.stage.type(self.three, "tulle dns ls")
         found = [address for engine in self.engines for address in self.addresses(engine)]
         self.stage.claim(
             f"{len(found)} containers, {len(found)} addresses", lambda: len(set(found)) == len(found)
@@ -172,9 +172,9 @@ class DockerDemo(Demo):
 
     @staticmethod
     def addresses(engine: Engine) -> list[str]:
-        """Of the containers on the network tulle of an engine."""
+        """The addresses of an engine's containers on the network tulle."""
         _, network = engine.api("GET", "/networks/tulle")
-        return [one["IPv4Address"] for one in network["Containers"].values()]
+        return [container["IPv4Address"] for container in network["Containers"].values()]
 
 
 if __name__ == "__main__":

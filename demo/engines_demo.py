@@ -1,7 +1,7 @@
 """A demonstration of tulle with a different container engine on each host.
 
 Run it with ``make demo-engines``. Engines, daemons and commands are the real ones; hosts are network
-namespaces. The exit status is 0 only if all checks succeed. Everything is removed at the end, also after an
+namespaces. The exit status is 0 only if all checks succeed. Everything is removed at the end, even after an
 interruption.
 """
 
@@ -40,7 +40,7 @@ class EnginesDemo(Demo):
         self.stage.section(
             "Three hosts with different engines",
             "tulle finds the engines of its host, and installs the plugin that each needs."
-            " For containerd and Podman 4, which use CNI, somebody has to ask.",
+            " containerd and Podman 4 use CNI, which needs the flag --cni.",
         )
         self.docker.start()
         self.old.start_containerd()
@@ -56,7 +56,7 @@ class EnginesDemo(Demo):
     def application(self) -> None:
         self.stage.section(
             "One application on all of them",
-            "Its parts find each other by name: web asks api, and api asks db.",
+            "Its parts find each other by name: web calls api, and api calls db.",
         )
         self.stage.type(self.docker.host, f"docker run {RUN} --name db {IMAGE} {DATABASE.format('3 books')}")
         api = 'nc -ll -p 80 -e sh -c "echo api: \\$(nc db 80 </dev/null)"'
@@ -67,7 +67,7 @@ class EnginesDemo(Demo):
 
     def move(self) -> None:
         self.stage.section(
-            "A part moves to another engine", "The name follows it, and the others notice nothing."
+            "A part moves to another engine", "Its DNS name follows it; the other parts need no change."
         )
         self.stage.type(self.docker.host, "docker rm -f db")
         self.stage.type(self.new, f"podman run {RUN} --name db {IMAGE} {DATABASE.format('4 books')}")
@@ -88,7 +88,7 @@ class EnginesDemo(Demo):
         self.stage.type(self.docker.host, f"docker run -d --name safe --network shop {IMAGE} sleep 99")
         self.stage.type(self.old, f"podman run --rm --cap-add net_raw --network shop {IMAGE} ping -c 1 safe")
         outside = self.old.podman("run", "--rm", "--network", "tulle", IMAGE, "nslookup", "safe", check=False)
-        self.stage.claim("outside of it, nobody knows its containers", lambda: outside.returncode != 0)
+        self.stage.claim("its names do not resolve on other networks", lambda: outside.returncode != 0)
 
     def answers(self, expected: str) -> None:
         """Ask the application from a container of containerd."""

@@ -53,7 +53,7 @@ class KubernetesDemo(Demo):
         )
 
     def start_pods(self) -> None:
-        self.stage.section("Pods and a Service", "web, db and guest each run on another node.")
+        self.stage.section("Pods and a Service", "web, db and guest each run on a different node.")
         cluster, (first, second, third) = self.cluster, self.cluster.nodes
         self.web, self.guest = cluster.pod("web", first), cluster.pod("guest", third)
         db = cluster.pod("db", second, container={"command": ["httpd", "-f", "-p", "5432", "-h", "/etc"]})
@@ -64,7 +64,7 @@ class KubernetesDemo(Demo):
             self.stage.claim(f"{pod.name} reaches the Service db", lambda pod=pod: self.reaches_db(pod))
 
     def enforce_policy(self) -> None:
-        self.stage.section("A NetworkPolicy", "Only web may connect to db. `tulle trace` names the policy.")
+        self.stage.section("A NetworkPolicy", "Only web may connect to db. `tulle trace` shows the policy.")
         (self.directory / "only-web.json").write_text(json.dumps(POLICY))
         self.stage.type(self.first, f"kubectl apply -f {self.directory}/only-web.json")
         self.check_policy()

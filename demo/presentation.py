@@ -67,7 +67,7 @@ class Stage:
         if len(lines) > shown:
             self._line(self._paint(f"    ... {len(lines) - shown} more lines", "2"))
         if done.returncode != 0:
-            raise StepFailed(f"`{command}` on {_short(where)} ended with exit status {done.returncode}")
+            raise StepFailed(f"`{command}` on {_short(where)} exited with status {done.returncode}")
         return done.stdout.strip()
 
     def does(self, what: str) -> None:
@@ -128,7 +128,7 @@ class Demo(ABC):
         """Run all steps. Raises StepFailed."""
 
     def start_network(self, options: Mapping[Host, str] | None = None) -> None:
-        """Start a closed network on the first host, and invite the others. The hosts trust their network, so
+        """Start an encrypted cluster on the first host, and invite the others. The underlay is trusted, so
         the kernel forwards the traffic unencrypted."""
         first, *others = self.hosts
         self.stage.type(first, "tulle init --trusted-subnets 10.99.0.0/24")

@@ -188,8 +188,8 @@ function ago(time) {
 
 function hostState(host) {
   const seen = host.last_reached ? `, last reached ${ago(host.last_reached)}` : "";
-  if (host.state === "unreachable") return `cannot be reached${seen}`;
-  return host.state === "no daemon" ? `daemon does not answer${seen}; containers continue` : "";
+  if (host.state === "unreachable") return `unreachable${seen}`;
+  return host.state === "no daemon" ? `daemon unreachable${seen}; containers keep running` : "";
 }
 
 function pathText({ state, carrier, encrypted, rtt, loss, reason, via, traffic }) {
@@ -267,7 +267,7 @@ function showHosts() {
   const drawing = number <= FEW && place.clientWidth > 600;
   place.className = drawing ? "drawing" : number <= 4 ? "few" : "tiles";
   const chosen = map.hosts.find((host) => host.id === chosenHost);
-  say(find("legend"), number <= FEW ? "" : chosen ? `and their delay to ${chosen.name}` : "and their containers");
+  say(find("legend"), number <= FEW ? "" : chosen ? `and their latency to ${chosen.name}` : "and their containers");
   const longest = Math.max(...map.hosts.map((host) => host.name.length + addressBeside(host).length));
   place.style.setProperty("--tile", `${Math.min(18, 5 + longest * 0.5)}rem`);
   const cards = number <= FEW ? map.hosts.map((host) => hostCard(host, number <= 4))
@@ -323,7 +323,7 @@ function label(path, points) {
   if (points.length > 4 && !isChosen(path) && path.state === "works") return [];
   const [from, to] = path.ends.map((host) => host.place);
   const at = points.length === 4 && Math.abs(to - from) === 2 ? 0.35 : 0.5; // diagonals cross in the middle
-  const way = path.state === "broken" ? "no traffic" : path.state === "relayed" ? `by ${path.via}`
+  const way = path.state === "broken" ? "no traffic" : path.state === "relayed" ? `via ${path.via}`
     : `${path.carrier ?? ""}${path.encrypted ? ", encrypted" : ""}`;
   const measured = [delay(path.rtt), path.loss >= MUCH ? lost(path.loss) : "", rate(path.traffic)].filter(Boolean);
   const kind = path.state === "works" && path.loss >= MUCH ? "slower" : path.state;
@@ -357,7 +357,7 @@ function containersText(host) {
   if (host.state === "unreachable" && !host.containers.length) return "containers unknown";
   const troubled = host.containers.filter(trouble).length;
   return count(host.containers.length, "container") + (troubled ? ` (${troubled} ⚠)` : "")
-    + (host.unknown ? " known, as it does not answer" : "");
+    + (host.unknown ? " known (no response)" : "");
 }
 
 const addressBeside = ({ name, address = "" }) => (address === name || map.hosts.length > MANY ? "" : address);
@@ -512,8 +512,8 @@ function showDetails() {
   find("details").parentElement.className = title ? "" : "empty";
   fill(find("details"), host ? (map.clients.includes(host) ? clientDetails : hostDetails)(host) : [
     chosenContainers.length === 2 ? traceDetails() : make("p", { class: "quiet" }, chosenContainers.length
-      ? "Choose another container to trace the way there."
-      : "Choose a host to see its connections, or two containers to trace the way between them."),
+      ? "Choose another container to trace the path to it."
+      : "Choose a host to see its connections, or two containers to trace the path between them."),
     ...chosenContainers.map(containerDetails)]);
 }
 
@@ -529,7 +529,7 @@ function facts(rows) {
 function hostDetails(host) {
   const order = ["broken", "slower", "relayed", "works"];
   const paths = [...host.paths].sort((one, other) => order.indexOf(one.state) - order.indexOf(other.state));
-  const state = host.state === "here" ? "this page comes from here" : hostState(host) || "connected";
+  const state = host.state === "here" ? "serves this page" : hostState(host) || "connected";
   const full = host.full === host.name ? "" : host.full;
   const linked = new Set([host, ...paths.map((path) => otherEnd(path, host))]);
   const others = map.hosts.filter((one) => hostState(one) === "" && !linked.has(one)).length;
@@ -555,7 +555,7 @@ function containerDetails(one) {
     ["Other names", one.names], ["Accepts", one.rules], ["Refused", one.refused ? count(one.refused, "packet") : ""]]));
 }
 
-// With the keyboard, the focus goes to the details, and Escape leads back.
+// With the keyboard, the focus goes to the details, and Escape returns.
 function choose({ host = "", containers = [] } = {}, event = undefined) {
   chosenHost = host;
   chosenContainers = asTheyAreNow(containers);
@@ -599,8 +599,8 @@ async function runTrace(port = "", udp = false) {
 
 function traceDetails() {
   const { port, udp, steps, reached, error } = trace;
-  const state = error ? `This cannot be traced: ${error}` : !steps ? "Sending packets …"
-    : reached ? `${chosenContainers[1].name} is reached.` : `${chosenContainers[1].name} is not reached.`;
+  const state = error ? `Trace failed: ${error}` : !steps ? "Sending packets …"
+    : reached ? `${chosenContainers[1].name} is reachable.` : `${chosenContainers[1].name} is unreachable.`;
   const advised = (steps ?? []).filter((step) => step.advice);
   const advice = new Map(["problem", "note", "unknown", "ok"].flatMap((status) => // what matters most is first
     advised.filter((step) => step.status === status).map((step) => [step.advice, step.status])));
@@ -609,7 +609,7 @@ function traceDetails() {
   const form = make("form", {}, make("label", {}, "Port ", field), make("label", {}, protocol, " UDP"),
     make("button", { class: "action", "data-key": "trace" }, "Trace again"),
     make("button", { class: "action", type: "button", "data-key": "back",
-      onclick: () => choose({ containers: [...chosenContainers].reverse() }) }, "Way back"));
+      onclick: () => choose({ containers: [...chosenContainers].reverse() }) }, "Reverse direction"));
   form.addEventListener("submit", (event) => {
     event.preventDefault();
     runTrace(field.value.trim(), protocol.checked);
@@ -658,7 +658,7 @@ async function follow() {
     } catch (error) {
       since ||= new Date().toLocaleTimeString();
       const reason = error.message ? ` (${error.message})` : "";
-      setOffline(`The daemon has not answered since ${since}${reason}. This is what was known then.`);
+      setOffline(`The daemon has not responded since ${since}${reason}. This is the last known state.`);
       await pause(2);
     }
   }
