@@ -59,7 +59,7 @@ it learns of the change."""
 @dataclass(frozen=True, slots=True)
 class WireguardUse:
     """``key``: this host's private key; None if WireGuard is not used, for this ``reason`` ("" if there is no
-    password). ``has_device``: whether a device exists, will be created, or existed when the tables that an
+    password). ``has_device``: whether a device exists, will be created, or existed when the tables that a
     previous daemon left were written.
     """
 
