@@ -53,6 +53,7 @@ class Example:
     slow: Collection[tuple[int, int]] = ()
     lossy: Collection[tuple[int, int]] = ()
     silent: Sequence[int] = ()
+    encrypted: bool = False
 
     def __post_init__(self) -> None:
         self._reached = [host for host in range(len(self.hosts)) if host not in self.gone]
@@ -102,7 +103,7 @@ class Example:
             ready=True,
             version="0.4.0",
             router=RouterReport(
-                encryption=False,
+                encryption=self.encrypted,
                 peer_discovery=True,
                 name=name_of(host),
                 nick_name=self.hosts[host],
@@ -216,7 +217,8 @@ class Example:
         rtt = round(0.2 + (one * 7 + other * 13 + one * other) % 40 / 50, 2)
         if (one, other) not in self.slow:
             loss = 0.3 if (one, other) in self.lossy else 0.0
-            return ConnectionAttrs(name="fastdp", mtu=1410, rtt=rtt, loss=loss)
+            transport = "wireguard" if self.encrypted else "fastdp"
+            return ConnectionAttrs(name=transport, encrypted=self.encrypted, mtu=1410, rtt=rtt, loss=loss)
         reason = "no heartbeat came back over UDP port 6784"
         return ConnectionAttrs(
             name="sleeve",
