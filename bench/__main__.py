@@ -14,7 +14,7 @@ from bench.all_results import speed_table
 from bench.goals import GOALS
 from bench.page import ROOT, save, write_pages
 
-ON_REQUEST = {"encrypted", "install", "plugins", "quorum", "scale", "wireguard"}
+ON_REQUEST = {"encrypted", "failover", "install", "plugins", "quorum", "scale", "wireguard"}
 """Parts that take long, or need packages that are not installed by default."""
 
 

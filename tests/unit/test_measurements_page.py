@@ -17,3 +17,17 @@ def test_every_scenario_was_run_and_passed() -> None:
     results = load()["simulation"]
     assert {name for name in SCENARIOS if not results.get(name, {}).get("seeds")} == set()
     assert {name for name in SCENARIOS if results[name]["failed"]} == set()
+
+
+def test_optional_parts_appear_with_their_version() -> None:
+    source = {"code": "abc1234", "version": "0.7.0", "machine": "Linux"}
+    ratios = {"tulle": {"stream": 1.25}}
+    results = load() | {
+        "fast_path": source
+        | {"result": {"figures": dict.fromkeys(("plain", "segmented", "docker"), ratios)}},
+        "failover": source | {"result": {"power": {"dns": [1.0, 3.0, 1.5]}}},
+    }
+    results["fast_path"]["result"]["lines"] = [("fast path, stream", "1.25", "at least 1.5", False)]
+    assert "| TCP throughput | Docker's overlay | 1.25 | higher | 0.7.0+abc1234 |" in page(results)
+    assert "| power loss | DNS name | 1.50 | 3.00 | lower | 0.7.0+abc1234 |" in page(results)
+    assert "fast path, stream" in all_results.page(results)
