@@ -32,7 +32,7 @@ on standard error.
 | {MISUSED} | wrong arguments |
 | {INTERRUPTED} | interrupted |
 
-Commands that print data also print it as JSON with `--json`.
+Commands with `[--json]` in their usage can print their result as JSON.
 
 {" ".join(WORDS_HELP.split())}
 
@@ -61,8 +61,8 @@ The commands of earlier versions keep their meaning, exit status and machine-rea
 
 | Earlier spelling | Current spelling |
 |---|---|
-| `enable [OPTIONS] [PEER...]` | `join` on a new host, `set` for options, `up` to start. On a new host without
-a \\ join token or a password, `enable` starts an unauthenticated cluster |
+| `enable [OPTIONS] [PEER...]` | `join` on a new host, `set` for options, `up` to start. On a new host \
+without a join token or a password, `enable` starts an unauthenticated cluster |
 | `invite` | `host invite`. The earlier spelling prints an `enable` command, for hosts with version 0.6 |
 | `publish`, `publish PORT NAME`, `publish --remove PORT` | `port ls`, `port add`, `port rm` |
 | `allow`, `allow CONTAINER RULE`, `allow --remove`, `allow --reset` | `policy ls`, `policy add`, \
@@ -102,7 +102,8 @@ def context_of(name: str) -> click.Context:
 def _described(name: str, entry: Entry, heading: str) -> Iterator[str]:
     context = context_of(name)
     command = context.command
-    usage = " ".join([context.command_path, *command.collect_usage_pieces(context)])
+    json_flag = ["[--json]" for param in command.params if "--json" in param.opts]
+    usage = " ".join([context.command_path, *json_flag, *command.collect_usage_pieces(context)])
     yield from (f"{heading} {name}", "", "```", usage, "```", "")
     yield from _paragraphs(command.help)
     if name == "set":  # its options would be a copy
