@@ -7,7 +7,7 @@ MINUTES ?= 5
 INSTALL ?= tests/install
 KERNELS ?=
 
-.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-docker test-compose test-install test-lowest test-kernels test-faults unit lint format docs screenshot bench \
+.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-docker test-compose test-install test-lowest test-kernels test-faults unit lint format docs openapi screenshot bench \
   kubernetes demo-kubernetes test-kubernetes deb wheel image plugin fuzz lock clean
 
 help: ## this text
@@ -66,7 +66,7 @@ test-kubernetes: ## tulle as the network of a real Kubernetes cluster; CASES=cor
 	@programs=$$(scripts/kubernetes-programs); scripts/build-image; \
 	  PATH="$$programs:$$PATH" $(PYTHON) -m pytest -q tests/kubernetes $(if $(CASES),-m '$(CASES)')
 
-test-kernels: ## the data path under the kernels 5.10, 6.1, 6.12 and the newest, and the table of docs/kernels.md
+test-kernels: ## the data path under the kernels 5.10, 6.1, 6.12 and the newest, and the table of docs/install.md
 	@scripts/setup systems
 	@$(PYTHON) scripts/test-kernels $(KERNELS)
 	@$(if $(KERNELS),,$(PYTHON) scripts/test-kernels --encrypted bookworm)
@@ -87,6 +87,10 @@ format: ## format the code with ruff
 docs: ## the documentation site, in site/
 	@scripts/setup test
 	@scripts/docs
+
+openapi: ## docs/openapi.json, from the routes and docs/http-api.md
+	@scripts/setup test
+	@cd tests && PYTHONPATH=.:unit ../$(PYTHON) -m api.openapi
 
 screenshot: ## the picture of the map in the README
 	@scripts/setup test
