@@ -69,7 +69,7 @@ def gateways(host: Host) -> dict[str, Any]:
 
 def go_back(host: Host) -> None:
     """Stop the daemon, and run the commands of the documentation for versions before 0.6."""
-    page = (ROOT / "docs" / "operations.md").read_text()
+    page = (ROOT / "CHANGELOG.md").read_text()
     (commands,) = re.findall(r"```sh\n(for table .*?)```", page, re.DOTALL)
     host.stop()
     host.run("sh", "-ec", commands)
