@@ -1,5 +1,5 @@
 site_name: tulle
-site_description: Container networking across hosts, with no server and no key-value store
+site_description: An encrypted overlay network with DNS service discovery for Docker, Podman, containerd and Kubernetes
 docs_dir: docs
 site_dir: site
 theme:
@@ -13,6 +13,7 @@ theme:
     - media: "(prefers-color-scheme: dark)"
       scheme: slate
       toggle: {icon: material/brightness-4, name: Light}
+extra_css: [site.css]
 markdown_extensions:
   - admonition
   - attr_list
@@ -23,53 +24,67 @@ markdown_extensions:
   - pymdownx.superfences
 exclude_docs: |
   examples/
+  dev/redirects.py
+  __pycache__/
 validation:
   nav: {omitted_files: warn, not_found: warn, absolute_links: warn}
   links: {not_found: warn, anchors: warn, absolute_links: warn, unrecognized_links: warn}
 nav:
-  - index.md
-  - install.md
-  - getting-started.md
-  - Tasks:
-      - Compose on two servers: compose.md
-      - A server at home: home-server.md
-      - HTTPS for all hosts: https.md
-      - From Docker Swarm: from-swarm.md
-  - Docker:
-      - Networks and containers: docker.md
-      - In a swarm: docker-swarm.md
-  - Podman: podman.md
-  - Kubernetes: kubernetes.md
-  - containerd, Nomad and others (CNI): cni.md
-  - Isolated networks: networks.md
-  - Who may connect: rules.md
-  - Container labels: labels.md
-  - Ports on every host: published-ports.md
-  - Gateways: gateways.md
-  - Failover and draining: failover.md
-  - Laptops and phones: laptops.md
-  - Operation:
-      - Operations: operations.md
-      - Troubleshooting: troubleshooting.md
-      - Metrics: metrics.md
-      - Kernels: kernels.md
-      - Measurements: measurements.md
-  - Concepts:
-      - Mesh and partitions: concepts/mesh.md
-      - Addresses: concepts/addresses.md
-      - Names: concepts/names.md
-      - Data path: concepts/data-path.md
-      - Encryption: concepts/encryption.md
-      - Hosts behind NAT: concepts/nat.md
-      - Multicast and IPv6: concepts/multicast.md
+  - Start:
+      - Overview: index.md
+      - Quick start: getting-started.md
+      - Install and uninstall: install.md
+  - Guides:
+      - Docker: docker.md
+      - Podman and CNI: podman.md
+      - Kubernetes: kubernetes.md
+      - Networks and IPAM: networks.md
+      - DNS and service discovery: dns.md
+      - Published ports (ingress): published-ports.md
+      - Network policy: rules.md
+      - Egress gateways: gateways.md
+      - Remote access (VPN): laptops.md
+  - Operate:
+      - Production checklist: production.md
+      - Hosts and upgrades: operations.md
+      - Failover and draining: failover.md
+      - Security: security.md
+      - Monitoring: metrics.md
+      - Troubleshooting and FAQ: troubleshooting.md
   - Reference:
-      - Commands: commands.md
+      - How it works: how-it-works.md
+      - Limits and failure behaviour: limits.md
+      - Benchmarks: measurements.md
+      - CLI and configuration: commands.md
+      - Variables and labels: configuration.md
       - HTTP API: http-api.md
-      - Compatibility: compatibility.md
-  - From Weave Net:
-      - Migration: migration.md
-      - Commands, flags, variables: weave-commands.md
-  - For developers:
-      - Architecture: architecture.md
-      - Protocol: protocol.md
-      - Simulate a cluster: simulate.md
+      - Migration and compatibility: compatibility.md
+  - Develop:
+      - Architecture: dev/architecture.md
+      - Protocol: dev/protocol.md
+      - Formats: dev/formats.md
+      - Simulate a cluster: dev/simulate.md
+hooks:
+  - docs/dev/redirects.py
+extra:
+  redirects:
+    architecture: dev/architecture
+    cni: podman#cni
+    compose: docker#compose
+    concepts/addresses: networks
+    concepts/data-path: how-it-works#data-path
+    concepts/encryption: security
+    concepts/mesh: how-it-works#mesh-and-gossip
+    concepts/multicast: networks#multicast
+    concepts/names: dns
+    concepts/nat: how-it-works#nat-traversal
+    docker-swarm: docker#docker-swarm
+    from-swarm: compatibility#from-docker-swarm
+    home-server: operations#join-with-a-token
+    https: published-ports#https-with-caddy
+    kernels: install#kernels
+    labels: configuration#container-labels
+    migration: compatibility#from-weave-net
+    protocol: dev/protocol
+    simulate: dev/simulate
+    weave-commands: compatibility#the-weave-command

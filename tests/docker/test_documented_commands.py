@@ -28,7 +28,7 @@ OWN = (
 ELSEWHERE = re.compile(r"# on another|# on the other one")
 STAND_INS = {"apt install": "true", "tulle map": "tulle map --help", "docker compose": "docker-compose"}
 """What begins with these needs a whole system, a browser, or the newest compose."""
-IMAGES = "nginx", "alpine", "postgres", "my-application"
+IMAGES = "nginx", "alpine", "postgres:17", "my-application"
 
 
 def commands(page: str) -> Iterator[str]:
@@ -44,7 +44,7 @@ def write_project(page: str, folder: Path) -> None:
 
 
 def add(hosts: Sequence[EngineHost]) -> None:
-    """What `tulle add` does, which needs SSH: ``tests/install`` has that."""
+    """What `tulle host add` does, which needs SSH: ``tests/install`` has that."""
     printed = hosts[0].run(*tulle_program(), "invite", env=named(hosts[0])).stdout
     words = shlex.split(printed)[2:]
     run(hosts[1], shlex.join(["tulle", "launch", *words]), ROOT)
@@ -93,7 +93,7 @@ def test_every_command_works_as_typed(lab: Lab, page: str, tmp_path: Path) -> No
     for typed in commands(page):
         first = next((one for one in STAND_INS if typed.startswith(one)), "")
         command = STAND_INS.get(first, "") + typed.removeprefix(first)
-        if command.startswith("tulle add"):
+        if command.startswith("tulle host add"):
             add(hosts)
         elif command.startswith("make "):
             assert command.split()[1] in targets
@@ -101,6 +101,6 @@ def test_every_command_works_as_typed(lab: Lab, page: str, tmp_path: Path) -> No
             number = 1 if ELSEWHERE.search(command) else 0
             if "--network tulle" in command:
                 made[number].wait_network()
-            run(hosts[number], command.replace("pid:4711", "pid:1"), tmp_path)
+            run(hosts[number], command, tmp_path)
     for host in hosts:
         run(host, "tulle stop || true", tmp_path)

@@ -1,4 +1,4 @@
-"""docs/https.md: one Caddy serves the containers of all hosts, through the ports of each host."""
+"""docs/published-ports.md: one Caddy serves the containers of all hosts, through the ports of each host."""
 
 import re
 import subprocess
@@ -14,8 +14,9 @@ LIBRARIES = ("/lib", "/lib64", "/usr/lib")
 
 def configuration(directory: Path) -> Path:
     """The file of the page. Caddy signs the certificate itself, because no authority can be reached here."""
-    page = (ROOT / "docs" / "https.md").read_text()
-    (text,) = re.findall(r"^```text\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
+    page = (ROOT / "docs" / "published-ports.md").read_text()
+    section = page.partition("## HTTPS with Caddy")[2].partition("\n## ")[0]
+    (text,) = re.findall(r"^```text\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
     made = directory / "Caddyfile"
     made.write_text(text.replace("reverse_proxy {", "tls internal\n\treverse_proxy {", 1))
     return made

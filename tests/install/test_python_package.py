@@ -26,7 +26,8 @@ python3 -m venv /opt/get-uv
 /opt/get-uv/bin/pip install uv
 ln -s /opt/get-uv/bin/uv /usr/local/bin/
 """
-INSTALL, UNINSTALL, COLLECT, WITHOUT_INTERNET = documented("Python package")
+INSTALL, COLLECT, WITHOUT_INTERNET = documented("Python package")
+(UNINSTALL,) = documented("Uninstall")
 PIPX, UV, PIP = INSTALL.splitlines()
 REMOVE = dict(zip((PIPX, UV, PIP), UNINSTALL.splitlines(), strict=True))
 FROM_FOLDER = f"{COLLECT}\nexport PIP_CONFIG_FILE=/dev/null\n{WITHOUT_INTERNET}"

@@ -1,4 +1,4 @@
-"""The example channel of docs/architecture.md works, and is as short as the text says."""
+"""The example channel of docs/dev/architecture.md works, and is as short as the text says."""
 
 import importlib.util
 from pathlib import Path

@@ -61,7 +61,7 @@ function withCommands(text) {
   return parts.map((part, place) => (place % 2 ? make("code", {}, part) : part));
 }
 
-// --- what the sections mean (docs/http-api.md has the format) -----------------------------------------------
+// --- what the sections mean (docs/dev/formats.md has the format) -----------------------------------------------
 
 const byName = new Intl.Collator("en", { numeric: true }).compare;
 

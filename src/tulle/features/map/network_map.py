@@ -1,6 +1,6 @@
 """Builds the data of the map in sections, each of which changes by itself.
 
-It is for ``map.js``; docs/http-api.md describes the format. Hosts have numbers, which never change.
+It is for ``map.js``; docs/dev/formats.md describes the format. Hosts have numbers, which never change.
 """
 
 from collections.abc import Collection, Mapping, Sequence

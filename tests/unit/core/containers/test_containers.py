@@ -399,7 +399,7 @@ async def test_mac_addresses_that_cannot_be_changed_yet_are_tried_again(
 
 
 async def test_the_example_of_another_engine(rig: Rig) -> None:
-    """Of docs/architecture.md."""
+    """Of docs/dev/architecture.md."""
     example = runpy.run_path(str(Path(__file__).parents[4] / "docs" / "examples" / "another_engine.py"))
     boxes = example["Boxes"](rig.containers)
     rig.alive.add("netns:box-1234")

@@ -1,0 +1,76 @@
+"""The manual's Compose files are valid, its lists are complete, and the paths that it mentions exist."""
+
+import re
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from tulle.cli.flags import FLAGS
+from tulle.networks import options
+from tulle.resources import ingress, labels, policy
+
+ROOT = Path(__file__).parents[2]
+PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+LABELS = {ingress.LABEL, policy.LABEL, labels.REPLICATED}
+
+
+def blocks(page: Path, language: str) -> list[str]:
+    return re.findall(rf"^ *```{language}\n(.*?)^ *```", page.read_text(), re.MULTILINE | re.DOTALL)
+
+
+def projects() -> list[Any]:
+    documents = [(page, yaml.safe_load(block)) for page in PAGES for block in blocks(page, "yaml")]
+    return [pytest.param(found, id=page.name) for page, found in documents if "services" in found]
+
+
+@pytest.mark.parametrize("project", projects())
+def test_compose_files_are_complete(project: dict[str, Any]) -> None:
+    assert project["networks"]["default"]["driver"] in ("tulle", "tulle:latest")
+    assert set(project["networks"]["default"].get("driver_opts", ())) <= set(options.ALL)
+    for service in project["services"].values():
+        assert service["image"]
+        assert set(service.get("networks", ())) <= set(project["networks"])
+        assert {name for name in service.get("labels", ()) if not name.startswith("traefik.")} <= LABELS
+        sources = {volume.partition(":")[0] for volume in service.get("volumes", ())}
+        assert {name for name in sources if not name.startswith("./")} <= set(project.get("volumes", ()))
+
+
+def test_postgres_examples_can_start() -> None:
+    """The image exits without a password, and from version 18 on refuses a volume at the former path."""
+    services = [service for project in projects() for service in project.values[0]["services"].values()]
+    databases = [service for service in services if service["image"].startswith("postgres")]
+    assert databases
+    for database in databases:
+        assert database["image"] == "postgres:17"
+        assert database["environment"]["POSTGRES_PASSWORD"]
+    commands = [line for page in PAGES for block in blocks(page, "sh") for line in block.splitlines()]
+    for command in commands:
+        if re.search(r"\brun\b.* postgres", command):
+            assert " postgres:17" in command
+            assert "POSTGRES_PASSWORD=" in command
+
+
+def test_all_variables_labels_and_network_options_are_listed() -> None:
+    page = (ROOT / "docs" / "configuration.md").read_text()
+    variables = {f"TULLE_{flag.field.upper()}" for flag in FLAGS}
+    assert {*variables, *LABELS, *options.ALL} - set(re.findall(r"`([\w.]+)[`=]", page)) == set()
+
+
+def test_source_files_in_the_developer_pages_exist() -> None:
+    directories = ("src", "tests", "bench")
+    files = [str(path) for directory in directories for path in (ROOT / directory).rglob("*.[pchs]*")]
+    pages = "\n".join(page.read_text() for page in (ROOT / "docs" / "dev").glob("*.md"))
+    mentioned = set(re.findall(r"`([a-z_/]+\.(?:py|c|h|sh))`", pages))
+    assert {name for name in mentioned if not any(file.endswith(f"/{name}") for file in files)} == set()
+
+
+@pytest.mark.parametrize("name", ["README.md", "CONTRIBUTING.md", "SECURITY.md", "CHANGELOG.md"])
+def test_links_outside_the_site_have_a_target(name: str) -> None:
+    """The build of the site checks the links in docs/."""
+    for path, anchor in re.findall(r"\]\(([^)#:]+)(?:#([\w-]+))?\)", (ROOT / name).read_text()):
+        assert (ROOT / path).exists(), path
+        if anchor:
+            headings = re.findall(r"^#+ (.*)$", (ROOT / path).read_text().lower(), re.MULTILINE)
+            assert anchor in [re.sub(r"[^\w -]", "", text).replace(" ", "-") for text in headings], path
