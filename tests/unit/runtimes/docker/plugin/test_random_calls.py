@@ -2,9 +2,10 @@
 
 No two running containers share an address, each address of a running container stays allocated, and nothing
 is left in the end. Docker does not say which container asks, so a daemon that restarts cannot tell apart two
-containers that are starting with the same ``--ip``; that case is left out. For the same reason, a release
-that is delayed across a restart can still free the address of a successor that is starting; these seeds lack
-that.
+containers that are starting with the same ``--ip``; that case is left out.
+
+Docker lists a container with its ``--ip`` until its ReleaseAddress call has returned. So that address is not
+allocated automatically while the release is on its way, even across a restart of the daemon.
 """
 
 import asyncio
@@ -52,6 +53,8 @@ class Machine:
         self.requests: set[asyncio.Task[dict[str, Any]]] = set()
         self.starting: set[str] = set()
         """The chosen addresses of containers that are starting."""
+        self.chosen: dict[str, str] = {}
+        """The chosen addresses of containers that run or are stopping, by endpoint."""
         self.pool = ""
         self.disk = Disk()
 
@@ -132,11 +135,12 @@ class Machine:
             await self.clean_up(endpoint, address)
         else:
             self.docker.ports.taken.add(port_of(endpoint))
-            self.running[endpoint] = address
+            self.running[endpoint], self.chosen[endpoint] = address, wanted
 
     def stop_container(self, endpoint: str) -> None:
         self.docker.ports.taken.remove(port_of(endpoint))
         self.begin(self.clean_up(endpoint, self.running.pop(endpoint)))
+        self.commands[-1].add_done_callback(lambda _: self.chosen.pop(endpoint))
 
     async def clean_up(self, endpoint: str, address: str) -> None:
         """Docker ignores the errors of these calls."""
@@ -154,8 +158,9 @@ class Machine:
             await self.call("IpamDriver.ReleaseAddress", **words)
 
     def free_idle(self) -> None:
-        """As the plugin does: a chosen address stays while Docker lists a container with it."""
-        listed = {IPv4Interface(text).ip for text in (*self.starting, *self.running.values()) if text}
+        """As the plugin does: a chosen address stays while Docker lists a container with it, or one runs."""
+        kept = (*self.starting, *self.chosen.values(), *self.running.values())
+        listed = {IPv4Interface(text).ip for text in kept if text}
         self.ipam.free_idle(self.ipam.idle - listed)
 
     def check(self) -> None:
@@ -175,7 +180,7 @@ class Machine:
         return set(self.ipam.held())
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", [*range(20), 104, 177])
 async def test_any_calls_with_cancellations_and_kills(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     chance = Random(seed)
     machine = Machine(monkeypatch, chance)
