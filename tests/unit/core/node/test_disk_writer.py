@@ -120,6 +120,9 @@ async def test_settings_that_cannot_be_written_never_take_effect(rig: Rig) -> No
     store.go.set()
     settings.add(b"old-port", old)
     await rig.runner.saved()
+    # A setting is written again when it takes effect. If that write failed, it would be repeated below.
+    while rig.node.current_write is not None:
+        await rig.disk.next()
     gossiped = settings.encode_all("weave", now())
 
     store.go.clear()
