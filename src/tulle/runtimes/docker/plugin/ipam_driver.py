@@ -224,7 +224,7 @@ class Ipam:
     async def confirm(self, address: IPv4Address, subnet: IPv4Network, network: Network) -> None:
         """An endpoint gets an address that Docker has requested. Raises UserError if it is in use by now.
 
-        A daemon that starts between both calls takes a chosen address for idle, and may have freed it.
+        A daemon that starts before the join takes a chosen address for idle, and may have freed it.
         """
         self.idle.discard(address)
         if self.holder(address) is not None:

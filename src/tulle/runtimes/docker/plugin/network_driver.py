@@ -255,6 +255,7 @@ class Driver:
         endpoint = self.containers.endpoints.at(port_of(request.endpoint_id))
         if endpoint is None:
             raise UserError(f"the endpoint {request.endpoint_id[:12]} is gone; start the container again")
+        await self.ipam.confirm(endpoint.addresses[0].ip, record.subnet, endpoint.network)
         file = (request.sandbox_key or "").replace(" ", "")
         sandbox = await docker_routes.look(file)
         container = Container("", sandbox.namespace, file)

@@ -242,6 +242,8 @@ class Plugin:
                 place for summary in await self._engine.containers() for place in summary.networks.values()
             ]
             kept = {IPv4Address(place.fixed_address) for place in places if place.fixed_address}
+            # A container that was starting when the daemon started is listed only with a fixed address.
+            kept |= {endpoint.addresses[0].ip for endpoint in await self._driver.running()}
             self._ipam.free_idle(idle - kept)
 
     async def _remove_leftovers(self) -> float:

@@ -100,6 +100,23 @@ async def test_a_forgotten_endpoint_does_not_take_the_address_of_its_successor(
     assert docker.daemon.addresses == {"10.40.0.2"}
 
 
+@pytest.mark.parametrize("freed_before_join", [False, True])
+async def test_a_container_that_starts_across_a_restart_keeps_its_address(
+    docker: Docker, freed_before_join: bool
+) -> None:
+    """Docker's own IPAM driver chose the address, so Docker does not list it as a fixed address."""
+    data = [{"AddressSpace": "LocalDefault", "Pool": "10.40.0.0/24", "Gateway": "10.40.0.1/24"}]
+    await docker.call("NetworkDriver.CreateNetwork", NetworkID="n1", Options={}, IPv4Data=data)
+    await docker.endpoint("n1", ONE, "10.40.0.2/24")
+    docker.begin()
+    await Leftovers(docker.driver).take_over()
+    if freed_before_join:
+        docker.ipam.free_idle(docker.ipam.idle)
+    await docker.call("NetworkDriver.Join", NetworkID="n1", EndpointID=ONE, SandboxKey=BOX)
+    docker.ipam.free_idle(docker.ipam.idle)
+    assert docker.daemon.addresses == {"10.40.0.2"}
+
+
 async def test_what_a_network_reserves_stays(docker: Docker, upkeep: Leftovers) -> None:
     await docker.network("n1", "10.40.0.0/24", gateway="10.40.0.1")
     for _ in range(3):
