@@ -72,6 +72,26 @@ def test_a_gateway_address_that_no_container_has_is_reported(cluster: tuple[Engi
     engine.docker("rm", "--force", "lost")
 
 
+def test_options_without_an_effect_are_reported(cluster: tuple[Engine, Host]) -> None:
+    engine, _ = cluster
+    create(engine, "tuned", "--ipam-opt", "colour=red", "--ipam-opt", "com.docker.network.ipam.serial=true")
+    engine.docker("network", "create", "--ipam-opt", "colour=red", "local")
+    engine.run("opted", options=["--network", "name=local,driver-opt=shape=round"])
+    options = "--driver-opt", "tulle.mtu=1200", "--driver-opt", "com.docker.example=1"
+    engine.docker("network", "connect", *options, "tuned", "opted")
+
+    def reported() -> list[str]:
+        return [line for line in engine.host.view("status").splitlines() if " option '" in line]
+
+    wait_until(lambda: len(reported()) >= 2, what="both options are reported")
+    of_network, of_container = reported()
+    assert "the IPAM option 'colour' of the network tuned has no effect" in of_network
+    assert "the driver option 'tulle.mtu' of opted has no effect" in of_container
+    engine.docker("rm", "--force", "opted")
+    engine.docker("network", "rm", "tuned", "local")
+    wait_until(lambda: not reported(), what="the reports end")
+
+
 def test_a_container_on_several_networks_uses_the_egress_gateway(cluster: tuple[Engine, Host]) -> None:
     engine, other = cluster
     create(engine, "backend", "--internal")

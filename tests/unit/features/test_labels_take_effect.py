@@ -1,12 +1,14 @@
-"""Every label of a container, valid or not, is in effect or reported."""
+"""Every label of a container and every network option, valid or not, is in effect or reported."""
 
 from ipaddress import IPv4Interface
 
+import msgspec
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from tulle.core.containers.inventory import ContainerInfo, Inventory, RunState, Runtime
+from tulle.errors import UserError
 from tulle.events import Save
 from tulle.features.discovery.replicas import unintended_replicas
 from tulle.features.ingress.controller import OpenPorts
@@ -16,10 +18,16 @@ from tulle.features.policy.decision import OPEN, UNDECIDED, Access, Decision, de
 from tulle.features.policy.store import NOTHING, StoredPolicy
 from tulle.features.traefik.sites import desired_site
 from tulle.host.store import Record
+from tulle.networks import options
 from tulle.networks.endpoints import Container, Endpoint, Endpoints
 from tulle.networks.network import SHARED, Network
 from tulle.resources.labels import Labels, nearest
 from tulle.resources.policy import parse_rules
+from tulle.runtimes.docker.plugin import unapplied_options
+from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork
+from tulle.runtimes.docker.plugin.network_definitions import definition
+from tulle.runtimes.docker.plugin.network_records import SWARM, check_options
+from tulle.runtimes.docker.plugin.plugin_messages import GENERIC, NetworkCreation
 
 ALLOW, PUBLISH, REPLICATED = "tulle.allow", "tulle.publish", "tulle.replicated"
 RULE = "traefik.http.routers.shop.rule"
@@ -47,6 +55,25 @@ VALUES = st.one_of(
     ),
     st.text(min_size=1, max_size=20).filter(str.strip),
 )
+
+LARGEST_MTU = 1376
+ICC = "com.docker.network.bridge.enable_icc"
+SWITCHES = {"true": True, "Yes": True, "1": True, "false": False, "NO": False, "0": False}
+OPTION_NAMES = st.one_of(
+    st.sampled_from([*options.ALL, SWARM, ICC, "tulle.mut", "mtu", "com.docker.network.bridge.name"]),
+    st.text(max_size=12).map("x{}".format),
+)
+OPTIONS = st.lists(
+    st.one_of(
+        st.tuples(st.sampled_from(options.MTU), st.sampled_from(["576", "1200", "1376", "1377", "1500"])),
+        st.tuples(
+            st.sampled_from([*options.MULTICAST, *options.IPV6, options.CLOSED, ICC]),
+            st.sampled_from(list(SWITCHES)),
+        ),
+        st.tuples(OPTION_NAMES, st.sampled_from(["575", "-1", "1200 ", "1200", "true", "maybe", "a\nb"])),
+    ),
+    max_size=3,
+).map(dict)
 
 
 def endpoint_on(network: Network) -> Endpoint:
@@ -100,6 +127,55 @@ def test_each_label_is_in_effect_or_reported(
             assert replicas or value.strip().lower() in ("true", "false", "yes", "no", "on", "off", "0", "1")
         else:
             assert is_named
+
+
+@settings(max_examples=300, derandomize=True)
+@example(chosen=dict(zip(options.MULTICAST, ["1", "0"], strict=True)), ipam_options={}, ipam_driver="tulle")
+@given(
+    chosen=OPTIONS,
+    ipam_options=st.dictionaries(OPTION_NAMES, st.just("1"), max_size=1),
+    ipam_driver=st.sampled_from(["default", "tulle"]),
+)
+def test_each_network_option_is_in_effect_refused_or_reported(
+    chosen: dict[str, str], ipam_options: dict[str, str], ipam_driver: str
+) -> None:
+    ipam = {"Driver": ipam_driver, "Config": [{"Subnet": "10.40.0.0/24"}], "Options": ipam_options}
+    body = {"Id": "n1", "Name": "shop", "Driver": "tulle", "IPAM": ipam, "Options": chosen}
+    listed = msgspec.convert(body, ListedNetwork)
+    refusal = ""
+    try:
+        record = listed.as_network("tulle", LARGEST_MTU, multicast=True)
+        check_options(NetworkCreation("n1", {GENERIC: chosen}), record)
+    except UserError as error:
+        refusal = str(error)
+    if refusal:
+        synonyms = (options.MTU, options.MULTICAST, options.IPV6)
+        main_names = [names[0] for names in synonyms if chosen.keys() & names]
+        assert any(repr(name)[1:-1] in refusal for name in (*chosen, *main_names))
+        return
+    reported = list(unapplied_options.of_network(listed))
+    assert all(item.reason and item.remedy and "\n" not in str(item) for item in reported)
+    subjects = {item.subject for item in reported}
+    for name in ipam_options:
+        is_reported = f"the IPAM option {name!r} of the network shop" in subjects
+        assert is_reported != name.startswith("com.docker.")
+    network = SHARED if record.isolated is None else definition(listed, record, "h1", in_shared_range=True)
+    switches = {
+        **dict.fromkeys(options.MULTICAST, record.multicast),
+        options.IPV6[0]: network.ipv6,
+        options.CLOSED: network.closed,
+        ICC: True,
+    }
+    for name, value in chosen.items():
+        if name == options.IPV6[1] or (name in options.MTU[1:] and len(chosen.keys() & options.MTU) > 1):
+            continue  # Docker may set these itself, so they give no cause for a report
+        if (name, value) == ("com.docker.network.driver.mtu", "1500"):  # stands for the default
+            is_in_effect = record.mtu is None
+        elif name in options.MTU:
+            is_in_effect = str(record.mtu) == value
+        else:
+            is_in_effect = name in switches and switches[name] == SWITCHES.get(value)
+        assert is_in_effect != (f"the option {name!r} of the network shop" in subjects), name
 
 
 @pytest.mark.parametrize("key", MISSPELT_ALLOW)

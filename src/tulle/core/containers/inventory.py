@@ -46,6 +46,8 @@ class Interface(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     address: str = ""
     mac: str = ""
     aliases: tuple[str, ...] = ()
+    driver_options: tuple[str, ...] = ()
+    """The names of its ``--driver-opt`` values."""
 
 
 class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

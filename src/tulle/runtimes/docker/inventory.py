@@ -204,6 +204,7 @@ def _interfaces(networks: Iterable[EndpointSettings]) -> tuple[Interface, ...]:
             address=settings.address,
             mac=settings.mac,
             aliases=tuple(alias for alias in settings.aliases or () if not is_short_id(alias)),
+            driver_options=tuple(settings.driver_opts or ()),
         )
         for settings in networks
         if settings.endpoint or settings.address

@@ -16,8 +16,9 @@ from tulle.core.containers import Containers
 from tulle.errors import UserError
 from tulle.host.netlink.requests import on_link_route
 from tulle.host.store import Record
+from tulle.resources.unapplied import Unapplied
 from tulle.runtimes.docker.client import LIST_TIMEOUT, DockerClient, Event, Summary
-from tulle.runtimes.docker.plugin import managed_entry
+from tulle.runtimes.docker.plugin import managed_entry, unapplied_options
 from tulle.runtimes.docker.plugin.driver_server import DriverServer
 from tulle.runtimes.docker.plugin.ipam_driver import Ipam
 from tulle.runtimes.docker.plugin.leftovers import Leftovers
@@ -123,6 +124,10 @@ class ManagedPlugin:
             places = ((summary.id, place) for summary in containers for place in summary.networks.values())
             ids = {port_of(place.endpoint): ident for ident, place in places if place.endpoint}
         return {endpoint.port: ids.get(endpoint.port, endpoint.port) for endpoint in self._driver.endpoints()}
+
+    def unapplied(self) -> list[Unapplied]:
+        """The options of containers that have no effect."""
+        return list(unapplied_options.of_containers(self._driver.containers.inventory))
 
     async def _find_peers(self) -> float:
         peers = (await self._engine.get("/info", Info)).swarm.peers()

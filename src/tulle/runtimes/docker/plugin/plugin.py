@@ -26,8 +26,9 @@ from tulle.host.checks import SOON
 from tulle.host.store import Record
 from tulle.networks.endpoints import DOCKER_NETWORK, Change, Endpoint
 from tulle.networks.zones import zone_of
+from tulle.resources.unapplied import Unapplied
 from tulle.runtimes.docker.client import DockerClient, EngineRefused, Event, Summary
-from tulle.runtimes.docker.plugin import refusal_file
+from tulle.runtimes.docker.plugin import refusal_file, unapplied_options
 from tulle.runtimes.docker.plugin.container_repair import ContainerRepair
 from tulle.runtimes.docker.plugin.driver_server import DriverServer
 from tulle.runtimes.docker.plugin.endpoint_names import EndpointNames
@@ -100,6 +101,8 @@ class Plugin:
         self._repair = ContainerRepair(engine, options.name, containers.endpoints)
         self._leftovers = Leftovers(self._driver)
         self._lease: Lease | None = None
+        self._listed: list[ListedNetwork] = []
+        """The engine's tulle networks when they were last reconciled."""
         self.problem = ""
         """Why Docker cannot reach the driver at the moment."""
         self._has_networks = asyncio.Event()
@@ -218,7 +221,7 @@ class Plugin:
         """Reconcile our records with the engine, and the engine with the cluster. Returns whether something
         remains.
         """
-        listed = await self._list()
+        self._listed = listed = await self._list()
         for ident in self._former - {docker_network.id for docker_network in listed}:
             self._networks.remove(ident)
         self._former.clear()
@@ -260,6 +263,11 @@ class Plugin:
     def problems(self) -> list[str]:
         """What keeps Docker containers from joining networks."""
         return self._isolated.problems() if self._isolated is not None else []
+
+    def unapplied(self) -> list[Unapplied]:
+        """The options of networks and containers that have no effect."""
+        of_networks = (item for network in self._listed for item in unapplied_options.of_network(network))
+        return [*sorted(of_networks), *unapplied_options.of_containers(self._containers.inventory)]
 
     async def how_to_join(self, container: str, network: str) -> str:
         """The next command that connects a container to a network; "" for the shared network. Raises

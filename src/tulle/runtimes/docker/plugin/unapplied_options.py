@@ -1,0 +1,69 @@
+"""Finds the options of Docker's networks and containers that have no effect, for ``status``.
+
+They are reported and not refused, because version 0.6 accepted them. They are read from the engine's
+descriptions: in the requests to a driver, they are mixed with options that Docker adds.
+"""
+
+from collections.abc import Iterator, Mapping
+
+from tulle.core.containers.inventory import Inventory
+from tulle.errors import UserError
+from tulle.networks import options as network_options
+from tulle.resources.unapplied import Unapplied
+from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork
+from tulle.runtimes.docker.plugin.network_records import SWARM
+
+_DOCKER_PREFIX = "com.docker."
+"""The prefix of options that Docker itself sets or handles."""
+_DOCKER_IPAM = ("", "default")
+_MULTICAST, _WEAVE_MULTICAST = network_options.MULTICAST
+_RECREATE = "create the network again without it"
+
+
+def of_network(network: ListedNetwork) -> Iterator[Unapplied]:
+    """The ``--ipam-opt`` and ``--opt`` values of a tulle network that have no effect, outside of swarms."""
+    owner, given = f"the network {network.name}", network.options or {}
+    if network.ipam.driver in (network.driver, *_DOCKER_IPAM):  # other IPAM drivers have their own options
+        for name in network.ipam.options or {}:
+            if not name.startswith(_DOCKER_PREFIX):
+                yield _no_effect(_subject("IPAM option", name, owner), name, _RECREATE)
+    if _is_multicast_overridden(given):
+        yield Unapplied(
+            _subject("option", _WEAVE_MULTICAST, owner), f"is overridden by {_MULTICAST}", _RECREATE
+        )
+    if SWARM in given:
+        yield Unapplied(_subject("option", SWARM, owner), "is only set by swarm managers", _RECREATE)
+
+
+def of_containers(inventory: Inventory) -> Iterator[Unapplied]:
+    """The ``--driver-opt`` values of running containers on tulle networks. The driver has no such option."""
+    for container in inventory.active():
+        ports = {endpoint.port for endpoint in inventory.endpoints_of(container)}
+        ours = (interface for interface in container.interfaces if interface.port in ports)
+        for name in sorted({name for interface in ours for name in interface.driver_options}):
+            if not name.startswith(_DOCKER_PREFIX):
+                subject = _subject("driver option", name, container.shown)
+                yield _no_effect(subject, name, "connect the container again without it")
+
+
+def _no_effect(subject: str, name: str, remedy: str) -> Unapplied:
+    if name in network_options.ALL:
+        advice = f"{remedy}, and set it with `docker network create --opt`"
+        return Unapplied(subject, "has no effect, because it is a network option", advice)
+    return Unapplied(subject, "has no effect, because tulle has no such option", remedy)
+
+
+def _is_multicast_overridden(given: Mapping[str, str]) -> bool:
+    """Whether Weave Net's name of the option has another value than the name that takes precedence."""
+    if not given.keys() >= {_MULTICAST, _WEAVE_MULTICAST}:
+        return False
+    try:
+        wanted = network_options.multicast({_WEAVE_MULTICAST: given[_WEAVE_MULTICAST]})
+        return wanted != network_options.multicast(given)
+    except UserError:
+        return True
+
+
+def _subject(kind: str, name: str, owner: str) -> str:
+    """Names are user text, so they are quoted and cut."""
+    return f"the {kind} {name[:80]!r} of {owner}"
