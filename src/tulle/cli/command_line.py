@@ -35,7 +35,7 @@ def run(personality: Personality, arguments: Sequence[str]) -> int:
     except click.UsageError as error:
         from tulle.cli.other_words import explained
 
-        where = error.ctx.command_path if error.ctx else name
+        where = _typed_command(error.ctx) if error.ctx else name
         return _fail(where, f"{_one_line(explained(error))} (see `{where} --help`)", MISUSED)
     except (UserError, StorageError) as error:
         return _fail(name, _one_line(str(error)), CANNOT)
@@ -61,6 +61,13 @@ def failed(name: str, error: OSError) -> int:
     if isinstance(error, BrokenPipeError):
         return CANNOT
     return _fail(name, _one_line(_explained(error)), CANNOT)
+
+
+def _typed_command(ctx: click.Context) -> str:
+    """The command that the user typed, without the implementations that it has invoked."""
+    while ctx.parent is not None and not isinstance(ctx.parent.command, click.Group):
+        ctx = ctx.parent
+    return ctx.command_path
 
 
 def _fail(where: str, text: str, status: int) -> int:

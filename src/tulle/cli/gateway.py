@@ -50,7 +50,9 @@ def gateway(
     subnet, *hosts = ("internet", *words) if internet else words
     outside = checked(parse_outside, subnet)
     if bool(hosts) == remove:
-        raise click.UsageError("name the gateway hosts, or --remove without hosts")
+        raise click.UsageError(
+            "name no hosts with --remove" if remove else "name the gateway hosts after the subnet"
+        )
     if check:
         checked(lambda text: parse_check(text, outside), check)
     body = {"subnet": subnet, "hosts": hosts, "network": network, "check": check}

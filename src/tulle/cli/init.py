@@ -44,8 +44,13 @@ def init(ctx: click.Context, /, **shared: str | None) -> None:
 def _check_settings() -> None:
     """Raise UserError if the service would join another cluster."""
     settings = SETTINGS.read_bytes() if SETTINGS.exists() else b""
-    if is_set(settings, PASSWORD) or is_set(settings, PEERS):
+    if is_set(settings, PASSWORD):
         raise UserError(
-            f"{SETTINGS} has the password or the peers of a cluster: `tulle up` joins that cluster; for a new"
-            " one, remove them first"
+            f"{SETTINGS} has the password of a cluster: `tulle up` joins that cluster; for a new one, remove"
+            " the password and the peers first"
+        )
+    if is_set(settings, PEERS):
+        raise UserError(
+            f"{SETTINGS} has the peers of a cluster: `tulle host invite` on one of them prints the command to"
+            " join it; for a new one, remove TULLE_PEERS first"
         )

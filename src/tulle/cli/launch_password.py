@@ -15,7 +15,7 @@ from tulle.cli.session import Session, note
 from tulle.cli.settings_file import PASSWORD, PEERS, SETTINGS, is_set, lost, read_settings
 from tulle.errors import UserError
 
-_OTHER_PASSWORD = re.compile(r"(TULLE|WEAVE)_\w*PASS", re.IGNORECASE)
+_OTHER_PASSWORD = re.compile(r"(TULLE|WEAVE)_\w*(?<!BY)PASS", re.IGNORECASE)
 """Password variables other than the correct variable, which has set the password or was rejected as empty."""
 
 

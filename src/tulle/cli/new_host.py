@@ -1,5 +1,6 @@
 """Starts the daemon for the first time, in an encrypted cluster: the common part of ``init`` and ``join``."""
 
+import shlex
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -7,7 +8,9 @@ import click
 
 from tulle.api.unix_http import DEFAULT_SOCKET
 from tulle.cli import service
-from tulle.cli.session import Session, inform
+from tulle.cli.service_options import configured_state_dir
+from tulle.cli.session import DEFAULT_STATE_DIR, Session, inform
+from tulle.cli.settings_file import SETTINGS
 from tulle.errors import UserError
 from tulle.host.atomic_files import write_private
 
@@ -28,6 +31,8 @@ def start(
     """Start the service, or else a daemon in the background. After a failure, the host is new again."""
     session = ctx.find_object(Session)
     assert session is not None
+    if uses_service(session):
+        _check_state_dir(session)
     password_file = Path(session.state_dir, "password")
     is_new_password = password is not None and not password_file.exists()
     if is_new_password:
@@ -44,6 +49,16 @@ def start(
     except BaseException:
         _undo(session, remove_password=is_new_password)
         raise
+
+
+def _check_state_dir(session: Session) -> None:
+    """Raise UserError if the service would not find the password, and so start unauthenticated."""
+    of_service = configured_state_dir(service.variables()) or DEFAULT_STATE_DIR
+    if Path(of_service).resolve() != Path(session.state_dir).resolve():
+        raise UserError(
+            f"the state directory of the service is {of_service}, not {session.state_dir}: use --state-dir"
+            f" {of_service}, or set TULLE_STATE_DIR in {SETTINGS}"
+        )
 
 
 def _undo(session: Session, remove_password: bool) -> None:
@@ -68,4 +83,6 @@ def _launch(root: click.Context, flags: Mapping[str, str | None], peers: tuple[s
     words = [f"--{flag.replace('_', '-')}={value}" for flag, value in flags.items() if value is not None]
     with launch.make_context("launch", [*words, *peers], parent=root) as inner:
         launch.invoke(inner)
-    inform("nothing starts it at boot: let your supervisor run `tulle daemon run --foreground`")
+    options = [word for word in words if not word.startswith("--invitation=")]
+    command = shlex.join(["tulle", "daemon", "run", "--foreground", *options])
+    inform(f"nothing starts it at boot: let your supervisor run `{command}`")

@@ -71,7 +71,7 @@ def publish(
     name, _, target = container.partition(":")
     if target:
         if inside not in (wanted.number, checked(parse_port, target)):
-            raise click.UsageError("name the port of the containers once, as in: tulle publish 443:8443 web")
+            raise click.UsageError("name the port of the containers once, as in: tulle port add 443:8443 web")
         inside = checked(parse_port, target)
     body: dict[str, object] = {
         "port": wanted.number,

@@ -16,9 +16,9 @@ from pathlib import Path
 import click
 
 from tulle.cli.flags import shared_options
-from tulle.cli.service_options import changed_variables
+from tulle.cli.service_options import changed_variables, current_options
 from tulle.cli.session import Session, inform, note, pass_session
-from tulle.cli.settings_file import PASSWORD, PEERS, SETTINGS, is_set, read_settings
+from tulle.cli.settings_file import PASSWORD, SETTINGS, is_set, read_settings
 from tulle.errors import UserError
 from tulle.host.atomic_files import write_private
 
@@ -75,8 +75,8 @@ def enable(
     need_root("enable")
     if not SYSTEMD.exists():
         raise UserError(
-            "this machine does not use systemd: start the daemon with `tulle daemon run`, which has the same"
-            " options, or let your supervisor run `tulle daemon run --foreground`"
+            "this machine does not use systemd: `tulle init` or `tulle join` starts a new host; later, use"
+            " `tulle daemon run`, or let your supervisor run `tulle daemon run --foreground`"
         )
     changes = _changed_settings(peers, cni, invitation, given)
     _checked_settings(changes)
@@ -126,11 +126,11 @@ def up(ctx: click.Context) -> None:
     need_root("up")
     settings = _stored_settings()
     has_state = any(Path(session.state_dir, name).exists() for name in ("tulle.db", "password"))
-    if not (has_state or is_set(settings, PASSWORD) or is_set(settings, PEERS)):
+    has_token = "invitation" in current_options(variables())
+    if not (has_state or has_token or is_set(settings, PASSWORD)):  # peers alone do not authenticate
         raise UserError(
             "this host is in no cluster yet: `tulle init` starts an encrypted cluster, and `tulle host"
-            " invite`"
-            " on a host of an existing one prints the `tulle join` command"
+            " invite` on a host of an existing one prints the `tulle join` command"
         )
     if is_active() and not _systemctl("is-enabled", "--quiet", _UNIT).returncode:
         inform("the service tulle is already running; `tulle status` shows its state")
@@ -262,8 +262,7 @@ def _warn_if_unauthenticated(session: Session) -> None:
     if session.client.pid() is not None and not session.client.get_json("report")["Router"]["Encryption"]:
         note(
             "note: the cluster is unauthenticated: any machine that reaches this host can join, and traffic"
-            " is"
-            " not encrypted; `tulle cluster encrypt` changes that"
+            " is not encrypted; `tulle cluster encrypt` changes that"
         )
 
 

@@ -7,6 +7,7 @@ precedence. A change removes both and writes one, so the last change always take
 
 import shlex
 from collections.abc import Iterator, Mapping
+from itertools import pairwise
 from typing import NamedTuple
 
 from tulle.cli.flags import FLAGS, Flag
@@ -43,6 +44,17 @@ def current_options(variables: Mapping[str, str]) -> dict[str, Value]:
         repeated[field] = (*repeated.get(field, ()), value)
         options[field] = repeated[field] if written_flag.repeatable else value
     return options
+
+
+def configured_state_dir(variables: Mapping[str, str]) -> str:
+    """The state directory that the service gets from these variables; "" for the default."""
+    words = [word for written in _written(variables) for word in written.words]
+    directory = variables.get("TULLE_STATE_DIR", "")
+    for word, following in pairwise([*words, ""]):
+        spelling, equals, value = word.partition("=")
+        if spelling == "--state-dir":
+            directory = value if equals else following
+    return directory
 
 
 def changed_variables(

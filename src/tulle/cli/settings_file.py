@@ -40,9 +40,9 @@ _CURLED = "\u201c\u201d\u201e\u2018\u2019\u201a\u00ab\u00bb"
 """Typographic quotation marks, which systemd treats as part of a value."""
 _NEXT_SETTING = re.compile(r"\n\s*(export\s+)?[A-Za-z_]\w*=")
 
-PASSWORD = re.compile(r"pass[\w-]*[\s=:]+[\"']?[^\s\"'#]", re.IGNORECASE)
+PASSWORD = re.compile(r"(?<!by)pass[\w-]*[\s=:]+[\"']?[^\s\"'#]", re.IGNORECASE)
 PEERS = re.compile(r"peers?[\s=:]+[\"']?[^\s\"'#]", re.IGNORECASE)
-"""Attempts to set these, as a variable or in options, with any value."""
+"""Attempts to set these, as a variable or in options, with any value. --no-bypass is not a password."""
 
 
 class Problem(NamedTuple):

@@ -437,3 +437,12 @@ def test_lock_admits_only_the_hosts_that_it_has_named(
     names = [f"02:00:00:00:00:0{number}" for number in (1, 2, 3)]
     terms = LockTerms(force=True, trusted_subnets="10.0.0.0/8", expected=names)
     assert daemon.calls[1:] == [("lock", terms)]
+
+
+@pytest.mark.parametrize("line", ["gateway rm", "gateway add 192.168.8.0/24", "port add 81:80 web:90"])
+def test_a_usage_error_refers_to_the_command_that_was_typed(tulle: Run, line: str) -> None:
+    command = " ".join(["tulle", *line.split()[:2]])
+    got = tulle(*line.split())
+    assert got.status == 2
+    assert got.err.startswith(f"{command}: ")
+    assert got.err.endswith(f"(see `{command} --help`)\n")

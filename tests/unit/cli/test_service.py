@@ -309,3 +309,34 @@ def test_a_new_host_does_not_start_unauthenticated(
     assert run(TULLE, line.split()) == 1
     assert "`tulle host invite`" in capsys.readouterr().err
     assert not list(systemd.parent.iterdir())
+
+
+@pytest.mark.parametrize("left", ['TULLE_PEERS="192.0.2.1"\n', 'TULLE_NO_BYPASS="1"\n'])
+def test_up_needs_credentials_on_a_new_host(
+    systemd: Path, left: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """``cluster leave`` removes the password, and keeps the peers and options."""
+    systemd.write_text(left)
+    assert run(TULLE, ["up"]) == 1
+    assert "in no cluster yet" in capsys.readouterr().err
+    assert list(systemd.parent.iterdir()) == [systemd]
+
+
+@pytest.mark.parametrize(
+    ("settings", "status"),
+    [
+        ("", 1),
+        ("TULLE_STATE_DIR={state}/\n", 0),
+        ('TULLE_OPTIONS="--state-dir {state}"\n', 0),
+        ('TULLE_STATE_DIR={state}\nTULLE_OPTIONS="--state-dir=/srv/tulle"\n', 1),
+    ],
+)
+def test_init_writes_the_password_only_where_the_service_reads_it(
+    systemd: Path, monkeypatch: pytest.MonkeyPatch, settings: str, status: int
+) -> None:
+    state = systemd.with_name("state")
+    systemd.write_text(settings.format(state=state))
+    monkeypatch.setattr("tulle.cli.init.SETTINGS", systemd)
+    monkeypatch.setattr("tulle.cli.new_host.uses_service", lambda _: True)
+    assert run(TULLE, ["init", "--state-dir", str(state)]) == status
+    assert (state / "password").exists() == systemd.with_name("tulle.service").exists() == (status == 0)

@@ -154,3 +154,8 @@ def test_a_password_in_the_variable_of_the_other_program_is_not_ignored(
     got = tulle("launch")
     assert (got.status, "WEAVE_PASSWORD has no effect" in got.err) == (2, True)
     assert "set TULLE_PASSWORD" in got.err
+
+
+def test_no_bypass_is_not_taken_for_a_password(tulle: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TULLE_NO_BYPASS", "1")
+    assert "--port" in tulle("launch", "--port", "0").err
