@@ -59,16 +59,16 @@ def add(session: Session, file: Path | None, hosts: tuple[str, ...], as_json: bo
 
     A host that is already connected is left alone, or upgraded if its version is older.
     """
-    from tulle.deploy.adding import Network
+    from tulle.deploy.adding import Cluster
     from tulle.deploy.adding import add as add_host
 
     session.client.get("report")  # raises an error if no daemon runs here
     with _package(file) as package, _connected(hosts) as shells:
         cancelled = _catch_signals("what was begun on the hosts is being undone")
-        network = Network(session.client, cancelled)
+        cluster = Cluster(session.client, cancelled)
         with ThreadPoolExecutor(AT_ONCE) as pool:
             started = {
-                pool.submit(add_host, shell, package, network, _steps_of(shell)): shell for shell in shells
+                pool.submit(add_host, shell, package, cluster, _steps_of(shell)): shell for shell in shells
             }
             results = _Results(hosts, as_json)
             for done in as_completed(started):

@@ -34,7 +34,7 @@ _UPGRADES = threading.Lock()
 """Hosts that are already in the cluster restart one at a time."""
 
 
-class Network:
+class Cluster:
     """This host's cluster, as its daemon reports it. ``cancelled``: the user interrupted the command."""
 
     def __init__(self, client: Client, cancelled: threading.Event) -> None:
@@ -77,7 +77,7 @@ class Network:
         port = self._client.get_json("report")["Router"]["Port"]
         return caller if port == DEFAULT_PORT else format_address((caller, port))
 
-    def way_in(self, caller: str) -> str:
+    def how_to_join(self, caller: str) -> str:
         """How to move a host from another cluster to this cluster. ``caller``: see Survey."""
         address = self.address(caller) or "HOST"
         if not self._client.get_json("report")["Router"]["Encryption"]:
@@ -108,15 +108,15 @@ def _may_reach(target: str, other: str) -> bool:
     return not second.is_literal or is_ipv6(first.host) == is_ipv6(second.host)
 
 
-def add(shell: Shell, package: Package, network: Network, tell: Tell) -> str:
+def add(shell: Shell, package: Package, cluster: Cluster, tell: Tell) -> str:
     """Add a host to the cluster, and return what was done. Raises UserError."""
     seen = survey(shell)
     if seen.has_daemon:
-        return _update(shell, package, network, seen, tell)
+        return _update(shell, package, cluster, seen, tell)
     check(seen, package)
     with workplace(shell, _undo_script(seen)) as place:
         try:
-            return _join(shell, package, network, seen, place, tell)
+            return _join(shell, package, cluster, seen, place, tell)
         except Exception as error:
             raise UserError(f"{error}. {_undone(shell, place, seen)}") from None
 
@@ -138,19 +138,19 @@ def _undo_script(seen: Survey) -> str:
     return "remove_package"
 
 
-def _join(shell: Shell, package: Package, network: Network, seen: Survey, place: str, tell: Tell) -> str:
+def _join(shell: Shell, package: Package, cluster: Cluster, seen: Survey, place: str, tell: Tell) -> str:
     shell.run(f"[ ! -e /etc/default/tulle ] || cp -p /etc/default/tulle {place}/settings")
     if seen.version != package.version:
         tell("receives the package")
         shell.put(package.file(), f"{place}/new.deb")
         tell("installs it")
         shell.run(f"keep_package {place}; install_package {place}/new.deb")
-    network.check()
+    cluster.check()
     tell("starts, and connects")
-    _change_settings(shell, network.invite(seen.caller))
+    _change_settings(shell, cluster.invite(seen.caller))
     shell.run("/usr/bin/tulle enable >/dev/null")
     report = json.loads(shell.run("tulle report"))
-    if not network.wait_for(report["Router"]["Name"]):
+    if not cluster.wait_for(report["Router"]["Name"]):
         raise UserError(_why_alone(shell))
     _change_settings(shell, {"TULLE_INVITATION": None})  # the join token has been used
     return f"connected, as {report['Router']['NickName']}"
@@ -160,15 +160,14 @@ def _change_settings(shell: Shell, settings: Mapping[str, str | None]) -> None:
     shell.run(f"change_settings <<'END'\n{json.dumps(settings)}\nEND")
 
 
-def _update(shell: Shell, package: Package, network: Network, seen: Survey, tell: Tell) -> str:
+def _update(shell: Shell, package: Package, cluster: Cluster, seen: Survey, tell: Tell) -> str:
     """Update a host on which a daemon is already running."""
     if seen.report is None:
         raise UserError("a daemon runs there in a container: remove that first, or leave it as it is")
-    if not network.knows(seen.name):
-        raise UserError(
-            f"it belongs to another cluster. To move it with its containers, {network.way_in(seen.caller)}"
-        )
-    if not network.wait_for(seen.name):
+    if not cluster.knows(seen.name):
+        advice = cluster.how_to_join(seen.caller)
+        raise UserError(f"it belongs to another cluster. To move it with its containers, {advice}")
+    if not cluster.wait_for(seen.name):
         raise UserError("it belongs to this cluster, but is not connected; `tulle status` there says why")
     if seen.program != PROGRAM:
         return "connected already"

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from tulle.trace.diagnosis import hosts
 from tulle.trace.facts import Answers, Entrance, Exit, Hop, Interface, Place, Status, Step, Trace
-from tulle.trace.way import End, Way
+from tulle.trace.path import End, TracedPath
 
 
 def unpublished(end: Place, port: str, others: Sequence[str]) -> Trace:
@@ -27,10 +27,12 @@ def through_port(
     served = [_served(end, inside, udp, ":" in client) for end, inside in ends]
     # Hosts test the port from their own addresses, which a policy may refuse while it allows the client.
     has_policy = any(end.interface is not None and end.interface.rules and not end.refusal for end, _ in ends)
-    ways = [_entrance(host, client, port, entrance, has_policy) for host, entrance in at.items()]
-    reached = any(step.status == "ok" for step in ways) and all(step.status != "problem" for step in served)
+    entrances = [_entrance(host, client, port, entrance, has_policy) for host, entrance in at.items()]
+    reached = any(step.status == "ok" for step in entrances) and all(
+        step.status != "problem" for step in served
+    )
     text = "is outside, so packets were sent from the hosts; firewalls and forward rules are not tested"
-    steps = [Step(place=client, detail="", status="note", text=text), *ways, *served]
+    steps = [Step(place=client, detail="", status="note", text=text), *entrances, *served]
     return Trace(reached=reached, steps=steps, end=ends[0][0].place if ends else None)
 
 
@@ -82,9 +84,9 @@ def _served(end: End, port: int, udp: bool, ipv6: bool = False) -> Step:
     return end.step("ok", f"{what} is open")
 
 
-def from_laptop(client: Place, gateways: Sequence[str], way: Way) -> Trace:
+def from_laptop(client: Place, gateways: Sequence[str], path: TracedPath) -> Trace:
     """From a VPN client. The client's ``host`` is the VPN endpoint in use, where the path begins."""
-    here, end = End(client), way.end
+    here, end = End(client), path.end
     if not client.host:
         advice = f"turn its tunnel on; it must reach the UDP port of {' or '.join(gateways)}"
         text = "is a client that is not connected"
@@ -95,23 +97,23 @@ def from_laptop(client: Place, gateways: Sequence[str], way: Way) -> Trace:
         steps = [end.step("problem", f"is not on the network of the client {client.name}", advice)]
     else:
         last = end.refusal or end.step("ok", "accepts this client")
-        steps = [here.step("note", "is a connected client; no packets were sent from it"), *hosts(way)]
-        steps.append(last if way.port is None else _served(end, way.port, way.udp))
+        steps = [here.step("note", "is a connected client; no packets were sent from it"), *hosts(path)]
+        steps.append(last if path.port is None else _served(end, path.port, path.udp))
     reached = all(step.status in ("ok", "note") for step in steps)
     return Trace(reached=reached, steps=steps, end=end.place)
 
 
-def isolated(way: Way) -> Trace:
+def isolated(path: TracedPath) -> Trace:
     """From a process on a host, to a container of an isolated network."""
-    text = f"is on the network {way.end.place.network}, so hosts reach it only through published ports"
-    step = way.end.step("problem", text, "`tulle port ls` lists them, and `tulle port add` adds one")
-    return Trace(reached=False, steps=[step], start=way.start.place, end=way.end.place)
+    text = f"is on the network {path.end.place.network}, so hosts reach it only through published ports"
+    step = path.end.step("problem", text, "`tulle port ls` lists them, and `tulle port add` adds one")
+    return Trace(reached=False, steps=[step], start=path.start.place, end=path.end.place)
 
 
-def from_host(way: Way) -> Trace:
+def from_host(path: TracedPath) -> Trace:
     """From a process on a host without an address in the network, to a container of the shared network."""
-    start, end, answers = way.start, way.end, way.answers or Answers()
-    steps = [start.step("ok", "reaches the shared network without `tulle daemon expose`"), *hosts(way)]
+    start, end, answers = path.start, path.end, path.answers or Answers()
+    steps = [start.step("ok", "reaches the shared network without `tulle daemon expose`"), *hosts(path)]
     if end.refusal is not None:
         steps.append(end.refusal)
     elif not answers.any:
@@ -120,13 +122,13 @@ def from_host(way: Way) -> Trace:
             " answer only after `tulle daemon expose` there"
         )
         steps[0] = start.step("problem", f"gets no answer from {end}", advice)
-    elif way.port is None:
+    elif path.port is None:
         steps.append(end.step("ok", "answers"))
     else:
-        steps.append(_served(end, way.port, way.udp))
-        if steps[-1].status == "ok" and not way.port_is_open:
-            steps[-1] = end.step("problem", f"port {way.port} does not answer, although a process listens")
-    reached = answers.any and end.refusal is None and (way.port is None or way.port_is_open)
+        steps.append(_served(end, path.port, path.udp))
+        if steps[-1].status == "ok" and not path.port_is_open:
+            steps[-1] = end.step("problem", f"port {path.port} does not answer, although a process listens")
+    reached = answers.any and end.refusal is None and (path.port is None or path.port_is_open)
     return Trace(reached=reached, steps=steps, start=start.place, end=end.place)
 
 
@@ -143,5 +145,5 @@ def through_gateway(start: Place, address: str, found: Exit, hops: Sequence[Hop]
         return
     yield here.step("ok", f"sends packets for {address} through the gateway {found.host}")
     gateway = End(Place(peer=found.peer, host=found.host, name=found.host))
-    yield from hosts(Way(start=here, end=gateway, hops=hops))
+    yield from hosts(TracedPath(start=here, end=gateway, hops=hops))
     yield Step(place=address, detail="", status="unknown", text=f"is behind {found.host}, and not tested")

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from tulle.trace.facts import Sightings, Step
-from tulle.trace.way import End, Way
+from tulle.trace.path import End, TracedPath
 
 LATE = 500.0
 """Milliseconds after which a reply may come too late for a trace."""
@@ -20,24 +20,24 @@ class _Leg(NamedTuple):
     arrived: Sequence[str]
 
 
-def where_lost(way: Way) -> Step:
+def where_lost(path: TracedPath) -> Step:
     """The failure at the place after the last sighting."""
-    start, end = way.start.seen, way.end.seen
+    start, end = path.start.seen, path.end.seen
     if start is None or end is None:
-        return way.step("unknown", "no answer comes, and where the packets stop cannot be seen")
+        return path.step("unknown", "no answer comes, and where the packets stop cannot be seen")
     if not start.sent:
-        return _dropped_inside(way.start, "no packet leaves it")
+        return _dropped_inside(path.start, "no packet leaves it")
     if "container" not in end.received:
-        return _dropped_between(way, _Leg(way.start, way.end, start.sent, end.received))
+        return _dropped_between(path, _Leg(path.start, path.end, start.sent, end.received))
     if "container" not in end.sent:
-        return _dropped_inside(way.end, "the packets arrive, but it does not answer")
+        return _dropped_inside(path.end, "the packets arrive, but it does not answer")
     if "container" not in start.received:
-        return _dropped_between(way, _Leg(way.end, way.start, end.sent, start.received))
-    delay = sum(hop.rtt or 0.0 for hop in way.hops)
+        return _dropped_between(path, _Leg(path.end, path.start, end.sent, start.received))
+    delay = sum(hop.rtt or 0.0 for hop in path.hops)
     if delay >= LATE:
         text = f"the answers arrive, but too late: packets need {delay:.0f} ms there and back"
-        return way.step("problem", text, "the hosts or the underlay between them are overloaded")
-    return _dropped_inside(way.start, "the answers arrive, but are dropped there")
+        return path.step("problem", text, "the hosts or the underlay between them are overloaded")
+    return _dropped_inside(path.start, "the answers arrive, but are dropped there")
 
 
 def look_at_rules(end: End) -> str:
@@ -51,21 +51,21 @@ def _dropped_inside(end: End, text: str) -> Step:
     return end.step("problem", f"{text}: a firewall or setting in it", look_at_rules(end))
 
 
-def _dropped_between(way: Way, leg: _Leg) -> Step:
+def _dropped_between(path: TracedPath, leg: _Leg) -> Step:
     """The packets did not arrive in the container: one of the hosts dropped them, or the underlay."""
     what = f"packets from {leg.source} to {leg.target}"
-    if leg.arrived or way.on_one_host:
-        return _dropped_by_host(way, leg.target, what)
+    if leg.arrived or path.on_one_host:
+        return _dropped_by_host(path, leg.target, what)
     if "tunnel" not in leg.left:
-        return _dropped_by_host(way, leg.source, what)
+        return _dropped_by_host(path, leg.source, what)
     text = f"{what} leave {leg.source.place.host}, but do not arrive at {leg.target.place.host}"
     advice = "open UDP ports 6783 and 6784 between the hosts, in both directions"
-    return way.step("problem", text, advice)
+    return path.step("problem", text, advice)
 
 
-def _dropped_by_host(way: Way, end: End, what: str) -> Step:
+def _dropped_by_host(path: TracedPath, end: End, what: str) -> Step:
     host, chains = end.place.host, (end.seen or Sightings()).host_rules
     rules = f", for example in {', '.join(chains)}" if chains else ""
     commands = "`tulle status`, `nft list ruleset` and `iptables-legacy -S`"
     advice = f"look for a problem, or a rule that drops them{rules}: {commands} on {host}"
-    return way.step("problem", f"{host} drops {what}", advice)
+    return path.step("problem", f"{host} drops {what}", advice)

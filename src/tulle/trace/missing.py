@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from tulle.mesh.peer_addresses import parse_ip_address
 from tulle.trace.facts import Found, Hop, Names, Place, Status, Step, Trace
-from tulle.trace.way import End
+from tulle.trace.path import End
 
 
 def missing(text: str, found: Found, hops: Sequence[Hop], similar: Sequence[str] = ()) -> Trace:
@@ -34,13 +34,13 @@ def missing(text: str, found: Found, hops: Sequence[Hop], similar: Sequence[str]
     return Trace(reached=False, steps=steps)
 
 
-def outside(start: Place, name: str, found: Names, way: Sequence[Step] = ()) -> Trace:
-    """The destination is an external DNS name, so only DNS is tested. ``way``: through a gateway."""
+def outside(start: Place, name: str, found: Names, path: Sequence[Step] = ()) -> Trace:
+    """The destination is an external DNS name, so only DNS is tested. ``path``: through a gateway."""
     here = End(start)
     if found.addresses:
         steps = [
             here.step("ok", f"finds the name {name}: {', '.join(found.addresses)}"),
-            *(way or [_step(name, "unknown", "is outside the cluster, so the path to it is not tested")]),
+            *(path or [_step(name, "unknown", "is outside the cluster, so the path to it is not tested")]),
         ]
     elif found.silent:
         steps = [here.step("problem", f"does not find the name {name}: {silent(found)}", correct(start))]

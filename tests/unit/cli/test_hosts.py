@@ -9,13 +9,13 @@ from cli.conftest import Run
 from tulle.api.client import Client
 from tulle.cli.settings_file import KNOWN
 from tulle.core.requests import MoveReport
-from tulle.deploy.adding import Network
+from tulle.deploy.adding import Cluster
 
 
 def test_a_new_host_gets_the_settings_of_the_network(daemon: FakeDaemon, tmp_path: Path) -> None:
     daemon.shared_options = ["--mtu", "9000", "--trusted-subnets", "10.0.0.0/8", "--ipalloc-range", ""]
-    network = Network(Client(str(tmp_path / "tulle.sock")), Event())
-    settings = network.invite("127.0.0.1")
+    cluster = Cluster(Client(str(tmp_path / "tulle.sock")), Event())
+    settings = cluster.invite("127.0.0.1")
     assert settings.keys() <= KNOWN
     assert {name: value for name, value in settings.items() if value is not None} == {
         "TULLE_PEERS": "127.0.0.1 192.0.2.1",  # this machine has the first one
@@ -23,8 +23,8 @@ def test_a_new_host_gets_the_settings_of_the_network(daemon: FakeDaemon, tmp_pat
         "TULLE_TRUSTED_SUBNETS": "10.0.0.0/8",
         "TULLE_OPTIONS": "--ipalloc-range ''",
     }
-    assert network.invite("203.0.113.1")["TULLE_PEERS"] == "192.0.2.1"
-    assert network.invite("")["TULLE_PEERS"] == "192.0.2.1"
+    assert cluster.invite("203.0.113.1")["TULLE_PEERS"] == "192.0.2.1"
+    assert cluster.invite("")["TULLE_PEERS"] == "192.0.2.1"
 
 
 def test_a_checkout_has_no_package_to_send(tulle: Run, daemon: FakeDaemon, tmp_path: Path) -> None:

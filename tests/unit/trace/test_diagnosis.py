@@ -1,4 +1,4 @@
-"""What is concluded from facts: each fault has its name, and a way that works is never blamed."""
+"""What is concluded from facts: each fault has its name, and a path that works is never blamed."""
 
 from dataclasses import replace
 from typing import Any
@@ -9,7 +9,7 @@ import pytest
 from tulle.trace.diagnosis import diagnose
 from tulle.trace.facts import Answers, Found, Hop, Interface, Names, Place, Sightings, Trace
 from tulle.trace.missing import missing, outside
-from tulle.trace.way import End, Silence, Way
+from tulle.trace.path import End, Silence, TracedPath
 
 WEB = Place(peer="1", host="h1", name="web", container="netns:web", address="10.32.0.1", names=["web.t."])
 DB = Place(peer="3", host="h3", name="db", container="netns:db", address="10.40.0.2", names=["db.t."])
@@ -24,7 +24,7 @@ def interface(address: str, **changes: Any) -> Interface:
 ANSWERED = Answers(ping=True, sent=10, size=1376, full_size=1376)
 SILENT = Answers(full_size=1376)
 DIRECT = Hop(at="h1", to="h3", transport="fastdp", rtt=0.4, loss=0.0)
-HEALTHY = Way(
+HEALTHY = TracedPath(
     start=End(WEB, interface(WEB.address)),
     end=End(DB, interface(DB.address)),
     wanted_name="db",
@@ -69,14 +69,14 @@ def replace_answers(**changes: Any) -> Answers:
 
 def test_a_relay_and_a_closed_port() -> None:
     relayed = Hop(at="h1", to="h3", via="h2", via_peer="2", transport="fastdp", rtt=0.2, advice="open UDP")
-    way = replace(
+    path = replace(
         HEALTHY,
         port=5432,
         end=End(DB, interface(DB.address, port="closed")),
         answers=Answers(ping=True, size=1376, full_size=1376, port="closed"),
         hops=[relayed, Hop(at="h2", to="h3", transport="fastdp", rtt=0.2)],
     )
-    found = diagnose(way)
+    found = diagnose(path)
     assert not found.reached
     assert problems(found) == ["db: port 5432 is closed: nothing listens"]
     relay = "fastdp, 0.4 ms, no loss; relayed by h2, because h1 cannot reach h3 directly"
@@ -116,10 +116,10 @@ def test_each_fault_has_its_name(changes: dict[str, Any], problem: str) -> None:
 
 def test_packets_for_the_mac_address_of_somebody_else() -> None:
     start = End(WEB, interface(WEB.address, neighbour="02:00:00:00:00:09"))
-    way = replace(HEALTHY, start=start, end=End(DB, interface(DB.address, mac="02:00:00:00:00:02")))
-    (found,) = problems(diagnose(replace(way, answers=SILENT)))
+    path = replace(HEALTHY, start=start, end=End(DB, interface(DB.address, mac="02:00:00:00:00:02")))
+    (found,) = problems(diagnose(replace(path, answers=SILENT)))
     assert "to the MAC address 02:00:00:00:00:09, but db has 02:00:00:00:00:02" in found
-    assert "MAC" not in "".join(lines(diagnose(way)))
+    assert "MAC" not in "".join(lines(diagnose(path)))
 
 
 @pytest.mark.parametrize(
@@ -148,10 +148,10 @@ def test_a_port_that_is_not_open(use: Any, listens_on: list[str], answer: Any, p
 def test_the_rule_that_closes_a_port_may_be_on_a_host() -> None:
     answers = msgspec.structs.replace(ANSWERED, port="silent")
     end = End(DB, interface(DB.address, port="open"), Sightings(host_rules=["bridge f sub"]))
-    way = replace(HEALTHY, port=80, end=end, answers=answers)
-    assert not way.is_clear
-    assert not replace(way, answers=msgspec.structs.replace(ANSWERED, port="closed")).is_clear
-    (advice,) = (step.advice for step in diagnose(way).steps if step.status == "problem")
+    path = replace(HEALTHY, port=80, end=end, answers=answers)
+    assert not path.is_clear
+    assert not replace(path, answers=msgspec.structs.replace(ANSWERED, port="closed")).is_clear
+    (advice,) = (step.advice for step in diagnose(path).steps if step.status == "problem")
     assert advice == "look for the rule in bridge f sub on h3"
 
 
@@ -176,8 +176,8 @@ def test_a_host_whose_containers_answer_is_not_off() -> None:
 
 def test_dns_is_not_blamed_for_an_interface_that_is_down() -> None:
     down = End(WEB, interface(WEB.address, up=False))
-    way = replace(HEALTHY, start=down, answers=SILENT, names=Names(server="10.0.0.1"))
-    assert problems(diagnose(way)) == ["web: its interface tulle0 is down"]
+    path = replace(HEALTHY, start=down, answers=SILENT, names=Names(server="10.0.0.1"))
+    assert problems(diagnose(path)) == ["web: its interface tulle0 is down"]
 
 
 @pytest.mark.parametrize(("ahead", "told"), [(2, False), (7200, True)])
@@ -192,9 +192,9 @@ def test_clocks_that_differ(ahead: int, told: bool) -> None:
 
 def test_firewalls_that_may_block_the_hosts_are_named() -> None:
     blocked = Hop(at="h1", to="h3", problem="no packets get through", advice="open UDP")
-    way = replace(HEALTHY, answers=SILENT, hops=[blocked], drops={"h3": ["ip filter INPUT"]})
+    path = replace(HEALTHY, answers=SILENT, hops=[blocked], drops={"h3": ["ip filter INPUT"]})
     advice = "open UDP; look for rules that drop packets in ip filter INPUT on h3"
-    assert [step.advice for step in diagnose(way).steps if step.status == "problem"] == [advice]
+    assert [step.advice for step in diagnose(path).steps if step.status == "problem"] == [advice]
 
 
 SENT, ARRIVED = ["container", "port", "tunnel"], ["container", "port"]
@@ -249,14 +249,14 @@ def test_names_size_and_what_cannot_be_known() -> None:
 
 def test_hosts_are_ends_too() -> None:
     first = msgspec.structs.replace(HOST, peer="1", host="h1", name="h1")
-    both = Way(start=End(first), end=End(HOST), hops=[DIRECT])
+    both = TracedPath(start=End(first), end=End(HOST), hops=[DIRECT])
     assert diagnose(both).reached
     assert not diagnose(replace(both, hops=[DEAD])).reached
-    exposed = diagnose(Way(start=End(WEB), end=End(HOST), hops=[DIRECT]))
+    exposed = diagnose(TracedPath(start=End(WEB), end=End(HOST), hops=[DIRECT]))
     assert problems(exposed) == ["h3: this host itself is not connected to the container network"]
     silent = msgspec.structs.replace(HOST, is_silent=True)  # as one with Weave Net
     for hop, reached in ((DIRECT, True), (DEAD, False)):
-        found = diagnose(Way(start=End(WEB), end=End(silent), hops=[hop]))
+        found = diagnose(TracedPath(start=End(WEB), end=End(silent), hops=[hop]))
         assert found.reached == reached
         assert "h3 : unknown: it does not tell whether it is connected" in str(lines(found))
 
@@ -271,7 +271,7 @@ def test_ends_that_are_not_there() -> None:
 
 def test_the_advice_has_the_name_that_docker_knows() -> None:
     box = msgspec.structs.replace(WEB, container="ab" * 32)
-    way = replace(HEALTHY, start=End(box, interface(WEB.address)), end=End(ISOLATED))
+    path = replace(HEALTHY, start=End(box, interface(WEB.address)), end=End(ISOLATED))
     for join in ("", "docker network connect shop.tulle web"):
-        advice = "".join(step.advice for step in diagnose(replace(way, join=join)).steps)
+        advice = "".join(step.advice for step in diagnose(replace(path, join=join)).steps)
         assert f"`{join or 'docker network connect shop web'}` on h1" in advice

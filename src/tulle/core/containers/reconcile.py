@@ -72,7 +72,7 @@ class AttachmentReconciler:
         self.unreconciled: set[str] = set()
         """Containers that could not be reconciled yet."""
         self._looks = Tasks()
-        self.on_engine_container_ended: Callable[[str], None] = lambda container_id: None
+        self.exit_listeners: list[Callable[[str], None]] = []
         """Called for each container of an engine that seems to have exited."""
         ports.listeners.append(self._endpoint_changed)
 
@@ -225,7 +225,8 @@ class AttachmentReconciler:
             if not await self.end_if_gone(container_id):
                 self.unreconciled.add(container_id)
             elif is_engine_id(container_id):
-                self.on_engine_container_ended(container_id)
+                for listener in self.exit_listeners:
+                    listener(container_id)
 
     def lacks_interface(self, container_id: str) -> bool:
         """Whether a container should have another interface, as far as the networks of all are known."""

@@ -22,7 +22,7 @@ from tulle.features.gateways.hosts import GatewayHosts, number_of, subnet_of
 from tulle.host.maps.egress import NOBODY, Destination, Standby
 from tulle.host.netlink import interfaces
 from tulle.host.netlink.reserved_subnets import local_addresses
-from tulle.host.probes.ways_out import attached_subnets
+from tulle.host.probes.uplinks import attached_subnets
 from tulle.host.vxlan.device import KernelPath
 from tulle.mesh.peername import PeerName
 from tulle.networks.network import SHARED, Network
@@ -182,12 +182,12 @@ class EgressGateways:
                 chosen[destination] = self._active_id(gateway)
                 direct |= {Destination(number, subnet): here for subnet in near}
                 standby |= {Standby(destination, host): True for host in self._working_ids(gateway)}
-        standby |= {entry: True for entry in path.ways.standby.written if self._is_awaited(entry.host)}
-        path.ways.standby.apply(standby)
+        standby |= {entry: True for entry in path.egress.standby.written if self._is_awaited(entry.host)}
+        path.egress.standby.apply(standby)
         if self._hosts.has_synced or not self._earlier.remote():
             self._earlier.clear()
         direct |= dict.fromkeys(self._earlier.local(self._attached), here)
-        path.ways.gateways.apply(self._earlier.remote() | direct | chosen)
+        path.egress.gateways.apply(self._earlier.remote() | direct | chosen)
 
     def _working_ids(self, gateway: Gateway) -> list[ShortId]:
         """The hosts that keep their open TCP connections, even if they are drained."""

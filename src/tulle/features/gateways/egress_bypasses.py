@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from tulle.core.node.runner import now
 from tulle.errors import UserError
 from tulle.host.containers import naming
-from tulle.host.probes.ways_out import mac_towards
+from tulle.host.probes.uplinks import mac_towards
 from tulle.names.nameserver import Nameserver
 from tulle.names.short_names import short_name, some_of
 from tulle.networks.endpoints import Endpoint, Endpoints

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing
 from ipaddress import ip_address
 
-from tulle.host.probes.ways_out import NextHops, Ping, attached_subnets
+from tulle.host.probes.uplinks import NextHops, Ping, attached_subnets
 from tulle.mesh.peername import PeerName
 from tulle.resources.channel import Gateway
 from tulle.resources.gateway_reports import GatewayReports

@@ -135,11 +135,11 @@ class VpnPresence:
             for client, on in clients.items()
         }
         reports = {at: self._reports.about(client.holder) for at, client in known.items()}
-        written = path.ways.clients.written
+        written = path.egress.clients.written
         wanted = {
             at: self._gateway(client, reports[at], written.get(at, NOBODY)) for at, client in known.items()
         }
-        path.ways.clients.apply(
+        path.egress.clients.apply(
             wanted, {at for at, report in reports.items() if report != self._applied.get(at)}
         )
         self._applied = reports

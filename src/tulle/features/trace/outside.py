@@ -18,7 +18,7 @@ from tulle.report.schema import Report, nicknames
 from tulle.resources.ingress import Port, Target
 from tulle.trace.entrances import through_port, unpublished
 from tulle.trace.facts import Answers, Entrance, Exit, Interface, Place, Trace
-from tulle.trace.way import End, Way
+from tulle.trace.path import End, TracedPath
 
 MAX_QUERIED = 8
 """Hosts and containers that are asked about a published port."""
@@ -91,17 +91,17 @@ class Outside:
         probe = Probe(address=place.address, other=other, port=port, udp=udp, outside=True)
         return End(place, (await self._asking.attempt(place.peer, "interface", probe, Interface))[0])
 
-    async def from_host(self, way: Way) -> Way | None:
+    async def from_host(self, path: TracedPath) -> TracedPath | None:
         """The path with the replies to a process on a host; None if the host cannot send packets for a
         trace.
         """
-        end = way.end.place
-        probe = Probe(address=end.address, port=way.port, udp=way.udp)
+        end = path.end.place
+        probe = Probe(address=end.address, port=path.port, udp=path.udp)
         (answers, _), there = await asyncio.gather(
-            self._asking.attempt(way.start.place.peer, "reach", probe, Answers, SECONDS),
-            self.listening(end, "", way.port, way.udp),
+            self._asking.attempt(path.start.place.peer, "reach", probe, Answers, SECONDS),
+            self.listening(end, "", path.port, path.udp),
         )
-        return None if answers is None else replace(way, end=there, answers=answers)
+        return None if answers is None else replace(path, end=there, answers=answers)
 
     async def exit(self, report: Report, start: Place, address: str) -> Exit | None:
         """The gateway of a container for an address; None if there is none, or its host does not tell."""

@@ -43,7 +43,7 @@ from tulle.trace.facts import (
     Trace,
 )
 from tulle.trace.missing import missing, outside
-from tulle.trace.way import End, Silence, Way
+from tulle.trace.path import End, Silence, TracedPath
 
 SENDING, WATCHING = 1.8, 1.2
 """Seconds for a reply to packets, and for a second look if there was none."""
@@ -119,18 +119,20 @@ class Tracer:
         self, report: Report, place: Place, other: Place, end: str, port: int | None, udp: bool
     ) -> Trace:
         """``end`` is what the user has called ``other``."""
-        way = Way(start=End(place), end=End(other), port=port, udp=udp, wanted_name=_dns_name(other, end))
-        me = report.router.name
-        way, (hops, drops), join = await asyncio.gather(
-            self._test(me, way), self._between(me, place, other), self._join(way)
+        path = TracedPath(
+            start=End(place), end=End(other), port=port, udp=udp, wanted_name=_dns_name(other, end)
         )
-        way = replace(way, hops=hops, drops=drops, join=join)
+        me = report.router.name
+        path, (hops, drops), join = await asyncio.gather(
+            self._test(me, path), self._between(me, place, other), self._join(path)
+        )
+        path = replace(path, hops=hops, drops=drops, join=join)
         if place.is_host and not (place.address or place.is_silent or other.is_host):
             if other.network:
-                return isolated(way)
-            if (tested := await self._outside.from_host(way)) is not None:
+                return isolated(path)
+            if (tested := await self._outside.from_host(path)) is not None:
                 return from_host(tested)
-        return diagnose(way)
+        return diagnose(path)
 
     async def _from_laptop(
         self, report: Report, client: ClientReport, ends: Sequence[Place], port: int | None, udp: bool
@@ -148,18 +150,18 @@ class Tracer:
             gateway, name=client.name, address=client.address, network=client.network
         )
         return from_laptop(
-            start, client.gateways, Way(start=End(gateway), end=there, port=port, udp=udp, hops=hops)
+            start, client.gateways, TracedPath(start=End(gateway), end=there, port=port, udp=udp, hops=hops)
         )
 
     async def _leave(self, report: Report, starts: Sequence[Place], address: str) -> list[Step]:
         """The path from a container to an address behind a gateway; none if there is no gateway for it."""
-        ways: list[list[Step]] = []
+        paths: list[list[Step]] = []
         for start in starts if is_ip(address) else ():
             if not start.is_host and (found := await self._outside.exit(report, start, address)):
                 gateway = Place(peer=found.peer or start.peer, host=found.host, name=found.host)
                 hops = await self._hops(report.router.name, start, gateway)
-                ways.append([*through_gateway(start, address, found, hops)])
-        return max(ways, key=len, default=[])
+                paths.append([*through_gateway(start, address, found, hops)])
+        return max(paths, key=len, default=[])
 
     async def _with_command(self, report: Report, text: str, found: Found, others: Found) -> Found:
         """Name the command that connects a Docker container to the network of the other end."""
@@ -170,10 +172,10 @@ class Tracer:
         host = nicknames(report).get(found.peer) or found.peer
         return msgspec.structs.replace(found, advice=f"on {host}: run `{command}`") if command else found
 
-    async def _join(self, way: Way) -> str:
-        """See ``Way.join``."""
-        joins, network = way.joining
-        if way.on_one_network or joins.engine != "docker":
+    async def _join(self, path: TracedPath) -> str:
+        """See ``TracedPath.join``."""
+        joins, network = path.joining
+        if path.on_one_network or joins.engine != "docker":
             return ""
         question = [joins.place.name, network]
         return (await self._asking.attempt(joins.place.peer, "join", question, str))[0] or ""
@@ -188,43 +190,47 @@ class Tracer:
             start, name, found, await self._leave(report, [start], min(found.addresses, default=""))
         )
 
-    async def _test(self, me: str, way: Way) -> Way:
+    async def _test(self, me: str, path: TracedPath) -> TracedPath:
         """Ask the hosts of both ends, send packets, and if there is no reply, watch them."""
-        start, end = way.start.place, way.end.place
+        start, end = path.start.place, path.end.place
         if not (start.address and end.address):
-            return way
-        there = Probe(address=start.address, other=end.address, port=way.port, udp=way.udp)
+            return path
+        there = Probe(address=start.address, other=end.address, port=path.port, udp=path.udp)
         back = msgspec.structs.replace(there, address=end.address, other=start.address, outside=start.is_host)
         (at_start, start_error), (at_end, end_error) = await asyncio.gather(
             self._asking.attempt(start.peer, "interface", there, Interface),
             self._asking.attempt(end.peer, "interface", back, Interface),
         )
-        egress, ingress = await asyncio.gather(self._verdict(way, "Egress"), self._verdict(way, "Ingress"))
-        way = replace(way, start=End(start, at_start, verdict=egress), end=End(end, at_end, verdict=ingress))
-        way, start_silence, end_silence = await asyncio.gather(
-            self._send(way, there, back),
+        egress, ingress = await asyncio.gather(self._verdict(path, "Egress"), self._verdict(path, "Ingress"))
+        path = replace(
+            path, start=End(start, at_start, verdict=egress), end=End(end, at_end, verdict=ingress)
+        )
+        path, start_silence, end_silence = await asyncio.gather(
+            self._send(path, there, back),
             self._why_silent(me, start, start_error),
             self._why_silent(me, end, end_error),
         )
         return replace(
-            way,
-            start=replace(way.start, silence=start_silence),
-            end=replace(way.end, silence=end_silence),
+            path,
+            start=replace(path.start, silence=start_silence),
+            end=replace(path.end, silence=end_silence),
         )
 
-    async def _verdict(self, way: Way, direction: Literal["Ingress", "Egress"]) -> PolicyVerdict | None:
+    async def _verdict(
+        self, path: TracedPath, direction: Literal["Ingress", "Egress"]
+    ) -> PolicyVerdict | None:
         """What the network policies of a pod at one end do. Its own node can always reach a pod."""
-        start, end = way.start.place, way.end.place
+        start, end = path.start.place, path.end.place
         pod = start if direction == "Egress" else end
-        if not pod.is_pod or (start.is_host and way.on_one_host):
+        if not pod.is_pod or (start.is_host and path.on_one_host):
             return None
-        protocol = "udp" if way.udp else "tcp"
+        protocol = "udp" if path.udp else "tcp"
         query = PolicyQuery(
             direction=direction,
             source=start.address,
             destination=end.address,
-            protocol=protocol if way.port else "icmp",
-            port=way.port or 0,
+            protocol=protocol if path.port else "icmp",
+            port=path.port or 0,
         )
         return (await self._asking.attempt(pod.peer, "policy", query, PolicyVerdict))[0]
 
@@ -236,28 +242,28 @@ class Tracer:
                 return Silence(hop.problem, hop.advice, hop.is_silent)
         return Silence(error.replace(place.peer, place.host)) if error else None
 
-    async def _send(self, way: Way, there: Probe, back: Probe) -> Way:
+    async def _send(self, path: TracedPath, there: Probe, back: Probe) -> TracedPath:
         """Send packets from the start, or from the end if only its host can be asked."""
-        start, end = way.start, way.end
-        if not way.on_one_network or (start.interface is None and end.interface is None):
-            return way
+        start, end = path.start, path.end
+        if not path.on_one_network or (start.interface is None and end.interface is None):
+            return path
         if start.interface is None:
             probe = msgspec.structs.replace(back, port=None, udp=False)
-            return replace(way, answers=await self._sent(end.place, probe), returned=True)
+            return replace(path, answers=await self._sent(end.place, probe), returned=True)
         ipv6 = start.interface.ipv6 and end.interface is not None and end.interface.ipv6
         there = msgspec.structs.replace(there, ipv6=ipv6)
-        answers, names = await asyncio.gather(self._sent(start.place, there), self._names(way, there))
-        way = replace(way, answers=answers, names=names)
-        way = replace(way, namesakes=await self._namesakes(way, there))
-        if end.interface is None or way.is_clear:
-            return way
+        answers, names = await asyncio.gather(self._sent(start.place, there), self._names(path, there))
+        path = replace(path, answers=answers, names=names)
+        path = replace(path, namesakes=await self._namesakes(path, there))
+        if end.interface is None or path.is_clear:
+            return path
         start_seen, end_seen, again = await asyncio.gather(
             self._watch(start.place, there),
             self._watch(end.place, back),
             self._sent(start.place, msgspec.structs.replace(there, seconds=WATCHING - 0.2), after=0.2),
         )
         return replace(
-            way,
+            path,
             start=replace(start, seen=start_seen),
             end=replace(end, seen=end_seen),
             answers=again or answers,
@@ -273,24 +279,24 @@ class Tracer:
         await asyncio.sleep(after)
         return (await self._asking.attempt(place.peer, "send", probe, Answers, probe.seconds + MORE))[0]
 
-    async def _names(self, way: Way, probe: Probe) -> Names | None:
+    async def _names(self, path: TracedPath, probe: Probe) -> Names | None:
         """What the start finds in DNS; without a name of the end, only whether DNS works."""
-        start, end = way.start.place, way.end.place
-        name = next(filter(None, [way.wanted_name, *end.names, *start.names]), "")
+        start, end = path.start.place, path.end.place
+        name = next(filter(None, [path.wanted_name, *end.names, *start.names]), "")
         if not name or start.is_host:
             return None
         asked = msgspec.structs.replace(probe, name=name)
         return (await self._asking.attempt(start.peer, "names", asked, Names, SENDING + MORE))[0]
 
-    async def _namesakes(self, way: Way, there: Probe) -> dict[str, Answers]:
+    async def _namesakes(self, path: TracedPath, there: Probe) -> dict[str, Answers]:
         """The replies of other containers to which the name of the end resolves."""
-        found = way.names.addresses if way.names is not None and way.wanted_name else []
+        found = path.names.addresses if path.names is not None and path.wanted_name else []
         others = [candidate for candidate in found if candidate != there.other][:MAX_NAMESAKES]
         probes = (
             msgspec.structs.replace(there, other=candidate, seconds=WATCHING, ipv6=False)
             for candidate in others
         )
-        answers = await asyncio.gather(*(self._sent(way.start.place, probe) for probe in probes))
+        answers = await asyncio.gather(*(self._sent(path.start.place, probe) for probe in probes))
         return {other: answer for other, answer in zip(others, answers, strict=True) if answer is not None}
 
     async def _between(self, me: str, start: Place, end: Place) -> tuple[Sequence[Hop], dict[str, list[str]]]:

@@ -97,7 +97,7 @@ def _gateway(index: int, mac: str) -> list[Request]:
     ]
 
 
-def has_way_out() -> bool:
+def has_external_route() -> bool:
     """Whether the calling thread's container reaches other networks over IPv4. Sends no packet."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
         try:

@@ -69,7 +69,7 @@ class End:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Way:
+class TracedPath:
     """The facts about one traced path, from which ``diagnosis`` draws its conclusions.
 
     ``wanted_name``: the DNS name that the user gave for the destination. ``answers``: the replies to packets
