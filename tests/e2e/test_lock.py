@@ -64,7 +64,7 @@ def test_a_network_is_closed_while_containers_talk(lab: Lab) -> None:
     off.stop()
     stream = boxes[0].ping_stream(addresses[1], lab.directory / "pings", MARK)
     wait_until(lambda: stream.answers > 5, what="pings")
-    assert "is closed" in one.tulle("lock", "--yes")
+    assert "is encrypted" in one.tulle("lock", "--yes")
     wait_closed([one, two])
     wait_until(lambda: not can_be_read(one, stream), what="encrypted pings")
     sent, answered = stream.stop()

@@ -42,7 +42,7 @@ def test_the_page_follows_the_network(lab: Lab) -> None:
             choose = f"[...document.querySelectorAll('.chip')].find(one => one.innerText.includes('{name}'))"
             browser.wait(choose)
             browser.run(f"{choose}.click()")
-        browser.wait("document.getElementById('details').innerText.includes('is reached.')")
+        browser.wait("document.getElementById('details').innerText.includes('is reachable.')")
         lab.partition([one], [two])
         browser.wait(f"{SUMMARY}.startsWith('1 of 2 hosts connected')")
         browser.wait("document.querySelector('.host.unreachable').textContent.includes('last reached')")
