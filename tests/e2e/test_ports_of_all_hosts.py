@@ -134,7 +134,7 @@ def test_programs_of_a_host_keep_their_ports(hosts: list[Host]) -> None:
     wait_until(lambda: ask(client, hosts[0].address, 8080).startswith("a program"))
     taken = f"in use by {Path('/proc/self/comm').read_text().strip()}"
     assert taken in hosts[0].tulle("publish")
-    assert f"8080/tcp leads to shop on other hosts, but not here: {taken}" in hosts[0].view("status")
+    assert f"8080/tcp forwards to shop on other hosts, but not here: {taken}" in hosts[0].view("status")
     own.close()
     wait_until(lambda: ask(client, hosts[0].address, 8080).startswith("shop"))
     for host in hosts:  # also for programs of the hosts

@@ -37,19 +37,19 @@ def test_from_a_client(hosts: list[Host]) -> None:
     one, two = hosts
     box = two.container("web")
     two.attach(box, "--hostname", "web")
-    says(one, CLIENT, "web:443", lines=["443/tcp is none", "tulle publish 443/tcp web"])
+    says(one, CLIENT, "web:443", lines=["443/tcp is none", "tulle port add 443/tcp web"])
     one.tulle("publish", "443", "web:8443")
     says(
         one, CLIENT, "web:443", lines=["^h1 .*refused", "^web .* on h2 +port 8443 is closed: nothing listens"]
     )
     server = Answering(box, "web", 8443)
-    works = [f"^{host} +port 443/tcp +leads to 1 container$" for host in ("h1", "h2")]
+    works = [f"^{host} +port 443/tcp +forwards to 1 backend$" for host in ("h1", "h2")]
     for port in (443, 8443):
         says(one, CLIENT, f"web:{port}", lines=[*works, "port 8443 is open"], reached=True)
     says(one, CLIENT, "web", lines=["its published ports are 443/tcp"])
     says(one, "2001:db8::7", "web:443", lines=["^h2 .*has no route to 2001:db8::7"])
     own = Answering(one, "a program", 443)
-    says(two, CLIENT, "web:443", lines=["^h1 .*is not open: the program .* has it", works[1]], reached=True)
+    says(two, CLIENT, "web:443", lines=["^h1 .*is not open: in use by ", works[1]], reached=True)
     own.close()
     server.close()
 
@@ -118,5 +118,5 @@ def test_a_host_of_an_earlier_version_is_named(lab: Lab) -> None:
     server = Answering(box, "web", 443)
     new.tulle("publish", "443", "web")
     wait_until(lambda: re.search(r"published ports leave out \S+\(h2\)", new.view("status")))
-    says(new, CLIENT, "web:443", lines=["^h1 .*leads to 1 container", "^h2 .*this version"], reached=True)
+    says(new, CLIENT, "web:443", lines=["^h1 .*forwards to 1 backend", "^h2 .*this version"], reached=True)
     server.close()

@@ -212,7 +212,7 @@ def test_only_claims_of_addresses_in_use_wait_for_an_unreachable_owner() -> None
     new = cluster.claim(1, "b", "10.32.0.241/24")
     cluster.run(10)
     assert "out of reach" in error(cluster, 1, new)
-    assert "rmpeer" not in error(cluster, 1, new), "it has just left"
+    assert "host rm" not in error(cluster, 1, new), "it has just left"
     cluster.run(300)
     new = cluster.claim(1, "b", "10.32.0.241/24")
     cluster.run(10)

@@ -101,7 +101,7 @@ def test_a_host_that_only_lacks_its_daemon_is_not_removed() -> None:
     router = msgspec.structs.replace(report.router, unreachable=[silent])
     problems = "; ".join(find_problems(msgspec.structs.replace(report, router=router)))
     assert "the daemon of 02:00:00:00:00:03(h3) does not run" in problems
-    assert "rmpeer" not in problems
+    assert "host rm" not in problems
 
 
 @pytest.mark.parametrize(
@@ -123,7 +123,7 @@ def test_one_line_says_all_about_a_missing_host() -> None:
     router = msgspec.structs.replace(report.router, connections=[down])
     report = msgspec.structs.replace(report, router=router)
     (line,) = find_problems(report)
-    assert "25.0% of the addresses (no route to host); if it is gone for good, run `tulle rmpeer" in line
+    assert "25.0% of the addresses (no route to host); if it is gone for good, run `tulle host rm" in line
     member = MemberReport(name="02:00:00:00:00:03", nick_name="h3", key="", state="revoked")
     (line,) = find_problems(msgspec.structs.replace(report, members=[member]))
     assert "was revoked and still owns 25.0% of the addresses; run `tulle host rm --force h3`" in line
@@ -161,7 +161,7 @@ def test_a_host_that_answers_is_not_gone(failure: str, state: str, told: str) ->
     )
     (line,) = find_problems(report)
     assert told in line
-    assert ("rmpeer" in line) == bool(state)
+    assert ("host rm" in line) == bool(state)
 
 
 def test_a_host_that_may_be_restarting_is_not_removed() -> None:
@@ -172,7 +172,7 @@ def test_a_host_that_may_be_restarting_is_not_removed() -> None:
     assert line.endswith(
         "(h3) cannot be reached since a short time and owns 25.0% of the addresses; it may be restarting"
     )
-    assert "rmpeer" not in ipam_status(report)
+    assert "host rm" not in ipam_status(report)
 
 
 def test_too_few_peers_for_an_election() -> None:
@@ -253,9 +253,11 @@ def test_the_main_reason_of_several_connections() -> None:
 
 def test_a_revoked_host_is_not_told_to_remove_all_others() -> None:
     report = with_ipam(entries=[entry("02:00:00:00:00:09", known=False)])
-    assert any("rmpeer" in line for line in find_problems(report))
+    assert any("host rm" in line for line in find_problems(report))
     own = MemberReport(name=report.router.name, nick_name="h1", key="", state="revoked")
-    assert not any("rmpeer" in line for line in find_problems(msgspec.structs.replace(report, members=[own])))
+    assert not any(
+        "host rm" in line for line in find_problems(msgspec.structs.replace(report, members=[own]))
+    )
 
 
 def test_a_host_that_was_installed_again_is_not_confused_with_its_former_self() -> None:
@@ -267,10 +269,10 @@ def test_a_host_that_was_installed_again_is_not_confused_with_its_former_self() 
     report = msgspec.structs.replace(recorded("three-peers"), members=members)
     (line,) = find_problems(report)
     assert "have not reached 02::1, db yet" in line
-    assert "rmpeer" in line
+    assert "host rm" in line
     router = msgspec.structs.replace(report.router, awaited=["02::3"])
     (line,) = find_problems(msgspec.structs.replace(report, router=router))
-    assert "rmpeer" not in line, "it may be restarting"
+    assert "host rm" not in line, "it may be restarting"
 
 
 def test_the_owner_of_an_address_hears_who_else_has_it() -> None:
