@@ -61,3 +61,15 @@ def test_from_init_to_a_published_port(hosts: list[Host]) -> None:
     assert table(first, "network ls")[1:] == ["(shared) 10.32.0.0/12 no no all", "shop 10.9.0.0/24 no yes -"]
     assert first.tulle("network", "connect", "shop", first.container("db").reference).startswith("10.9.0.")
     assert "is ready on port" in first.tulle("logs")
+
+
+def test_join_with_a_wrong_password_fails_with_the_reason(lab: Lab) -> None:
+    (first,) = lab.network(1, "--password", "the-right-password")
+    second, file = lab.host(), lab.directory / "password"
+    file.write_text("another-password\n")
+    try:
+        said = second.refuses("join", "--password-file", file, first.address).stderr
+    finally:
+        second.tulle("cluster", "leave", "--force")
+    assert "no host has accepted this host yet: " in said
+    assert "another password" in said

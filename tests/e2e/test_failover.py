@@ -163,7 +163,5 @@ def test_egress_keeps_its_gateway_through_a_restart_and_a_damaged_database(lab: 
     own.tulle("network", "create", "shop")
     own.tulle("gateway", "192.168.9.0/24", "h2", "--network", "shop")
     own.tulle("network", "rm", "shop")
-    assert (
-        "`tulle gateway --remove 192.168.9.0/24 --network shop`" in gateways(own)["192.168.9.0/24"]["problem"]
-    )
+    assert "`tulle gateway rm 192.168.9.0/24 --network shop`" in gateways(own)["192.168.9.0/24"]["problem"]
     assert "the gateway to 192.168.9.0/24 has no effect" in warnings(own)

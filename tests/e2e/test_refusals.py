@@ -152,7 +152,7 @@ def test_commands_without_a_daemon_say_so(lab: Lab) -> None:
     one = lab.host()
     for command in (["status"], ["attach", "netns:x"], ["ps"], ["stop"]):
         failed = one.refuses(*command)
-        assert "launch" in failed.stderr, failed
+        assert "`tulle up`" in failed.stderr, failed
 
 
 @also_over_ipv6

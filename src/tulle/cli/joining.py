@@ -20,6 +20,8 @@ from tulle.cli.session import Session, inform, json_option, say_json
 from tulle.errors import UserError
 
 PAUSE = 0.2
+CONNECT_TIMEOUT = 30.0
+"""Seconds in which a new host must have a connection."""
 LONGEST_RESTART = 60.0
 """Seconds for which the daemon may be unreachable while it restarts."""
 
@@ -57,11 +59,29 @@ def join(
             _check_credentials(session, password, invitation)
             service.need_root("join")
             new_host.start(ctx, shared, peers=peers, password=password, invitation=invitation)
+            _wait_for_connection(session.client)
         else:
             _check_options(shared)
             changed = _move(session, peers, password, invitation)
     if as_json:
         say_json({"peers": peers, "changed": changed})
+
+
+def _wait_for_connection(client: Client) -> None:
+    """Raise UserError if no host accepts this new host in time, for example because of a wrong password."""
+    deadline = time.monotonic() + CONNECT_TIMEOUT
+    while True:
+        connections = client.get_json("report")["Router"]["Connections"] or ()
+        if any(connection["State"] in ("established", "pending") for connection in connections):
+            return
+        if time.monotonic() > deadline:
+            reasons = filter(None, (connection.get("Reason") for connection in connections))
+            raise UserError(
+                f"no host has accepted this host yet: {next(reasons, 'no response')}. The daemon keeps"
+                " trying;"
+                " to start over, run `tulle cluster leave --force`"
+            )
+        time.sleep(PAUSE)
 
 
 def _check_credentials(session: Session, password: str | None, invitation: str | None) -> None:

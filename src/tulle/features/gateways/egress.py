@@ -281,7 +281,7 @@ class EgressGateways:
             return ""
         return (
             f"there is no network {gateway.network}, or it is internal or has a router of its own; create it,"
-            f" or run `tulle gateway --remove {_arguments(gateway.subnet)} --network {gateway.network}`"
+            f" or run `tulle gateway rm {_arguments(gateway.subnet)} --network {gateway.network}`"
         )
 
     def problems(self) -> list[str]:
@@ -311,7 +311,7 @@ class EgressGateways:
     def _routes_without_setting(self) -> list[str]:
         return [
             f"packets to {shown(subnet)} use a gateway that this host's database lacks, until another host"
-            f" sends the settings; set it again, or run `tulle gateway --remove {_arguments(subnet)}`"
+            f" sends the settings; set it again, or run `tulle gateway rm {_arguments(subnet)}`"
             for subnet in dict.fromkeys(destination.prefix for destination in self._earlier.remote())
         ]
 

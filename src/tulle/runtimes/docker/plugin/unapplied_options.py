@@ -21,12 +21,15 @@ _RECREATE = "create the network again without it"
 
 
 def of_network(network: ListedNetwork) -> Iterator[Unapplied]:
-    """The ``--ipam-opt`` and ``--opt`` values of a tulle network that have no effect, outside of swarms."""
+    """The options and labels of a tulle network that have no effect, outside of swarms."""
     owner, given = f"the network {network.name}", network.options or {}
     if network.ipam.driver in (network.driver, *_DOCKER_IPAM):  # other IPAM drivers have their own options
         for name in network.ipam.options or {}:
             if not name.startswith(_DOCKER_PREFIX):
                 yield _no_effect(_subject("IPAM option", name, owner), name, _RECREATE)
+    for name in network.labels or {}:
+        if name.startswith("tulle.") and name in network_options.ALL:  # `--label` in place of `--opt`
+            yield _no_effect(_subject("label", name, owner), name, _RECREATE)
     if _is_multicast_overridden(given):
         yield Unapplied(
             _subject("option", _WEAVE_MULTICAST, owner), f"is overridden by {_MULTICAST}", _RECREATE
