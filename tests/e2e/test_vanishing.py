@@ -58,10 +58,14 @@ def test_a_namespace_vanishes(lab: Lab) -> None:
 
 def test_rules_come_back_after_a_flush(lab: Lab) -> None:
     (one,) = lab.network(1)
-    before = one.run("nft", "list", "tables").stdout
-    assert "tulle" in before
+
+    def tables() -> set[str]:
+        return set(one.run("nft", "list", "tables").stdout.splitlines())
+
+    before = tables()
+    assert "table inet tulle" in before
     one.nft("flush ruleset")
-    wait_until(lambda: one.run("nft", "list", "tables").stdout == before, 60, "the table is back")
+    wait_until(lambda: tables() == before, 60, "the tables are back")
 
 
 def test_a_container_moves_with_its_address(lab: Lab) -> None:
