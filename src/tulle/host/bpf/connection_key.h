@@ -29,7 +29,7 @@ struct connection {
 };
 
 enum packet_role {
-	NOT_IP,
+	NOT_IP,                     /* or neighbour discovery: nothing to track */
 	OF_CONNECTION,
 	LATER_FRAGMENT,             /* has no ports */
 	QUOTES_CONNECTION,          /* an ICMP error */
@@ -145,6 +145,9 @@ static __always_inline void read_icmp_message(struct __sk_buff *skb, __u32 at, b
 		packet->role = QUOTES_CONNECTION;
 		packet->is_fragment = 0;
 		packet->checksum_at = at + offsetof(struct icmp6hdr, icmp6_cksum);
+	} else if (!is_ipv4 && (packet->key.outside.s6_addr32[0] & bpf_htonl(0xffc00000)) == bpf_htonl(0xfe800000)) {
+		/* Neighbour discovery is no connection. An entry would send later replies to this host's former short id. */
+		packet->role = NOT_IP;
 	}
 }
 
