@@ -405,11 +405,16 @@ def patient(engine: Engine) -> bool:
 
 
 def test_an_exposed_host_needs_the_subnet_of_a_new_network(joined: list[Engine]) -> None:
-    """Docker rejects a pool that overlaps a route of the host, and asks for another one without a limit."""
+    """Docker 20.10 rejects a pool that overlaps a route of the host, and asks for another one without a
+    limit. Docker 28 accepts the pool.
+    """
     engine = joined[0]
     engine.host.tulle("expose")
     try:
-        assert f"add --subnet {RANGE}" in create(engine, "exposed", check=False)
-        create(engine, "exposed", "--subnet", RANGE)
+        said = create(engine, "exposed", check=False)
+        if engine.api("GET", "/networks/exposed")[0] == 404:
+            assert f"add --subnet {RANGE}" in said
+            create(engine, "exposed", "--subnet", RANGE)
+        assert engine.api("GET", "/networks/exposed")[1]["IPAM"]["Config"][0]["Subnet"] == str(RANGE)
     finally:
         engine.host.tulle("hide")
