@@ -17,4 +17,4 @@ class KernelTestsApart(LoadScopeScheduling):
         super().__init__(config, log)
 
     def _split_scope(self, nodeid: str) -> str:
-        return _ONE_AT_A_TIME if nodeid.startswith(_ONE_AT_A_TIME) else nodeid.partition("::")[0]
+        return nodeid.partition("::")[0]
