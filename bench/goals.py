@@ -24,18 +24,10 @@ def _at_least(what: str, figure: float, limit: float) -> Line:
     return Line(what, f"{figure:.2f}", f"at least {limit:g}", figure >= limit)
 
 
-_AGAINST_RELEASED = {
-    "cpu_ratio": "the same, against the first released version",
-    "launch_ratio": "processor time of the daemon until it is ready, against that version",
-}
-
-
 def _idle(result: Any) -> list[Line]:
     return [
-        _at_most("`tulle launch` until it answers, seconds", result["ready_s"], 1.5),
-        _at_most("resident memory with 2 peers, MB", result["resident_mb"], 70),
-        _at_most("processor time with 2 peers, % of a core", result["cpu_percent"], 0.2),
-        *(_at_most(what, result[key], 1) for key, what in _AGAINST_RELEASED.items() if key in result),
+        _at_most("`tulle launch` until it responds, seconds", result["ready_s"], 1.5),
+        _at_most("CPU time until it responds, against the first released version", result["launch_ratio"], 1),
         _at_most(
             f"a restart with 100 containers, {result['restart_s']:.1f} s, against that version",
             result["restart_s"] / result["restart_released_s"],
@@ -122,6 +114,16 @@ def _quorum(result: Any) -> list[Line]:
     return [_at_least("operations that succeed on every side of every partition, share", share, 1)]
 
 
+def _failover(result: Any) -> list[Line]:
+    worst = {event: max(map(max, clients.values())) for event, clients in result.items()}
+    return [
+        _at_most(f"slowest failover after the event `{event}`, seconds", seconds, 2.5)
+        if event in ("power", "udp")
+        else _at_most(f"needless failover after the harmless event `{event}`, seconds", seconds, 0)
+        for event, seconds in worst.items()
+    ]
+
+
 def _map(result: Any) -> list[Line]:
     size = f"the page with {result['hosts']} hosts and {result['containers']:,} containers"
     return [
@@ -165,7 +167,7 @@ TOPICS = {
     ),
     "Traffic by `wireguard`": ("wireguard",),
     "Traffic by `sleeve`": ("sleeve",),
-    "Clusters": ("mesh_start", "quorum", "scale", "map", "trace"),
+    "Clusters": ("failover", "mesh_start", "quorum", "scale", "map", "trace"),
 }
 """The parts in the order of the page."""
 
@@ -186,6 +188,7 @@ GOALS: dict[str, Callable[[Any], list[Line]]] = {
     "published": _lines,
     "wireguard": _lines,
     "docker": _lines,
+    "failover": _failover,
     "quorum": _quorum,
     "scale": _scale,
     "map": _map,

@@ -22,12 +22,24 @@ def test_every_scenario_was_run_and_passed() -> None:
 def test_optional_parts_appear_with_their_version() -> None:
     source = {"code": "abc1234", "version": "0.7.0", "machine": "Linux"}
     ratios = {"tulle": {"stream": 1.25}}
-    results = load() | {
+    results = load()
+    results["dns"]["version"] = "0.1.0"
+    results |= {
         "fast_path": source
         | {"result": {"figures": dict.fromkeys(("plain", "segmented", "docker"), ratios)}},
         "failover": source | {"result": {"power": {"dns": [1.0, 3.0, 1.5]}}},
     }
     results["fast_path"]["result"]["lines"] = [("fast path, stream", "1.25", "at least 1.5", False)]
-    assert "| TCP throughput | Docker's overlay | 1.25 | higher | 0.7.0+abc1234 |" in page(results)
-    assert "| power loss | DNS name | 1.50 | 3.00 | lower | 0.7.0+abc1234 |" in page(results)
+    assert "| TCP throughput | Docker's overlay | 1.25 | higher | 0.7.0 |" in page(results)
+    assert "| power loss | DNS name | 1.50 | 3.00 | lower | 0.7.0 |" in page(results)
     assert "fast path, stream" in all_results.page(results)
+
+
+def test_one_version_is_stated_once() -> None:
+    results = {part: entry | {"version": "9.8.7"} for part, entry in load().items()}
+    results["dns"]["rivals"] = {"dnsmasq": "2.91"}
+    text = page(results)
+    assert text.count("9.8.7") == 1
+    assert "| Version |" not in text
+    assert "Each row gives the tulle version" not in text
+    assert "| dnsmasq 2.91 |" in text
