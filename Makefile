@@ -32,9 +32,9 @@ demo-kubernetes: ## a Kubernetes cluster of three nodes, a NetworkPolicy and a l
 	  PATH="$$programs:$$PATH" $(PYTHON) demo/kubernetes_demo.py
 
 # Tests that need the kernel mostly wait, so there are more processes than processors.
-test: ## unit, simulator and kernel tests, and each feature end to end, in about 10 minutes (as root; otherwise those that need root are skipped)
+test: ## unit, simulator and kernel tests, and each feature end to end, in under 5 minutes (as root; otherwise those that need root are skipped)
 	@scripts/setup test
-	@$(PYTHON) -m pytest -q -n 4 -m "not slow" $(TESTS)
+	@$(PYTHON) -m pytest -q -n 5 -m "not slow" $(TESTS)
 
 test-fresh: ## the last commit as `make test` finds it on a fresh Debian 12 (as root)
 	@scripts/setup package

@@ -5,11 +5,11 @@ Elsewhere they are skipped with the reason; with ``CI=true`` such a skip is a fa
 kernel itself lacks the feature (see ``lab.probe``).
 """
 
+import gc
 import os
 import signal
 from collections.abc import Generator
 from pathlib import Path
-from typing import Any
 
 import hypothesis
 import pytest
@@ -19,6 +19,9 @@ from smoke import SMOKE_TESTS
 
 _CI = os.environ.get("CI") == "true"
 _SMOKE = {test for tests in SMOKE_TESTS.values() for test in tests}
+_TESTS = Path(__file__).parent
+_SMOKE_FILES = {_TESTS / test.partition("::")[0] for test in _SMOKE}
+_SLOW_DIRECTORIES = {_TESTS / "e2e", _TESTS / "docker"}
 _KERNEL_DIRECTORIES = {"netns", "e2e", "docker", "compose"}
 
 collect_ignore = ["kubernetes"]  # see make test-kubernetes
@@ -27,27 +30,33 @@ hypothesis.settings.register_profile("default", deadline=None)
 hypothesis.settings.register_profile("ci", deadline=None, derandomize=True, print_blob=True)
 hypothesis.settings.load_profile("ci" if _CI else "default")
 
+gc.set_threshold(20_000)  # the simulator and hypothesis make many objects, and hardly any cycles
+
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # of a command in the background, and all its children
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    here = Path(__file__).parent
     for item in items:
-        parts = item.path.relative_to(here).parts if item.path.is_relative_to(here) else ()
+        parts = item.path.relative_to(_TESTS).parts if item.path.is_relative_to(_TESTS) else ()
         if parts and parts[0] in _KERNEL_DIRECTORIES:
             item.add_marker(pytest.mark.netns)
         is_smoke = item.nodeid.removeprefix("tests/").partition("[")[0] in _SMOKE
-        if parts and parts[0] in ("e2e", "docker") and not is_smoke:
+        if item.path.parent in _SLOW_DIRECTORIES and not is_smoke:
             item.add_marker(pytest.mark.slow)
 
 
-@pytest.hookimpl(optionalhook=True)
-def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> object:
-    from lab.scheduling import KernelTestsApart
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Every process of ``make test`` imports every file, so leave out those with only slow tests."""
+    if config.option.markexpr != "not slow" or collection_path.parent not in _SLOW_DIRECTORIES:
+        return None
+    return True if collection_path.match("test_*.py") and collection_path not in _SMOKE_FILES else None
 
-    return KernelTestsApart(config, log)
+
+def pytest_collection_finish() -> None:
+    """The collected tests stay until the end, so the garbage collector need not visit them again."""
+    gc.freeze()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

@@ -30,6 +30,7 @@ def mutated(draw: st.DrawFn) -> bytes:
     return bytes(data)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", TARGETS)
 def test_it_ends_quietly(name: str) -> None:
     @settings(max_examples=150)

@@ -15,6 +15,8 @@ from tulle.errors import UserError
 from tulle.host.sleeve.datagram_format import HEADER
 from tulle.host.sleeve.sleeve import Sleeve
 
+pytestmark = pytest.mark.slow
+
 AMOUNT = 30_000_000
 UDP_SEGMENT = 103
 
@@ -89,7 +91,6 @@ def flip(datagram: bytes, bit: int) -> bytes:
     return bytes(changed)
 
 
-@pytest.mark.slow
 def test_a_flood_of_forgeries_during_a_transfer(lab: Lab) -> None:
     """Half of the strangers know the path's index, as somebody who sees the wire does."""
     with SleeveLab(lab, 2) as sleeves:

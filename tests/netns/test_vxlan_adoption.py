@@ -25,6 +25,8 @@ from tulle.host.bpf.layout import Config, Counter
 from tulle.host.vxlan.device import Names, remove_device
 from tulle.host.vxlan.programs import BpfObject
 
+pytestmark = pytest.mark.slow
+
 OLDER = Path(__file__).parents[1] / "data" / "older-layout.bpf.o"
 _DAEMON = f"""
 import asyncio, sys
@@ -53,7 +55,6 @@ def test_a_new_daemon_finds_what_was_there(lab: Lab) -> None:
     assert not one.path.apply(before)
 
 
-@pytest.mark.slow
 def test_nothing_is_lost_while_daemons_are_killed_and_started(lab: Lab, tmp_path: Path) -> None:
     nodes = make_nodes(lab, 2)
     full_mesh(nodes)

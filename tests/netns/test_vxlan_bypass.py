@@ -17,6 +17,8 @@ from netns.vxlan_lab import BRIDGE, MTU, PORT, Node, Postman, connect, full_mesh
 from tulle.host.bpf.filters import Direction, attached
 from tulle.host.bpf.layout import Counter
 
+pytestmark = pytest.mark.slow
+
 AMOUNT = 20_000_000
 
 

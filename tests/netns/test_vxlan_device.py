@@ -214,6 +214,7 @@ def arrivals(nodes: Sequence[Node], sender: Container, frames: int = 20) -> list
     return [len(payloads) for payloads in heard]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "links",
     [

@@ -11,6 +11,8 @@ from lab.wait import wait_until
 from netns.vxlan_lab import Links, Postman, connect, full_mesh, make_nodes, transfer
 from tulle.host.maps.traffic import ANY_GROUP, Pair, PairTraffic
 
+pytestmark = pytest.mark.slow
+
 AMOUNT = 3_000_000
 
 
@@ -90,7 +92,6 @@ def test_no_frame_is_lost_or_counted_twice_when_there_are_many_pairs(lab: Lab) -
     assert {target: total[target] for target in targets} == dict.fromkeys(targets, rounds)
 
 
-@pytest.mark.slow
 def test_broadcasts_are_one_pair_and_forgotten_pairs_do_no_harm(lab: Lab) -> None:
     (node,) = make_nodes(lab, 1)
     container = node.container()
@@ -120,7 +121,6 @@ def test_broadcasts_are_one_pair_and_forgotten_pairs_do_no_harm(lab: Lab) -> Non
         assert broadcasts(1) == 1
 
 
-@pytest.mark.slow
 def test_the_next_daemon_counts_from_zero(lab: Lab) -> None:
     """Counters of metrics begin at zero with each daemon, so what was there before must not be added."""
     nodes = make_nodes(lab, 2)

@@ -2,10 +2,14 @@
 
 import re
 
+import pytest
+
 from lab import Container, Lab
 from lab.wait import wait_until
 from netns.vxlan_lab import Node, Postman, connect, full_mesh, make_nodes
 from tulle.host.bpf.layout import Counter
+
+pytestmark = pytest.mark.slow
 
 NARROW = 1300
 OVERHEAD = 50

@@ -16,6 +16,8 @@ from tulle.datapath.tables import ShortId, Tables, Tree, sleeve_hop
 from tulle.datapath.tap_frame import ECHO_ETHERTYPE, ControlFrame, Delivery, decode
 from tulle.host.bpf.layout import Counter
 
+pytestmark = pytest.mark.slow
+
 AMOUNT = 20_000_000
 CHAIN = [(1, 2), (2, 3), (3, 4)]
 SOL_PACKET, PACKET_AUXDATA = 263, 8

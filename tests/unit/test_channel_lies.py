@@ -91,6 +91,7 @@ def _hear(other: Any, payload: bytes, author: Any, name: PeerName) -> None:
         author.merge("weave", answer, other, False, NOW)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind_of_state", [Groups, Keys, Names, Networks, Notes, Versions])
 @pytest.mark.parametrize("seed", range(3))
 def test_wrong_numbers_of_a_member_do_not_last(kind_of_state: type[OfChannel], seed: int) -> None:

@@ -96,6 +96,7 @@ def divisions(seed: int, connects_within: float) -> set[tuple[PeerName, ...]]:
     return {ipam.ring.seeds for _, ipam in cluster.running()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part", range(3))
 def test_the_range_is_divided_once(part: int) -> None:
     for seed in range(part, ORDERS, 3):

@@ -78,6 +78,7 @@ def test_all_hosts_start_again_at_once(hosts: int, links: int) -> None:
     assert ranks == [sorted(world.machines)] * hosts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", "abcd")
 def test_both_sides_of_a_partition_close_their_network(seed: str) -> None:
     world = opened(6, seed)

@@ -44,6 +44,7 @@ def test_a_port_blocked_everywhere_and_opened_again() -> None:
     assert [host.version for host in cluster.all] == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_any_combination_of_blocked_ports(seed: int) -> None:
     """Some pairs by the kernel, some by the sleeve, some over relays; and all as before when all is open."""

@@ -76,6 +76,7 @@ def test_addresses_of_containers_on_a_host_with_an_empty_disk_are_not_allocated_
     assert run(SCENARIOS["chaos-of-disks"], 592).failure == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [57, 58, 1000])
 def test_two_hosts_that_leave_at_once_keep_no_addresses(seed: int) -> None:
     """They handed what they had to each other, and it was nobody's (``disaster``, 5022); or one gave it

@@ -4,6 +4,8 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 from tulle.sim.run import run
 from tulle.sim.scenarios import SCENARIOS
 
@@ -13,6 +15,7 @@ TRACE = (
 )
 
 
+@pytest.mark.slow
 def test_a_run_is_the_same_every_time() -> None:
     first, second = run(SCENARIOS["chaos"], 7), run(SCENARIOS["chaos"], 7, logged=True)
     assert first.trace == second.trace
@@ -20,6 +23,7 @@ def test_a_run_is_the_same_every_time() -> None:
     assert run(SCENARIOS["chaos"], 8).trace != first.trace
 
 
+@pytest.mark.slow
 def test_a_run_is_the_same_in_every_process() -> None:
     traces = {
         subprocess.run(

@@ -68,6 +68,7 @@ def test_a_scenario_that_there_is_not(tulle: Run) -> None:
     assert "there is no scenario nonsense" in got.err
 
 
+@pytest.mark.slow
 def test_scenarios_of_ones_own(tulle: Run, tmp_path: Path) -> None:
     try:
         got = tulle("simulate", str(EXAMPLE), "--seeds", "2")

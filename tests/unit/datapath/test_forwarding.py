@@ -3,6 +3,7 @@
 import itertools
 from dataclasses import replace
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -118,6 +119,7 @@ def test_no_frame_circles_when_the_way_around_dead_daemons_ends_too() -> None:
         assert all(network.unicast(source, target) for target in (1, 4))
 
 
+@pytest.mark.slow
 @given(connected(), st.data())
 def test_tables_recover_when_all_daemons_are_back(links: list[tuple[int, int]], data: st.DataObject) -> None:
     network = Network(links)
@@ -367,6 +369,7 @@ def test_an_adopted_peer_that_does_not_answer_is_forgotten() -> None:
 # Limits
 
 
+@pytest.mark.slow
 def test_a_tree_holds_no_more_than_the_kernel_s() -> None:
     network = Network([(1, number) for number in range(2, MAX_CHILDREN + 20)])
     children = network.nodes[1].tables.trees[ShortId(1)].children

@@ -110,6 +110,7 @@ def test_a_revoked_host_must_not_know_the_new_password() -> None:
         lab.hosts[1].revoke(lab.hosts[3].own.public, SECRET)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_two_operators_on_two_sides(seed: int) -> None:
     """Nobody is locked out by mistake, no revoked host gets back in, and no password in force is theirs.

@@ -223,6 +223,7 @@ def test_hosts_that_a_stolen_one_has_removed_come_back() -> None:
     assert _agreed(lab) == {1, 2, 3, 4}, "host 5 was removed before, and does not return"
 
 
+@pytest.mark.slow
 def test_thousands_of_revocations_leave_room_for_that_of_their_author() -> None:
     lab = Lab(4)
     lab.introduce()
@@ -274,6 +275,7 @@ def test_a_host_that_heard_only_the_stolen_one_returns_with_the_new_password() -
     assert _agreed(lab) == {1, 2, 3}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_new_keys_do_not_help_a_revoked_host(seed: int) -> None:
     """It joins again where the news has not arrived, twice, and revokes and admits whom it likes."""

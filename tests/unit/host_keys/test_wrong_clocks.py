@@ -34,6 +34,7 @@ def joined(wrong: dict[int, float], pause: float) -> Lab:
     return lab
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pause", [5, 700], ids=["in the first minutes", "later"])
 @pytest.mark.parametrize(
     "wrong",

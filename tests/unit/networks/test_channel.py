@@ -212,6 +212,7 @@ def test_a_removal_is_refused_or_undone_where_containers_run() -> None:
     assert made.id in two.live
 
 
+@pytest.mark.slow
 def test_subnets_avoid_the_routes_of_all_hosts_and_other_networks() -> None:
     one, two = hosts()
     describe(two, [], [IPv4Network("10.0.0.0/9"), IPv4Network("10.192.0.0/10")])

@@ -294,6 +294,7 @@ class Session:
         await self.daemon.saved()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(150))
 async def test_no_address_has_two_owners_and_nothing_is_left(
     seed: int, monkeypatch: pytest.MonkeyPatch
