@@ -7,7 +7,6 @@ SMOKE_TESTS = {
     "core": (
         "e2e/test_first_network.py::test_two_commands_bring_up_a_network",
         "e2e/test_daemon_death.py::test_a_new_daemon_takes_over_without_losing_a_packet",
-        "e2e/test_partition.py::test_one_of_five_is_cut_off_and_nothing_clashes",
         "e2e/test_encryption.py::test_nothing_readable_leaves_a_host",
         "e2e/test_podman.py::test_podman_with_cni",
     ),
@@ -30,7 +29,7 @@ SMOKE_TESTS = {
     ),
     "policy": ("e2e/test_rules.py::test_only_who_is_named_may_connect",),
     "trace": ("e2e/test_trace.py::test_a_healthy_way_from_every_host",),
-    "traefik": ("e2e/test_podman_labels.py::test_a_label_opens_a_port_on_all_hosts",),
+    "traefik": ("docker/test_traefik.py::test_sites_follow_their_containers",),
     "traffic": ("e2e/test_traffic.py::test_each_host_knows_the_partners_of_its_containers",),
 }
 """By directory of ``tulle.features``. Kubernetes needs other programs: see ``make test-kubernetes``."""

@@ -6,13 +6,9 @@ import subprocess
 import threading
 from pathlib import Path
 
-import pytest
-
 from e2e.test_connection_tracking import outside_client, passes
 from lab import Lab, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
-
-pytestmark = pytest.mark.slow
 
 CONFIG = """user root; pid /nginx.pid; daemon off; events {}
 http { access_log off; server { listen 80; return 200 %s; }

@@ -13,8 +13,6 @@ from test_underlays import Broadcaster, Link, Network, all_pairs_talk, heard_eve
 
 from lab import Lab, wait_until
 
-pytestmark = pytest.mark.slow
-
 HOSTS = range(1, 7)
 Shape = tuple[list[Link], list[Link]]
 """Links, and pairs of which the first sends in vain (though there is a link)."""

@@ -14,9 +14,7 @@ def connected(one: Host, two: Host) -> bool:
     return one.owners() == {one.short, two.short}
 
 
-@pytest.mark.parametrize(
-    "options", [(), pytest.param(("--password", "secret"), marks=pytest.mark.slow)], ids=["open", "password"]
-)
+@pytest.mark.parametrize("options", [(), ("--password", "secret")], ids=["open", "password"])
 def test_containers_stay_connected(lab: Lab, options: tuple[str, ...]) -> None:
     """Both networks have given their first addresses to containers."""
     one, two = lab.make_hosts(2)

@@ -21,8 +21,6 @@ SETTINGS = {
 }
 MINUTES = 60
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def programs() -> Path:

@@ -18,8 +18,6 @@ import pytest
 from lab import Container, Host, Lab, PingStream, wait_until
 from lab.nat import Kind, Nat, move
 
-pytestmark = pytest.mark.slow
-
 TIMEOUT = 60
 PINGS = 200
 """Many more than what else passes the open host in that time: other hosts' ARP."""

@@ -2,12 +2,8 @@
 
 from ipaddress import IPv4Address
 
-import pytest
-
 from lab import Host, Lab, wait_until
 from lab.families import also_over_ipv6
-
-pytestmark = pytest.mark.slow
 
 
 def live(host: Host, tag: str) -> set[IPv4Address]:

@@ -16,8 +16,6 @@ import pytest
 from lab import Container, Host, Lab, wait_until
 from lab.lab import Router
 
-pytestmark = pytest.mark.slow
-
 WIDEST = 9000
 NO_ICMP = "icmp type destination-unreachable drop"
 NO_FRAGMENTS = "ip frag-off & 0x3fff != 0 drop"

@@ -10,7 +10,7 @@ import pytest
 from lab import Container, Host, Lab, wait_until
 from lab.podman import NewPodmanHost, PodmanHost, missing
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(missing()), reason=missing())]
+pytestmark = pytest.mark.skipif(bool(missing()), reason=missing())
 
 SERVER = "while true; do echo answer | nc -l -p 80; done"
 

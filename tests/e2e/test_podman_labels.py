@@ -9,7 +9,7 @@ from lab import Host, Lab, wait_until
 from lab.engine_image import image_archive
 from lab.podman import IMAGE, NewPodmanHost, PodmanHost, missing
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(missing()), reason=missing())]
+pytestmark = pytest.mark.skipif(bool(missing()), reason=missing())
 
 LABEL = "tulle.publish"
 SERVER = "while true; do echo answer | nc -l -p 80; done"

@@ -13,8 +13,6 @@ from e2e.test_released_version import released_host
 from lab import Container, Host, Lab, wait_until
 from lab.reach import RESET, Echo, attempt, is_let_in
 
-pytestmark = pytest.mark.slow
-
 SECOND = "10.99.0.77"
 """Another address of the first host, which is not among its ``--published-addresses``."""
 

@@ -10,8 +10,6 @@ from lab import Lab, firewalls, wait_until
 from lab.engines import EngineHost
 from lab.reach import ANSWERED, Echo, attempt, is_let_in
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def programs() -> Path:

@@ -18,8 +18,6 @@ from lab.container import INTERFACE
 from lab.reach import ANSWERED, Echo, attempt, is_let_in
 from tulle.networks.ipv6 import with_prefix
 
-pytestmark = pytest.mark.slow
-
 FIN, SYN, RST, PSH, ACK, URG, ECE, CWR = (1 << bit for bit in range(8))
 HOP_BY_HOP, IPIP, TCP, UDP, FRAGMENT, GRE, AUTHENTICATION, OPTIONS, SCTP = 0, 4, 6, 17, 44, 47, 51, 60, 132
 IPV4, IPV6, VLAN = b"\x08\x00", b"\x86\xdd", b"\x81\x00"

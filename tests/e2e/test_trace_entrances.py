@@ -10,8 +10,6 @@ from test_released_version import released_host
 
 from lab import Host, Lab, wait_until
 
-pytestmark = pytest.mark.slow
-
 CLIENT = "10.99.0.50"
 WITHOUT_PUBLISHED_PORTS = "e2aedc0d"
 

@@ -26,8 +26,6 @@ import pytest
 from lab import Container, Host, Lab, wait_until
 from netns.vxlan_lab import transfer
 
-pytestmark = pytest.mark.slow
-
 Link = tuple[int, int]
 
 LINKS: list[Link] = [(1, 2), (2, 3), (3, 4), (4, 5), (5, 6), (6, 7), (4, 7), (7, 8), (1, 8)]

@@ -13,7 +13,6 @@ from lab.wiretap import Wiretap
 from tulle.host.wireguard.device import is_available
 
 pytestmark = [
-    pytest.mark.slow,
     pytest.mark.skipif(not is_available(), reason=f"{probe.KERNEL_LACKS} WireGuard"),
 ]
 

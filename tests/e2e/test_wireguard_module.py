@@ -15,7 +15,6 @@ from lab.wiretap import Wiretap
 from tulle.host.wireguard.device import NO_MODULE, is_available
 
 pytestmark = [
-    pytest.mark.slow,
     pytest.mark.skipif(not machine.is_guest(), reason=f"{probe.GUEST_ONLY}changes the machine"),
 ]
 

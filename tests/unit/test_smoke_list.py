@@ -15,4 +15,6 @@ def test_each_feature_has_a_smoke_test(feature: str) -> None:
     assert SMOKE_TESTS[feature]
     for test in SMOKE_TESTS[feature]:
         file, _, name = test.partition("::")
-        assert f"def {name}(" in (TESTS / file).read_text()
+        source = (TESTS / file).read_text()
+        assert f"def {name}(" in source
+        assert "mark.slow" not in source, "the list alone decides what is slow"
