@@ -19,6 +19,8 @@ EXPOSED_HOST = "weave:expose"
 EXTERNAL = "weave:extern"
 CLIENT = "tulle:client:"
 """The id prefix of VPN clients."""
+DOCKER_HOLDER = "docker:"
+"""The prefix of the ids that hold addresses of Docker's IPAM driver, whose calls name no container."""
 
 
 @dataclass(frozen=True, slots=True)

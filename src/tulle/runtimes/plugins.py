@@ -39,7 +39,7 @@ class Plugins(Feature):
         """``create`` creates a network on all hosts."""
         name = core.options.plugin_name
         self._core = core
-        self.connecting = connecting = Connecting(core.containers, core.exposures)
+        self.connecting = connecting = Connecting(core.containers, core.exposures, core.features)
         self._files = installed_files(name, core.options.socket, core.options.cni)
         self._has_started = False
         self.cni = Cni(connecting, name).call

@@ -4,8 +4,7 @@ Each request takes the container's lock, changes its records, and then reconcile
 container has what it had before.
 """
 
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from ipaddress import IPv4Interface
 
@@ -30,9 +29,6 @@ from tulle.networks.network import SHARED, Network
 class Containers(AttachmentReconciler):
     """The containers of this host."""
 
-    with_rules: Callable[[AttachRequest], AbstractContextManager[object]] = nullcontext
-    """See ``PolicyEnforcer.requested``."""
-
     async def attach(self, request: AttachRequest) -> list[IPv4Interface]:
         """Connect a container to a network, or give it more addresses there. Returns the requested ones.
 
@@ -49,7 +45,7 @@ class Containers(AttachmentReconciler):
             request = self._with_engine_identity(request)
             name = next(iter(request.names or ()), "")
             container = replace(container, name=name, namespace=request.namespace)
-            with self.with_rules(request):
+            with self._around_attach(request):
                 return await self._attach(request, container, network, specs)
 
     async def _attach(

@@ -17,7 +17,7 @@ import msgspec
 
 from tulle.events import Save
 from tulle.host.store import Record
-from tulle.networks.container_reference import is_engine_id
+from tulle.networks.container_reference import DOCKER_HOLDER, is_engine_id
 from tulle.networks.endpoints import DOCKER, DOCKER_NETWORK, Endpoint, Endpoints, id_in
 from tulle.resources.labels import Labels
 
@@ -163,6 +163,17 @@ class Inventory:
     def with_address(self, address: IPv4Address) -> ContainerInfo | None:
         """The container that has this address on a Docker network."""
         return self.get(self._ids.get(("address", str(address)), ""))
+
+    def is_ready(self, holder: str, address: IPv4Address) -> bool:
+        """Whether the holder of a DNS name may get new clients. Holders that are not known here may.
+
+        On Docker networks, names belong to the holder of the address instead of the container.
+        """
+        if holder.startswith(DOCKER_HOLDER):
+            container = self.with_address(address)
+        else:
+            container = self.attached_as(holder)
+        return container is None or container.ready
 
     def endpoints_of(self, container: ContainerInfo) -> list[Endpoint]:
         """The endpoints of a container, in an order that is the same for its replicas on all hosts."""

@@ -11,7 +11,7 @@ disk. Anything read before taking the lock is stale. An address is released when
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
 from functools import partial
 from ipaddress import IPv4Interface
 
@@ -24,6 +24,7 @@ from tulle.core.containers.port_mappings import PortMappings
 from tulle.core.dns.names import Names
 from tulle.core.ipam.addresses import Addresses
 from tulle.core.networks.isolated import IsolatedNetworks
+from tulle.core.requests import AttachRequest
 from tulle.errors import UserError
 from tulle.host.containers import naming
 from tulle.host.containers.ports import Ports
@@ -57,8 +58,10 @@ class AttachmentReconciler:
         published: PortMappings | None = None,
         add_default_route: Callable[[Endpoint], Awaitable[None]] = _stay_inside,
         inventory: Inventory | None = None,
+        around_attach: Callable[[AttachRequest], AbstractContextManager[object]] = nullcontext,
     ) -> None:
-        """``add_default_route``: see ``DefaultGateway.present``."""
+        """``add_default_route``: see ``DefaultGateway.present``. ``around_attach``: see ``Feature``."""
+        self._around_attach = around_attach
         self._add_default_route = add_default_route
         self.networks = networks
         self.endpoints = ports.endpoints

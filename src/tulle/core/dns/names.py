@@ -53,12 +53,14 @@ class Names:
     """The nameserver for the HTTP API and for attached containers. With ``--no-dns``, most calls do
     nothing."""
 
-    def __init__(self, runner: NodeRunner) -> None:
+    def __init__(
+        self, runner: NodeRunner, is_ready: Callable[[str, IPv4Address], bool] = lambda holder, address: True
+    ) -> None:
+        """``is_ready``: whether a container may get new clients. Call ``refresh`` when that changes."""
+        self._is_ready = is_ready
         self._runner = runner
         self.unnamed: dict[str, str] = {}
         """Containers that could not have their own name in DNS, with the reason."""
-        self.is_ready: Callable[[str, IPv4Address], bool] = lambda container, address: True
-        """Whether new clients may be sent to a container. Call ``refresh`` when that changes."""
 
     @property
     def nameserver(self) -> Nameserver:
@@ -98,13 +100,13 @@ class Names:
         return new
 
     def _registered_form(self, container: str, hostname: str, address: IPv4Address) -> str:
-        if hostname.startswith(f"{UNHEALTHY}.") or self.is_ready(container, address):
+        if hostname.startswith(f"{UNHEALTHY}.") or self._is_ready(container, address):
             return hostname
         marked = f"{UNHEALTHY}.{complete_inside(hostname, self.domain)}"
         return marked if is_hostname(marked) else hostname
 
     def refresh(self, container: str) -> None:
-        """Let the names of a container follow ``is_ready``. Does not wait for the disk, which may be full."""
+        """Update the names of a container to its readiness. Does not wait for the disk, which may be full."""
         for name, address in self.records_of(container):
             self.put(container, name, [address])
 

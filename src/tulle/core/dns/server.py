@@ -17,7 +17,6 @@ from tulle.host.dns.reachability import Reachability
 from tulle.host.dns.redirected_queries import RedirectedQueries
 from tulle.host.dns.redirects import Redirects
 from tulle.host.dns.resolv_conf import LARGEST, THIS_MACHINE, read_text
-from tulle.host.dns.search_domains import SearchDomains
 from tulle.host.dns.server import DnsServer
 from tulle.host.firewall.resolver_port import ResolverPort
 from tulle.host.firewall.ruleset import REDIRECTED_DNS
@@ -58,7 +57,15 @@ def missing_servers(options: LaunchOptions) -> list[str]:
     return [f"{file} {reason}, so {THIS_MACHINE} is asked for names outside the cluster; see --resolv-conf"]
 
 
-async def start_dns(options: LaunchOptions, node: Node, views: DnsViews, kernel: Kernel) -> DnsServer | None:
+def dns_redirects(options: LaunchOptions, applied: AppliedSettings) -> Redirects | None:
+    """The redirection that ``redirect_dns`` starts; None if this host has no resolver address for it."""
+    address = own_resolver(options)
+    return Redirects(options.bridge, address, applied) if address is not None else None
+
+
+async def start_dns(
+    options: LaunchOptions, node: Node, views: DnsViews, kernel: Kernel, redirects: Redirects | None
+) -> DnsServer | None:
     """Start the DNS server for containers; None if it is off."""
     dns = dns_service(options)
     if dns is None or options.dns_listen_address is not None:
@@ -73,6 +80,7 @@ async def start_dns(options: LaunchOptions, node: Node, views: DnsViews, kernel:
         (str(dns.address), dns.port),
         Path(options.resolv_conf),
         options.dns_fallback_timeout,
+        redirects=redirects,
     )
     if options.dns_listen_address is None:
         await server.start_shared(str(dns.address))
@@ -90,18 +98,15 @@ async def redirect_dns(
     kernel: Kernel,
     views: DnsViews,
     server: DnsServer | None,
-    applied: AppliedSettings,
+    redirects: Redirects | None,
     cleanup: AsyncExitStack,
 ) -> None:
     """Redirect the DNS queries of containers to this daemon, whichever server they are sent to."""
     address = own_resolver(options)
-    if address is None or server is None or node.names is None:
+    if address is None or redirects is None or server is None or node.names is None:
         return
     rng = Random(secrets.randbits(64))
     answers = views.answering(NetworkAnswers(node.names, options.dns_ttl, rng, first=True))
-    redirects = Redirects(options.bridge, address, applied)
-    server.name_of = redirects.name_of
-    server.search = SearchDomains(redirects.locate)
     for resolver in (address, RESOLVER_6) if has_ipv6(options.mtu) else (address,):
         queries = RedirectedQueries(resolver, answers, server.upstream, redirects.locate, options.plugin_v2)
         await queries.start()

@@ -32,8 +32,15 @@ class HostRoutes:
     """Watches the routes of this host. The subnets in ``reusable`` are not reserved while they are in it."""
 
     def __init__(
-        self, node: Node, bridge: str, advertiser: Advertiser, reusable: Collection[IPv4Network] = ()
+        self,
+        node: Node,
+        bridge: str,
+        advertiser: Advertiser,
+        reusable: Collection[IPv4Network] = (),
+        on_read: Callable[[list[route_conflicts.HostRoute]], None] = lambda routes: None,
     ) -> None:
+        """``on_read`` gets this host's routes, except those over the bridge, each time they were read."""
+        self._on_read = on_read
         self._reusable = reusable
         self._node = node
         self._bridge = bridge
@@ -41,8 +48,6 @@ class HostRoutes:
         self._routes: frozenset[IPv4Network] = frozenset()
         self.problem: str | None = None
         """A warning about a route of this host into the range of the containers."""
-        self.listeners: list[Callable[[list[route_conflicts.HostRoute]], None]] = []
-        """Called with this host's routes, except the routes over the bridge, each time they were read."""
 
     def reserve(self) -> None:
         """Reserve the subnets that are used on other hosts."""
@@ -75,8 +80,7 @@ class HostRoutes:
         routes = await asyncio.to_thread(route_conflicts.host_routes)
         self.problem = route_conflicts.describe_hidden(whole, self._bridge, routes)
         own = [route for route in routes if route.device != self._bridge]
-        for listener in self.listeners:
-            listener(own)
+        self._on_read(own)
         found = private_part(route.network for route in own)
         if found != self._routes:
             self._routes = found

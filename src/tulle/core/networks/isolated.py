@@ -26,7 +26,7 @@ from tulle.networks.mac_address import isolated_mac, mac_bytes, network_of
 from tulle.networks.network import SHARED, Network, check_size
 from tulle.networks.subnets import check_apart
 from tulle.networks.zones import zone_of
-from tulle.node.node_events import NetworksChanged
+from tulle.node.node_events import AddressesGiven, NetworksChanged
 
 log = logging.getLogger(__name__)
 
@@ -66,7 +66,7 @@ class IsolatedNetworks:
         self.addresses = NetworkAddresses(addresses, lambda: self.channel, runner.node.mesh.label)
         self.guard = AntiSpoofing(path, endpoints)
         runner.subscribe(NetworksChanged, lambda _: self._changed())
-        runner.on_addresses.append(self.guard.set_owned)
+        runner.subscribe(AddressesGiven, lambda event: self.guard.set_owned(event.blocks))
 
     @property
     def channel(self) -> NetworkChannel:

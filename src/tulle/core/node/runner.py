@@ -29,7 +29,6 @@ from tulle.instant import Instant
 from tulle.ipam.allocator_events import Done, Failed
 from tulle.mesh.mesh_events import Address, CloseLink, Dial, LinkId, Resolve, Writable
 from tulle.mesh.views import DialFailure
-from tulle.networks.host_advertisements import AddressBlock
 from tulle.node.node import Node
 from tulle.node.node_events import (
     AddressesGiven,
@@ -50,7 +49,7 @@ from tulle.node.reach import Interface, Reach
 from tulle.node.rpc_channel import RpcRequest
 
 log = logging.getLogger("tulle")
-Announced = TypeVar("Announced", NetworksChanged, NewPassword, ServicesChanged, RpcRequest)
+Announced = TypeVar("Announced", AddressesGiven, NetworksChanged, NewPassword, ServicesChanged, RpcRequest)
 """The events to which other parts of the daemon can subscribe."""
 LEVELS = {name: getattr(logging, name.upper()) for name in ("debug", "info", "warning", "error")}
 PAUSE_AFTER_ERROR = 1.0
@@ -79,8 +78,6 @@ class NodeRunner:
         self.links = Links(self)
         self.tickets = Tickets(self._withdraw, self.pump)
         self._subscribers: dict[type, list[Callable[[Any], object]]] = {}
-        self.on_addresses: list[Callable[[Mapping[int, AddressBlock]], None]] = []
-        """Called with blocks of the shared network in which containers have other addresses than before."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_set_at = 0.0
         self.overload = Overload()
@@ -106,7 +103,7 @@ class NodeRunner:
             NetworksChanged: self._notify,
             NewPassword: self._notify,
             ServicesChanged: self._notify,
-            AddressesGiven: lambda event: [tell(event.blocks) for tell in self.on_addresses],
+            AddressesGiven: self._notify,
             RpcRequest: self._notify,
             Done: lambda answer: self.tickets.done(answer.ticket, answer.result),
             Failed: lambda answer: self.tickets.failed(answer.ticket, answer.error),

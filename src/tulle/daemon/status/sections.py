@@ -141,14 +141,12 @@ def dns_report(
     ttl: int,
     upstream: Sequence[str],
     upstream_reason: str = "",
-    on_this_host: str = "",
 ) -> DnsReport:
     """DNS server and names."""
     return DnsReport(
         domain=names.domain,
         upstream=list(upstream),
         upstream_reason=upstream_reason,
-        on_this_host=on_this_host,
         address=address,
         ttl=ttl,
         entries=[

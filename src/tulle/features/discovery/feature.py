@@ -1,7 +1,6 @@
 """Applies readiness to names, and gives one-off containers the identity of their service."""
 
 import logging
-from ipaddress import IPv4Address
 
 from tulle.core.containers.inventory import ContainerInfo
 from tulle.core.core import Core
@@ -12,7 +11,6 @@ from tulle.names.hostname import ONE_OFF, is_hostname, wire_form
 from tulle.names.visible import UNHEALTHY
 from tulle.networks.endpoints import Change, Endpoint
 from tulle.resources.unapplied import Unapplied
-from tulle.runtimes.docker.plugin.ipam_driver import HOLDER
 
 log = logging.getLogger(__name__)
 
@@ -21,7 +19,6 @@ class Discovery(Feature):
     def __init__(self, core: Core) -> None:
         self._containers, self._inventory, self._names = core.containers, core.inventory, core.names
         self._node = core.runner.node
-        core.names.is_ready = self._is_ready
 
     def container_changed(self, before: ContainerInfo | None, after: ContainerInfo | None) -> None:
         if after is not None and after.runs and self._names.domain:
@@ -41,14 +38,6 @@ class Discovery(Feature):
                 container, self._inventory.endpoints_of(container), self._elsewhere
             )
         ]
-
-    def _is_ready(self, holder: str, address: IPv4Address) -> bool:
-        """On Docker's networks, names belong to the ident of the address instead of the container."""
-        if holder.startswith(HOLDER):
-            container = self._inventory.with_address(address)
-        else:
-            container = self._inventory.attached_as(holder)
-        return container is None or container.ready
 
     def _name_one_off(self, container: ContainerInfo) -> None:
         """Rules that allow ``web`` also look for ``_oneoff.web``, which no client asks for."""

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network
 
 from tulle.host.checks import Check
-from tulle.host.firewall.host_access import HostAccess
+from tulle.host.firewall.host_access import HostAccessTable
 from tulle.host.route_conflicts import HostRoute
 from tulle.mesh.peer_addresses import parse_ip_address
 from tulle.names.nameserver import Nameserver
@@ -25,7 +25,11 @@ class ReachableContainers:
     """
 
     def __init__(
-        self, table: HostAccess, whole: IPv4Network, names: Nameserver, needed: Callable[[], Iterable[str]]
+        self,
+        table: HostAccessTable,
+        whole: IPv4Network,
+        names: Nameserver,
+        needed: Callable[[], Iterable[str]],
     ) -> None:
         self._table, self._whole, self._names, self._needed = table, whole, names, needed
         self._hidden: Sequence[IPv4Network] | None = None

@@ -12,6 +12,7 @@ from aiohttp import web
 from tulle.api.responses import text
 from tulle.core.core import Core
 from tulle.core.feature import Feature, Routes
+from tulle.core.requests import Connect, ConnectRequest
 from tulle.errors import UserError
 from tulle.features.kubernetes import cni_files
 from tulle.features.kubernetes.client import Client, Watch
@@ -21,9 +22,8 @@ from tulle.features.kubernetes.pods import Pods, restore_names, sandboxes_of
 from tulle.features.kubernetes.policies import Policies
 from tulle.host.checks import Check
 from tulle.host.firewall.pods import remove_policy_tables
-from tulle.networks.endpoints import Change
+from tulle.networks.endpoints import Change, Endpoint
 from tulle.resources.channel import Gateway
-from tulle.runtimes.connecting import Connecting
 from tulle.trace.facts import PolicyQuery, PolicyVerdict
 
 _NOT_FOR_PODS = {
@@ -42,7 +42,7 @@ _NOT_FOR_PODS = {
 class Kubernetes(Feature):
     """``restart`` stops the daemon and starts it again."""
 
-    def __init__(self, core: Core, connecting: Connecting, restart: Callable[[], None]) -> None:
+    def __init__(self, core: Core, restart: Callable[[], None]) -> None:
         options = core.options
         if not core.kernel.path.in_kernel:
             raise UserError(f"a Kubernetes node needs eBPF: {core.kernel.path.reason}")
@@ -55,7 +55,6 @@ class Kubernetes(Feature):
             self._policies = Policies(self._client, options.nickname, partial(sandboxes_of, core))
             self._watches += self._policies.watches
         self._pods = Pods(core, self._policies, lambda: self._nodes.is_announced)
-        connecting.connect_pod = self._pods.connect
         core.rpc.serve("trace-policy", self._judge)
 
     def status_routes(self, with_secrets: bool) -> Routes:
@@ -63,6 +62,9 @@ class Kubernetes(Feature):
 
     def refusals(self) -> Mapping[str, str]:
         return _NOT_FOR_PODS
+
+    async def around_connect(self, request: ConnectRequest, proceed: Connect) -> Endpoint:
+        return await self._pods.connect(request, proceed)
 
     async def start(self) -> None:
         restore_names(self._core)

@@ -11,7 +11,7 @@ from dataclasses import replace
 from ipaddress import IPv4Address
 
 from tulle.core.core import Core
-from tulle.core.requests import ExposeRequest
+from tulle.core.requests import Connect, ConnectRequest, ExposeRequest
 from tulle.errors import UserError
 from tulle.features.kubernetes import stored
 from tulle.features.kubernetes.policies import Policies
@@ -24,7 +24,6 @@ from tulle.networks.container_reference import EXPOSED_HOST
 from tulle.networks.endpoints import CNI, Endpoint
 from tulle.networks.ipv6 import interface_with_prefix
 from tulle.resources.network_policy.pod_index import Sandbox
-from tulle.runtimes.connecting import Connect, ConnectRequest
 
 MAX_WAIT, _POLL = 20.0, 0.05
 """Seconds that a new pod waits for this node. After that, kubelet tries again."""

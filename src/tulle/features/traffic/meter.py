@@ -50,7 +50,7 @@ class TrafficMeter:
         self._kernel = kernel
         self._rpc = rpc
         self._container_rows = containers
-        self.totals = TrafficTotals(runner.node, kernel.ports, shared_network, self.read)
+        self.totals = TrafficTotals(runner.node, kernel.ports.endpoints, shared_network, self.read)
         self._lock = asyncio.Lock()
         self._since = -math.inf
         self._pairs: dict[Pair, PairTraffic] = {}

@@ -9,12 +9,11 @@ from tulle.host.userspace.path import DataPath
 from tulle.mesh.peername import PeerName, bridge_mac, format_name
 from tulle.names.hostname import is_under, own_first
 from tulle.names.short_names import container_name, short_name
-from tulle.networks.container_reference import EXPOSED_HOST
+from tulle.networks.container_reference import DOCKER_HOLDER, EXPOSED_HOST
 from tulle.networks.network import Network
 from tulle.networks.zones import zone_of
 from tulle.node.node import Node
 from tulle.report.schema import ContainerReport
-from tulle.runtimes.docker.plugin.ipam_driver import HOLDER
 
 
 def name_of(row: ContainerReport, node: Node, network: Network) -> str:
@@ -73,6 +72,6 @@ class Partners:
             names.directory.at(int.from_bytes(address)), key=lambda key: own_first(key.hostname)
         ):
             if key.origin == peer and is_under(key.hostname, inside):
-                container = "" if key.container.startswith(HOLDER) else key.container
+                container = "" if key.container.startswith(DOCKER_HOLDER) else key.container
                 return container, short_name(key.hostname, names.domain, network.name)
         return "", ""

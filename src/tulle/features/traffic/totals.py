@@ -8,9 +8,8 @@ import msgspec
 from msgspec.structs import asdict, astuple
 
 from tulle.features.traffic.partners import name_of
-from tulle.host.containers.ports import Ports
 from tulle.host.maps.traffic import Pair, PairTraffic
-from tulle.networks.endpoints import Change, Endpoint
+from tulle.networks.endpoints import Change, Endpoint, Endpoints
 from tulle.networks.network import Network
 from tulle.node.node import Node
 from tulle.report.schema import MAX_COUNTED, ContainerReport, ContainerTotals, NetworkTotals
@@ -51,17 +50,18 @@ class Volume(msgspec.Struct):
 class TrafficTotals:
     """The totals by network and by container. They never decrease while a network or container exists."""
 
-    def __init__(self, node: Node, ports: Ports, shared_network: str, read: Callable[[], None]) -> None:
+    def __init__(
+        self, node: Node, endpoints: Endpoints, shared_network: str, read: Callable[[], None]
+    ) -> None:
         """``shared_network`` is the name for it. ``read`` gets new traffic and calls ``add``."""
         self._node = node
-        self._endpoints = ports.endpoints
+        self._endpoints = endpoints
         self._shared_network = shared_network
         self._read = read
         self._by_network = defaultdict[str, Volume](Volume)
         self._by_port = defaultdict[str, Volume](Volume)
         self._ended: dict[str, Endpoint] = {}
         """Endpoints that have ended since the last reading, by MAC address."""
-        ports.listeners.append(self._changed)
 
     def add(self, new: Mapping[Pair, PairTraffic]) -> None:
         """Count what the kernel has counted since the last call."""
@@ -107,7 +107,8 @@ class TrafficTotals:
             for (container, name, network), volume in found.items()
         ]
 
-    def _changed(self, change: Change) -> None:
+    def endpoint_changed(self, change: Change) -> None:
+        """Remember a removed endpoint until its last traffic is read."""
         if change.after is None and change.before is not None:
             self._ended[change.before.mac] = change.before
             if len(self._ended) > MAX_ENDED:

@@ -15,6 +15,7 @@ from pathlib import Path
 import dns.rcode
 
 from tulle.errors import UserError
+from tulle.host.dns.redirects import Redirects
 from tulle.host.dns.search_domains import SearchDomains
 from tulle.host.dns.tcp import ForwardOverTcp, TcpPort
 from tulle.host.dns.udp import Address, Forward, Send, UdpPort, address_of
@@ -47,16 +48,14 @@ class DnsServer:
         resolv_conf: Path,
         fallback_timeout: float = FALLBACK_TIMEOUT,
         upstream_port: int = PORT,
+        redirects: Redirects | None = None,
     ) -> None:
+        """``redirects`` knows which container has an address; without it, clients are only addresses."""
         self.listen = listen
         self._resolver = resolver
         self.upstream = Upstream(resolv_conf, fallback_timeout, self._is_self, upstream_port)
-        self.name_of: Callable[[str], str] = lambda address: address
-        """Describes the container with an address, for messages."""
-        self.for_host: Callable[[], str] = lambda: ""
-        """Describes how local processes get the names."""
-        self.search: SearchDomains | None = None
-        """None: the search domains of containers are not known."""
+        self._redirects = redirects
+        self.search = SearchDomains(redirects.locate) if redirects is not None else None
         self.resolver_port = ResolverPort()
         self._ports: list[tuple[UdpPort, TcpPort]] = []
 
@@ -95,10 +94,13 @@ class DnsServer:
                 f" {self.upstream.path}, or {remedy}"
             )
         return [
-            f"{self.name_of(client)} sends more DNS queries than other DNS servers answer, and"
+            f"{self._name_of(client)} sends more DNS queries than other DNS servers answer, and"
             f" {refusals.number} were refused, so that other containers are not delayed; {remedy}"
             for client, refusals in self.upstream.queue.refusals().items()
         ]
+
+    def _name_of(self, client: str) -> str:
+        return self._redirects.name_of(client) if self._redirects is not None else client
 
     async def stop(self) -> None:
         """Close the port. Pending queries get no answer. May be called repeatedly."""

@@ -62,7 +62,7 @@ _LAST_RESORT = RoutingRules((Rule(_ROUTING_TABLE, incoming="lo"),), 32768, first
 """The firewall gets no packet for which there is no route, as on hosts without a default route."""
 
 
-class HostAccess:
+class HostAccessTable:
     """The table for that. It works while no daemon runs. A ``reconciler.Part``."""
 
     def __init__(self, gateway: Gateway, port: int) -> None:

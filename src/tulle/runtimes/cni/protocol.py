@@ -11,10 +11,11 @@ from typing import Any
 
 import msgspec
 
+from tulle.core.requests import ConnectRequest
 from tulle.errors import UserError
 from tulle.networks.container_reference import parse_container
 from tulle.networks.endpoints import CNI, COPY, Endpoint
-from tulle.runtimes.connecting import Connecting, ConnectRequest
+from tulle.runtimes.connecting import Connecting
 from tulle.runtimes.engine_files import second_name
 
 VERSIONS = ("0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0")

@@ -8,12 +8,12 @@ from typing import Any
 
 import msgspec
 
-from tulle.core.requests import NetworkRequest, Published
+from tulle.core.requests import ConnectRequest, NetworkRequest, Published
 from tulle.errors import UserError
 from tulle.networks.container_reference import parse_container
 from tulle.networks.endpoints import PODMAN, Endpoint
 from tulle.networks.network import SHARED
-from tulle.runtimes.connecting import Connecting, ConnectRequest
+from tulle.runtimes.connecting import Connecting
 from tulle.runtimes.engine_files import second_name
 from tulle.runtimes.netavark.networks import CreatedNetwork, is_same, network_request
 

@@ -3,6 +3,7 @@
 import asyncio
 import runpy
 from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from pathlib import Path
@@ -48,7 +49,11 @@ class Rig:
             Mock(**SHARED_ONLY, **{"addresses.adopt.side_effect": self.adopt}),
             Attachments(records, saved=self.saved),
             cast(Any, self.published),
+            around_attach=self.around_attach,
         )
+
+    def around_attach(self, request: AttachRequest) -> AbstractContextManager[object]:
+        return nullcontext()
 
     async def saved(self) -> None:
         if self.disk_error is not None:

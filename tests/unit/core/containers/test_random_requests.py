@@ -94,11 +94,11 @@ class Daemon(FakePorts):
             Attachments(records, self.keep, self.saved),
             cast(Any, FakePublished()),
             inventory=self.inventory,
+            around_attach=lambda request: self.policy.requested(request),
         )
         runner: Any = SimpleNamespace(node=SimpleNamespace(names=self.names), pump=lambda: None)
         path: Any = SimpleNamespace(in_kernel=True, reason="a test")
         self.policy = PolicyEnforcer(runner, self.containers, lambda: path, PolicyStore(records, self.keep))
-        self.containers.with_rules = self.policy.requested
         self.inventory.listeners.append(self.policy.container_changed)
 
     def read_labels(self, box: str) -> None:

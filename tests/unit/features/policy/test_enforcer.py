@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from ipaddress import IPv4Interface, IPv4Network
 from itertools import count
 from typing import Any
@@ -11,6 +12,7 @@ import pytest
 from core.containers import test_containers
 from core.fakes import FakePorts
 
+from tulle.core.requests import AttachRequest
 from tulle.features.policy.enforcer import PolicyEnforcer
 from tulle.features.policy.store import PolicyStore
 from tulle.host.containers import naming
@@ -60,13 +62,15 @@ class Rig(test_containers.Rig):
         self.rules = PolicyEnforcer(Mock(), self.containers, Mock, PolicyStore((), lambda record: None))
         self.rules.senders = Mock(short=str)
         self.ports.listeners.append(self.rules.changed)
-        self.containers.with_rules = self.rules.requested
         networks: Any = self.containers.networks
         networks.get.return_value = SHOP
         networks.with_id.side_effect = lambda ident: SHOP if ident else SHARED
         networks.zone.side_effect = lambda network: ".shop" if network.isolated else ""
         networks.addresses.allocate = AsyncMock(return_value=IPv4Interface("172.20.0.2/24"))
         networks.addresses.held_for.return_value = []
+
+    def around_attach(self, request: AttachRequest) -> AbstractContextManager[object]:
+        return self.rules.requested(request)
 
     def endpoint(self, ident: str, network: Network = SHARED) -> Endpoint:
         found = self.containers.find(ident, network)

@@ -16,23 +16,21 @@ class Host:
     """The containers of a host, and what the kernel would count."""
 
     def __init__(self, *networks: Network) -> None:
-        self.ports = SimpleNamespace(endpoints=Endpoints(), listeners=[])
+        self.endpoints = Endpoints()
         self.live = {network.id: network for network in networks}
         self.new: dict[Pair, PairTraffic] = {}
         node = cast(Any, SimpleNamespace(networks=SimpleNamespace(live=self.live), names=None))
-        self.totals = TrafficTotals(node, cast(Any, self.ports), "tulle", self.read)
+        self.totals = TrafficTotals(node, self.endpoints, "tulle", self.read)
 
     def attach(self, number: int, network: Network = SHARED, container: int | None = None) -> ContainerReport:
         ident = f"netns:{number if container is None else container}"
         mac = bytes([2, 0, 0, 0, *divmod(number, 256)]).hex(":")
         endpoint = Endpoint(Container(ident, "", ident), network, (), mac, "", f"p{number}", number)
-        self.ports.endpoints.put(endpoint)
+        self.endpoints.put(endpoint)
         return ContainerReport(container=ident, mac=mac)
 
     def end(self, number: int) -> None:
-        change = self.ports.endpoints.remove(f"p{number}")
-        for listener in self.ports.listeners:
-            listener(change)
+        self.totals.endpoint_changed(self.endpoints.remove(f"p{number}"))
 
     def send(self, one: int, other: int, size: int) -> None:
         pair = Pair(*(bytes([2, 0, 0, 0, *divmod(number, 256)]) for number in (one, other)))

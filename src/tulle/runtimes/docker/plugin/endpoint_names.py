@@ -15,8 +15,9 @@ from tulle.core.containers.renumbering import renumber
 from tulle.core.requests import NameRequest
 from tulle.errors import UserError
 from tulle.names.hostname import complete, is_internal, is_under
+from tulle.networks.container_reference import DOCKER_HOLDER
 from tulle.runtimes.docker.client import DockerClient, EngineUnreachable
-from tulle.runtimes.docker.plugin.ipam_driver import HOLDER, Ipam
+from tulle.runtimes.docker.plugin.ipam_driver import Ipam
 from tulle.runtimes.docker.rechecks import Rechecks
 
 log = logging.getLogger(__name__)
@@ -52,7 +53,7 @@ class EndpointNames:
         named = set(self._names.holders())
         users = {self._ipam.holder(address): address for address in used}  # even while they wait for it
         for ident in named.difference(users, self._ipam.held().values()):
-            if ident.startswith(HOLDER):
+            if ident.startswith(DOCKER_HOLDER):
                 await self._names.remove(NameRequest(ident, None))
         nameless = [address for ident, address in users.items() if ident is not None and ident not in named]
         known = list(filter(None, map(self._inventory.with_address, nameless)))

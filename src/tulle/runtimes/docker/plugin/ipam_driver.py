@@ -15,6 +15,7 @@ from tulle.core.containers import Containers
 from tulle.core.networks.addresses import ON
 from tulle.core.requests import NameRequest
 from tulle.errors import Kind, UserError
+from tulle.networks.container_reference import DOCKER_HOLDER
 from tulle.networks.endpoints import Endpoint
 from tulle.networks.network import Network
 from tulle.runtimes.docker.plugin import ipv6_addresses, plugin_messages
@@ -25,10 +26,8 @@ from tulle.runtimes.docker.plugin.pools import SPACE, Pool, choose_pool, parse_p
 T = TypeVar("T")
 Answer = dict[str, Any]
 
-HOLDER = "docker:"
-"""The prefix of all idents of Docker's addresses."""
 
-CHOSEN = f"{HOLDER}chosen-"
+CHOSEN = f"{DOCKER_HOLDER}chosen-"
 """The prefix for addresses that a user chose (``--ip``). A container keeps them while it does not run."""
 
 TIMEOUT = 15.0
@@ -122,7 +121,7 @@ class Ipam:
         return _address(address, pool)
 
     async def _allocate(self, pool: Pool, wanted: IPv4Address | None) -> IPv4Address:
-        ident = HOLDER + secrets.token_hex(8)
+        ident = DOCKER_HOLDER + secrets.token_hex(8)
         if pool.isolated:
             network = self._networks.get(pool.isolated)
             if wanted is None:
@@ -146,7 +145,7 @@ class Ipam:
 
     async def free_address(self, network: Network) -> IPv4Address | None:
         """An address of an isolated network that a user can choose now; None if this host has none."""
-        ident = HOLDER + secrets.token_hex(8)
+        ident = DOCKER_HOLDER + secrets.token_hex(8)
         with suppress(UserError, TimeoutError):
             async with asyncio.timeout(FREE_TIMEOUT):
                 found = await self._networks.addresses.allocate(network, ident)
@@ -185,7 +184,7 @@ class Ipam:
         """Allocate the address of a running container again after our state was lost."""
         network, interface = endpoint.network, endpoint.addresses[0]
         if self._whole is not None and (network.isolated or self.covers(interface.network)):
-            self._networks.addresses.adopt(network, HOLDER + endpoint.port[:16], interface)
+            self._networks.addresses.adopt(network, DOCKER_HOLDER + endpoint.port[:16], interface)
 
     async def release_address(self, request: AddressRelease) -> Answer:
         """Free an address; a free one is no error."""
@@ -280,7 +279,7 @@ class Ipam:
     def holder(self, address: IPv4Address) -> str | None:
         """The ident of an address, if it is allocated to Docker."""
         ident = self._addresses.holder(address)
-        return ident if ident is not None and ident.startswith(HOLDER) else None
+        return ident if ident is not None and ident.startswith(DOCKER_HOLDER) else None
 
     def held(self) -> dict[IPv4Address, str]:
         """All addresses that are allocated to Docker, with their idents."""
@@ -288,7 +287,7 @@ class Ipam:
         return {
             self._seen_by_docker(interfaces): ident
             for ident, interfaces in held.items()
-            if ident.startswith(HOLDER)
+            if ident.startswith(DOCKER_HOLDER)
         }
 
     def _seen_by_docker(self, held: Sequence[IPv4Interface]) -> IPv4Address:
