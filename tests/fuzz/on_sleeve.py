@@ -68,7 +68,7 @@ class _World:
             batch = Batch()
             batch.hold(memoryview(bytearray(data)), min(stride, len(data)) or len(data))
             self.sleeve.take(batch, SOURCE)
-            self.sleeve.settle()
+            self.sleeve.release_buffers()
 
     def end(self) -> None:
         for path in INDEXES:

@@ -142,9 +142,9 @@ class _Answer(Generic[Result]):
     def _deliver(self, outcome: Outcome) -> None:
         """Called in the thread."""
         if not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(self._settle, *outcome)
+            self._loop.call_soon_threadsafe(self._complete, *outcome)
 
-    def _settle(self, result: Any, error: BaseException | None) -> None:
+    def _complete(self, result: Any, error: BaseException | None) -> None:
         self._timer.cancel()
         if self.future.done():
             return
@@ -157,7 +157,7 @@ class _Answer(Generic[Result]):
         if self.future.done():
             return
         if was_lost:  # for a whole interval, in which an answer would have arrived
-            self._settle(None, _lost())
+            self._complete(None, _lost())
         else:
             self._timer = self._loop.call_later(_CHECK_INTERVAL, self._check, self._exists() is None)
 

@@ -319,9 +319,9 @@ class MembersChannel:
         revoking.carry_out()
         self._passwords.change(password)
 
-    def settle(self, order: Sequence[bytes], at: int) -> None:
-        """See ``Seniority.settle``."""
-        self._store.seniority.settle(order, at)
+    def set_founders(self, order: Sequence[bytes], at: int) -> None:
+        """See ``Seniority.set_founders``."""
+        self._store.seniority.set_founders(order, at)
         self._store.changed(sets=True)
 
     def set_owner(self, public: bytes) -> None:

@@ -32,7 +32,7 @@ class LearnSeniority:
         if now.mono < self._ask_at:
             return
         store, view = self._store, self._store.view
-        self._ask_at = math.inf if store.seniority.is_settled(now.wall) else now.mono + self._pause
+        self._ask_at = math.inf if store.seniority.is_final(now.wall) else now.mono + self._pause
         met = sorted(
             (admission.at, statement.slot)
             for statement, admission in contents(store.statements, ADMISSION, Admission)
@@ -54,10 +54,10 @@ class LearnSeniority:
         store = self._store
         seniority, own = store.seniority, store.own
         if isinstance(message, requests.SeniorityQuestion) and message.key in store.view.present:
-            if seniority.is_settled(store.now.wall):
+            if seniority.is_final(store.now.wall):
                 memory = sign(own, MEMORY, message.key, 1, seniority.memory(store.now.wall))
                 store.outbox.append(Unicast(src, requests.encode(requests.SeniorityReply(memory))))
-        elif isinstance(message, requests.SeniorityReply) and not seniority.is_settled(store.now.wall):
+        elif isinstance(message, requests.SeniorityReply) and not seniority.is_final(store.now.wall):
             said = message.memory
             if (said.kind, said.signer, said.slot) == (MEMORY, self._asked, own.public) and said.is_genuine():
                 seniority.adopt(said.body, store.now.wall)

@@ -25,7 +25,7 @@ from tulle.host_keys.statement import Slot
 from tulle.host_keys.statement_contents import Host, action_id
 from tulle.instant import Instant
 
-SETTLING = 600_000
+FINAL_AFTER = 600_000
 """Milliseconds after its first start during which a host trusts the join times that other hosts claim."""
 
 JOINED_VALUE, OWNER_VALUE = "joined", "owner"
@@ -38,7 +38,7 @@ CLOCK_STEP = 90 * 86_400.0
 """Seconds. If the clock jumps ahead by more during the first run, it was not set at the start. Smaller steps
 are left alone: a suspended machine has them too."""
 
-_OWNER, _SETTLED = "owner", "settled"
+_OWNER, _FINAL = "owner", "settled"
 
 
 class Memory(msgspec.Struct, frozen=True, array_like=True):
@@ -60,7 +60,7 @@ class Seniority:
         saved = [(key, value) for kind, key, value in records if kind == JOINED]
         self._joined = dict(restored_joined(saved))
         self.owner = next((value for key, value in saved if key == _OWNER and len(value) == PUBLIC_SIZE), b"")
-        self._settled = any(key == _SETTLED for key, _ in saved)
+        self._is_final = any(key == _FINAL for key, _ in saved)
         self.events: list[Save] = []
         self._heard: dict[bytes, float] = {}
         """When this run first heard of a host, by the monotonic clock."""
@@ -76,9 +76,9 @@ class Seniority:
         """The Unix time at which this host heard of a host or what it did; 0: earlier or never."""
         return self._joined.get(key, 0) / 1000
 
-    def is_settled(self, wall: float) -> bool:
+    def is_final(self, wall: float) -> bool:
         """Whether this host knows which host joined first."""
-        return self._settled or wall * 1000 >= self._joined.get(self._own, math.inf) + SETTLING
+        return self._is_final or wall * 1000 >= self._joined.get(self._own, math.inf) + FINAL_AFTER
 
     def begin_with(self, hosts: Iterable[bytes]) -> None:
         """Import members from an older version, which did not record join times."""
@@ -103,12 +103,12 @@ class Seniority:
         self._remember(self._own, min((int(started) + 1) * 1000, LATEST))
         return True
 
-    def settle(self, order: Sequence[bytes], at: int) -> None:
+    def set_founders(self, order: Sequence[bytes], at: int) -> None:
         """These hosts founded the cluster at this time, in this order. Other claims are ignored."""
         for number, key in enumerate(order):
             self._remember(key, at + number)
-        self._settled = True
-        self.events.append(joined_record(_SETTLED, b""))
+        self._is_final = True
+        self.events.append(joined_record(_FINAL, b""))
 
     def first(self, descriptions: Mapping[bytes, Host]) -> bytes:
         """The host that joined first, even if others have revoked it; the next host if it left
@@ -130,7 +130,7 @@ class Seniority:
             if published.isdigit():
                 claimed = min(int(published), LATEST)
             else:
-                claimed = earliest + SETTLING if earliest else 0
+                claimed = earliest + FINAL_AFTER if earliest else 0
             if key not in self._joined:
                 self._heard[key] = now.mono
                 self._remember(key, max(claimed, earliest))
@@ -147,11 +147,11 @@ class Seniority:
 
     def _earliest(self, now: Instant) -> int:
         """The earliest plausible join time of a previously unknown host; 0: any time."""
-        if not self.is_settled(now.wall):
+        if not self.is_final(now.wall):
             return 0
-        new = {key for key, heard in self._heard.items() if now.mono < heard + SETTLING / 1000}
+        new = {key for key, heard in self._heard.items() if now.mono < heard + FINAL_AFTER / 1000}
         known = {key for key in self._joined if len(key) == PUBLIC_SIZE} - new
-        return max(int(now.wall * 1000) - SETTLING, self._after(known))
+        return max(int(now.wall * 1000) - FINAL_AFTER, self._after(known))
 
     def _after(self, hosts: Iterable[bytes]) -> int:
         return min(max((self._joined[key] for key in hosts), default=0) + 1, LATEST)
@@ -185,8 +185,8 @@ class Seniority:
                 when += ahead
             self._remember(key, min(max(when, 0), LATEST))
         self.set_owner(received.owner)
-        self._settled = True
-        self.events.append(joined_record(_SETTLED, b""))
+        self._is_final = True
+        self.events.append(joined_record(_FINAL, b""))
 
     def values(self) -> dict[str, bytes]:
         """What this host publishes."""

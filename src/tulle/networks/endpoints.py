@@ -90,7 +90,7 @@ class Endpoint:
     0 if the interface was removed. ``interface`` and ``mac`` belong to the container's end; ``interface`` is
     empty if the engine names it. ``addresses`` were allocated to it. ``engine_network``: the id of the
     network in Docker, or of the container in CNI and Podman, even if a user has attached it. ``ipv6``: it
-    also has the IPv6 addresses that follow from ``addresses``. ``leads_out``: its default route for IPv6
+    also has the IPv6 addresses that follow from ``addresses``. ``has_egress``: its default route for IPv6
     points to this host, or will; that is not stored.
     """
 
@@ -104,7 +104,7 @@ class Endpoint:
     engine: Engine = NAMESPACE
     engine_network: str = ""
     ipv6: bool = False
-    leads_out: bool = False
+    has_egress: bool = False
 
     @property
     def ipv6_addresses(self) -> tuple[IPv6Interface, ...]:

@@ -166,8 +166,10 @@ def _each_connection(report: Report, links: list[ConnectionReport]) -> Iterator[
         "Round-trip time over the transport in use.",
         [None if link.attrs.rtt is None else link.attrs.rtt / 1000 for link in links],
     )
-    ways: list[ConnectionReport | DirectPathReport] = [*links, *report.router.direct_paths]
-    counted = [([way.peer, known.get(way.peer, "")], way.traffic) for way in ways if way.traffic is not None]
+    paths: list[ConnectionReport | DirectPathReport] = [*links, *report.router.direct_paths]
+    counted = [
+        ([path.peer, known.get(path.peer, "")], path.traffic) for path in paths if path.traffic is not None
+    ]
     yield from _traffic("connection", ["peer", "nickname"], counted, "over the connection")
 
 

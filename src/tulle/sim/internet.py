@@ -47,7 +47,7 @@ class Internet:
         self._sockets: dict[str, DatagramReceiver] = {}
         self._trace = trace
 
-    def settle(self, ip: str, router: Nat) -> None:
+    def put_behind(self, ip: str, router: Nat) -> None:
         """Put a host behind a router."""
         self._router_by_host[ip] = self._routers[router.outside] = router
 

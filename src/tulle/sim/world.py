@@ -34,7 +34,7 @@ class World:
         ]
         for site, router in zip(settings.sites, self.routers, strict=True):
             for host in site.hosts:
-                self.network.internet.settle(ip_of(host), router)
+                self.network.internet.put_behind(ip_of(host), router)
         chance = Random(f"{seed}/hosts")
         for number in range(1, settings.hosts + 1):
             rng = Random(chance.getrandbits(64))

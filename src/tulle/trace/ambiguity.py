@@ -5,17 +5,17 @@ A trace must not take the ``web`` of one project and the ``db`` of another for a
 
 from collections.abc import Sequence
 
-from tulle.trace.facts import Place, Step, Trace
+from tulle.trace.facts import Location, Step, Trace
 
 
-def share_network(starts: Sequence[Place], ends: Sequence[Place]) -> bool:
+def share_network(starts: Sequence[Location], ends: Sequence[Location]) -> bool:
     return any(start.network == end.network for start in starts for end in ends)
 
 
-def not_on_network(start: Place, name: str, elsewhere: Place) -> Trace:
+def not_on_network(start: Location, name: str, elsewhere: Location) -> Trace:
     """``start`` finds no container with this DNS name. ``elsewhere`` has it on another network."""
     step = Step(
-        place=name,
+        location=name,
         detail="",
         status="problem",
         text=f"no running container has this name on {_network(start)}, where {start.name} is;"
@@ -26,16 +26,18 @@ def not_on_network(start: Place, name: str, elsewhere: Place) -> Trace:
     return Trace(reached=False, steps=[step], start=start)
 
 
-def other_meanings(name: str, chosen: Place, candidates: Sequence[Place]) -> list[Step]:
+def other_meanings(name: str, chosen: Location, candidates: Sequence[Location]) -> list[Step]:
     """A note if containers that are not on the network of the ``chosen`` container have the same name."""
-    replicas = {(place.peer, place.container) for place in candidates if place.network == chosen.network}
-    others = [place for place in candidates if (place.peer, place.container) not in replicas]
+    replicas = {
+        (location.peer, location.container) for location in candidates if location.network == chosen.network
+    }
+    others = [location for location in candidates if (location.peer, location.container) not in replicas]
     if not others:
         return []
     text = f"here means {chosen.name} on {_network(chosen)}, not {others[0].name} on {_network(others[0])}"
     advice = f"to trace from the other {name}, give its address, {others[0].address}"
-    return [Step(place=name, detail="", status="note", text=text, advice=advice)]
+    return [Step(location=name, detail="", status="note", text=text, advice=advice)]
 
 
-def _network(place: Place) -> str:
-    return f"the network {place.network}" if place.network else "the shared network"
+def _network(location: Location) -> str:
+    return f"the network {location.network}" if location.network else "the shared network"

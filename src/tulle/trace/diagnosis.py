@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 import msgspec
 
-from tulle.trace.facts import Place, Sightings, Step, Trace
+from tulle.trace.facts import Location, Sightings, Step, Trace
 from tulle.trace.last_sighting import look_at_rules, where_lost
 from tulle.trace.missing import correct, silent
 from tulle.trace.path import End, Silence, TracedPath
@@ -34,14 +34,16 @@ def diagnose(path: TracedPath) -> Trace:
             msgspec.structs.replace(step, status="note") if step.status == "problem" else step
             for step in steps
         ]
-    elif path.answers is not None and not any(step.status == "problem" for step in steps):
+    elif path.replies is not None and not any(step.status == "problem" for step in steps):
         steps.append(where_lost(path))
-    places = [
-        (step.place, step.detail)
+    locations = [
+        (step.location, step.detail)
         for step in (path.start.step("ok", ""), path.step("ok", ""), path.end.step("ok", ""))
     ]
-    steps.sort(key=lambda step: [*places, (step.place, step.detail)].index((step.place, step.detail)))
-    return Trace(reached=path.is_reached, steps=steps, start=path.start.place, end=path.end.place)
+    steps.sort(
+        key=lambda step: [*locations, (step.location, step.detail)].index((step.location, step.detail))
+    )
+    return Trace(reached=path.is_reached, steps=steps, start=path.start.location, end=path.end.location)
 
 
 # -- both ends --------------------------------------------------------------------------------------------
@@ -61,21 +63,21 @@ def _silence(path: TracedPath, end: End) -> Silence | None:
     """A host is not off if its container replies."""
     silence = end.silence
     if silence is not None and silence.is_complete and path.answered:
-        return Silence(f"the daemon of {end.place.host} has not answered, but its containers are reached")
+        return Silence(f"the daemon of {end.location.host} has not answered, but its containers are reached")
     return silence
 
 
 def exposed(path: TracedPath) -> Iterator[Step]:
     """A host is on the container network only if it is exposed."""
-    if not (path.start.place.is_host and path.end.place.is_host):
+    if not (path.start.location.is_host and path.end.location.is_host):
         for end, _ in path.ends:
-            if end.place.is_silent:
+            if end.location.is_silent:
                 text = "it does not tell whether it is connected to the container network itself"
                 advice = "if it is, name its address there instead" if not _is_cut_off(path) else ""
                 yield end.step("unknown", text, advice)
-            elif end.place.is_host and not end.place.address:
+            elif end.location.is_host and not end.location.address:
                 text = "this host itself is not connected to the container network"
-                yield end.step("problem", text, f"run `tulle daemon expose` on {end.place.host}")
+                yield end.step("problem", text, f"run `tulle daemon expose` on {end.location.host}")
 
 
 def _is_cut_off(path: TracedPath) -> bool:
@@ -85,8 +87,8 @@ def _is_cut_off(path: TracedPath) -> bool:
 def interfaces(path: TracedPath) -> Iterator[Step]:
     """Interfaces must be as tulle created them."""
     for end, _ in path.ends:
-        interface, address = end.interface, end.place.address
-        if interface is None or end.place.is_host:
+        interface, address = end.interface, end.location.address
+        if interface is None or end.location.is_host:
             continue
         if not interface.name:
             yield end.step("problem", "its interface was removed", _again(end))
@@ -112,9 +114,11 @@ def interfaces(path: TracedPath) -> Iterator[Step]:
 def _again(end: End) -> str:
     """How to connect a container again."""
     if end.engine:
-        return f"run `{end.engine} restart {end}` on {end.place.host}"
-    if end.place.container.startswith("netns:"):
-        return f"run `tulle container attach {end.place.container}` on {end.place.host}, which repairs it"
+        return f"run `{end.engine} restart {end}` on {end.location.host}"
+    if end.location.container.startswith("netns:"):
+        return (
+            f"run `tulle container attach {end.location.container}` on {end.location.host}, which repairs it"
+        )
     return f"restart {end}"
 
 
@@ -129,8 +133,8 @@ def addresses(path: TracedPath) -> Iterator[Step]:
 def routes(path: TracedPath) -> Iterator[Step]:
     """Packets and replies must leave through tulle's interface."""
     for end, other in path.ends if path.on_one_network else ():
-        interface, target = end.interface, other.place.address
-        if interface is None or not interface.up or end.place.address not in interface.addresses:
+        interface, target = end.interface, other.location.address
+        if interface is None or not interface.up or end.location.address not in interface.addresses:
             continue
         if not interface.route and interface.is_near:
             text = f"it has no route to {target}: somebody removed or blocked it in the container"
@@ -153,7 +157,7 @@ def neighbours(path: TracedPath) -> Iterator[Step]:
     for end, other in () if path.answered else path.ends:
         if end.interface is None or other.interface is None or not end.interface.neighbour:
             continue
-        used, right, address = end.interface.neighbour, other.interface.mac, other.place.address
+        used, right, address = end.interface.neighbour, other.interface.mac, other.location.address
         if right and used != right and not other.interface.mac_changed:
             text = f"it sends packets for {address} to the MAC address {used}, but {other} has {right}"
             advice = f"run `ip neighbour del {address} dev {end.interface.name}` in {end}"
@@ -167,9 +171,9 @@ def neighbours(path: TracedPath) -> Iterator[Step]:
 def sending(path: TracedPath) -> Iterator[Step]:
     """Whether packets leave the container."""
     start = path.start
-    if path.answers is None or path.returned or start.interface is None:
+    if path.replies is None or path.returned or start.interface is None:
         return
-    if path.answers.error == NOT_PERMITTED:
+    if path.replies.error == NOT_PERMITTED:
         yield start.step(
             "problem", "a firewall in the container does not let packets out", look_at_rules(start)
         )
@@ -184,7 +188,8 @@ def names(path: TracedPath) -> Iterator[Step]:
         return
     if not resolved.answered:
         advice = (
-            f"let the firewalls of {start.place.host} and of the container accept UDP port 53, and check the"
+            f"let the firewalls of {start.location.host} and of the container accept UDP port 53, and check"
+            " the"
             " container's resolv.conf"
         )
         text = f"gets no answer from the DNS server {resolved.server}"
@@ -209,8 +214,8 @@ def names(path: TracedPath) -> Iterator[Step]:
 def _namesakes(path: TracedPath) -> Iterator[Step]:
     """Applications use any of the containers with the name."""
     port = "" if path.port is None else f" on {_port(path)}"
-    for address, answers in path.namesakes.items():
-        if not answers.any or (path.port is not None and not path.udp and answers.port != "open"):
+    for address, replies in path.namesakes.items():
+        if not replies.any or (path.port is not None and not path.udp and replies.port != "open"):
             text = f"the name {path.wanted_name} also resolves to {address}, which does not answer{port}"
             option = "" if path.port is None else f" --port {path.port}"
             command = f"tulle trace {path.start} {address}{option}{' --udp' if path.udp else ''}"
@@ -221,9 +226,9 @@ def _namesakes(path: TracedPath) -> Iterator[Step]:
 def other_names(path: TracedPath) -> Iterator[Step]:
     """The host's DNS servers answer for all names outside tulle's domain."""
     if path.names is not None and path.names.silent:
-        place = path.start.place
+        location = path.start.location
         text = f"{silent(path.names)}, so containers find no names outside the cluster"
-        yield Step(place=place.host, detail="DNS", status="note", text=text, advice=correct(place))
+        yield Step(location=location.host, detail="DNS", status="note", text=text, advice=correct(location))
 
 
 # -- between --------------------------------------------------------------------------------------------
@@ -232,21 +237,21 @@ def other_names(path: TracedPath) -> Iterator[Step]:
 def networks(path: TracedPath) -> Iterator[Step]:
     """Containers on different networks never reach each other."""
     start, end = path.start, path.end
-    if path.on_one_network or not (start.place.address and end.place.address):
+    if path.on_one_network or not (start.location.address and end.location.address):
         return
-    where = " and ".join(f"{side} is on {_network(side.place)}" for side in (start, end))
+    where = " and ".join(f"{side} is on {_network(side.location)}" for side in (start, end))
     joins, network = path.joining
     command = path.join or (
         f"{joins.engine} network connect {network} {joins}"
         if joins.engine
-        else f"tulle attach --network {network} {joins.place.container}"
+        else f"tulle attach --network {network} {joins.location.container}"
     )
-    advice = f"to connect them, run `{command}` on {joins.place.host}"
+    advice = f"to connect them, run `{command}` on {joins.location.host}"
     yield path.step("problem", f"{where}; networks are isolated", advice)
 
 
-def _network(place: Place) -> str:
-    return f"the network {place.network}" if place.network else "the shared network"
+def _network(location: Location) -> str:
+    return f"the network {location.network}" if location.network else "the shared network"
 
 
 def hosts(path: TracedPath) -> Iterator[Step]:
@@ -267,19 +272,19 @@ def hosts(path: TracedPath) -> Iterator[Step]:
 def firewalls(path: TracedPath) -> Iterator[Step]:
     """A firewall may drop only those packets between containers that pass the bridge."""
     chains_by_host = {
-        end.place.host: end.interface.blocked_by for end, _ in path.ends if end.interface is not None
+        end.location.host: end.interface.blocked_by for end, _ in path.ends if end.interface is not None
     }
     for host, chains in chains_by_host.items():
         if chains:
             text = f"a rule in {' and '.join(chains)} drops packets between containers"
             advice = f"on {host}, remove it, or accept traffic from and to the bridge before it"
-            yield Step(place=host, detail="firewall", status="problem", text=text, advice=advice)
+            yield Step(location=host, detail="firewall", status="problem", text=text, advice=advice)
 
 
 def _rules(path: TracedPath) -> str:
     """Where the firewalls of the hosts may drop the packets between them."""
-    places = [f"{', '.join(chains)} on {host}" for host, chains in path.drops.items()]
-    return f"; look for rules that drop packets in {' and '.join(places)}" if places else ""
+    locations = [f"{', '.join(chains)} on {host}" for host, chains in path.drops.items()]
+    return f"; look for rules that drop packets in {' and '.join(locations)}" if locations else ""
 
 
 def _working_path(path: TracedPath) -> Step:
@@ -292,7 +297,7 @@ def _working_path(path: TracedPath) -> Step:
     if relays:
         text += f"; relayed by {', '.join(relays)}, because {first.at} cannot reach {first.to} directly"
     advice = first.advice + _rules(path)
-    all_pass_now = path.answers is not None and path.answers.sent and not path.answers.lost
+    all_pass_now = path.replies is not None and path.replies.sent and not path.replies.lost
     if loss >= MUCH_LOSS and not all_pass_now:
         advice = _check_network(path)
     return path.step("note" if relays or advice else "ok", text, advice)
@@ -301,20 +306,21 @@ def _working_path(path: TracedPath) -> Step:
 def _check_network(path: TracedPath) -> str:
     if path.on_one_host:
         return ""
-    return f"check the underlay between {path.start.place.host} and {path.end.place.host}: it loses packets"
+    start, end = path.start.location, path.end.location
+    return f"check the underlay between {start.host} and {end.host}: it loses packets"
 
 
 def full_size(path: TracedPath) -> Iterator[Step]:
     """Packets of full size must pass, or a router must say that they are too large."""
-    if path.is_narrow and path.answers is not None:
-        text = f"small packets pass, but none of {path.answers.full_size} bytes"
+    if path.has_low_mtu and path.replies is not None:
+        text = f"small packets pass, but none of {path.replies.full_size} bytes"
         yield path.step("problem", text, "the underlay has a small MTU: use a smaller --mtu on all")
 
 
 def losses(path: TracedPath) -> Iterator[Step]:
     """Some packets may get lost anywhere on the path."""
-    if path.answers is not None and path.answers.lost:
-        text = f"{path.answers.lost} of {path.answers.sent} pings got no answer"
+    if path.replies is not None and path.replies.lost:
+        text = f"{path.replies.lost} of {path.replies.sent} pings got no answer"
         yield path.step("note", text, _check_network(path))
 
 
@@ -333,9 +339,9 @@ def clocks(path: TracedPath) -> Iterator[Step]:
 def health(path: TracedPath) -> Iterator[Step]:
     """DNS returns a container that is not ready only if there is no other with its name."""
     end = path.end
-    if end.place.is_unhealthy:
+    if end.location.is_unhealthy:
         text = "its health check has not passed, so its name resolves to others if there are any"
-        yield end.step("note", text, f"see `docker inspect {end}` on {end.place.host}")
+        yield end.step("note", text, f"see `docker inspect {end}` on {end.location.host}")
 
 
 def paused(path: TracedPath) -> Iterator[Step]:
@@ -344,7 +350,9 @@ def paused(path: TracedPath) -> Iterator[Step]:
         if end.interface is not None and end.interface.paused:
             command = f"run `{end.engine} unpause {end}`"
             advice = command if end.engine else f"continue the processes in {end}"
-            yield end.step("problem", "is paused: its processes are frozen", f"{advice} on {end.place.host}")
+            yield end.step(
+                "problem", "is paused: its processes are frozen", f"{advice} on {end.location.host}"
+            )
 
 
 def access_rules(path: TracedPath) -> Iterator[Step]:
@@ -378,7 +386,7 @@ def network_policies(path: TracedPath) -> Iterator[Step]:
 def ping(path: TracedPath) -> Iterator[Step]:
     """Whether the destination replies at all, or the source if the packets were sent from the destination."""
     answering = path.start if path.returned else path.end
-    if path.answered and path.answers is not None and path.answers.ping:
+    if path.answered and path.replies is not None and path.replies.ping:
         yield answering.step("ok", "answers ping")
     elif path.answered and path.end.refusal is None and not path.has_policies:
         yield answering.step("note", "does not answer ping, but TCP: a firewall or setting in it drops pings")
@@ -386,9 +394,9 @@ def ping(path: TracedPath) -> Iterator[Step]:
 
 def ip_versions(path: TracedPath) -> Iterator[Step]:
     """Whether only one of IPv4 and IPv6 works. Applications can use either."""
-    if path.answers is None or path.answers.ipv6 in (None, path.answered) or path.end.refusal is not None:
+    if path.replies is None or path.replies.ipv6 in (None, path.answered) or path.end.refusal is not None:
         return
-    works, fails = ("IPv6", "IPv4") if path.answers.ipv6 else ("IPv4", "IPv6")
+    works, fails = ("IPv6", "IPv4") if path.replies.ipv6 else ("IPv4", "IPv6")
     text = f"{path.end} answers over {works}, but not over {fails}"
     rules = (
         ""
@@ -404,7 +412,7 @@ def port(path: TracedPath) -> Iterator[Step]:
     listens, listens_on = ("", "") if interface is None else (interface.port, ", ".join(interface.listens_on))
     if (
         path.port is None
-        or path.answers is None
+        or path.replies is None
         or not path.answered
         or end.refusal is not None
         or path.is_denied
@@ -414,15 +422,15 @@ def port(path: TracedPath) -> Iterator[Step]:
         yield end.step("unknown", f"{what} can only be tested from {path.start}")
     elif path.port_is_open:
         yield end.step("ok", f"{what} is open")
-    elif listens == "closed" or (path.answers.port == "closed" and not listens):
+    elif listens == "closed" or (path.replies.port == "closed" and not listens):
         yield end.step("problem", f"{what} is closed: nothing listens", f"start the application in {end}")
     elif listens == "elsewhere":
         text = f"{what} is closed: the application listens only on {listens_on}"
         yield end.step("problem", text, "let it listen on 0.0.0.0")
-    elif listens == "full" and path.answers.port == "silent":
+    elif listens == "full" and path.replies.port == "silent":
         text = f"{what} does not answer: the application does not accept the connections that wait"
         yield end.step("problem", text, f"see whether the application in {end} hangs or is paused")
-    elif path.udp and path.answers.port == "silent":
+    elif path.udp and path.replies.port == "silent":
         yield end.step("unknown", f"{what} does not answer, which is normal for UDP")
     else:
         yield end.step("problem", f"a firewall closes {what}", _closing_rules(path))
@@ -432,7 +440,7 @@ def _closing_rules(path: TracedPath) -> str:
     """Where the rules are that drop the packets to a port: most likely in the destination itself."""
     for end in (path.end, path.start):
         seen = end.seen or Sightings()
-        for chains, where in ((seen.rules, f"in {end}"), (seen.host_rules, f"on {end.place.host}")):
+        for chains, where in ((seen.rules, f"in {end}"), (seen.host_rules, f"on {end.location.host}")):
             if chains:
                 return f"look for the rule in {', '.join(chains)} {where}"
     return look_at_rules(path.end)

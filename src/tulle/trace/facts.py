@@ -19,7 +19,7 @@ class _Fact(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     pass
 
 
-class Place(_Fact, frozen=True, kw_only=True):
+class Location(_Fact, frozen=True, kw_only=True):
     """One end of the path: an address of a container, or a host.
 
     ``host`` is the host name, ``peer`` the peer ID. ``container`` is its id, as ``ps`` shows it; "" for a
@@ -57,7 +57,7 @@ class Found(_Fact, frozen=True, kw_only=True):
     ``peer``: this host, if its Docker Engine has the container.
     """
 
-    places: list[Place] = []
+    locations: list[Location] = msgspec.field(default_factory=list, name="places")
     problem: str = ""
     waiting: str = ""
     full: bool = False
@@ -124,7 +124,7 @@ class PolicyVerdict(_Fact, frozen=True, kw_only=True):
     policies: list[str] = []
 
 
-class Answers(_Fact, frozen=True, kw_only=True):
+class Replies(_Fact, frozen=True, kw_only=True):
     """The replies to packets from a container.
 
     ``ping``: whether one was answered. ``error``: why the container's kernel did not send it. ``lost`` of
@@ -184,7 +184,7 @@ class Hop(_Fact, frozen=True, kw_only=True):
 class Sightings(_Fact, frozen=True, kw_only=True):
     """Where a host has seen packets that a container sent to the other end, and packets that it received.
 
-    The places are "container", "port" (its host-side veth) and "tunnel". ``host_rules`` and ``rules``: the
+    The locations are "container", "port" (its host-side veth) and "tunnel". ``host_rules`` and ``rules``: the
     chains of the host and of the container that may have dropped packets meanwhile.
     """
 
@@ -194,7 +194,7 @@ class Sightings(_Fact, frozen=True, kw_only=True):
     rules: list[str] = []
 
 
-class Entrance(_Fact, frozen=True, kw_only=True):
+class IngressState(_Fact, frozen=True, kw_only=True):
     """A published port on a host. ``problem``: why it is not open. ``has_route``: to the client. ``answer``:
     to a connection from the host itself. ``conflict``: the container subnet of the client's address, if that
     keeps replies from reaching it."""
@@ -206,7 +206,7 @@ class Entrance(_Fact, frozen=True, kw_only=True):
     conflict: str = ""
 
 
-class Exit(_Fact, frozen=True, kw_only=True):
+class EgressChoice(_Fact, frozen=True, kw_only=True):
     """A container's egress gateway for an address: the peer ID and host name of a host; "": none is
     reachable.
 
@@ -222,9 +222,9 @@ Status = Literal["ok", "note", "unknown", "problem"]
 
 
 class Step(_Fact, frozen=True, kw_only=True, omit_defaults=False):
-    """A line of the result: what is true of a place or of the path, and what to do about it."""
+    """A line of the result: what is true of a location or of the path, and what to do about it."""
 
-    place: str
+    location: str = msgspec.field(name="place")
     detail: str
     status: Status
     text: str
@@ -236,5 +236,5 @@ class Trace(_Fact, frozen=True, kw_only=True, omit_defaults=False):
 
     reached: bool
     steps: list[Step]
-    start: Place | None = None
-    end: Place | None = None
+    start: Location | None = None
+    end: Location | None = None

@@ -58,13 +58,13 @@ def _dropped_between(path: TracedPath, leg: _Leg) -> Step:
         return _dropped_by_host(path, leg.target, what)
     if "tunnel" not in leg.left:
         return _dropped_by_host(path, leg.source, what)
-    text = f"{what} leave {leg.source.place.host}, but do not arrive at {leg.target.place.host}"
+    text = f"{what} leave {leg.source.location.host}, but do not arrive at {leg.target.location.host}"
     advice = "open UDP ports 6783 and 6784 between the hosts, in both directions"
     return path.step("problem", text, advice)
 
 
 def _dropped_by_host(path: TracedPath, end: End, what: str) -> Step:
-    host, chains = end.place.host, (end.seen or Sightings()).host_rules
+    host, chains = end.location.host, (end.seen or Sightings()).host_rules
     rules = f", for example in {', '.join(chains)}" if chains else ""
     commands = "`tulle status`, `nft list ruleset` and `iptables-legacy -S`"
     advice = f"look for a problem, or a rule that drops them{rules}: {commands} on {host}"

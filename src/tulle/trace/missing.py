@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from tulle.mesh.peer_addresses import parse_ip_address
-from tulle.trace.facts import Found, Hop, Names, Place, Status, Step, Trace
+from tulle.trace.facts import Found, Hop, Location, Names, Status, Step, Trace
 from tulle.trace.path import End
 
 
@@ -34,7 +34,7 @@ def missing(text: str, found: Found, hops: Sequence[Hop], similar: Sequence[str]
     return Trace(reached=False, steps=steps)
 
 
-def outside(start: Place, name: str, found: Names, path: Sequence[Step] = ()) -> Trace:
+def outside(start: Location, name: str, found: Names, path: Sequence[Step] = ()) -> Trace:
     """The destination is an external DNS name, so only DNS is tested. ``path``: through a gateway."""
     here = End(start)
     if found.addresses:
@@ -55,10 +55,10 @@ def silent(found: Names) -> str:
     return f"the DNS server {', '.join(found.silent)} does not answer"
 
 
-def correct(start: Place) -> str:
+def correct(start: Location) -> str:
     """What to do about it."""
     return f"correct /etc/resolv.conf on {start.host}"
 
 
-def _step(place: str, status: Status, text: str, advice: str = "") -> Step:
-    return Step(place=place, detail="", status=status, text=text, advice=advice)
+def _step(location: str, status: Status, text: str, advice: str = "") -> Step:
+    return Step(location=location, detail="", status=status, text=text, advice=advice)

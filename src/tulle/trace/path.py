@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from tulle.networks.container_reference import is_engine_id
 from tulle.resources.policy import LABEL, NOBODY
-from tulle.trace.facts import Answers, Hop, Interface, Names, Place, PolicyVerdict, Sightings, Status, Step
+from tulle.trace.facts import Hop, Interface, Location, Names, PolicyVerdict, Replies, Sightings, Status, Step
 
 
 @dataclass(frozen=True)
@@ -28,25 +28,25 @@ class Silence:
 class End:
     """One end of the path, and what its host reports about it. None: it does not, or was not asked."""
 
-    place: Place
+    location: Location
     interface: Interface | None = None
     seen: Sightings | None = None
     silence: Silence | None = None
     verdict: PolicyVerdict | None = None
 
     def __str__(self) -> str:
-        return self.place.name
+        return self.location.name
 
     @property
     def is_connected(self) -> bool:
         """Whether its interface can send and receive, as far as is known."""
         interface = self.interface
-        return interface is None or (interface.up and self.place.address in interface.addresses)
+        return interface is None or (interface.up and self.location.address in interface.addresses)
 
     def step(self, status: Status, text: str, advice: str = "") -> Step:
         """A step at this end."""
-        name, detail = heading(self.place)
-        return Step(place=name, detail=detail, status=status, text=text, advice=advice)
+        name, detail = heading(self.location)
+        return Step(location=name, detail=detail, status=status, text=text, advice=advice)
 
     @property
     def refusal(self) -> Step | None:
@@ -57,22 +57,21 @@ class End:
         text = (
             "accepts nobody" if rules == NOBODY else f"accepts only {rules or 'what its lost rules allowed'}"
         )
-        advice = (
-            f"run `tulle policy add {self} {missing}` on {self.place.host}, or add that to its label {LABEL}"
-        )
+        host = self.location.host
+        advice = f"run `tulle policy add {self} {missing}` on {host}, or add that to its label {LABEL}"
         return self.step("problem", text, advice)
 
     @property
     def engine(self) -> str:
         """The command of its engine: "podman", "docker" or ""."""
-        return self.place.engine or ("docker" if is_engine_id(self.place.container) else "")
+        return self.location.engine or ("docker" if is_engine_id(self.location.container) else "")
 
 
 @dataclass(frozen=True, kw_only=True)
 class TracedPath:
     """The facts about one traced path, from which ``diagnosis`` draws its conclusions.
 
-    ``wanted_name``: the DNS name that the user gave for the destination. ``answers``: the replies to packets
+    ``wanted_name``: the DNS name that the user gave for the destination. ``replies``: the replies to packets
     from the source, or if its host could not be asked, to packets from the destination (``returned``); None:
     nothing was sent. ``namesakes``: the addresses of other containers with this name, and their replies.
     ``drops``: the chains on the hosts that may drop packets, if there is no direct path between the hosts.
@@ -85,10 +84,10 @@ class TracedPath:
     port: int | None = None
     udp: bool = False
     wanted_name: str = ""
-    answers: Answers | None = None
+    replies: Replies | None = None
     returned: bool = False
     names: Names | None = None
-    namesakes: Mapping[str, Answers] = field(default_factory=dict)
+    namesakes: Mapping[str, Replies] = field(default_factory=dict)
     hops: Sequence[Hop] = ()
     drops: Mapping[str, Sequence[str]] = field(default_factory=dict)
     join: str = ""
@@ -100,28 +99,28 @@ class TracedPath:
 
     @property
     def on_one_host(self) -> bool:
-        return self.start.place.peer == self.end.place.peer
+        return self.start.location.peer == self.end.location.peer
 
     @property
     def on_one_network(self) -> bool:
-        return self.start.place.network == self.end.place.network
+        return self.start.location.network == self.end.location.network
 
     @property
     def joining(self) -> tuple[End, str]:
         """The end to connect to the other end's network, and that network."""
         start, end = self.start, self.end
-        return (start, end.place.network) if end.place.network else (end, start.place.network)
+        return (start, end.location.network) if end.location.network else (end, start.location.network)
 
     def step(self, status: Status, text: str, advice: str = "") -> Step:
         """A step between the hosts."""
-        start, end = self.start.place.host, self.end.place.host
+        start, end = self.start.location.host, self.end.location.host
         where = start if self.on_one_host else f"{start} → {end}"
-        return Step(place=where, detail="", status=status, text=text, advice=advice)
+        return Step(location=where, detail="", status=status, text=text, advice=advice)
 
     @property
     def answered(self) -> bool:
         """Whether the other end has replied to any packet."""
-        return self.answers is not None and self.answers.any
+        return self.replies is not None and self.replies.any
 
     @property
     def has_policies(self) -> bool:
@@ -136,16 +135,16 @@ class TracedPath:
     @property
     def is_clear(self) -> bool:
         """Whether no further packets are needed to find out why there is no reply."""
-        answer = self.answers.port if self.answers is not None and self.port is not None else ""
+        answer = self.replies.port if self.replies is not None and self.port is not None else ""
         listens = self.end.interface is not None and self.end.interface.port == "open"
         is_blocked = (answer == "silent" and not self.udp) or (answer == "closed" and listens)
         return (self.answered and not is_blocked) or self.end.refusal is not None or self.is_denied
 
     @property
-    def is_narrow(self) -> bool:
+    def has_low_mtu(self) -> bool:
         """Whether small packets pass, but none of full size."""
-        answers = self.answers
-        return answers is not None and answers.ping and bool(answers.full_size) and not answers.size
+        replies = self.replies
+        return replies is not None and replies.ping and bool(replies.full_size) and not replies.size
 
     @property
     def is_resolved(self) -> bool:
@@ -153,31 +152,35 @@ class TracedPath:
         destination is not ready."""
         if not self.wanted_name or self.names is None or not self.names.server:
             return True
-        resolved, end = self.names.addresses, self.end.place
+        resolved, end = self.names.addresses, self.end.location
         return end.address in resolved or (bool(resolved) and end.is_unhealthy)
 
     @property
     def port_is_open(self) -> bool:
         """Whether the port responds. A UDP port need not, if a process listens on it."""
-        state = "" if self.answers is None or self.returned else self.answers.port
+        state = "" if self.replies is None or self.returned else self.replies.port
         listens = self.end.interface is not None and self.end.interface.port == "open"
         return state == "open" or (self.udp and state == "silent" and listens)
 
     @property
     def is_reached(self) -> bool:
         """Whether a process at the source can reach the destination, or its port."""
-        ends = [end.place for end, _ in self.ends]
-        if self.answers is None and (
-            all(place.is_host for place in ends) or any(place.is_silent for place in ends)
+        ends = [end.location for end, _ in self.ends]
+        if self.replies is None and (
+            all(location.is_host for location in ends) or any(location.is_silent for location in ends)
         ):
             return not any(hop.problem for hop in self.hops)
         is_paused = self.end.interface is not None and self.end.interface.paused
         works = (
-            self.answered and self.is_resolved and not self.is_narrow and not is_paused and not self.is_denied
+            self.answered
+            and self.is_resolved
+            and not self.has_low_mtu
+            and not is_paused
+            and not self.is_denied
         )
         return works and self.end.refusal is None and (self.port is None or self.port_is_open)
 
 
-def heading(place: Place) -> tuple[str, str]:
+def heading(location: Location) -> tuple[str, str]:
     """A place in two columns: its name, and its address and host."""
-    return place.name, place.address if place.is_host else f"{place.address} on {place.host}"
+    return location.name, location.address if location.is_host else f"{location.address} on {location.host}"

@@ -27,7 +27,7 @@ class Place:
         self.sockets = {end: Socket() for end in (HOME, NEAR, FAR)}
         router = Nat(kind, "198.51.0.1", hairpin=hairpin)
         for end in (HOME, NEAR):
-            self.internet.settle(end.ip, router)
+            self.internet.put_behind(end.ip, router)
         for end, socket in self.sockets.items():
             self.internet.listen(end.ip, socket)
 

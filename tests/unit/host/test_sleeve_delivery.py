@@ -55,7 +55,7 @@ def deliver(sleeve: Sleeve, frame: bytes, peer: PeerName = PEER) -> bool:
     before = sleeve.undelivered
     sleeve.deliver((memoryview(bytearray(frame)),), peer)
     taken = sleeve.undelivered == before
-    sleeve.settle()
+    sleeve.release_buffers()
     return taken
 
 
@@ -93,7 +93,7 @@ def test_invalid_offload_headers_are_not_passed_to_the_kernel(sleeve: Sleeve, ta
 def test_a_frame_that_is_not_fit_takes_no_other_with_it(sleeve: Sleeve, tap: Tap) -> None:
     frames = [tap_frame(bytes([number]) * size) for number, size in enumerate((60, 13, 80))]
     sleeve.deliver([memoryview(bytearray(frame)) for frame in frames], PEER)
-    sleeve.settle()
+    sleeve.release_buffers()
     assert [made[PREFIX:] for made in tap.frames] == [frame[PREFIX:] for frame in (frames[0], frames[2])]
     assert sleeve.undelivered == 1
 
@@ -109,7 +109,7 @@ def test_an_old_kernel_gets_big_udp_frames_as_packets(sleeve: Sleeve, tap: Tap) 
 
 def test_a_plain_frame_gets_its_source_and_destination(sleeve: Sleeve, tap: Tap) -> None:
     assert sleeve.deliver_plain(bytes(60), PeerName(2), PeerName(1), PEER)
-    sleeve.settle()
+    sleeve.release_buffers()
     assert read_tap_header(tap.frames[0])[:5] == (0x7A, 64, 2, 1, 77)
     assert not sleeve.deliver_plain(bytes(60), PeerName(2), PeerName(8), PEER)
 
@@ -123,7 +123,7 @@ def test_frames_read_together_have_separate_buffers(sleeve: Sleeve, tap: Tap) ->
         place[:] = frame
         sleeve.deliver((place,), PEER)
     assert not tap.frames
-    sleeve.settle()
+    sleeve.release_buffers()
     assert [made[PREFIX:] for made in tap.frames] == [frame[PREFIX:] for frame in frames]
 
 

@@ -284,12 +284,12 @@ def host() -> Iterator[tuple[Sleeve, Tap]]:
 
 def by_a_path_of_ours(sleeve: Sleeve, tap: Tap, parcel: bytes) -> None:
     sleeve.deliver((memoryview(bytearray(parcel)),), RELAY)
-    sleeve.settle()
+    sleeve.release_buffers()
 
 
 def by_a_path_of_weave_s(sleeve: Sleeve, tap: Tap, parcel: bytes) -> None:
     assert sleeve.deliver_plain(parcel[PREFIX:], B, A, RELAY)
-    sleeve.settle()
+    sleeve.release_buffers()
 
 
 def by_a_tunnel(sleeve: Sleeve, tap: Tap, parcel: bytes) -> None:

@@ -7,13 +7,13 @@ import msgspec
 import pytest
 
 from tulle.trace.diagnosis import diagnose
-from tulle.trace.facts import Answers, Found, Hop, Interface, Names, Place, Sightings, Trace
+from tulle.trace.facts import Found, Hop, Interface, Location, Names, Replies, Sightings, Trace
 from tulle.trace.missing import missing, outside
 from tulle.trace.path import End, Silence, TracedPath
 
-WEB = Place(peer="1", host="h1", name="web", container="netns:web", address="10.32.0.1", names=["web.t."])
-DB = Place(peer="3", host="h3", name="db", container="netns:db", address="10.40.0.2", names=["db.t."])
-HOST = Place(peer="3", host="h3", name="h3")
+WEB = Location(peer="1", host="h1", name="web", container="netns:web", address="10.32.0.1", names=["web.t."])
+DB = Location(peer="3", host="h3", name="db", container="netns:db", address="10.40.0.2", names=["db.t."])
+HOST = Location(peer="3", host="h3", name="h3")
 
 
 def interface(address: str, **changes: Any) -> Interface:
@@ -21,25 +21,25 @@ def interface(address: str, **changes: Any) -> Interface:
     return Interface(**{**usual, "route": "tulle0", **changes})
 
 
-ANSWERED = Answers(ping=True, sent=10, size=1376, full_size=1376)
-SILENT = Answers(full_size=1376)
+ANSWERED = Replies(ping=True, sent=10, size=1376, full_size=1376)
+SILENT = Replies(full_size=1376)
 DIRECT = Hop(at="h1", to="h3", transport="fastdp", rtt=0.4, loss=0.0)
 HEALTHY = TracedPath(
     start=End(WEB, interface(WEB.address)),
     end=End(DB, interface(DB.address)),
     wanted_name="db",
-    answers=ANSWERED,
+    replies=ANSWERED,
     names=Names(server="10.0.0.1", answered=True, addresses=[DB.address]),
     hops=[DIRECT],
 )
 
 
 def lines(found: Trace) -> list[str]:
-    return [f"{step.place} {step.detail}: {step.status}: {step.text}" for step in found.steps]
+    return [f"{step.location} {step.detail}: {step.status}: {step.text}" for step in found.steps]
 
 
 def problems(found: Trace) -> list[str]:
-    return [f"{step.place}: {step.text}" for step in found.steps if step.status == "problem"]
+    return [f"{step.location}: {step.text}" for step in found.steps if step.status == "problem"]
 
 
 def test_a_healthy_way_has_a_line_for_each_place() -> None:
@@ -54,16 +54,16 @@ def test_a_healthy_way_has_a_line_for_each_place() -> None:
 
 
 def test_only_one_ip_version_works() -> None:
-    for answers in (replace_answers(ipv6=True), replace_answers(ping=False)):
-        assert "over IPv" not in str(lines(diagnose(replace(HEALTHY, answers=answers))))
-    found = diagnose(replace(HEALTHY, answers=replace_answers(ipv6=False)))
+    for replies in (replace_answers(ipv6=True), replace_answers(ping=False)):
+        assert "over IPv" not in str(lines(diagnose(replace(HEALTHY, replies=replies))))
+    found = diagnose(replace(HEALTHY, replies=replace_answers(ipv6=False)))
     assert found.reached
     assert "h1 → h3 : note: db answers over IPv4, but not over IPv6" in lines(found)
-    found = diagnose(replace(HEALTHY, answers=replace_answers(ping=False, ipv6=True)))
+    found = diagnose(replace(HEALTHY, replies=replace_answers(ping=False, ipv6=True)))
     assert "h1 → h3 : note: db answers over IPv6, but not over IPv4" in lines(found)
 
 
-def replace_answers(**changes: Any) -> Answers:
+def replace_answers(**changes: Any) -> Replies:
     return msgspec.structs.replace(ANSWERED, **changes)
 
 
@@ -73,7 +73,7 @@ def test_a_relay_and_a_closed_port() -> None:
         HEALTHY,
         port=5432,
         end=End(DB, interface(DB.address, port="closed")),
-        answers=Answers(ping=True, size=1376, full_size=1376, port="closed"),
+        replies=Replies(ping=True, size=1376, full_size=1376, port="closed"),
         hops=[relayed, Hop(at="h2", to="h3", transport="fastdp", rtt=0.2)],
     )
     found = diagnose(path)
@@ -107,7 +107,7 @@ DEAD = Hop(at="h1", to="h3", problem="no daemon runs on h3")
     ],
 )
 def test_each_fault_has_its_name(changes: dict[str, Any], problem: str) -> None:
-    found = diagnose(replace(HEALTHY, answers=SILENT, **changes))
+    found = diagnose(replace(HEALTHY, replies=SILENT, **changes))
     assert not found.reached
     assert len(problems(found)) == 1
     assert problem in problems(found)[0]
@@ -117,7 +117,7 @@ def test_each_fault_has_its_name(changes: dict[str, Any], problem: str) -> None:
 def test_packets_for_the_mac_address_of_somebody_else() -> None:
     start = End(WEB, interface(WEB.address, neighbour="02:00:00:00:00:09"))
     path = replace(HEALTHY, start=start, end=End(DB, interface(DB.address, mac="02:00:00:00:00:02")))
-    (found,) = problems(diagnose(replace(path, answers=SILENT)))
+    (found,) = problems(diagnose(replace(path, replies=SILENT)))
     assert "to the MAC address 02:00:00:00:00:09, but db has 02:00:00:00:00:02" in found
     assert "MAC" not in "".join(lines(diagnose(path)))
 
@@ -140,26 +140,26 @@ def test_packets_for_the_mac_address_of_somebody_else() -> None:
 )
 def test_a_port_that_is_not_open(use: Any, listens_on: list[str], answer: Any, problem: str) -> None:
     end = End(DB, interface(DB.address, port=use, listens_on=listens_on))
-    answers = msgspec.structs.replace(ANSWERED, port=answer)
-    (found,) = problems(diagnose(replace(HEALTHY, port=80, end=end, answers=answers)))
+    replies = msgspec.structs.replace(ANSWERED, port=answer)
+    (found,) = problems(diagnose(replace(HEALTHY, port=80, end=end, replies=replies)))
     assert problem in found
 
 
 def test_the_rule_that_closes_a_port_may_be_on_a_host() -> None:
-    answers = msgspec.structs.replace(ANSWERED, port="silent")
+    replies = msgspec.structs.replace(ANSWERED, port="silent")
     end = End(DB, interface(DB.address, port="open"), Sightings(host_rules=["bridge f sub"]))
-    path = replace(HEALTHY, port=80, end=end, answers=answers)
+    path = replace(HEALTHY, port=80, end=end, replies=replies)
     assert not path.is_clear
-    assert not replace(path, answers=msgspec.structs.replace(ANSWERED, port="closed")).is_clear
+    assert not replace(path, replies=msgspec.structs.replace(ANSWERED, port="closed")).is_clear
     (advice,) = (step.advice for step in diagnose(path).steps if step.status == "problem")
     assert advice == "look for the rule in bridge f sub on h3"
 
 
 def test_a_name_that_also_leads_to_a_container_without_the_program() -> None:
     opened = msgspec.structs.replace(ANSWERED, port="open")
-    for port, answers, is_named in ((80, ANSWERED, True), (80, opened, False), (None, ANSWERED, False)):
+    for port, replies, is_named in ((80, ANSWERED, True), (80, opened, False), (None, ANSWERED, False)):
         found = diagnose(
-            replace(HEALTHY, port=port, answers=opened, namesakes={"10.40.0.9": answers}),
+            replace(HEALTHY, port=port, replies=opened, namesakes={"10.40.0.9": replies}),
         )
         assert found.reached
         assert ("db also resolves to 10.40.0.9" in "".join(lines(found))) == is_named
@@ -167,7 +167,7 @@ def test_a_name_that_also_leads_to_a_container_without_the_program() -> None:
 
 def test_a_host_whose_containers_answer_is_not_off() -> None:
     end = replace(HEALTHY.end, silence=Silence("h3 is off", "start it", is_complete=True))
-    assert "h3 is off" in "".join(lines(diagnose(replace(HEALTHY, end=end, answers=SILENT))))
+    assert "h3 is off" in "".join(lines(diagnose(replace(HEALTHY, end=end, replies=SILENT))))
     assert "h3 is off" not in "".join(lines(diagnose(replace(HEALTHY, end=end))))
     silent = Hop(at="h1", to="h3", problem="h3 is off", is_silent=True)
     found = "".join(lines(diagnose(replace(HEALTHY, end=end, hops=[silent]))))
@@ -176,14 +176,15 @@ def test_a_host_whose_containers_answer_is_not_off() -> None:
 
 def test_dns_is_not_blamed_for_an_interface_that_is_down() -> None:
     down = End(WEB, interface(WEB.address, up=False))
-    path = replace(HEALTHY, start=down, answers=SILENT, names=Names(server="10.0.0.1"))
+    path = replace(HEALTHY, start=down, replies=SILENT, names=Names(server="10.0.0.1"))
     assert problems(diagnose(path)) == ["web: its interface tulle0 is down"]
 
 
 @pytest.mark.parametrize(("ahead", "told"), [(2, False), (7200, True)])
 def test_clocks_that_differ(ahead: int, told: bool) -> None:
     start, end = (
-        End(place, interface(place.address, clock=1.8e9 + more)) for place, more in ((WEB, 0), (DB, ahead))
+        End(location, interface(location.address, clock=1.8e9 + more))
+        for location, more in ((WEB, 0), (DB, ahead))
     )
     found = diagnose(replace(HEALTHY, start=start, end=end))
     assert found.reached
@@ -192,7 +193,7 @@ def test_clocks_that_differ(ahead: int, told: bool) -> None:
 
 def test_firewalls_that_may_block_the_hosts_are_named() -> None:
     blocked = Hop(at="h1", to="h3", problem="no packets get through", advice="open UDP")
-    path = replace(HEALTHY, answers=SILENT, hops=[blocked], drops={"h3": ["ip filter INPUT"]})
+    path = replace(HEALTHY, replies=SILENT, hops=[blocked], drops={"h3": ["ip filter INPUT"]})
     advice = "open UDP; look for rules that drop packets in ip filter INPUT on h3"
     assert [step.advice for step in diagnose(path).steps if step.status == "problem"] == [advice]
 
@@ -216,7 +217,7 @@ def test_packets_stop_after_the_last_place_that_sees_them(
     at_start: Sightings, at_end: Sightings, problem: str
 ) -> None:
     start, end = replace(HEALTHY.start, seen=at_start), replace(HEALTHY.end, seen=at_end)
-    found = diagnose(replace(HEALTHY, answers=SILENT, start=start, end=end))
+    found = diagnose(replace(HEALTHY, replies=SILENT, start=start, end=end))
     assert [problem in one for one in problems(found)] == [True]
 
 
@@ -224,7 +225,7 @@ def test_answers_that_come_too_late_are_not_dropped() -> None:
     seen = Sightings(sent=SENT, received=SENT)
     start, end = replace(HEALTHY.start, seen=seen), replace(HEALTHY.end, seen=seen)
     slow = msgspec.structs.replace(DIRECT, rtt=1200.0)
-    found = diagnose(replace(HEALTHY, answers=SILENT, start=start, end=end, hops=[slow]))
+    found = diagnose(replace(HEALTHY, replies=SILENT, start=start, end=end, hops=[slow]))
     assert problems(found) == [
         "h1 → h3: the answers arrive, but too late: packets need 1200 ms there and back"
     ]
@@ -233,7 +234,7 @@ def test_answers_that_come_too_late_are_not_dropped() -> None:
 def test_names_size_and_what_cannot_be_known() -> None:
     unknown = replace(HEALTHY, names=Names(server="10.0.0.1", answered=True))
     assert problems(diagnose(unknown)) == ["web: the name db does not exist for it"]
-    small = replace(HEALTHY, answers=Answers(ping=True, full_size=1376))
+    small = replace(HEALTHY, replies=Replies(ping=True, full_size=1376))
     assert problems(diagnose(small)) == ["h1 → h3: small packets pass, but none of 1376 bytes"]
     asked_back = replace(HEALTHY, start=End(WEB, silence=Silence("h1 is old")), returned=True)
     assert diagnose(asked_back).reached
@@ -242,7 +243,7 @@ def test_names_size_and_what_cannot_be_known() -> None:
         "web 10.32.0.1 on h1: ok: finds the name db",
         "web 10.32.0.1 on h1: ok: answers ping",
     ]
-    mute = replace(HEALTHY, answers=Answers(port="closed", full_size=1376))
+    mute = replace(HEALTHY, replies=Replies(port="closed", full_size=1376))
     assert diagnose(mute).reached
     assert "does not answer ping, but TCP" in lines(diagnose(mute))[-1]
 

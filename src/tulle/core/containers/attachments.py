@@ -53,7 +53,7 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     aliases: tuple[tuple[str, IPv4Address], ...] = ()
     without_dns: bool = False
     multicast_route: bool = True
-    leads_out: bool = False
+    has_egress: bool = msgspec.field(default=False, name="leads_out")
     published: tuple[Published, ...] = ()
     rewrite_hosts: bool = False
     extra_hosts: tuple[tuple[str, IPv4Address], ...] = ()
@@ -103,7 +103,7 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             aliases=known.aliases,
             without_dns=request.without_dns,
             multicast_route=not request.no_multicast_route,
-            leads_out=request.leads_out,
+            has_egress=request.leads_out,
             published=request.published,
             rewrite_hosts=request.rewrite_hosts,
             extra_hosts=request.extra_hosts or known.extra_hosts,
@@ -132,7 +132,7 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             mac=mac,
             multicast_route=self.multicast_route,
             redirect_dns=not self.without_dns,
-            leads_out=self.leads_out,
+            has_egress=self.has_egress,
             engine=self.kind,
             engine_network=self.engine_network,
         )

@@ -76,4 +76,4 @@ class DefaultGateway:
 
 
 def _is_attached_with_route(endpoint: Endpoint) -> bool:
-    return endpoint.leads_out and not endpoint.engine.moves_interface
+    return endpoint.has_egress and not endpoint.engine.moves_interface

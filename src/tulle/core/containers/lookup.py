@@ -18,7 +18,7 @@ from tulle.networks.endpoints import CNI, PODMAN, Endpoints
 from tulle.node.node import Node
 from tulle.report.problems import waiting_for
 from tulle.report.schema import ContainerReport, Report
-from tulle.trace.facts import Found, Place
+from tulle.trace.facts import Found, Location
 
 NetworkOf = Callable[[str], Awaitable[str | None]]
 """See ``Finder.network_of``."""
@@ -49,24 +49,28 @@ class ContainerLookup:
         rpc.serve("trace-find", self.find)
         rpc.serve("trace-join", self.join)
 
-    async def all(self) -> list[Place]:
+    async def all(self) -> list[Location]:
         """Each address of each container of this host."""
-        return [place for _, place in self._places(await self._containers())]
+        return [location for _, location in self._locations(await self._containers())]
 
-    async def called(self, text: str) -> list[Place]:
+    async def called(self, text: str) -> list[Location]:
         """The places that match by name, id, reference or address."""
-        places = self._places(await self._containers())
-        return [place for row, place in places if self._is_called(row, place, text)]
+        locations = self._locations(await self._containers())
+        return [location for row, location in locations if self._is_called(row, location, text)]
 
     async def find(self, body: object) -> Found:
         """The local containers that match, or whose network namespace a matching container shares."""
         text = msgspec.convert(body, str)
         if found := await self.called(text):
-            return Found(places=found)
+            return Found(locations=found)
         try:
             owner = await self._owner_of_network(text)
-            if found := [place for place in await self.all() if place.container == owner] if owner else []:
-                return Found(places=found)
+            if (
+                found := [location for location in await self.all() if location.container == owner]
+                if owner
+                else []
+            ):
+                return Found(locations=found)
             in_docker = exists = owner is not None
             problem, advice = "", f"run `docker network connect tulle {text}`"
         except UserError as error:
@@ -85,17 +89,17 @@ class ContainerLookup:
             raise UserError("this host has no Docker")
         return await self._how_to_join(container, network)
 
-    def _is_called(self, row: ContainerReport, place: Place, text: str) -> bool:
+    def _is_called(self, row: ContainerReport, location: Location, text: str) -> bool:
         """Whether a user means this place. An address selects one place, other words all places of a
         container.
         """
-        if place.is_host:
-            return text in (EXPOSED_HOST, place.address)
-        if text in (row.container, row.container.removeprefix("netns:"), row.name, place.address):
+        if location.is_host:
+            return text in (EXPOSED_HOST, location.address)
+        if text in (row.container, row.container.removeprefix("netns:"), row.name, location.address):
             return True
         ident = row.engine_id or row.container
         is_id = is_engine_id(ident) and len(text) >= 4 and ident.startswith(text)
-        return is_id or has_name(place.names, text, self._domain, place.network)
+        return is_id or has_name(location.names, text, self._domain, location.network)
 
     async def _owner_of_network(self, text: str) -> str | None:
         """The Docker container whose network namespace this container uses; None if Docker has no such
@@ -126,7 +130,7 @@ class ContainerLookup:
             full=bool(ipam.ring.entries) and not ipam.has_free(ipam.config.default_subnet),
         )
 
-    def _places(self, rows: Sequence[ContainerReport]) -> Iterator[tuple[ContainerReport, Place]]:
+    def _locations(self, rows: Sequence[ContainerReport]) -> Iterator[tuple[ContainerReport, Location]]:
         """A place for each address of each container, and of the host itself."""
         mesh, host = self._node.mesh, self._node.mesh.config.nickname
         there = {str(address.ip): endpoint for endpoint in self._endpoints for address in endpoint.addresses}
@@ -138,7 +142,7 @@ class ContainerLookup:
                 name = container_name(row.container, row.name, names, self._domain, network)
                 yield (
                     row,
-                    Place(
+                    Location(
                         peer=format_name(mesh.self_name),
                         host=host,
                         name=host if is_host else name,

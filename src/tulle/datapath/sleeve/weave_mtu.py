@@ -57,19 +57,19 @@ class MtuSearch:
         return self._limit if self._trust_kernel else self._passes
 
     @property
-    def settled(self) -> bool:
+    def is_finished(self) -> bool:
         """Whether the search has a result."""
         return self.known and self._passes + 1 >= self._fails
 
     @property
     def tentative(self) -> bool:
         """Whether a larger size may soon prove to pass."""
-        return self.known and self.in_use < self._limit and not self.settled
+        return self.known and self.in_use < self._limit and not self.is_finished
 
     def limit(self, mtu: int, now: float) -> None:
         """Set the kernel's path MTU."""
         mtu = max(mtu, SMALLEST)
-        if mtu == self._limit and (self._passes == mtu or not self.settled):
+        if mtu == self._limit and (self._passes == mtu or not self.is_finished):
             return
         self._trust_kernel = not self.known or mtu < self.in_use
         self._limit = mtu
@@ -126,7 +126,7 @@ class MtuSearch:
 
     def _next_step(self, now: float) -> None:
         """Start the next step of the search, or test the size in use again later."""
-        if self.settled:
+        if self.is_finished:
             self._test(self._passes, now + RETEST)
         else:
             self._test((self._passes + self._fails) // 2, now)

@@ -17,7 +17,7 @@ from tulle.errors import BadMessage, UserError
 from tulle.events import Save
 from tulle.host.store import Record
 from tulle.host_keys.channel import MembersChannel, ThisHost
-from tulle.host_keys.closing import follow
+from tulle.host_keys.cluster_conversion import follow
 from tulle.host_keys.host_key import PUBLIC_SIZE
 from tulle.host_keys.session import HostKeySession
 from tulle.mesh.mesh_events import Address

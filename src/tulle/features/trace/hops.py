@@ -20,7 +20,7 @@ from tulle.node.nat_traversal.rendezvous import NO_COMMON_FAMILY
 from tulle.report.schema import ConnectionAttrs, Report, nicknames
 from tulle.trace.facts import Hop, PortAnswer
 
-LOCKED_OUT = ("revoked", "excluded")
+NOT_MEMBERS = ("revoked", "excluded")
 """The states of hosts that are no longer members."""
 SECONDS = 1.0
 """Seconds for a response from another host, and to see which firewall rules drop packets."""
@@ -92,7 +92,7 @@ class Hops:
         """
         here, states = report.router.nick_name, {member.name: member.state for member in report.members}
         address = self._mesh.address_of(parse_name(peer))
-        out = next((name for name in (peer, report.router.name) if states.get(name) in LOCKED_OUT), None)
+        out = next((name for name in (peer, report.router.name) if states.get(name) in NOT_MEMBERS), None)
         if out is not None:
             name = there if out == peer else here
             problem = f"{name} was expelled from the cluster with `host revoke`"

@@ -31,7 +31,7 @@ from tulle.networks.endpoints import Endpoint
 from tulle.networks.ipv6 import with_prefix
 from tulle.node.node import Node
 from tulle.resources.policy import PING, TCP, UDP, accepts, format_rules
-from tulle.trace.facts import Answers, Interface, Names, PortAnswer, Sightings
+from tulle.trace.facts import Interface, Names, PortAnswer, Replies, Sightings
 
 T = TypeVar("T")
 
@@ -172,7 +172,7 @@ class Probes:
         conflicts = self._node.ipam.status().conflicts if self._node.ipam is not None else ()
         return any(str(conflict.address) == address for conflict in conflicts)
 
-    async def send(self, probe: Probe) -> Answers:
+    async def send(self, probe: Probe) -> Replies:
         """Send packets to another container. Raises UserError if it is none."""
         target, mtu = await self._target(probe), (await self.interface(probe)).mtu
         pinging = asyncio.ensure_future(
@@ -195,7 +195,7 @@ class Probes:
         if pinging.done() or state not in ("open", "closed"):
             found = await pinging
         pinging.cancel()
-        return Answers(
+        return Replies(
             ping=found.answered,
             error=found.error,
             sent=found.sent,
@@ -253,15 +253,17 @@ class Probes:
             run_in_new_thread(drops),
         )
         path = self._kernel.path.names
-        places = dict.fromkeys((path.vxlan, path.tap), "tunnel")
-        places[self._kernel.bridge.name if endpoint is None else endpoint.port] = "port"
-        seen = {(seen.source, places[seen.interface]) for seen in here if seen.interface in places}
+        locations = dict.fromkeys((path.vxlan, path.tap), "tunnel")
+        locations[self._kernel.bridge.name if endpoint is None else endpoint.port] = "port"
+        seen = {(seen.source, locations[seen.interface]) for seen in here if seen.interface in locations}
         seen |= {
-            (seen.source, "container") for seen in inside if endpoint is not None or seen.interface in places
+            (seen.source, "container")
+            for seen in inside
+            if endpoint is not None or seen.interface in locations
         }
         return Sightings(
-            sent=sorted(place for source, place in seen if source == address),
-            received=sorted(place for source, place in seen if source == other),
+            sent=sorted(location for source, location in seen if source == address),
+            received=sorted(location for source, location in seen if source == other),
             rules=rules if endpoint is not None else [],
             host_rules=host_rules,
         )

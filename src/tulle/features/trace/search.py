@@ -9,7 +9,7 @@ import msgspec
 
 from tulle.api.validation import parse_port
 from tulle.core.containers.lookup import has_name
-from tulle.features.trace.asking import Asking
+from tulle.features.trace.rpc import TraceRpc
 from tulle.host.containers import naming
 from tulle.mesh.peer_addresses import parse_ip_address, split_port
 from tulle.mesh.peername import called
@@ -19,7 +19,7 @@ from tulle.networks.container_reference import EXPOSED_HOST, EXTERNAL, parse_con
 from tulle.networks.ipv6 import without_prefix
 from tulle.report.problems import others
 from tulle.report.schema import Report, nicknames
-from tulle.trace.facts import Found, Hop, Place
+from tulle.trace.facts import Found, Hop, Location
 
 _MAX_ABSENT = 5
 """Limit for the unreachable hosts that are diagnosed, if no other host has the container."""
@@ -46,8 +46,8 @@ def parse_end(text: str) -> tuple[str, int | None]:
 class Search:
     """Searches all hosts. ``report`` is this host's current report."""
 
-    def __init__(self, asking: Asking, report: Report) -> None:
-        self._asking = asking
+    def __init__(self, rpc: TraceRpc, report: Report) -> None:
+        self._rpc = rpc
         self._report = report
 
     async def find(self, text: str) -> Found:
@@ -58,39 +58,41 @@ class Search:
         """
         report, me = self._report, self._report.router.name
         everybody = {peer.name for peer in report.router.peers}
-        if (own := await self._asking.ask(me, "find", text, Found)).places:
+        if (own := await self._rpc.call(me, "find", text, Found)).locations:
             return own
         if named := _from_names(report, text):
-            return await self._first({place.peer for place in named}, text, {}) or Found(places=named)
+            return await self._first({location.peer for location in named}, text, {}) or Found(
+                locations=named
+            )
         if (host := _host(report, text)) is not None:
             if found := await self._first({host.peer}, EXPOSED_HOST, denials := {}):
                 return found
-            return Found(places=[msgspec.structs.replace(host, is_silent=host.peer not in denials)])
+            return Found(locations=[msgspec.structs.replace(host, is_silent=host.peer not in denials)])
         denials = {me: own}
         if found := await self._first(everybody - {me}, text, denials):
             return found
         if (owner := _owner(report, text)) is not None and owner.peer not in denials:
-            return Found(places=[owner])
+            return Found(locations=[owner])
         all_are_full = everybody == denials.keys() and all(found.full for found in denials.values())
-        return msgspec.structs.replace(max(denials.values(), key=_tells_most), full=all_are_full)
+        return msgspec.structs.replace(max(denials.values(), key=_most_specific), full=all_are_full)
 
-    async def everywhere(self, text: str) -> list[Place]:
+    async def everywhere(self, text: str) -> list[Location]:
         """The matching containers on all hosts that reply."""
         peers = sorted(peer.name for peer in self._report.router.peers)
-        replies = await asyncio.gather(*(self._asking.attempt(peer, "find", text, Found) for peer in peers))
-        return [place for found, _ in replies if found is not None for place in found.places]
+        replies = await asyncio.gather(*(self._rpc.try_call(peer, "find", text, Found) for peer in peers))
+        return [location for found, _ in replies if found is not None for location in found.locations]
 
     async def _first(self, peers: Collection[str], text: str, denials: dict[str, Found]) -> Found | None:
         """The response of the first of these hosts that has such a container. ``denials`` gets the others."""
 
         async def ask(peer: str) -> tuple[str, Found | None]:
-            return peer, (await self._asking.attempt(peer, "find", text, Found))[0]
+            return peer, (await self._rpc.try_call(peer, "find", text, Found))[0]
 
         asked = [asyncio.ensure_future(ask(peer)) for peer in sorted(peers)]
         try:
             for answer in asyncio.as_completed(asked):
                 peer, found = await answer
-                if found is not None and found.places:
+                if found is not None and found.locations:
                     return found
                 if found is not None:
                     denials[peer] = found
@@ -113,25 +115,25 @@ class Search:
         known = {*owners, *(member.name for member in report.members)}
         absent = sorted(known - {peer.name for peer in report.router.peers})[:_MAX_ABSENT]
         me = report.router.name
-        asked = (self._asking.ask(me, "hop", peer, Hop, _PROBING) for peer in absent)
+        asked = (self._rpc.call(me, "hop", peer, Hop, _PROBING) for peer in absent)
         found = [*await asyncio.gather(*asked), *_refused(report)[:_MAX_ABSENT]]
         return found if found or len(report.router.peers) > 1 else [_alone(report)]
 
 
-def _tells_most(found: Found) -> tuple[bool, bool, bool]:
+def _most_specific(found: Found) -> tuple[bool, bool, bool]:
     """Orders the responses of hosts without such a container: a host that is waiting for it is most
     informative.
     """
     return bool(found.problem and found.waiting), bool(found.problem), bool(found.waiting)
 
 
-def _from_names(report: Report, text: str) -> list[Place]:
+def _from_names(report: Report, text: str) -> list[Location]:
     """The containers with this DNS name or address, as DNS knows them."""
     known, dns = nicknames(report), report.dns
     if dns is None:
         return []
     return [
-        Place(
+        Location(
             peer=entry.origin,
             host=known.get(entry.origin) or entry.origin,
             name=short_name(entry.hostname, dns.domain),
@@ -146,14 +148,14 @@ def _from_names(report: Report, text: str) -> list[Place]:
     ]
 
 
-def _host(report: Report, text: str) -> Place | None:
+def _host(report: Report, text: str) -> Location | None:
     """The host with this host name, peer ID or address, even if it cannot be reached."""
     known = nicknames(report) | {member.name: member.nick_name for member in report.members}
     found = called(text, {peer: (peer, nickname) for peer, nickname in known.items()}) or _at(report, text)
     if not found:
         return None
     name = known[found[0]] or found[0]
-    return Place(peer=found[0], host=name, name=name)
+    return Location(peer=found[0], host=name, name=name)
 
 
 def _at(report: Report, address: str) -> list[str]:
@@ -163,7 +165,7 @@ def _at(report: Report, address: str) -> list[str]:
     return [*found] if len(found) == 1 else []
 
 
-def _owner(report: Report, text: str) -> Place | None:
+def _owner(report: Report, text: str) -> Location | None:
     """A container with this address on the host to whose range it belongs, as far as one can guess."""
     address = parse_ip_address(text)
     if report.ipam is None or not isinstance(address, IPv4Address):
@@ -171,7 +173,7 @@ def _owner(report: Report, text: str) -> Place | None:
     for entry in report.ipam.entries:
         if 0 <= int(address) - int(IPv4Address(entry.token)) < entry.size:
             name = entry.nickname or entry.peer
-            return Place(peer=entry.peer, host=name, name=text, container=text, address=text)
+            return Location(peer=entry.peer, host=name, name=text, container=text, address=text)
     return None
 
 

@@ -17,9 +17,9 @@ from tulle.core.node.rpc import Rpc
 from tulle.errors import UserError
 from tulle.features.gateways.vpn import ClientReport
 from tulle.features.ingress.controller import PortStatus
-from tulle.features.trace.asking import SOON, Asking
-from tulle.features.trace.outside import Outside
+from tulle.features.trace.external_tracer import ExternalTracer
 from tulle.features.trace.probes import Probe
+from tulle.features.trace.rpc import SOON, TraceRpc
 from tulle.features.trace.search import Search, parse_end
 from tulle.mesh.peer_addresses import parse_ip_address
 from tulle.names.hostname import is_under
@@ -28,16 +28,16 @@ from tulle.node.rpc_channel import SILENT
 from tulle.report.schema import Report, nicknames
 from tulle.trace.ambiguity import not_on_network, other_meanings, share_network
 from tulle.trace.diagnosis import diagnose
-from tulle.trace.entrances import from_host, from_laptop, isolated, through_gateway
+from tulle.trace.external import from_host, from_vpn_client, isolated, through_gateway
 from tulle.trace.facts import (
-    Answers,
     Found,
     Hop,
     Interface,
+    Location,
     Names,
-    Place,
     PolicyQuery,
     PolicyVerdict,
+    Replies,
     Sightings,
     Step,
     Trace,
@@ -64,41 +64,45 @@ class Tracer:
         published: Callable[[], Sequence[PortStatus]],
         clients: Callable[[], Sequence[ClientReport]],
     ) -> None:
-        """``published``: see ``Outside``. ``clients`` returns the VPN clients."""
+        """``published``: see ``ExternalTracer``. ``clients`` returns the VPN clients."""
         self._clients = clients
-        self._asking = Asking(rpc)
-        self._outside = Outside(self._asking, published)
+        self._rpc = TraceRpc(rpc)
+        self._external = ExternalTracer(self._rpc, published)
         self._report = report
 
     async def trace(self, start: str, end: str, port: int | None, udp: bool) -> Trace:
         """Trace from one container, address or host to another one. Raises UserError."""
         (start, _), (end, written), report = parse_end(start), parse_end(end), await self._report()
         port = port or written
-        search = Search(self._asking, report)
+        search = Search(self._rpc, report)
         starts, ends = await asyncio.gather(search.find(start), search.find(end))
         for client in self._clients():
-            if start in (client.name, client.address) and ends.places:
-                return await self._from_laptop(report, client, ends.places, port, udp)
+            if start in (client.name, client.address) and ends.locations:
+                return await self._from_vpn_client(report, client, ends.locations, port, udp)
             if end in (client.name, client.address):
                 raise UserError(f"{end} is a client; trace the path from it: `tulle trace {end} {start}`")
-        if starts.places and not ends.places and _is_outside_name(report, end):
-            return await self._look_up(report, starts.places[0], end)
-        if starts.places and not ends.places and (steps := await self._leave(report, starts.places, end)):
-            return Trace(reached=False, steps=steps, start=starts.places[0])
+        if starts.locations and not ends.locations and _is_outside_name(report, end):
+            return await self._look_up(report, starts.locations[0], end)
         if (
-            not starts.places
-            and _is_outside_address(report, start)
-            and ends.places
-            and not ends.places[0].is_host
+            starts.locations
+            and not ends.locations
+            and (steps := await self._leave(report, starts.locations, end))
         ):
-            return await self._outside.from_client(report, start, ends.places, port, udp)
+            return Trace(reached=False, steps=steps, start=starts.locations[0])
+        if (
+            not starts.locations
+            and _is_outside_address(report, start)
+            and ends.locations
+            and not ends.locations[0].is_host
+        ):
+            return await self._external.from_client(report, start, ends.locations, port, udp)
         for text, found, others in ((start, starts, ends), (end, ends, starts)):
-            if not found.places:
+            if not found.locations:
                 found = await self._with_command(report, text, found, others)
                 return missing(
                     text, found, [] if found.problem else await search.others(), search.similar(text)
                 )
-        sources, targets = starts.places, ends.places
+        sources, targets = starts.locations, ends.locations
         if not share_network(sources, targets) and _dns_name(targets[0], end) and not sources[0].is_host:
             # The hosts that replied first may have the containers of another project.
             namesakes, all_targets = await asyncio.gather(search.everywhere(start), search.everywhere(end))
@@ -107,68 +111,68 @@ class Tracer:
                 targets = all_targets
             elif "." not in end and (is_alias or share_network(namesakes, targets)):
                 return not_on_network(sources[0], end, targets[0])
-        place, other = _on_one_network(sources, targets)
-        if (place.peer, place.address) == (other.peer, other.address):
+        location, other = _on_one_network(sources, targets)
+        if (location.peer, location.address) == (other.peer, other.address):
             raise UserError(f"{start} and {end} are the same; name two containers or hosts")
-        trace = await self._between_places(
-            report, _as_written(place, start), _as_written(other, end), end, port, udp
+        trace = await self._between_locations(
+            report, _as_written(location, start), _as_written(other, end), end, port, udp
         )
-        return msgspec.structs.replace(trace, steps=[*trace.steps, *other_meanings(start, place, sources)])
+        return msgspec.structs.replace(trace, steps=[*trace.steps, *other_meanings(start, location, sources)])
 
-    async def _between_places(
-        self, report: Report, place: Place, other: Place, end: str, port: int | None, udp: bool
+    async def _between_locations(
+        self, report: Report, location: Location, other: Location, end: str, port: int | None, udp: bool
     ) -> Trace:
         """``end`` is what the user has called ``other``."""
         path = TracedPath(
-            start=End(place), end=End(other), port=port, udp=udp, wanted_name=_dns_name(other, end)
+            start=End(location), end=End(other), port=port, udp=udp, wanted_name=_dns_name(other, end)
         )
         me = report.router.name
         path, (hops, drops), join = await asyncio.gather(
-            self._test(me, path), self._between(me, place, other), self._join(path)
+            self._test(me, path), self._between(me, location, other), self._join(path)
         )
         path = replace(path, hops=hops, drops=drops, join=join)
-        if place.is_host and not (place.address or place.is_silent or other.is_host):
+        if location.is_host and not (location.address or location.is_silent or other.is_host):
             if other.network:
                 return isolated(path)
-            if (tested := await self._outside.from_host(path)) is not None:
+            if (tested := await self._external.from_host(path)) is not None:
                 return from_host(tested)
         return diagnose(path)
 
-    async def _from_laptop(
-        self, report: Report, client: ClientReport, ends: Sequence[Place], port: int | None, udp: bool
+    async def _from_vpn_client(
+        self, report: Report, client: ClientReport, ends: Sequence[Location], port: int | None, udp: bool
     ) -> Trace:
-        end = min(ends, key=lambda place: place.network != client.network)
+        end = min(ends, key=lambda location: location.network != client.network)
         if end.is_host:
             raise UserError(f"{client.name} is a client, and reaches no hosts; name a container")
         peer = next((peer for peer, host in nicknames(report).items() if host == client.through), "")
-        gateway = Place(peer=peer, host=client.through, name=client.through)
+        gateway = Location(peer=peer, host=client.through, name=client.through)
         there, hops = await asyncio.gather(
-            self._outside.listening(end, client.address, port, udp),
+            self._external.listening(end, client.address, port, udp),
             self._hops(report.router.name, gateway, end),
         )
         start = msgspec.structs.replace(
             gateway, name=client.name, address=client.address, network=client.network
         )
-        return from_laptop(
+        return from_vpn_client(
             start, client.gateways, TracedPath(start=End(gateway), end=there, port=port, udp=udp, hops=hops)
         )
 
-    async def _leave(self, report: Report, starts: Sequence[Place], address: str) -> list[Step]:
+    async def _leave(self, report: Report, starts: Sequence[Location], address: str) -> list[Step]:
         """The path from a container to an address behind a gateway; none if there is no gateway for it."""
         paths: list[list[Step]] = []
         for start in starts if is_ip(address) else ():
-            if not start.is_host and (found := await self._outside.exit(report, start, address)):
-                gateway = Place(peer=found.peer or start.peer, host=found.host, name=found.host)
+            if not start.is_host and (found := await self._external.exit(report, start, address)):
+                gateway = Location(peer=found.peer or start.peer, host=found.host, name=found.host)
                 hops = await self._hops(report.router.name, start, gateway)
                 paths.append([*through_gateway(start, address, found, hops)])
         return max(paths, key=len, default=[])
 
     async def _with_command(self, report: Report, text: str, found: Found, others: Found) -> Found:
         """Name the command that connects a Docker container to the network of the other end."""
-        if not (found.peer and others.places):
+        if not (found.peer and others.locations):
             return found
-        question = [text, others.places[0].network]
-        command, _ = await self._asking.attempt(found.peer, "join", question, str)
+        question = [text, others.locations[0].network]
+        command, _ = await self._rpc.try_call(found.peer, "join", question, str)
         host = nicknames(report).get(found.peer) or found.peer
         return msgspec.structs.replace(found, advice=f"on {host}: run `{command}`") if command else found
 
@@ -177,29 +181,29 @@ class Tracer:
         joins, network = path.joining
         if path.on_one_network or joins.engine != "docker":
             return ""
-        question = [joins.place.name, network]
-        return (await self._asking.attempt(joins.place.peer, "join", question, str))[0] or ""
+        question = [joins.location.name, network]
+        return (await self._rpc.try_call(joins.location.peer, "join", question, str))[0] or ""
 
-    async def _look_up(self, report: Report, start: Place, name: str) -> Trace:
+    async def _look_up(self, report: Report, start: Location, name: str) -> Trace:
         """Look up a name that is outside the cluster, and the gateway for it."""
         if start.is_host:
             raise UserError(f"{name} is outside the cluster; name a container that should find it")
         probe = Probe(address=start.address, name=f"{name.rstrip('.')}.")
-        found = await self._asking.ask(start.peer, "names", probe, Names, SENDING + MORE)
+        found = await self._rpc.call(start.peer, "names", probe, Names, SENDING + MORE)
         return outside(
             start, name, found, await self._leave(report, [start], min(found.addresses, default=""))
         )
 
     async def _test(self, me: str, path: TracedPath) -> TracedPath:
         """Ask the hosts of both ends, send packets, and if there is no reply, watch them."""
-        start, end = path.start.place, path.end.place
+        start, end = path.start.location, path.end.location
         if not (start.address and end.address):
             return path
         there = Probe(address=start.address, other=end.address, port=path.port, udp=path.udp)
         back = msgspec.structs.replace(there, address=end.address, other=start.address, outside=start.is_host)
         (at_start, start_error), (at_end, end_error) = await asyncio.gather(
-            self._asking.attempt(start.peer, "interface", there, Interface),
-            self._asking.attempt(end.peer, "interface", back, Interface),
+            self._rpc.try_call(start.peer, "interface", there, Interface),
+            self._rpc.try_call(end.peer, "interface", back, Interface),
         )
         egress, ingress = await asyncio.gather(self._verdict(path, "Egress"), self._verdict(path, "Ingress"))
         path = replace(
@@ -220,7 +224,7 @@ class Tracer:
         self, path: TracedPath, direction: Literal["Ingress", "Egress"]
     ) -> PolicyVerdict | None:
         """What the network policies of a pod at one end do. Its own node can always reach a pod."""
-        start, end = path.start.place, path.end.place
+        start, end = path.start.location, path.end.location
         pod = start if direction == "Egress" else end
         if not pod.is_pod or (start.is_host and path.on_one_host):
             return None
@@ -232,15 +236,15 @@ class Tracer:
             protocol=protocol if path.port else "icmp",
             port=path.port or 0,
         )
-        return (await self._asking.attempt(pod.peer, "policy", query, PolicyVerdict))[0]
+        return (await self._rpc.try_call(pod.peer, "policy", query, PolicyVerdict))[0]
 
-    async def _why_silent(self, me: str, place: Place, error: str) -> Silence | None:
+    async def _why_silent(self, me: str, location: Location, error: str) -> Silence | None:
         """Why the host of an end did not respond, after this error; None without an error."""
         if SILENT in error:
-            hop, _ = await self._asking.attempt(me, "host", place.peer, Hop, MORE)
+            hop, _ = await self._rpc.try_call(me, "host", location.peer, Hop, MORE)
             if hop is not None and hop.problem:
                 return Silence(hop.problem, hop.advice, hop.is_silent)
-        return Silence(error.replace(place.peer, place.host)) if error else None
+        return Silence(error.replace(location.peer, location.host)) if error else None
 
     async def _send(self, path: TracedPath, there: Probe, back: Probe) -> TracedPath:
         """Send packets from the start, or from the end if only its host can be asked."""
@@ -249,46 +253,46 @@ class Tracer:
             return path
         if start.interface is None:
             probe = msgspec.structs.replace(back, port=None, udp=False)
-            return replace(path, answers=await self._sent(end.place, probe), returned=True)
+            return replace(path, replies=await self._sent(end.location, probe), returned=True)
         ipv6 = start.interface.ipv6 and end.interface is not None and end.interface.ipv6
         there = msgspec.structs.replace(there, ipv6=ipv6)
-        answers, names = await asyncio.gather(self._sent(start.place, there), self._names(path, there))
-        path = replace(path, answers=answers, names=names)
+        replies, names = await asyncio.gather(self._sent(start.location, there), self._names(path, there))
+        path = replace(path, replies=replies, names=names)
         path = replace(path, namesakes=await self._namesakes(path, there))
         if end.interface is None or path.is_clear:
             return path
         start_seen, end_seen, again = await asyncio.gather(
-            self._watch(start.place, there),
-            self._watch(end.place, back),
-            self._sent(start.place, msgspec.structs.replace(there, seconds=WATCHING - 0.2), after=0.2),
+            self._watch(start.location, there),
+            self._watch(end.location, back),
+            self._sent(start.location, msgspec.structs.replace(there, seconds=WATCHING - 0.2), after=0.2),
         )
         return replace(
             path,
             start=replace(start, seen=start_seen),
             end=replace(end, seen=end_seen),
-            answers=again or answers,
+            replies=again or replies,
         )
 
-    async def _watch(self, place: Place, probe: Probe) -> Sightings | None:
+    async def _watch(self, location: Location, probe: Probe) -> Sightings | None:
         """Where the host of one end sees further packets."""
         probe = msgspec.structs.replace(probe, seconds=WATCHING)
-        return (await self._asking.attempt(place.peer, "watch", probe, Sightings, WATCHING + SOON))[0]
+        return (await self._rpc.try_call(location.peer, "watch", probe, Sightings, WATCHING + SOON))[0]
 
-    async def _sent(self, place: Place, probe: Probe, after: float = 0.0) -> Answers | None:
+    async def _sent(self, location: Location, probe: Probe, after: float = 0.0) -> Replies | None:
         """The replies to packets from this end."""
         await asyncio.sleep(after)
-        return (await self._asking.attempt(place.peer, "send", probe, Answers, probe.seconds + MORE))[0]
+        return (await self._rpc.try_call(location.peer, "send", probe, Replies, probe.seconds + MORE))[0]
 
     async def _names(self, path: TracedPath, probe: Probe) -> Names | None:
         """What the start finds in DNS; without a name of the end, only whether DNS works."""
-        start, end = path.start.place, path.end.place
+        start, end = path.start.location, path.end.location
         name = next(filter(None, [path.wanted_name, *end.names, *start.names]), "")
         if not name or start.is_host:
             return None
         asked = msgspec.structs.replace(probe, name=name)
-        return (await self._asking.attempt(start.peer, "names", asked, Names, SENDING + MORE))[0]
+        return (await self._rpc.try_call(start.peer, "names", asked, Names, SENDING + MORE))[0]
 
-    async def _namesakes(self, path: TracedPath, there: Probe) -> dict[str, Answers]:
+    async def _namesakes(self, path: TracedPath, there: Probe) -> dict[str, Replies]:
         """The replies of other containers to which the name of the end resolves."""
         found = path.names.addresses if path.names is not None and path.wanted_name else []
         others = [candidate for candidate in found if candidate != there.other][:MAX_NAMESAKES]
@@ -296,49 +300,51 @@ class Tracer:
             msgspec.structs.replace(there, other=candidate, seconds=WATCHING, ipv6=False)
             for candidate in others
         )
-        answers = await asyncio.gather(*(self._sent(path.start.place, probe) for probe in probes))
-        return {other: answer for other, answer in zip(others, answers, strict=True) if answer is not None}
+        replies = await asyncio.gather(*(self._sent(path.start.location, probe) for probe in probes))
+        return {other: answer for other, answer in zip(others, replies, strict=True) if answer is not None}
 
-    async def _between(self, me: str, start: Place, end: Place) -> tuple[Sequence[Hop], dict[str, list[str]]]:
+    async def _between(
+        self, me: str, start: Location, end: Location
+    ) -> tuple[Sequence[Hop], dict[str, list[str]]]:
         """The path from host to host, and if it is not direct, the chains on both that may drop packets."""
         hops = await self._hops(me, start, end)
         if not any(hop.problem or hop.via for hop in hops):
             return hops, {}
-        peers = {place.host: place.peer for place in (start, end)}
-        asked = (self._asking.attempt(peer, "drops", None, list[str], MORE) for peer in peers.values())
+        peers = {location.host: location.peer for location in (start, end)}
+        asked = (self._rpc.try_call(peer, "drops", None, list[str], MORE) for peer in peers.values())
         found = [chains for chains, _ in await asyncio.gather(*asked)]
         return hops, {host: chains for host, chains in zip(peers, found, strict=True) if chains}
 
-    async def _hops(self, me: str, start: Place, end: Place) -> Sequence[Hop]:
+    async def _hops(self, me: str, start: Location, end: Location) -> Sequence[Hop]:
         """The path from host to host, as far as they respond; if the first host does not, the path to it."""
         hops: list[Hop] = []
         at = start.peer if start.peer != end.peer else ""
         while at and len(hops) < MAX_HOPS:
-            hop, _ = await self._asking.attempt(at, "hop", end.peer, Hop, MORE)
+            hop, _ = await self._rpc.try_call(at, "hop", end.peer, Hop, MORE)
             if hop is None:
                 break
             hops.append(hop)
             at = hop.via_peer
         if hops or start.peer == me:
             return hops
-        hop, _ = await self._asking.attempt(me, "hop", start.peer, Hop, MORE)
+        hop, _ = await self._rpc.try_call(me, "hop", start.peer, Hop, MORE)
         return [hop] if hop is not None and (hop.problem or end.peer == me) else []
 
 
-def _on_one_network(starts: Sequence[Place], ends: Sequence[Place]) -> tuple[Place, Place]:
+def _on_one_network(starts: Sequence[Location], ends: Sequence[Location]) -> tuple[Location, Location]:
     """The first addresses of both that are on the same network, or else the first ones."""
-    pairs = [(place, other) for place in starts for other in ends]
+    pairs = [(location, other) for location in starts for other in ends]
     return next((pair for pair in pairs if pair[0].network == pair[1].network), pairs[0])
 
 
-def _dns_name(place: Place, text: str) -> str:
+def _dns_name(location: Location, text: str) -> str:
     """What a user has written, if it is a DNS name of this container."""
-    return text if not place.is_host and begins_name(place.names, text) else ""
+    return text if not location.is_host and begins_name(location.names, text) else ""
 
 
-def _as_written(place: Place, text: str) -> Place:
+def _as_written(location: Location, text: str) -> Location:
     """A container may have several names: show the one that the user knows."""
-    return msgspec.structs.replace(place, name=_dns_name(place, text) or place.name)
+    return msgspec.structs.replace(location, name=_dns_name(location, text) or location.name)
 
 
 def _is_outside_address(report: Report, text: str) -> bool:

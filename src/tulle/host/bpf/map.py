@@ -173,6 +173,6 @@ class PerCpuMap(Map[K, V]):
         """One value per possible CPU."""
         size = self.layout.value.size
         stride = -(-size // _PER_CPU_ALIGNMENT) * _PER_CPU_ALIGNMENT
-        processors = self._lib.call("libbpf_num_possible_cpus")
-        raw = self.get_raw(self.layout.key.pack(key), stride * processors) or b""
+        cpus = self._lib.call("libbpf_num_possible_cpus")
+        raw = self.get_raw(self.layout.key.pack(key), stride * cpus) or b""
         return [self.layout.value.unpack(raw[at : at + size]) for at in range(0, len(raw), stride)]

@@ -117,7 +117,7 @@ class OriginalServers:
             raise
         return made
 
-    async def is_only_way(self, endpoint: Endpoint, locate: Locate) -> bool:
+    async def is_only_network(self, endpoint: Endpoint, locate: Locate) -> bool:
         """Whether a container is on no other networks, and could send a query to our server by itself.
 
         If its engine gives it a route to other networks, that must exist, too.

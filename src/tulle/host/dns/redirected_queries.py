@@ -237,7 +237,7 @@ class RedirectedQueries:
         if (
             member is not None
             and not member.engine.moves_interface
-            and await self._servers.is_only_way(member, self._locate)
+            and await self._servers.is_only_network(member, self._locate)
         ):
             return await self._ask_host(query, client, tcp)
         return bare_error(query, dns.rcode.SERVFAIL)

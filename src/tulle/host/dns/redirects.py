@@ -258,11 +258,11 @@ def _remove_former(bridge: str) -> None:
 async def _each(containers: Iterable[Container], work: Callable[[], None]) -> None:
     limit = asyncio.Semaphore(PARALLEL)
 
-    async def one(container: Container) -> None:
+    async def work_inside(container: Container) -> None:
         async with limit:
             await _inside(container, work)
 
-    await asyncio.gather(*map(one, containers))
+    await asyncio.gather(*map(work_inside, containers))
 
 
 async def _inside(container: Container, work: Callable[[], object]) -> None:

@@ -64,7 +64,7 @@ def rules(
         ("translated", "answers", [arriving, reply, away]),
         *_clients_in_container_networks(gateway),
         ("translated", "published ports", [begun, published, forwarded]),
-        ("input", "published ports lead to no program of this host", [begun, published, DROP]),
+        ("input", "published ports never reach local processes", [begun, published, DROP]),
         ("answers", "published ports", [published, forwarded]),
         ("forward", "external clients", [external, begun, is_forwarded, ACCEPT]),
         ("forward", "published ports", [is_forwarded, away, ACCEPT]),
@@ -96,7 +96,7 @@ def rules(
                 "containers that pose as clients",
                 [*to_container, match(source, inside, "!="), DROP],
             ),
-            ("translated", "networks without a way out", [*to_container, match(source, f"@{without}"), DROP]),
+            ("translated", "networks without egress", [*to_container, match(source, f"@{without}"), DROP]),
             *(
                 ("hidden", "containers and this host", [*to_bridge, match(source, subnet), {"snat": own}])
                 for subnet in (inside, loopback)

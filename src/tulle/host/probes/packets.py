@@ -42,7 +42,7 @@ _IP_MTU_DISCOVER, _NEVER_FRAGMENT, _IP_MTU = 10, 2, 14
 
 
 class Pinged(NamedTuple):
-    """The result of ``ping``; see ``tulle.trace.facts.Answers``."""
+    """The result of ``ping``; see ``tulle.trace.facts.Replies``."""
 
     answered: bool
     error: str = ""

@@ -171,7 +171,7 @@ class EndToEndEncryption:
 
     # In
 
-    def settle(self) -> None:
+    def release_buffers(self) -> None:
         """All decrypted frames were delivered."""
         self._buffers.opened.clear()
 

@@ -28,7 +28,7 @@ class DatagramHandler(Protocol):
     def take_one(self, datagram: memoryview, source: UdpAddress) -> None:
         """Handle a single datagram, with the lowest latency."""
 
-    def settle(self) -> None:
+    def release_buffers(self) -> None:
         """The buffers of all datagrams passed before will be overwritten."""
 
 
@@ -70,7 +70,7 @@ class ReceiveLoop:
             else:
                 batch.hold(batch.buffer[:size], stride)
                 handler.take(batch, source)
-            handler.settle()
+            handler.release_buffers()
             if size > _MAX_SMALL:
                 self._bulk = True
                 return False
@@ -88,7 +88,7 @@ class ReceiveLoop:
                     batch.filled(size, stride)
                     self._handler.take(batch, source)
                 bulk = bulk or size > _MAX_SMALL
-            self._handler.settle()
+            self._handler.release_buffers()
             if len(some) < len(batches):
                 break
         return bulk

@@ -244,7 +244,7 @@ class Sleeve:
         self._waiting.clear()
         self.socket.flush()
         if self._deliverable:
-            self.settle()
+            self.release_buffers()
 
     # Datagrams in
 
@@ -260,7 +260,7 @@ class Sleeve:
         if single and self._single_frame and self._pm_qos is not None and self._pm_qos.frame_received():
             self._reported = True
         if self._deliverable:
-            self.settle()
+            self.release_buffers()
         return self._reported
 
     def take(self, batch: Batch, source: UdpAddress) -> None:
@@ -307,7 +307,7 @@ class Sleeve:
         if not self._weave.take(datagram, source):
             self.unknown_datagrams += 1
 
-    def settle(self) -> None:
+    def release_buffers(self) -> None:
         """Pass all received frames to the kernel. Their buffers can be reused then."""
         tap = self._tap
         for frame in self._deliverable if tap is None else tap.write_all(self._deliverable):
@@ -316,7 +316,7 @@ class Sleeve:
         self._deliverable.clear()
         self._buffers.opened.clear()
         if self._end_to_end.active:
-            self._end_to_end.settle()
+            self._end_to_end.release_buffers()
 
     def _write_segmented(self, tap: Tap, frame: bytearray) -> bool:
         """Split a large UDP frame for kernels before 6.2, which do not accept it."""

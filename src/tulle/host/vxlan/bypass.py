@@ -80,9 +80,9 @@ class Bypass:
     def describe(self) -> list[KernelObject]:
         """The ports that other programs changed, in their desired state."""
         programs = [
-            TcProgram(index, way, program)
+            TcProgram(index, direction, program)
             for index in self._without_program.copy()
-            for way, program in self._programs.items()
+            for direction, program in self._programs.items()
         ]
         return [*(self._not_forwarding | self._misconfigured).values(), *programs]
 

@@ -44,10 +44,10 @@ def test_an_mtu_reported_by_the_kernel_is_used_at_once_and_tested() -> None:
     path = Path(1438)
     path.limit(1438)
     assert path.search.in_use == 1438
-    assert not path.search.settled
+    assert not path.search.is_finished
     path.run(0.1)
     assert path.search.in_use == 1438
-    assert path.search.settled
+    assert path.search.is_finished
     assert path.search.rtt == pytest.approx(0.001)
 
 

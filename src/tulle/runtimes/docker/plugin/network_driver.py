@@ -126,8 +126,8 @@ class Driver:
         async with self.containers.ports.locked(port) as endpoint:
             if endpoint is not None:
                 network = self.networks.find(endpoint.engine_network)
-                leads_out = self._routed is not None and network is not None and network.routed
-                self.containers.ports.put(replace(endpoint, leads_out=leads_out))
+                has_egress = self._routed is not None and network is not None and network.routed
+                self.containers.ports.put(replace(endpoint, has_egress=has_egress))
 
     async def route(self) -> None:
         """Make the host the gateway of all networks that need one."""

@@ -115,10 +115,10 @@ class NetworkRecords:
 
     def routed(self) -> Routed:
         """The subnets with and without the host as their gateway."""
-        ways: dict[bool, list[IPv4Network]] = {True: [], False: []}
+        by_routed: dict[bool, list[IPv4Network]] = {True: [], False: []}
         for network in self._known.values():
-            ways[network.routed].append(network.subnet)
-        return Routed.of(ways[True], ways[False])
+            by_routed[network.routed].append(network.subnet)
+        return Routed.of(by_routed[True], by_routed[False])
 
     def add(self, network: NetworkRecord) -> None:
         """Store a network. Raises UserError if it overlaps another one, StorageError."""

@@ -126,10 +126,13 @@ class Responder:
     def ask_daemon(self, call: str, body: bytes) -> tuple[int, bytes]:
         """Status and body of the daemon's response. Raises OSError or HTTPException."""
         connection = http.client.HTTPConnection("localhost")
-        with contextlib.closing(connection), socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as way:
-            way.settimeout(_DAEMON_TIMEOUT)
-            way.connect(self._path)
-            connection.sock = way
+        with (
+            contextlib.closing(connection),
+            socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as daemon_socket,
+        ):
+            daemon_socket.settimeout(_DAEMON_TIMEOUT)
+            daemon_socket.connect(self._path)
+            connection.sock = daemon_socket
             connection.request("POST", call, body)
             reply = connection.getresponse()
             return reply.status, reply.read()

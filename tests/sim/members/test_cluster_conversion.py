@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from tulle.host_keys.channel import ThisHost
-from tulle.host_keys.closing import close, follow, join
+from tulle.host_keys.cluster_conversion import convert, follow, join
 from tulle.host_keys.host_key import HostKey
 from tulle.sim.machine import Machine
 from tulle.sim.operations import Heal, Partition
@@ -24,9 +24,9 @@ def lock(world: World, first: int, present: Collection[int]) -> None:
     """One host closes the network with all others, and those that are ``present`` start again."""
     machines, rng, now = world.machines, Random(first), world.clock.now
     keys = {one.name: host(one).key.public for one in machines.values() if one.number != first}
-    closing, changes = close(host(machines[first]), keys, rng, now)
+    conversion, changes = convert(host(machines[first]), keys, rng, now)
     states = {first: changes}
-    states |= {one: join(host(machines[one]), closing, rng, now) for one in present if one != first}
+    states |= {one: join(host(machines[one]), conversion, rng, now) for one in present if one != first}
     for number in present:
         machines[number].crash()
         machines[number].disk.commit(states[number])

@@ -12,21 +12,21 @@ SOON = 1.5
 """Seconds for a response that needs no packets."""
 
 
-class Asking:
+class TraceRpc:
     """Hosts are identified by their peer IDs, as text."""
 
     def __init__(self, rpc: Rpc) -> None:
         self._rpc = rpc
 
-    async def ask(self, peer: str, subject: str, body: object, kind: type[T], seconds: float = SOON) -> T:
+    async def call(self, peer: str, subject: str, body: object, kind: type[T], seconds: float = SOON) -> T:
         """The response of a host. Raises UserError if there is none, with the reason."""
         return await self._rpc.call_for(parse_name(peer), f"trace-{subject}", body, kind, seconds)
 
-    async def attempt(
+    async def try_call(
         self, peer: str, subject: str, body: object, kind: type[T], seconds: float = SOON
     ) -> tuple[T | None, str]:
         """The response, or None and the reason why there is none."""
         try:
-            return await self.ask(peer, subject, body, kind, seconds), ""
+            return await self.call(peer, subject, body, kind, seconds), ""
         except UserError as error:
             return None, str(error)

@@ -1,4 +1,4 @@
-"""Traces paths that begin or end outside the container networks. ``trace.entrances`` draws the
+"""Traces paths that begin or end outside the container networks. ``trace.external`` draws the
 conclusions.
 """
 
@@ -10,14 +10,14 @@ import msgspec
 
 from tulle.core.containers.lookup import begins_name
 from tulle.features.ingress.controller import PortStatus
-from tulle.features.trace.asking import Asking
 from tulle.features.trace.probes import Probe
+from tulle.features.trace.rpc import TraceRpc
 from tulle.features.trace.search import Search
 from tulle.host.containers.bridge import DEFAULT_RESOLVER
 from tulle.report.schema import Report, nicknames
 from tulle.resources.ingress import Port, Target
-from tulle.trace.entrances import through_port, unpublished
-from tulle.trace.facts import Answers, Entrance, Exit, Interface, Place, Trace
+from tulle.trace.external import through_port, unpublished
+from tulle.trace.facts import EgressChoice, IngressState, Interface, Location, Replies, Trace
 from tulle.trace.path import End, TracedPath
 
 MAX_QUERIED = 8
@@ -26,21 +26,21 @@ SECONDS = 3.0
 """Seconds for a response that needs packets."""
 
 
-class Outside:
+class ExternalTracer:
     """``published`` returns the published ports, as this host knows them."""
 
-    def __init__(self, asking: Asking, published: Callable[[], Sequence[PortStatus]]) -> None:
-        self._asking, self._published = asking, published
+    def __init__(self, rpc: TraceRpc, published: Callable[[], Sequence[PortStatus]]) -> None:
+        self._rpc, self._published = rpc, published
 
     async def from_client(
-        self, report: Report, client: str, ends: Sequence[Place], number: int | None, udp: bool
+        self, report: Report, client: str, ends: Sequence[Location], number: int | None, udp: bool
     ) -> Trace:
         """Through the published port with this number on the hosts, or else in the containers."""
         protocol = "udp" if udp else "tcp"
         theirs = [
             port_status
             for port_status in self._published()
-            if any(_leads_to(port_status, end) for end in ends)
+            if any(_forwards_to(port_status, end) for end in ends)
         ]
         fitting = [
             *(
@@ -66,51 +66,54 @@ class Outside:
             (peer.name for peer in report.router.peers), key=lambda peer: (peer != me, known[peer])
         )
         said, served = await asyncio.gather(
-            asyncio.gather(*(self._entrance(peer, client, port) for peer in peers[:MAX_QUERIED])),
+            asyncio.gather(*(self._ingress(peer, client, port) for peer in peers[:MAX_QUERIED])),
             asyncio.gather(
-                *(self._served(Search(self._asking, report), client, target, udp) for target in targets)
+                *(self._served(Search(self._rpc, report), client, target, udp) for target in targets)
             ),
         )
-        at = {known[peer] or peer: entrance for peer, entrance in zip(peers, said, strict=False)}
+        at = {known[peer] or peer: ingress for peer, ingress in zip(peers, said, strict=False)}
         return through_port(client, str(port), at, [backend for some in served for backend in some])
 
-    async def _entrance(self, peer: str, client: str, port: Port) -> Entrance | str:
-        found, error = await self._asking.attempt(
-            peer, "entrance", [client, port.protocol, port.number], Entrance, SECONDS
+    async def _ingress(self, peer: str, client: str, port: Port) -> IngressState | str:
+        found, error = await self._rpc.try_call(
+            peer, "entrance", [client, port.protocol, port.number], IngressState, SECONDS
         )
         return found or error
 
     async def _served(self, search: Search, client: str, target: Target, udp: bool) -> list[tuple[End, int]]:
-        places = (await search.find(str(target.address))).places
-        return [(await self.listening(place, client, target.port, udp), target.port) for place in places[:1]]
+        locations = (await search.find(str(target.address))).locations
+        return [
+            (await self.listening(location, client, target.port, udp), target.port)
+            for location in locations[:1]
+        ]
 
-    async def listening(self, place: Place, client: str, port: int | None, udp: bool) -> End:
+    async def listening(self, location: Location, client: str, port: int | None, udp: bool) -> End:
         other = (
             client if client and ":" not in client else str(DEFAULT_RESOLVER)
         )  # rules name no addresses of IPv6
-        probe = Probe(address=place.address, other=other, port=port, udp=udp, outside=True)
-        return End(place, (await self._asking.attempt(place.peer, "interface", probe, Interface))[0])
+        probe = Probe(address=location.address, other=other, port=port, udp=udp, outside=True)
+        return End(location, (await self._rpc.try_call(location.peer, "interface", probe, Interface))[0])
 
     async def from_host(self, path: TracedPath) -> TracedPath | None:
         """The path with the replies to a process on a host; None if the host cannot send packets for a
         trace.
         """
-        end = path.end.place
+        end = path.end.location
         probe = Probe(address=end.address, port=path.port, udp=path.udp)
-        (answers, _), there = await asyncio.gather(
-            self._asking.attempt(path.start.place.peer, "reach", probe, Answers, SECONDS),
+        (replies, _), there = await asyncio.gather(
+            self._rpc.try_call(path.start.location.peer, "reach", probe, Replies, SECONDS),
             self.listening(end, "", path.port, path.udp),
         )
-        return None if answers is None else replace(path, end=there, answers=answers)
+        return None if replies is None else replace(path, end=there, replies=replies)
 
-    async def exit(self, report: Report, start: Place, address: str) -> Exit | None:
+    async def exit(self, report: Report, start: Location, address: str) -> EgressChoice | None:
         """The gateway of a container for an address; None if there is none, or its host does not tell."""
         probe = Probe(address=start.address, other=address)
-        found, _ = await self._asking.attempt(start.peer, "exit", probe, Exit)
+        found, _ = await self._rpc.try_call(start.peer, "exit", probe, EgressChoice)
         return found and msgspec.structs.replace(found, host=nicknames(report).get(found.peer) or found.peer)
 
 
-def _leads_to(status: PortStatus, end: Place) -> bool:
+def _forwards_to(status: PortStatus, end: Location) -> bool:
     """Even if the container is unhealthy."""
     is_target = any(str(target.address) == end.address for target in status.service.targets)
     return is_target or begins_name(end.names, status.service.name)

@@ -21,7 +21,7 @@ from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 
 
-class Closing(msgspec.Struct, frozen=True, array_like=True):
+class Conversion(msgspec.Struct, frozen=True, array_like=True):
     """The message that converts the cluster. ``hosts``: the peer ID and key of each host; the first is the
     author.
 
@@ -33,9 +33,9 @@ class Closing(msgspec.Struct, frozen=True, array_like=True):
     statements: list[bytes]
 
 
-def close(
+def convert(
     me: ThisHost, others: Mapping[PeerName, bytes], rng: Random, now: Instant
-) -> tuple[Closing, list[Save]]:
+) -> tuple[Conversion, list[Save]]:
     """What to tell the other hosts, by peer ID and key, and this host's own state."""
     at, hosts = int(now.wall * 1000), {me.name: me.key.public, **others}
     channel = _begin(me, list(hosts.values()), at, rng, now)
@@ -43,18 +43,18 @@ def close(
         channel.admit(name, key)
     channel.rotate(new_password(rng))
     statements = channel.encode_all("weave", now)
-    return Closing(at, [(int(name), key) for name, key in hosts.items()], statements), _saves(channel, now)
+    return Conversion(at, [(int(name), key) for name, key in hosts.items()], statements), _saves(channel, now)
 
 
-def join(me: ThisHost, closing: Closing, rng: Random, now: Instant) -> list[Save]:
+def join(me: ThisHost, conversion: Conversion, rng: Random, now: Instant) -> list[Save]:
     """The state of this host after another host has encrypted the cluster. Raises BadMessage."""
-    keys = [key for _, key in closing.hosts]
+    keys = [key for _, key in conversion.hosts]
     if me.key.public not in keys or any(len(key) != PUBLIC_SIZE for key in keys):
         raise BadMessage("this host is not in the list of members")
-    channel = _begin(me, keys, closing.at, rng, now)
-    name, key = closing.hosts[0]
+    channel = _begin(me, keys, conversion.at, rng, now)
+    name, key = conversion.hosts[0]
     channel.admit(PeerName(name), key)
-    for payload in closing.statements:
+    for payload in conversion.statements:
         channel.merge("weave", payload, PeerName(name), False, now)
     if channel.changed_password is None:
         raise BadMessage("this host cannot read the password")
@@ -75,7 +75,7 @@ def follow(me: ThisHost, known: Mapping[PeerName, bytes], rng: Random, now: Inst
 
 def _begin(me: ThisHost, order: Sequence[bytes], at: int, rng: Random, now: Instant) -> MembersChannel:
     channel = MembersChannel(me, rng)
-    channel.settle(order, min(max(at, 0), LATEST - len(order)))
+    channel.set_founders(order, min(max(at, 0), LATEST - len(order)))
     channel.tick(now)
     return channel
 

@@ -25,57 +25,57 @@ from tulle.mesh.peername import format_name
 from tulle.networks.mac_address import network_of
 from tulle.node.node import Node
 from tulle.resources.ingress import Port
-from tulle.trace.facts import Answers, Entrance, Exit
+from tulle.trace.facts import EgressChoice, IngressState, Replies
 
 _SECONDS = 1.0
 
 
-class Entrances:
+class ExternalProbes:
     """Implements the RPC subjects ``trace-entrance``, ``trace-reach`` and ``trace-exit``."""
 
     def __init__(
         self, rpc: Rpc, node: Node, kernel: Kernel, publishing: IngressController, probes: Probes
     ) -> None:
         self._node, self._kernel, self._publishing, self._probes = node, kernel, publishing, probes
-        rpc.serve("trace-entrance", self.entrance)
+        rpc.serve("trace-entrance", self.ingress)
         rpc.serve("trace-reach", probes.limited(self.reach))
         rpc.serve("trace-exit", probes.limited(self.exit))
 
-    async def entrance(self, body: object) -> Entrance:
+    async def ingress(self, body: object) -> IngressState:
         """A published port here, for a client with this address."""
         client, protocol, number = msgspec.convert(body, tuple[str, str, int])
         source = await asyncio.to_thread(_source_for, client)
         asked = Port(protocol, number)
         covering = [status for status in self._publishing.status if status.port.overlaps(asked)]
         if not covering:
-            return Entrance(problem="this host does not know it")
+            return IngressState(problem="this host does not know it")
         opened = [status for status in covering if any(part.overlaps(asked) for part in status.parts)]
         if not opened:
-            return Entrance(problem=covering[0].problem or covering[0].gaps)
+            return IngressState(problem=covering[0].problem or covering[0].gaps)
         if source is None:
-            return Entrance(containers=len(opened[0].service.targets))
+            return IngressState(containers=len(opened[0].service.targets))
         own = await asyncio.to_thread(all_addresses)
         candidates = [source, *sorted(own, key=lambda address: address.packed)]
         usable = [
             address for address in candidates if address.version == source.version and _is_external(address)
         ]
-        places = [
+        locations = [
             (status, address)
             for address in usable
             for status in opened
             if self._publishing.opens(status.port, address)
         ]
-        if not places:
-            return Entrance(problem=f"it listens on no address that {client} can reach")
-        found, address = places[0]
-        return Entrance(
+        if not locations:
+            return IngressState(problem=f"it listens on no address that {client} can reach")
+        found, address = locations[0]
+        return IngressState(
             containers=len(found.service.targets),
             has_route=True,
             answer=await asyncio.to_thread(packets.connect, address, number, protocol == "udp", _SECONDS),
             conflict=self._publishing.conflict(found.service, ip_address(client)),
         )
 
-    async def reach(self, probe: Probe) -> Answers:
+    async def reach(self, probe: Probe) -> Replies:
         """Send packets to the container at ``address``, as a local process does."""
         target, ipam = IPv4Address(probe.address), self._node.ipam
         if ipam is None or target not in ipam.config.allocation_range:
@@ -84,9 +84,9 @@ class Entrances:
             asyncio.to_thread(packets.ping_host, target, _SECONDS),
             asyncio.to_thread(packets.connect, target, probe.port or packets.DISCARD, probe.udp, _SECONDS),
         )
-        return Answers(ping=pinged, port=answer)
+        return Replies(ping=pinged, port=answer)
 
-    async def exit(self, probe: Probe) -> Exit | None:
+    async def exit(self, probe: Probe) -> EgressChoice | None:
         """The gateway that the kernel chooses for a container's packets; None if there is none for them."""
         path, mesh, endpoint = self._kernel.path, self._node.mesh, self._probes.at(probe.address)
         if endpoint is None or not isinstance(path, KernelPath):
@@ -98,9 +98,11 @@ class Entrances:
         if inside.route and not inside.gateway:  # it is on that subnet itself
             return None
         if inside.gateway != str(DEFAULT_RESOLVER):
-            return Exit(bypass=f"it is routed to {inside.gateway}" if inside.route else "it has no route")
+            return EgressChoice(
+                bypass=f"it is routed to {inside.gateway}" if inside.route else "it has no route"
+            )
         peer = mesh.short_ids.get(chosen)
-        return Exit() if peer is None else Exit(peer=format_name(peer))
+        return EgressChoice() if peer is None else EgressChoice(peer=format_name(peer))
 
 
 def _source_for(client: str) -> IPv4Address | IPv6Address | None:

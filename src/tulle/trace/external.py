@@ -4,11 +4,21 @@ gateway."""
 from collections.abc import Iterator, Mapping, Sequence
 
 from tulle.trace.diagnosis import hosts
-from tulle.trace.facts import Answers, Entrance, Exit, Hop, Interface, Place, Status, Step, Trace
+from tulle.trace.facts import (
+    EgressChoice,
+    Hop,
+    IngressState,
+    Interface,
+    Location,
+    Replies,
+    Status,
+    Step,
+    Trace,
+)
 from tulle.trace.path import End, TracedPath
 
 
-def unpublished(end: Place, port: str, others: Sequence[str]) -> Trace:
+def unpublished(end: Location, port: str, others: Sequence[str]) -> Trace:
     """``others``: the published ports that forward to the container."""
     name = f" --network {end.network}" if end.network else ""
     advice = f"run `tulle port add {port or 'PORT'} {end.name}{name}`"
@@ -19,7 +29,7 @@ def unpublished(end: Place, port: str, others: Sequence[str]) -> Trace:
 
 
 def through_port(
-    client: str, port: str, at: Mapping[str, Entrance | str], ends: Sequence[tuple[End, int]]
+    client: str, port: str, at: Mapping[str, IngressState | str], ends: Sequence[tuple[End, int]]
 ) -> Trace:
     """From an external client through a published port. ``at``: what each host says, or why it does not.
     ``ends``: the port's backends, each with its own port."""
@@ -27,18 +37,18 @@ def through_port(
     served = [_served(end, inside, udp, ":" in client) for end, inside in ends]
     # Hosts test the port from their own addresses, which a policy may refuse while it allows the client.
     has_policy = any(end.interface is not None and end.interface.rules and not end.refusal for end, _ in ends)
-    entrances = [_entrance(host, client, port, entrance, has_policy) for host, entrance in at.items()]
-    reached = any(step.status == "ok" for step in entrances) and all(
+    at_hosts = [_ingress(host, client, port, ingress, has_policy) for host, ingress in at.items()]
+    reached = any(step.status == "ok" for step in at_hosts) and all(
         step.status != "problem" for step in served
     )
     text = "is outside, so packets were sent from the hosts; firewalls and forward rules are not tested"
-    steps = [Step(place=client, detail="", status="note", text=text), *entrances, *served]
-    return Trace(reached=reached, steps=steps, end=ends[0][0].place if ends else None)
+    steps = [Step(location=client, detail="", status="note", text=text), *at_hosts, *served]
+    return Trace(reached=reached, steps=steps, end=ends[0][0].location if ends else None)
 
 
-def _entrance(host: str, client: str, port: str, found: Entrance | str, has_policy: bool) -> Step:
+def _ingress(host: str, client: str, port: str, found: IngressState | str, has_policy: bool) -> Step:
     def step(status: Status, text: str, advice: str = "") -> Step:
-        return Step(place=host, detail=f"port {port}", status=status, text=text, advice=advice)
+        return Step(location=host, detail=f"port {port}", status=status, text=text, advice=advice)
 
     if isinstance(found, str):
         return step("unknown", found)
@@ -49,14 +59,14 @@ def _entrance(host: str, client: str, port: str, found: Entrance | str, has_poli
     if found.conflict:
         text = f"cannot reply to {client}, which is in the container subnet {found.conflict}"
         return step("problem", text, "give the network of the containers another subnet")
-    leads = f"forwards to {found.containers} backend{'s' * (found.containers > 1)}"
+    forwards = f"forwards to {found.containers} backend{'s' * (found.containers > 1)}"
     if found.answer == "open" or (found.answer == "silent" and "/udp" in port):
-        return step("ok", leads)
+        return step("ok", forwards)
     if found.answer == "closed" and has_policy:
-        return step("ok", f"{leads}, whose policy may refuse this host")
+        return step("ok", f"{forwards}, whose policy may refuse this host")
     if found.answer == "closed":
-        return step("problem", f"{leads}, but a connection was refused")
-    return step("problem", f"{leads}, but a connection got no answer", f"see `tulle status` on {host}")
+        return step("problem", f"{forwards}, but a connection was refused")
+    return step("problem", f"{forwards}, but a connection got no answer", f"see `tulle status` on {host}")
 
 
 def _served(end: End, port: int, udp: bool, ipv6: bool = False) -> Step:
@@ -84,15 +94,17 @@ def _served(end: End, port: int, udp: bool, ipv6: bool = False) -> Step:
     return end.step("ok", f"{what} is open")
 
 
-def from_laptop(client: Place, gateways: Sequence[str], path: TracedPath) -> Trace:
+def from_vpn_client(client: Location, gateways: Sequence[str], path: TracedPath) -> Trace:
     """From a VPN client. The client's ``host`` is the VPN endpoint in use, where the path begins."""
     here, end = End(client), path.end
     if not client.host:
         advice = f"turn its tunnel on; it must reach the UDP port of {' or '.join(gateways)}"
         text = "is a client that is not connected"
-        steps = [Step(place=client.name, detail=client.address, status="problem", text=text, advice=advice)]
-    elif end.place.network != client.network:
-        option = end.place.network and f" --network {end.place.network}"
+        steps = [
+            Step(location=client.name, detail=client.address, status="problem", text=text, advice=advice)
+        ]
+    elif end.location.network != client.network:
+        option = end.location.network and f" --network {end.location.network}"
         advice = f"add another one: `tulle client add NAME{option}`"
         steps = [end.step("problem", f"is not on the network of the client {client.name}", advice)]
     else:
@@ -100,23 +112,23 @@ def from_laptop(client: Place, gateways: Sequence[str], path: TracedPath) -> Tra
         steps = [here.step("note", "is a connected client; no packets were sent from it"), *hosts(path)]
         steps.append(last if path.port is None else _served(end, path.port, path.udp))
     reached = all(step.status in ("ok", "note") for step in steps)
-    return Trace(reached=reached, steps=steps, end=end.place)
+    return Trace(reached=reached, steps=steps, end=end.location)
 
 
 def isolated(path: TracedPath) -> Trace:
     """From a process on a host, to a container of an isolated network."""
-    text = f"is on the network {path.end.place.network}, so hosts reach it only through published ports"
+    text = f"is on the network {path.end.location.network}, so hosts reach it only through published ports"
     step = path.end.step("problem", text, "`tulle port ls` lists them, and `tulle port add` adds one")
-    return Trace(reached=False, steps=[step], start=path.start.place, end=path.end.place)
+    return Trace(reached=False, steps=[step], start=path.start.location, end=path.end.location)
 
 
 def from_host(path: TracedPath) -> Trace:
     """From a process on a host without an address in the network, to a container of the shared network."""
-    start, end, answers = path.start, path.end, path.answers or Answers()
+    start, end, replies = path.start, path.end, path.replies or Replies()
     steps = [start.step("ok", "reaches the shared network without `tulle daemon expose`"), *hosts(path)]
     if end.refusal is not None:
         steps.append(end.refusal)
-    elif not answers.any:
+    elif not replies.any:
         advice = (
             f"see `tulle status` on {start}; containers on hosts before 0.6, or on others without eBPF,"
             " answer only after `tulle daemon expose` there"
@@ -128,11 +140,13 @@ def from_host(path: TracedPath) -> Trace:
         steps.append(_served(end, path.port, path.udp))
         if steps[-1].status == "ok" and not path.port_is_open:
             steps[-1] = end.step("problem", f"port {path.port} does not answer, although a process listens")
-    reached = answers.any and end.refusal is None and (path.port is None or path.port_is_open)
-    return Trace(reached=reached, steps=steps, start=start.place, end=end.place)
+    reached = replies.any and end.refusal is None and (path.port is None or path.port_is_open)
+    return Trace(reached=reached, steps=steps, start=start.location, end=end.location)
 
 
-def through_gateway(start: Place, address: str, found: Exit, hops: Sequence[Hop]) -> Iterator[Step]:
+def through_gateway(
+    start: Location, address: str, found: EgressChoice, hops: Sequence[Hop]
+) -> Iterator[Step]:
     """From a container to an address for which a gateway is set. No packets are sent there."""
     here = End(start)
     if found.bypass:
@@ -144,6 +158,6 @@ def through_gateway(start: Place, address: str, found: Exit, hops: Sequence[Hop]
         yield here.step("problem", text, "`tulle gateway ls` lists their hosts")
         return
     yield here.step("ok", f"sends packets for {address} through the gateway {found.host}")
-    gateway = End(Place(peer=found.peer, host=found.host, name=found.host))
+    gateway = End(Location(peer=found.peer, host=found.host, name=found.host))
     yield from hosts(TracedPath(start=here, end=gateway, hops=hops))
-    yield Step(place=address, detail="", status="unknown", text=f"is behind {found.host}, and not tested")
+    yield Step(location=address, detail="", status="unknown", text=f"is behind {found.host}, and not tested")
