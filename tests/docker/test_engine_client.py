@@ -9,7 +9,7 @@ import pytest
 from lab import Lab
 from lab.engines import Engine, engines
 from tulle.runtimes.docker.client import DockerClient, EngineRefused, EngineUnreachable, Event, Summary
-from tulle.runtimes.docker.events import Watch
+from tulle.runtimes.docker.events_and_restarts import Watch
 
 Found = TypeVar("Found")
 

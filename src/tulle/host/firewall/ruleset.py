@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 
 from tulle.host.containers.bridge import RESOLVER_6
+from tulle.host.firewall import after_dnat as port_forwarding
 from tulle.host.firewall import default_gateway as gateway
-from tulle.host.firewall import dnat_rules as port_forwarding
 from tulle.host.firewall import marks, nft, pods
 from tulle.host.firewall.default_gateway import NOBODY, Gateway, Routed
 from tulle.host.firewall.expressions import (

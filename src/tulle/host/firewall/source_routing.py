@@ -13,7 +13,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_network
 from typing import Any, NamedTuple
 
 from tulle.host.firewall import nft
-from tulle.host.firewall.dnat_rules import TRANSLATED
+from tulle.host.firewall.after_dnat import TRANSLATED
 from tulle.host.firewall.expressions import bits, connection, match, meta, put, tracked_destination
 from tulle.host.firewall.marks import PACKET
 from tulle.host.firewall.owned_table import OwnedTable

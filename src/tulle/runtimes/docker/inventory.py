@@ -64,7 +64,7 @@ class DockerInventory:
         self._rechecks.request(self._check, container_id)
 
     def on_event(self, event: Event) -> None:
-        """See ``events.Listener``."""
+        """See ``events_and_restarts.Listener``."""
         container_id, attributes = event.actor.id, event.actor.attributes
         if event.kind == "network" and event.action == "connect" and attributes.get("container"):
             self.refresh(attributes["container"])
@@ -87,7 +87,7 @@ class DockerInventory:
         self.refresh(container_id)
 
     def on_resync(self, containers: Sequence[Summary]) -> None:
-        """See ``events.Listener``."""
+        """See ``events_and_restarts.Listener``."""
         listed = {summary.id for summary in containers}
         for known in self._inventory:
             if known.runtime is Runtime.DOCKER and known.id not in listed:

@@ -28,7 +28,7 @@ from tulle.networks.endpoints import DOCKER_NETWORK, Change, Endpoint
 from tulle.networks.zones import zone_of
 from tulle.resources.unapplied import Unapplied
 from tulle.runtimes.docker.client import DockerClient, EngineRefused, Event, Summary
-from tulle.runtimes.docker.plugin import refusal_file, unapplied_options
+from tulle.runtimes.docker.plugin import fail_fast_file, unapplied_options
 from tulle.runtimes.docker.plugin.container_repair import ContainerRepair
 from tulle.runtimes.docker.plugin.driver_server import DriverServer
 from tulle.runtimes.docker.plugin.endpoint_names import EndpointNames
@@ -141,7 +141,7 @@ class Plugin:
         if self._lease is not None:
             self._lease.give_back(end=not wanted)
         if not wanted:
-            refusal_file.remove(self._options.name)
+            fail_fast_file.remove(self._options.name)
 
     def on_event(self, event: Event) -> None:
         """See Listener. Our default network is created again if it was deleted."""
@@ -178,7 +178,7 @@ class Plugin:
             self.problem = str(error)
             raise
         self.problem = ""
-        refusal_file.write(self._options.name)
+        fail_fast_file.write(self._options.name)
         await self._server.listen(self._lease.listener)
         self._rechecks.request(self._replace_socket, self._lease, inode_of(str(self.path)))
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 
-from tulle.runtimes.docker import events as engine_events
+from tulle.runtimes.docker import events_and_restarts as engine_events
 from tulle.runtimes.docker.client import DockerClient, EngineRefused, EngineUnreachable, Event, Summary
-from tulle.runtimes.docker.events import Watch
+from tulle.runtimes.docker.events_and_restarts import Watch
 
 ID = "ab" * 32
 

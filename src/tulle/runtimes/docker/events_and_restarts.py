@@ -1,7 +1,10 @@
-"""Follows the events of a Docker engine over its restarts.
+"""Follows the events of a Docker engine, and reconnects when Docker restarts.
 
 Listeners use an event as a hint and ask the engine for the current state. So lost and repeated events do no
-harm. After each gap, listeners get a list of all containers.
+harm. After each reconnect, listeners get a list of all containers (``on_resync``): the inventory is read
+again, ``container_reconciler`` attaches the containers that started meanwhile, and the driver compares its
+networks and repairs containers (``plugin/container_repair.py``). Nothing is removed while Docker is
+unreachable.
 """
 
 import asyncio
