@@ -91,6 +91,7 @@ CORE_KINDS = (
     RecordKind(stored_addresses.RING, _is_ipam_state, FROM_OTHERS, of_cluster=True, substitute=unchanged),
     RecordKind(stored_addresses.VOTE, _is_ipam_state, of_cluster=True),
     RecordKind(stored_addresses.NAMES, _is_ipam_state, FROM_OTHERS, of_cluster=True),
+    RecordKind(stored_addresses.RELEASED, _is_ipam_state),
     RecordKind(member_records.STATEMENT, _is_statement, FROM_OTHERS, of_cluster=True, substitute=unchanged),
     RecordKind(
         member_records.PASSWORD_KEY,
