@@ -1,4 +1,9 @@
-"""Creates and updates everything that the daemon needs in the kernel. ``daemon/cleanup.py`` removes it."""
+"""Creates and updates everything that the daemon needs in the kernel. ``daemon/cleanup.py`` removes it.
+
+``Kernel`` owns the bridge, the tunnel devices with their eBPF maps, and the firewall table, and lists them
+for the reconciler. All of them stay when the daemon stops. The firewall starts before the data path, and
+accepts tunnelled frames only from current neighbours and, for ``SENDER_GRACE``, from former neighbours.
+"""
 
 import asyncio
 import errno
@@ -346,7 +351,7 @@ class Plan:
     """The port of the mesh and the sleeve. Tunnels use the next one."""
     host: str
     """The address of this host that the sleeve uses; "" for all."""
-    open_subnets: tuple[IPv4Network | IPv6Network, ...]
+    cleartext_subnets: tuple[IPv4Network | IPv6Network, ...]
     """Where the kernel may send frames unencrypted."""
     wireguard: WireguardUse
     bypass: bool
@@ -355,7 +360,7 @@ class Plan:
     """Whether the CPUs stay awake for small frames."""
     mark: str
     """See ``password_mark``. Tunnels of a daemon with another mark are closed."""
-    keep_open: bool = False
+    keep_cleartext: bool = False
     """Whether unencrypted tunnels stay for a moment, because the cluster was just encrypted."""
 
     @property
@@ -364,12 +369,12 @@ class Plan:
 
     def allowed_tables(self, found: Tables, mark: str) -> Tables:
         """The part of a previous daemon's forwarding tables that may still be used. ``mark`` is its mark."""
-        if self.keep_open:
+        if self.keep_cleartext:
             return found
         return found.without_unencrypted(
             lambda address: (
                 (self.wireguard.key is not None and is_inside(address))
-                or (mark == self.mark and is_within(address, self.open_subnets))
+                or (mark == self.mark and is_within(address, self.cleartext_subnets))
             )
         )
 

@@ -44,7 +44,7 @@ def kernel_plan(
         ),
         port=options.port,
         host=options.host or "",
-        open_subnets=options.trusted_subnets if options.password else _EVERYWHERE,
+        cleartext_subnets=options.trusted_subnets if options.password else _EVERYWHERE,
         wireguard=wireguard,
         bypass=not options.no_bypass,
         pm_qos=not options.no_pm_qos,

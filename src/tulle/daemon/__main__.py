@@ -1,4 +1,4 @@
-"""``python -m tulle.daemon``: what ``tulle launch`` starts."""
+"""``python -m tulle.daemon``: what ``tulle daemon run`` starts."""
 
 import gc
 import sys

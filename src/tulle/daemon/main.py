@@ -162,7 +162,7 @@ def _start_threads() -> Workers:
 
 
 def _close_standard_streams() -> None:
-    """Detach from ``tulle launch``, which waits until these streams are closed."""
+    """Detach from ``tulle daemon run``, which waits until these streams are closed."""
     null = os.open(os.devnull, os.O_RDWR)
     for stream in (0, 1):
         os.dup2(null, stream)

@@ -92,7 +92,8 @@ class _LastView:
 class Forwarding:
     """The tables, and the hosts without a daemon in them. ``adopted``: the tables of an earlier daemon.
 
-    Only ``allowed`` addresses may get unencrypted frames, and for ``keep_open`` seconds all in those tables.
+    Only ``allowed`` addresses may get unencrypted frames, and for ``keep_cleartext`` seconds all in those
+    tables.
     """
 
     def __init__(
@@ -100,12 +101,12 @@ class Forwarding:
         now: Instant,
         adopted: Tables | None = None,
         allowed: Callable[[str], bool] = lambda _: True,
-        keep_open: float = 0.0,
+        keep_cleartext: float = 0.0,
     ) -> None:
         self._allowed = allowed
-        self._open_until = now.mono + keep_open if keep_open else math.inf
+        self._open_until = now.mono + keep_cleartext if keep_cleartext else math.inf
         self.tables = adopted or Tables()
-        if not keep_open:
+        if not keep_cleartext:
             self.tables = self.tables.without_unencrypted(allowed)
         """The current tables. The object is replaced only if a route or tree has changed."""
         self._last_trees = dict(self.tables.trees)

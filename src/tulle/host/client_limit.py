@@ -88,9 +88,9 @@ class ClientLimit:
     def _excess(self, owner: Hashable) -> Hashable | None:
         """The client to drop for one more of ``owner``; None if the new client must be dropped itself."""
         sizes = Counter(self._owners.values())
-        most = max(sizes.values(), default=0)
-        busy = self._busy if sizes[owner] + 1 < most else {}
-        return next((key for key in (*self._idle, *busy) if sizes[self._owners[key]] == most), None)
+        largest = max(sizes.values(), default=0)
+        busy = self._busy if sizes[owner] + 1 < largest else {}
+        return next((key for key in (*self._idle, *busy) if sizes[self._owners[key]] == largest), None)
 
     def busy(self, client: Hashable) -> None:
         """A request of this client has started, so it is not dropped."""

@@ -95,7 +95,7 @@ class Store:
     def load(self) -> list[Record]:
         """Every record, ordered by kind and key."""
         try:
-            rows = self._connection.execute(  # the cast is for values that somebody has edited as text
+            rows = self._connection.execute(  # the cast is for values that were edited as text
                 "SELECT kind, key, CAST(value AS BLOB) FROM records ORDER BY kind, key"
             )
             return [Record(*row) for row in rows]
@@ -126,7 +126,7 @@ class Store:
             self._restore_files()
 
     def check_files(self) -> list[str]:
-        """Restore the files if somebody deleted or replaced them. Returns messages about it since the last
+        """Restore the files if they were deleted or replaced. Returns messages about it since the last
         call.
 
         Raises StorageError if they cannot be written.

@@ -1,4 +1,4 @@
-"""Converts an unauthenticated cluster into an encrypted cluster (``tulle lock``).
+"""Converts an unauthenticated cluster into an encrypted cluster (``tulle cluster encrypt``).
 
 Computes the state with which each host restarts as a member. The initiating host admits all others, and
 creates a password that only they can read. Their seniority is the order of its list, whatever they say about

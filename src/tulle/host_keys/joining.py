@@ -42,8 +42,8 @@ class LearnSeniority:
         if near and self._ask_at < math.inf:
             self._pause = min(2 * self._pause, LONGEST_PAUSE)
             self._asked = near[0]
-            question = requests.encode(requests.SeniorityQuestion(store.own.public))
-            store.outbox.append(Unicast(view.hosts[self._asked].name, question))
+            request = requests.encode(requests.SeniorityRequest(store.own.public))
+            store.outbox.append(Unicast(view.hosts[self._asked].name, request))
 
     def next_deadline(self) -> float:
         """When to call ``tick`` next, by the monotonic clock."""
@@ -53,7 +53,7 @@ class LearnSeniority:
         """Respond to a request, or accept the response of the host that was asked."""
         store = self._store
         seniority, own = store.seniority, store.own
-        if isinstance(message, requests.SeniorityQuestion) and message.key in store.view.present:
+        if isinstance(message, requests.SeniorityRequest) and message.key in store.view.present:
             if seniority.is_final(store.now.wall):
                 memory = sign(own, MEMORY, message.key, 1, seniority.memory(store.now.wall))
                 store.outbox.append(Unicast(src, requests.encode(requests.SeniorityReply(memory))))

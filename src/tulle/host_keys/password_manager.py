@@ -117,7 +117,7 @@ class PasswordManager:
     def receive(self, message: requests.Message | None, src: PeerName) -> None:
         """Handle another member's password request or response."""
         view = self._store.view
-        if isinstance(message, requests.Question) and message.key in view.sets.members:
+        if isinstance(message, requests.PasswordRequest) and message.key in view.sets.members:
             share = self._passwords.share(message.ident, message.key)
             if share is not None:
                 answer = requests.encode(requests.Reply(message.ident, share))
@@ -135,8 +135,8 @@ class PasswordManager:
         view = self._store.view
         others = sorted(name for name in view.keys if name in self.peers and name != self._name)
         if others and view.password is not None:
-            question = requests.Question(view.password[1].ident, self._store.own.public)
-            self._store.outbox.append(Unicast(self._store.rng.choice(others), requests.encode(question)))
+            request = requests.PasswordRequest(view.password[1].ident, self._store.own.public)
+            self._store.outbox.append(Unicast(self._store.rng.choice(others), requests.encode(request)))
 
 
 def new_password(rng: Random) -> bytes:

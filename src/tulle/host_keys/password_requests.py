@@ -12,7 +12,7 @@ from tulle.mesh.gossip.packed_message import pack, unpack
 _FORMAT = 1
 
 
-class Question(msgspec.Struct, frozen=True, array_like=True, tag=1):
+class PasswordRequest(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """``key``: the host key of the sender, for which the response is encrypted."""
 
     ident: bytes
@@ -26,7 +26,7 @@ class Reply(msgspec.Struct, frozen=True, array_like=True, tag=2):
     share: bytes
 
 
-class SeniorityQuestion(msgspec.Struct, frozen=True, array_like=True, tag=3):
+class SeniorityRequest(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """``key``: the host key of the sender, which the receiver has admitted."""
 
     key: bytes
@@ -38,7 +38,7 @@ class SeniorityReply(msgspec.Struct, frozen=True, array_like=True, tag=4):
     memory: Statement
 
 
-Message = Question | Reply | SeniorityQuestion | SeniorityReply
+Message = PasswordRequest | Reply | SeniorityRequest | SeniorityReply
 
 
 def encode(message: Message) -> bytes:
@@ -48,11 +48,11 @@ def encode(message: Message) -> bytes:
 def decode(payload: bytes) -> Message | None:
     """Decode a message; None if it has a later format. Raises BadMessage."""
     message: Message | None = unpack(payload, _FORMAT, Message, "a password")
-    if message is None or isinstance(message, SeniorityQuestion | SeniorityReply):
+    if message is None or isinstance(message, SeniorityRequest | SeniorityReply):
         return message
     size, right = (
         (len(message.key), PUBLIC_SIZE)
-        if isinstance(message, Question)
+        if isinstance(message, PasswordRequest)
         else (len(message.share), KEY_SIZE + KEY_SIZE + OVERHEAD)
     )
     if len(message.ident) != IDENT_SIZE or size != right:

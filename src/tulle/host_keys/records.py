@@ -66,7 +66,7 @@ def restored_password_keys(records: Iterable[tuple[str, str, bytes]]) -> Iterato
             yield bytes.fromhex(ident), key
 
 
-def is_closed(records: Iterable[tuple[str, str, bytes]]) -> bool:
+def was_encrypted(records: Iterable[tuple[str, str, bytes]]) -> bool:
     """Whether this host was in an encrypted cluster in an earlier run, and needs no password at launch."""
     saved = list(records)
     followed = any((kind, key) == (FOLLOWING.kind, FOLLOWING.key) for kind, key, _ in saved)

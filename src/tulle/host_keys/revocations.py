@@ -41,7 +41,7 @@ class Revoked(NamedTuple):
         return action_id(Slot(REVOCATION, self.by, self.key))
 
 
-def _counted(
+def _trusted_after(
     revocation: Revoked, revocations: Sequence[Revoked], admissions: Sequence[Admitted], owner: bytes
 ) -> Marks:
     """The marks of the hosts that are trusted after this revocation."""
@@ -84,17 +84,17 @@ def valid_revocations(
     """
     left = sorted(made, key=lambda revocation: (rank(revocation.by), revocation.key))
     informed = [admission for admission in admissions if admission.knew]
-    counts = {revocation: _counted(revocation, left, informed, owner) for revocation in left}
+    trusted = {revocation: _trusted_after(revocation, left, informed, owner) for revocation in left}
     authors = {revocation.by for revocation in left}
-    strangers = {
-        revocation: {by for by in authors if mark(by) not in counts[revocation]} for revocation in left
+    untrusted = {
+        revocation: {by for by in authors if mark(by) not in trusted[revocation]} for revocation in left
     }
     valid: dict[Revoked, Marks] = {}
     while left:
-        questioned = set[bytes]().union(*(strangers[revocation] for revocation in left))
-        sure = [revocation for revocation in left if revocation.by not in questioned] or left[:1]
-        valid |= {revocation: counts[revocation] for revocation in sure}
-        void = set[bytes]().union(*(strangers[revocation] for revocation in sure))
+        disputed = set[bytes]().union(*(untrusted[revocation] for revocation in left))
+        sure = [revocation for revocation in left if revocation.by not in disputed] or left[:1]
+        valid |= {revocation: trusted[revocation] for revocation in sure}
+        void = set[bytes]().union(*(untrusted[revocation] for revocation in sure))
         left = [revocation for revocation in left if revocation not in valid and revocation.by not in void]
     return valid
 

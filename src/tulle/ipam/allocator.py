@@ -242,9 +242,9 @@ class Allocator:
 
     # -- what the node knows
 
-    def ask_who_answers(self, answers: Callable[[PeerName], bool]) -> None:
+    def set_host_probe(self, host_responds: Callable[[PeerName], bool]) -> None:
         """Set the function that tells whether the host of an unreachable peer still responds."""
-        self._directory.answers = answers
+        self._directory.host_responds = host_responds
 
     def expect_voters(self, named: int, own: int, found: frozenset[PeerName], missing: int = 0) -> None:
         """Set which peers must take part in the IPAM bootstrap; see ``Election.expect_voters``."""
@@ -292,7 +292,7 @@ class Allocator:
 
     def digest(self, fine: bool, now: Instant) -> bytes:
         """See ``mesh.channel.Comparable``. Both the coarse and the fine digest are the ring's digest."""
-        if self._journal.dirty or not (fine or self._owned.divided):
+        if self._journal.dirty or not (fine or self._owned.has_ring):
             return b""
         return self._owned.ring.digest
 
@@ -300,7 +300,7 @@ class Allocator:
         """See ``mesh.channel.Comparable``. A peer without a ring has a digest of its own."""
         if theirs == self._owned.ring.digest:
             return NO_KEYS
-        if self._owned.divided:
+        if self._owned.has_ring:
             return STATE
         return NO_KEYS if fine else None
 
@@ -343,7 +343,7 @@ class Allocator:
         self._space_requests.forget_denials(now)
         self._report_free(now)
         if self._election.started:
-            self._messages.request_division(now)
+            self._messages.request_bootstrap(now)
         if not self._handover.started:
             self._reclaimer.tick(now)
         self._pending.retry(now)
@@ -353,7 +353,7 @@ class Allocator:
         busy = (
             self._pending.waiting
             or (self._owned.conflicts and not self._handover.started)
-            or (self._election.started and not self._owned.divided)
+            or (self._election.started and not self._owned.has_ring)
         )
         due = self._next_tick if busy else math.inf
         if self._space_requests.reachable and self._owned.free_counts_changed:
@@ -380,7 +380,7 @@ class Allocator:
     def status(self) -> IpamStatus:
         """The complete status."""
         elector, paxos = self._election.elector, None
-        if self._election.started and not self._owned.divided:
+        if self._election.started and not self._owned.has_ring:
             paxos = PaxosStatus(self._election.can_vote, elector.quorum, elector.present)
         waiting = self._pending.waiting.values()
         return IpamStatus(
@@ -397,8 +397,8 @@ class Allocator:
     def _begin_request(self, ticket: int, request: Request, now: Instant) -> None:
         self._pending.add(ticket, request, now)
         self._update_prefetches(now)
-        if self._pending.waiting and not self._owned.divided:
-            self._messages.request_division(now)
+        if self._pending.waiting and not self._owned.has_ring:
+            self._messages.request_bootstrap(now)
             self._pending.retry(now)
 
     def _defer_unsaved(self) -> bool:

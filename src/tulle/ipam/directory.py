@@ -23,7 +23,7 @@ class Directory:
         self._changed = True
         self._stored_owners: frozenset[PeerName] = frozenset()
         self.reachable: frozenset[PeerName] = frozenset()
-        self.answers: Callable[[PeerName], bool] = lambda _: False
+        self.host_responds: Callable[[PeerName], bool] = lambda _: False
         """Whether the host of an unreachable peer still responds, which shows that it is not gone."""
         self._away_since: dict[PeerName, float] = {}
         self._started_at: float | None = None
@@ -95,7 +95,9 @@ class Directory:
         if self._started_at is None:
             self._started_at = mono
         started, peers = self._started_at, list(away)
-        if any(mono - self._away_since.get(peer, started) < ABSENCE or self.answers(peer) for peer in peers):
+        if any(
+            mono - self._away_since.get(peer, started) < ABSENCE or self.host_responds(peer) for peer in peers
+        ):
             return ""
         commands = " and ".join(f"`tulle host rm --force {format_name(peer)}`" for peer in peers)
         subject = "it is" if len(peers) == 1 else "they are"

@@ -25,7 +25,7 @@ import msgspec
 
 from tulle.instant import Instant
 from tulle.ipam.config import Consensus, IpamConfig, Observer
-from tulle.ipam.paxos import Claims, Elector, NodeId
+from tulle.ipam.paxos import ALL_PEERS, Claims, Elector, NodeId
 from tulle.mesh.peername import PeerName
 
 REPEAT = 5.0
@@ -43,7 +43,7 @@ class Step(msgspec.Struct, frozen=True):
     """What to do after an event.
 
     ``vote``: our acceptor's state changed; store and send it. ``ask``: ask others for a ring.
-    ``chosen``: the election is over, and these peers divide the range.
+    ``chosen``: the election is over, and these peers own the first ring.
     """
 
     vote: tuple[NodeId, Claims] | None = None
@@ -65,7 +65,7 @@ class Election:
         size = config.bootstrap.quorum_of if isinstance(config.bootstrap, Consensus) else None
         self.can_vote = may_vote and not isinstance(config.bootstrap, Observer)
         self.elector = Elector(node, (size or 1) // 2 + 1, own)
-        self.elector.voters = frozenset() if size is None else None
+        self.elector.voters = frozenset() if size is None else ALL_PEERS
         self.started = False
         self._rng = rng
         self._next_attempt = 0.0
@@ -87,7 +87,7 @@ class Election:
         Fewer addresses later never lower the majority. True if a waiting proposal should be repeated
         immediately.
         """
-        if self.elector.voters is None:
+        if self.elector.voters is ALL_PEERS:
             return False
         before = self.elector.quorum, self.elector.voters
         self._named, self._missing = max(self._named, named), missing
@@ -102,7 +102,7 @@ class Election:
     def _update_quorum(self) -> None:
         """Require all named peers at first, and later a majority."""
         voters = self.elector.voters
-        everybody = 0 if voters is None or not self.elector.patient else len(voters) + 1 + self._missing
+        everybody = 0 if voters is ALL_PEERS or not self.elector.patient else len(voters) + 1 + self._missing
         self.elector.quorum = max(self._majority, everybody)
 
     def _is_patience_over(self, now: Instant) -> bool:
@@ -129,7 +129,7 @@ class Election:
         return dict(self.elector.claims) if self.can_vote or self.elector.claims else None
 
     def start(self, now: Instant, reachable: Set[PeerName]) -> Step:
-        """A ring is needed here: propose, or ask for one, unless that was done a moment ago."""
+        """A ring is needed here: propose, or request a ring, unless that was done a moment ago."""
         self.started = True
         if self._is_patience_over(now):
             step = self._vote(reachable)
@@ -166,16 +166,16 @@ class Election:
     def _can_succeed(self) -> bool:
         """Whether our proposals can get enough votes. Others may not need the peers that we never reached."""
         voters = self.elector.voters
-        return self.can_vote and (voters is None or len(voters) + 1 >= self.elector.quorum)
+        return self.can_vote and (voters is ALL_PEERS or len(voters) + 1 >= self.elector.quorum)
 
     def _replace_observers(self, reachable: Set[PeerName]) -> None:
         """Count all votes if the peers named at launch are connected, but do not vote."""
         voters = self.elector.voters
-        if voters is None:
+        if voters is ALL_PEERS:
             return
         silent = voters & self._observers if self.elector.patient else voters
         if len(silent & reachable) + 1 >= self.elector.quorum:
-            self.elector.voters = None
+            self.elector.voters = ALL_PEERS
             self._update_quorum()
 
     def merge(self, claims: Mapping[NodeId, Claims], now: Instant, reachable: Set[PeerName]) -> Step:
@@ -192,7 +192,8 @@ class Election:
             return Step(vote=self._own_vote(), chosen=self.elector.consensus())
         if self.elector.withholds and not self._withheld:
             self._withheld = self.started = True
-            near = reachable & (self.elector.voters or frozenset())
+            voters = self.elector.voters
+            near = frozenset() if voters is ALL_PEERS else reachable & voters
             if self._can_succeed and self.elector.me.name == min({self.elector.me.name, *near}):
                 return self._propose()
         return Step(chosen=self.elector.consensus())

@@ -57,7 +57,7 @@ class OwnedRanges:
             self._untouched.use(address)
 
     @property
-    def divided(self) -> bool:
+    def has_ring(self) -> bool:
         """Whether there is a ring: everything else has to wait for it."""
         return bool(self.ring.entries)
 
@@ -81,14 +81,14 @@ class OwnedRanges:
         """Replace the ring. Returns the ranges that this peer lost."""
         if ring == self.ring:
             return []
-        was_divided, self.ring = self.divided, ring
+        had_ring, self.ring = self.has_ring, ring
         if save:
             self._journal.save(RING, RING_KEY, ring_record(ring, self.me))
         owned = ring.owned_ranges(self.me)
         gained, lost = self.space.set_owned(owned)
         self._untouched.set_owned(owned)
         self.free_counts_changed |= bool(gained or lost)
-        if not was_divided:
+        if not had_ring:
             self.conflicts = {
                 address
                 for address in self.space.used_in(self.allocation_range)
@@ -183,7 +183,7 @@ class OwnedRanges:
         if address in self.allocation_range:
             self.space.use(address)
             self.free_counts_changed = True
-            if self.divided and not self.space.owns(address):
+            if self.has_ring and not self.space.owns(address):
                 self.conflicts.add(address)
 
     def release(self, ident: str, address: IPv4Address | None) -> list[IPv4Interface]:

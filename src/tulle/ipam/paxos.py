@@ -1,4 +1,4 @@
-"""Paxos: agrees once on the peers that divide the address range.
+"""Paxos: agrees once on the owners of the first ring.
 
 Every node keeps, for every known node, the highest proposal that it promised to respect and the proposal that
 it accepted last. These claims only grow, so they merge like other gossip. A proposal is chosen when a quorum
@@ -15,7 +15,8 @@ nodes, every quorum then includes the first node.
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
-from typing import NamedTuple
+from enum import Enum, auto
+from typing import Final, NamedTuple
 
 from tulle.mesh.peername import UNKNOWN_PEER, PeerName
 
@@ -66,6 +67,15 @@ class Claims:
 NO_CLAIMS = Claims()
 
 
+class AllPeers(Enum):
+    """In place of a set of voters: every peer's vote is valid. An empty set means only our own vote."""
+
+    ALL_PEERS = auto()
+
+
+ALL_PEERS: Final = AllPeers.ALL_PEERS
+
+
 class Elector:
     """One node's part in the election."""
 
@@ -73,8 +83,8 @@ class Elector:
         """``own`` are the claims that this acceptor made before a restart."""
         self.me = me
         self.quorum = quorum
-        self.voters: frozenset[PeerName] | None = None
-        """Whose votes count besides our own; None: all votes count."""
+        self.voters: frozenset[PeerName] | AllPeers = ALL_PEERS
+        """The peers whose votes are valid besides our own."""
         self.patient = True
         """Whether we wait for our voters before we follow a proposer that is not among them."""
         self.claims: dict[NodeId, Claims] = {} if own is None else {me: own}
@@ -132,7 +142,7 @@ class Elector:
 
     def consensus(self) -> tuple[PeerName, ...] | None:
         """The chosen peers, sorted; None while there is no choice."""
-        if self.voters is not None:
+        if self.voters is not ALL_PEERS:
             return self._own_consensus()
         voters: dict[Proposal, set[NodeId]] = {}
         values: dict[Proposal, tuple[PeerName, ...]] = {}
@@ -159,7 +169,11 @@ class Elector:
         return self._may_follow(ballot, followers)
 
     def _may_follow(self, ballot: Proposal, followers: Iterable[NodeId]) -> bool:
-        if self.voters is None or not self.patient or ballot.proposer.name in {self.me.name, *self.voters}:
+        if (
+            self.voters is ALL_PEERS
+            or not self.patient
+            or ballot.proposer.name in {self.me.name, *self.voters}
+        ):
             return True
         return self._is_quorum([self.me, *followers])
 
@@ -168,7 +182,7 @@ class Elector:
 
     def _counted(self, nodes: Iterable[NodeId]) -> set[PeerName]:
         names = {node.name for node in nodes}
-        return names if self.voters is None else names & {*self.voters, self.me.name}
+        return names if self.voters is ALL_PEERS else names & {*self.voters, self.me.name}
 
     def _accept_own(self, promise: Proposal, followers: Mapping[NodeId, Claims]) -> None:
         """Phase one is complete: accept what the followers accepted last, or propose all known peers."""

@@ -97,12 +97,12 @@ class PendingRequests:
             case Claim():
                 return self._claim(ticket, request, now)
             case Prime():
-                if self._owned.divided:
+                if self._owned.has_ring:
                     self._journal.answer(ticket, None)
-                return self._owned.divided
+                return self._owned.has_ring
 
     def _ready(self, now: Instant) -> bool:
-        return self._owned.divided and self._owned.startup_grace.is_over(now)
+        return self._owned.has_ring and self._owned.startup_grace.is_over(now)
 
     def _explain(self, ticket: int, request: Allocate | Claim, now: Instant) -> None:
         """Log why a request waits, if it needs a peer that cannot be reached, and later what to do."""

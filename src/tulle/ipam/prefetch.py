@@ -80,7 +80,7 @@ class Prefetch:
 
     def update(self, now: Instant) -> None:
         """Start or stop asking, depending on whether we lack space now."""
-        if self._owned.divided and not self._share_check:
+        if self._owned.has_ring and not self._share_check:
             self._share_check = now.mono + SHARE_CHECK
         if self._waits_for_container and self._has_containers:
             self._waits_for_container, self._is_growing = False, not self._lacks
@@ -117,13 +117,13 @@ class Prefetch:
                 return
         pieces = self._candidates(self._preferred) or self._candidates(self._subnet)
         if pieces:
-            most = max(piece.size for piece in pieces)
-            wanted = self._rng.choice([piece for piece in pieces if piece.size == most])
+            largest = max(piece.size for piece in pieces)
+            wanted = self._rng.choice([piece for piece in pieces if piece.size == largest])
             self._space_requests.request(wanted, self._owned.ring, now)
 
     @property
     def _lacks(self) -> bool:
-        return self._owned.divided and self._owned.space.first_free(self._subnet) is None
+        return self._owned.has_ring and self._owned.space.first_free(self._subnet) is None
 
     @property
     def _has_containers(self) -> bool:

@@ -11,13 +11,13 @@ from tulle.ipam.ring import Range, Ring
 from tulle.mesh.links.required_settings import RequiredSetting
 
 RANGE_FEATURE = "AddressRange"
-DIVISION_FEATURE = "AddressDivision"
+BOOTSTRAP_FEATURE = "AddressDivision"
 
 OTHER_RANGE = (
     "its address range is {theirs} but ours is {ours}: the two hosts were started with different ranges;"
     " restart the wrong one with the same --ipalloc-range as the others"
 )
-OTHER_DIVISION = (
+OTHER_BOOTSTRAP = (
     "its address range was divided separately from ours: both clusters began alone. `tulle join HOST` moves"
     " a host that is alone to the other cluster, with its containers; otherwise `tulle cluster leave` those"
     " of one"
@@ -30,7 +30,7 @@ def required_settings(ring: Ring) -> tuple[RequiredSetting, ...]:
     of_range = RequiredSetting(RANGE_FEATURE, ours, OTHER_RANGE.replace("{ours}", ours))
     if not ring.seeds:
         return (of_range,)
-    return of_range, RequiredSetting(DIVISION_FEATURE, _digest(ring), OTHER_DIVISION)
+    return of_range, RequiredSetting(BOOTSTRAP_FEATURE, _digest(ring), OTHER_BOOTSTRAP)
 
 
 def other_range(mine: Range, theirs: Range) -> str:

@@ -48,7 +48,7 @@ class MessageHandler:
         The same bytes go to one neighbour after the other, so the last encoding is kept.
         """
         nicknames = self._directory.nicknames_of_absent(self._owned.ring.owners)
-        if not self._owned.divided:
+        if not self._owned.has_ring:
             state = weave.State(nicknames) if keys == RING_QUERY else self._state(nicknames)
             return weave.encode_state(state, self._owned.me, now.wall)
         current = (int(now.wall), self._state(nicknames))
@@ -59,9 +59,9 @@ class MessageHandler:
             )
         return self._encoded
 
-    def request_division(self, now: Instant) -> None:
+    def request_bootstrap(self, now: Instant) -> None:
         """Start or repeat the IPAM bootstrap if there is no ring."""
-        if not self._owned.divided:
+        if not self._owned.has_ring:
             self._apply(self._election.start(now, self._directory.reachable))
 
     def merge_state(self, state: weave.State, sender: PeerName, may_reply: bool, now: Instant) -> None:
@@ -70,7 +70,7 @@ class MessageHandler:
         if state.ring is not None:
             self._merge(state.ring, sender, now)
             return
-        if self._owned.divided:
+        if self._owned.has_ring:
             if may_reply:
                 self.send_ring(sender, now)
             return
@@ -85,7 +85,7 @@ class MessageHandler:
 
         While our own ring may be outdated we do not respond; the peer asks again.
         """
-        if not self._owned.divided or to == self._owned.me:
+        if not self._owned.has_ring or to == self._owned.me:
             return
         if not self.is_about_ring(wanted) and not self._owned.startup_grace.is_over(now):
             return
@@ -129,7 +129,7 @@ class MessageHandler:
         self._journal.send(Unicast(to, weave.encode_direct(message, self._owned.me, now.wall)))
 
     def _state(self, nicknames: Mapping[PeerName, str]) -> weave.State:
-        if self._owned.divided:
+        if self._owned.has_ring:
             return weave.State(nicknames, None, self._owned.ring)
         return weave.State(nicknames, self._election.claims, None)
 
@@ -137,12 +137,12 @@ class MessageHandler:
         return self._directory.nicknames(self._owned.ring.owners)
 
     def _merge(self, theirs: Ring, sender: PeerName, now: Instant) -> None:
-        was_divided = self._owned.divided
+        had_ring = self._owned.has_ring
         try:
             lost, differs = self._owned.merge(theirs)
         except RingMismatch as mismatch:
             raise Incompatible(f"{self._directory.label(sender)}: {mismatch}") from None
-        if self._owned.divided and not was_divided:
+        if self._owned.has_ring and not had_ring:
             self._journal.save(VOTE, VOTE_KEY, None)
         for piece in lost:
             self._journal.log("warning", lost_range(piece, self._owned, self._directory))

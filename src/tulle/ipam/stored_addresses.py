@@ -5,7 +5,7 @@ kind       key               value (JSON)
 ========== ================= =====================================================================
 ipam-held  the address       who has it, and with which prefix length
 ipam-ring  "ring"            the ring as last merged or changed: what we may hand out
-ipam-vote  "vote"            what this host's acceptor promised and accepted in the first election
+ipam-vote  "vote"            what this host's acceptor promised and accepted in the IPAM bootstrap
 ipam-names "owners"          what the owners of ranges are called, for those that are gone
 ========== ================= =====================================================================
 

@@ -1,4 +1,4 @@
-"""Takes over the ranges of a peer that is gone (rmpeer).
+"""Takes over the ranges of a peer that is gone (``tulle host rm``).
 
 A takeover by mistake makes two peers allocate the same addresses, which no protocol can repair. And no peer
 can know whether another peer is gone for good: a host that is cut off is as silent as a host that is powered

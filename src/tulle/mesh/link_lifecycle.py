@@ -149,7 +149,7 @@ class LinkLifecycle:
         if dial_target is not None:
             dial_target.handshake_error = reason
         if not link.outbound:
-            self._problems.note(ProblemKind.STRANGERS, f"{link.remote[0]}: {reason}", now.mono)
+            self._problems.note(ProblemKind.UNAUTHENTICATED, f"{link.remote[0]}: {reason}", now.mono)
         self._emit(CloseLink(link.id, reason, link.queue.take_raw()))
         self.ended(link, reason, now, DialFailure.REJECTED)
 
@@ -407,7 +407,7 @@ class LinkLifecycle:
         return link.queue.take_raw() + link.session.encode(CloseReason(reason))
 
     def _record(self, link: Link, was_up: bool, reason: str, now: Instant, failure: DialFailure) -> None:
-        """Update the state of the dialled address after its connection has ended."""
+        """Update the state of the dialled address after its connection has closed."""
         self._connector.refresh_soon(now)
         if was_up and not link.outbound and link.peer is not None and reason != DUPLICATE:
             self._connector.lost_inbound(link.peer, reason, failure)

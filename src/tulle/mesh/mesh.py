@@ -233,7 +233,7 @@ class Mesh:
         self._topology_updates.established(known.peer, established, now)
 
     def send_control(self, link: LinkId, transport: int, tag: int, payload: bytes, now: Instant) -> None:
-        """Send a message to the transport at the other end. Ignored if the link has ended."""
+        """Send a message to the transport at the other end. Ignored if the link has closed."""
         known = self._links.all.get(link)
         if known is None or not known.is_up:
             return
@@ -338,9 +338,9 @@ class Mesh:
         """The address of this peer when there last was a link to it, if known."""
         return self._connector.last_address(name)
 
-    def answers(self, peer: PeerName) -> bool:
+    def host_responds(self, peer: PeerName) -> bool:
         """Whether the host of a peer without a link responded to the last connection attempt."""
-        return self._connector.answers(peer)
+        return self._connector.host_responds(peer)
 
     def public_address(self) -> str:
         """An address at which the internet may reach this host, possibly through NAT; "" if none is known."""
@@ -373,7 +373,7 @@ class Mesh:
 
     @property
     def terminations(self) -> int:
-        """How many links have ended since the start."""
+        """How many links have closed since the start."""
         return self._lifecycle.terminations
 
     def problems(self, about: ProblemKind, mono: float) -> list[str]:

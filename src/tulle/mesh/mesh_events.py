@@ -80,7 +80,7 @@ class LinkUp:
 
 
 class LinkDown(msgspec.Struct, frozen=True):
-    """A link has ended."""
+    """A link has closed."""
 
     link: LinkId
     peer: PeerName

@@ -47,16 +47,16 @@ class TokenBucket:
 
 
 class TokenBuckets:
-    """A token bucket for each source, for the ``most`` sources that were used last."""
+    """A token bucket for each source, for the ``max_buckets`` sources that were used last."""
 
-    def __init__(self, capacity: float, per_second: float, most: int = 1024) -> None:
+    def __init__(self, capacity: float, per_second: float, max_buckets: int = 1024) -> None:
         self._new = partial(TokenBucket, capacity, per_second)
-        self._most = most
+        self._max_buckets = max_buckets
         self._buckets: dict[Hashable, TokenBucket] = {}
 
     def of(self, source: Hashable) -> TokenBucket:
         """The bucket of this source."""
         bucket = self._buckets[source] = self._buckets.pop(source, self._new())
-        if len(self._buckets) > self._most:
+        if len(self._buckets) > self._max_buckets:
             del self._buckets[next(iter(self._buckets))]
         return bucket

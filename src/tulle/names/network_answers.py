@@ -77,7 +77,9 @@ class NetworkAnswers:
         resolver = self._resolvers.get(view)
         if resolver is None:
             names = self._visible(view)
-            resolver = Resolver(self._nameserver, self._ttl, self._rng, self._first, names, view.closed)
+            resolver = Resolver(
+                self._nameserver, self._ttl, self._rng, self._first, names, view.internal_only
+            )
             self._resolvers[view] = resolver
         return resolver
 

@@ -98,7 +98,7 @@ class Resolver:
 
     ``first``: the client's own DNS server gets all queries that are not answered here. So unknown single
     labels are forwarded, and unusual queries are not refused. ``names`` limits the visible names; None: all.
-    ``closed``: the clients are only on internal networks; see ``stays_inside``.
+    ``internal_only``: the clients are only on internal networks; see ``stays_inside``.
     """
 
     def __init__(
@@ -108,10 +108,10 @@ class Resolver:
         rng: Random,
         first: bool = False,
         names: VisibleNames | None = None,
-        closed: bool = False,
+        internal_only: bool = False,
     ) -> None:
         self._first = first
-        self._closed = closed
+        self._internal_only = internal_only
         self._nameserver = nameserver
         self._directory = names if names is not None else nameserver.directory
         self._domain = wire_form(nameserver.domain)
@@ -172,7 +172,7 @@ class Resolver:
         return candidates
 
     def stays_inside(self, _client: bytes = b"") -> bool:
-        return self._closed
+        return self._internal_only
 
     def may_learn(self, query: bytes, _client: bytes = b"") -> bool:
         return self._nameserver.is_learning and is_single_label(query)

@@ -1,9 +1,9 @@
 """The DNS names that a container may see.
 
 ``db`` on the network ``shop`` is registered as ``db.shop`` and the domain. Containers on ``shop`` can also
-resolve ``db``; for others neither name exists. A container whose health check fails, or has not passed since
-its start, is registered with ``_unhealthy`` before its name. It is only returned if no other container has
-this name. Peers that do not know this rule find it by a second record, see ``stand_ins``.
+resolve ``db``; for others neither name exists. A container that is not ready, for example because its health
+check fails or it is stopping, is registered with ``_unhealthy`` before its name. It is only returned if no
+other container has this name. Peers that do not know this rule find it by a second record, see ``stand_ins``.
 """
 
 from bisect import bisect_right
@@ -24,23 +24,23 @@ UNHEALTHY = "_unhealthy"
 class Zone(msgspec.Struct, frozen=True):
     """The names of one isolated network: ``label`` under the domain, addresses in ``subnet``.
 
-    ``strangers`` are hosts whose addresses in this subnet belong to another network.
+    ``foreign_hosts`` are hosts whose addresses in this subnet belong to another network.
     """
 
     label: str
     subnet: IPv4Network
-    strangers: frozenset[PeerName] = frozenset()
+    foreign_hosts: frozenset[PeerName] = frozenset()
 
 
 class View(msgspec.Struct, frozen=True):
     """The names for a container on these isolated networks and, if ``shared``, on the shared network.
 
-    ``closed``: all of them are internal.
+    ``internal_only``: all of them are internal.
     """
 
     zones: frozenset[Zone] = frozenset()
     shared: bool = True
-    closed: bool = False
+    internal_only: bool = False
 
 
 _UNHEALTHY = wire_form(UNHEALTHY)
@@ -58,7 +58,7 @@ class VisibleNames:
         self._shared = view.shared
         self._zones = [(wire_form(zone.label), zone) for zone in sorted(view.zones, key=_by_label)]
         self._zone_domains = [zone + domain for zone, _ in self._zones]
-        self._has_strangers = any(zone.strangers for _, zone in self._zones)
+        self._has_foreign_hosts = any(zone.foreign_hosts for _, zone in self._zones)
         self._starts, self._ends = _bounds(frozenset(isolated))
 
     @property
@@ -82,7 +82,7 @@ class VisibleNames:
 
     def _reached(self, name: bytes) -> Iterator[IPv4Address]:
         """The reachable addresses that are registered for exactly this name."""
-        if not self._has_strangers:
+        if not self._has_foreign_hosts:
             return filter(self._is_reached, self._all.addresses(name))
         reached = [key for key in self._all.named(name) if self._is_reached(key.ip, key.origin)]
         return (key.ip for key in self._all.preferred(reached))
@@ -115,7 +115,7 @@ class VisibleNames:
     def _is_reached(self, address: IPv4Address, origin: PeerName | None = None) -> bool:
         for _, zone in self._zones:
             if address in zone.subnet:
-                return origin not in zone.strangers
+                return origin not in zone.foreign_hosts
         return self._shared and not self.is_isolated(address)
 
     def is_isolated(self, address: IPv4Address) -> bool:

@@ -162,8 +162,8 @@ class NetworkChannel:
 
     @property
     def generation(self) -> tuple[int, ...]:
-        """Changes with the networks, the routes of other hosts, the results of ``strangers``, the results of
-        ``held_elsewhere`` for networks whose addresses an engine here allocates, and the users of networks
+        """Changes with the networks, the routes of other hosts, the results of ``foreign_hosts``, the results
+        of ``held_elsewhere`` for networks whose addresses an engine here allocates, and the users of networks
         with one name."""
         hosts, watched = self.hosts, bool(self._overlapping) or self._namesakes
         users = hosts.network_changes if watched else 0
@@ -225,7 +225,7 @@ class NetworkChannel:
         latest = self.find(network.name)
         return latest is not None and latest.generation > network.generation
 
-    def strangers(self, network: Network) -> Set[PeerName]:
+    def foreign_hosts(self, network: Network) -> Set[PeerName]:
         """The hosts without containers on this network, but with containers on another network with the same
         subnet.
 

@@ -161,7 +161,7 @@ class HostAdvertisements:
         """The facts of this host by their source; see ``tell``."""
         self._contents = defaultdict[int, Counter[str | int]](Counter)
         """How many sources tell each fact, by part."""
-        self._strangers = EarlyRecords()
+        self._early = EarlyRecords()
         self._notes_of_block = defaultdict[int, set[AdvertisementKey]](set)
         """The notes about each block of addresses, by its number."""
         self._changed_blocks: set[int] = set()
@@ -226,7 +226,7 @@ class HostAdvertisements:
     def _store_received(self, note: Advertisement, now: Instant) -> bool:
         """Store a received note. Returns whether it was new."""
         name = PeerName(note.peer)
-        if name not in self._notes and not self._strangers.admit(name, now):
+        if name not in self._notes and not self._early.admit(name, now):
             return False
         notes, old = self._notes.setdefault(name, {}), self._latest(note.key)
         if note.order <= old.order:
@@ -372,7 +372,7 @@ class HostAdvertisements:
 
     def digest(self, fine: bool, now: Instant) -> bytes:
         """See ``mesh.channel.Comparable``. Empty notes are left out."""
-        names = sorted(name for name in self._notes if name not in self._strangers)
+        names = sorted(name for name in self._notes if name not in self._early)
         notes = [self._notes[name][part] for name in names for part in sorted(self._notes[name])]
         return blake2b(_encode(notes), digest_size=16).digest()
 
@@ -383,7 +383,7 @@ class HostAdvertisements:
     def _announced(self) -> frozenset[AdvertisementKey]:
         """The keys of the complete state."""
         existing = (AdvertisementKey(name, part) for name, notes in self._notes.items() for part in notes)
-        return frozenset(key for key in (*existing, *self._empty.latest()) if key.peer not in self._strangers)
+        return frozenset(key for key in (*existing, *self._empty.latest()) if key.peer not in self._early)
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:
         """Merge notes that another host has sent. Raises BadMessage."""
@@ -404,22 +404,22 @@ class HostAdvertisements:
 
     def known_peers(self, names: Container[PeerName]) -> None:
         """Set the collection of all peers in the topology, which is updated in place."""
-        self._strangers.known = names
+        self._early.known = names
 
     def peers_gone(self, names: Iterable[PeerName]) -> None:
         """Remove the notes of these hosts."""
         for name in names:
             if name != self._me:
-                self._strangers.drop(name)
+                self._early.drop(name)
                 self._drop(name)
 
     def tick(self, now: Instant) -> None:
         """Remove the notes of hosts that did not appear in the topology in time."""
-        self.peers_gone(self._strangers.overdue(now))
+        self.peers_gone(self._early.overdue(now))
 
     def next_deadline(self) -> float:
         """When to call ``tick`` next, by the monotonic clock."""
-        return self._strangers.next_deadline()
+        return self._early.next_deadline()
 
 
 def _encode(notes: list[Advertisement]) -> bytes:

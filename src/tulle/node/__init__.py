@@ -4,6 +4,6 @@
 settings), the transports and direct paths (``datapath``), and the forwarding tables (``routing``). Several
 small gossip channels live here too, such as ``versions`` and ``rpc_channel``.
 
-The node touches neither kernel nor disk: ``Node.collect`` returns events, which the caller carries out. A
-record is on disk before any message or response that depends on it is sent (``write_ahead``).
+The node touches neither kernel nor disk: ``Node.collect`` returns events, which the caller carries out. An
+address, DNS name or setting is on disk before any message or response reveals it (``write_ahead``).
 """

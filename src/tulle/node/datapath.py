@@ -54,7 +54,8 @@ from tulle.node.transports import NoTransportYet, PathMtuIncreased, TransportCha
 
 
 class NodeDatapath:
-    """Appends its ``events`` to the node's event list. See ``Node`` for ``adopted`` and ``keep_open``."""
+    """Appends its ``events`` to the node's event list. See ``Node`` for ``adopted`` and
+    ``keep_cleartext``."""
 
     def __init__(
         self,
@@ -63,7 +64,7 @@ class NodeDatapath:
         events: list[NodeEvent],
         now: Instant,
         adopted: Tables | None,
-        keep_open: float,
+        keep_cleartext: float,
     ) -> None:
         self._mesh = mesh = parts.mesh
         self._vxlan, self._sleeve, self._addresses = parts.vxlan, parts.sleeve, parts.addresses
@@ -84,7 +85,7 @@ class NodeDatapath:
             transports, {name: why.get(name, parts.no_tunnels) for name in turned_off}
         )
         self.transport_changes = Counter(dict.fromkeys([transport.name for transport in transports], 0))
-        forwarding = Forwarding(now, adopted, self._is_allowed, keep_open)
+        forwarding = Forwarding(now, adopted, self._is_allowed, keep_cleartext)
         self.routing = Routing(parts, forwarding, self.transports, self.direct_paths, names, events)
         self.missed_time = MissedTime(now.mono)
         self._events = events

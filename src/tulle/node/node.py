@@ -4,8 +4,8 @@ The daemon runs one node with real sockets and clocks, the simulator thousands o
 parts directly (``node.ipam.allocate(...)``), then ``collect``. It passes events between the parts until there
 are no more, and returns the events for the daemon.
 
-Records are written to disk before any message or response that depends on them is sent. So a crash cannot
-lose anything that others already know.
+Addresses, DNS names and settings are written to disk before any message or response reveals them
+(``write_ahead``). So a crash cannot make this host give out an address twice.
 """
 
 import math
@@ -65,7 +65,7 @@ _MAX_ROUNDS = 10_000
 
 class Node:
     """One peer. ``adopted``: the tables that an earlier daemon left in the kernel.
-    ``keep_open``: seconds for which their unencrypted tunnels may be used, whatever is allowed later.
+    ``keep_cleartext``: seconds for which their unencrypted tunnels may be used, whatever is allowed later.
 
     While ``write`` is writing records, the node continues, and only events that depend on them wait.
     """
@@ -76,7 +76,7 @@ class Node:
         write: Write,
         now: Instant,
         adopted: Tables | None = None,
-        keep_open: float = 0.0,
+        keep_cleartext: float = 0.0,
     ) -> None:
         self.mesh = parts.mesh
         self.ipam, self.names, self.networks = parts.ipam, parts.names, parts.networks
@@ -84,7 +84,7 @@ class Node:
         self.settings, self.versions = parts.settings, parts.versions
         self._events: list[NodeEvent] = []
         self._state = SharedState(parts, write, self._events)
-        self._datapath = NodeDatapath(parts, self._state.names, self._events, now, adopted, keep_open)
+        self._datapath = NodeDatapath(parts, self._state.names, self._events, now, adopted, keep_cleartext)
         self._write_ahead = self._state.write_ahead
         self._sleeve, self._transports = parts.sleeve, self._datapath.transports
         self._direct_paths, self._routing = self._datapath.direct_paths, self._datapath.routing

@@ -2,7 +2,7 @@
 
 A request has a subject, for example "trace", and a body of JSON values. The response is such a body, or an
 error for the user. Nothing is stored or retried: if no response arrives in time, the request fails, and the
-error says why. Handlers must not change anything.
+error says why. A request may be lost, so handlers change nothing but what they know about the caller.
 """
 
 import re
@@ -34,7 +34,7 @@ SILENT = "has not answered"
 """Part of the error message if a host should have responded, but timed out."""
 
 _FORMAT = 1
-_QUESTION, _ANSWER, _REFUSAL = range(3)
+_REQUEST, _RESPONSE, _REFUSAL = range(3)
 _MAX_TEXT = 500
 
 
@@ -87,7 +87,7 @@ class RpcChannel(OnlyUnicasts):
         reason = self._why_unable(peer)
         if reason:
             raise UserError(f"{label} {reason}", 503)
-        message = pack(_FORMAT, _Message(_QUESTION, self._run + ticket, subject, body))
+        message = pack(_FORMAT, _Message(_REQUEST, self._run + ticket, subject, body))
         if len(message) > MAX_BYTES:
             raise UserError(f"a question may have {MAX_BYTES} bytes; this one has {len(message)}")
         self._requests[ticket] = _Request(peer, label, now.mono + timeout, timeout)
@@ -97,37 +97,37 @@ class RpcChannel(OnlyUnicasts):
         """Stop waiting for this response."""
         self._requests.pop(ticket, None)
 
-    def respond(self, question: RpcRequest, body: object) -> None:
+    def respond(self, incoming: RpcRequest, body: object) -> None:
         """Respond to another host's request."""
-        message = pack(_FORMAT, _Message(_ANSWER, question.number, "", body))
+        message = pack(_FORMAT, _Message(_RESPONSE, incoming.number, "", body))
         if len(message) > MAX_BYTES:
-            self.refuse(question, f"the answer would have {len(message)} bytes, and {MAX_BYTES} are allowed")
+            self.refuse(incoming, f"the answer would have {len(message)} bytes, and {MAX_BYTES} are allowed")
         else:
-            self.outbox.append(Unicast(question.peer, message))
+            self.outbox.append(Unicast(incoming.peer, message))
 
-    def refuse(self, question: RpcRequest, error: str) -> None:
+    def refuse(self, incoming: RpcRequest, error: str) -> None:
         """Respond with an error."""
-        message = _Message(_REFUSAL, question.number, error[:_MAX_TEXT], None)
-        self.outbox.append(Unicast(question.peer, pack(_FORMAT, message)))
+        message = _Message(_REFUSAL, incoming.number, error[:_MAX_TEXT], None)
+        self.outbox.append(Unicast(incoming.peer, pack(_FORMAT, message)))
 
     def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
         """See ``Channel``. Raises BadMessage."""
         message: _Message | None = unpack(payload, _FORMAT, _Message, "a question")
         if message is None:
             return
-        if message.kind == _QUESTION:
-            question = RpcRequest(src, message.number, message.text, message.body)
+        if message.kind == _REQUEST:
+            incoming = RpcRequest(src, message.number, message.text, message.body)
             if self._rates.of(src).take(now.mono):
-                self._events.append(question)
+                self._events.append(incoming)
             else:
-                self.refuse(question, f"more than {PER_SECOND} questions per second are not answered")
+                self.refuse(incoming, f"more than {PER_SECOND} questions per second are not answered")
             return
         ticket = message.number - self._run
         request = self._requests.get(ticket)
         if request is None or request.peer != src:
             return
         del self._requests[ticket]
-        if message.kind == _ANSWER:
+        if message.kind == _RESPONSE:
             self._events.append(Done(ticket, message.body))
         else:
             self._fail(ticket, request, f"does not answer: {shown(message.text, _MAX_TEXT)}", Kind.REFUSED)

@@ -1,6 +1,8 @@
 """The state that all hosts replicate by gossip: IPAM, DNS names, networks and settings.
 
-It follows the peers of the mesh, is saved before others hear of it, and its changes are reported.
+This module tells these channels which peers exist, passes their records to ``write_ahead``, and reports their
+changes to the daemon as events. Changes of IPAM, new DNS names and settings are gossiped only when they are
+on disk. Networks are gossiped immediately: after a crash, the other hosts send them again.
 """
 
 from collections.abc import Set
@@ -49,9 +51,9 @@ class SharedState:
         self._owners = parts.ipam.ring.owners if parts.ipam else frozenset()
         for part in by_peer:
             part.known_peers(mesh.peers())
-        if parts.ipam:
+        if parts.ipam:  # each needs the other, so neither can be an argument of the other's constructor
             mesh.set_required_settings(parts.ipam.required_settings)
-            parts.ipam.ask_who_answers(mesh.answers)
+            parts.ipam.set_host_probe(mesh.host_responds)
 
     @property
     def generation(self) -> tuple[int, ...]:

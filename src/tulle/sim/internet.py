@@ -65,7 +65,7 @@ class Internet:
         return self._router_by_host.get(first) is self._router_by_host.get(other)
 
     def may_dial(self, first: str, other: str) -> bool:
-        """Whether ``one`` can connect to the address of ``other``."""
+        """Whether ``first`` can connect to the address of ``other``."""
         nat = self._router_by_host.get(other)
         return nat is None or nat is self._router_by_host.get(first)
 

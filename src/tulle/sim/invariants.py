@@ -142,10 +142,10 @@ class Invariants:
         """Check a daemon's memory usage, and that its DNS answers are reachable."""
         assert machine.daemon is not None
         self._next_check[machine.number] = machine.now + self._turns * CHECK_INTERVAL
-        most = memory_limit(machine.daemon, self._hosts + self.disks_lost, len(machine.waiting))
+        limit = memory_limit(machine.daemon, self._hosts + self.disks_lost, len(machine.waiting))
         objects = memory_objects(machine.daemon.node)
-        if objects > most:
-            raise Violation(f"h{machine.number} has {objects} objects in memory, and the limit is {most}")
+        if objects > limit:
+            raise Violation(f"h{machine.number} has {objects} objects in memory, and the limit is {limit}")
         if fault := answer_from_other_network(machine):
             raise Violation(fault)
 

@@ -90,8 +90,8 @@ def _wrong_answers(component: Sequence[Machine]) -> str:
 
 def _resolve(machine: Machine, network: Network, client: IPv4Address, hostname: str) -> set[IPv4Address]:
     assert machine.daemon is not None
-    strangers = frozenset(machine.daemon.networks.strangers(network))
-    view = View(frozenset({Zone(zone_of(network.name), network.range, strangers)}), False)
+    foreign_hosts = frozenset(machine.daemon.networks.foreign_hosts(network))
+    view = View(frozenset({Zone(zone_of(network.name), network.range, foreign_hosts)}), False)
     machine.daemon.answers.set_views(machine.daemon.networks.subnets, {client: view})
     query = dns.message.make_query(f"{hostname}.{machine.daemon.names.domain}", "A", id=1).to_wire()
     answer = machine.daemon.answers.answer_tcp(query, client.packed)

@@ -52,7 +52,7 @@ class Kernel:
         if frame.dst != self.tables.self_id:
             if frame.delivery is Delivery.ROUTED and hops:
                 self._forward(frame, hops - 1)
-        elif frame.ethertype == ECHO_ETHERTYPE and _is_question(frame.payload):
+        elif frame.ethertype == ECHO_ETHERTYPE and _is_request(frame.payload):
             self._answer(frame, source, relayed=hops < HOPS)
         else:
             sender = self._in_tables(source)
@@ -61,18 +61,16 @@ class Kernel:
             )
             self._deliver(arrived.encode())
 
-    def _answer(self, question: ControlFrame, source: str, relayed: bool) -> None:
+    def _answer(self, request: ControlFrame, source: str, relayed: bool) -> None:
         """As ``answer_echo`` in ``host/bpf/control.h``."""
-        magic, _ = _ECHO_HEAD.unpack_from(question.payload)
-        payload = _ECHO_HEAD.pack(magic, _ANSWER) + question.payload[_ECHO_HEAD.size :]
+        magic, _ = _ECHO_HEAD.unpack_from(request.payload)
+        payload = _ECHO_HEAD.pack(magic, _ANSWER) + request.payload[_ECHO_HEAD.size :]
         src = ShortId(self.tables.self_id or 0)
-        hop = self.tables.direct.get(question.src)
+        hop = self.tables.direct.get(request.src)
         direct = hop is not None and hop.remote_ip == source
         if direct or relayed:
             delivery = Delivery.DIRECT if direct else Delivery.ROUTED
-            self._forward(
-                ControlFrame(question.src, src, question.ethertype, payload, delivery=delivery), HOPS
-            )
+            self._forward(ControlFrame(request.src, src, request.ethertype, payload, delivery=delivery), HOPS)
 
     def _forward(self, frame: ControlFrame, hops: int) -> None:
         table = self.tables.routes if frame.delivery is Delivery.ROUTED else self.tables.direct
@@ -93,5 +91,5 @@ class Kernel:
         return next(map(stand_in, peers), "0.0.0.1")
 
 
-def _is_question(payload: bytes) -> bool:
+def _is_request(payload: bytes) -> bool:
     return len(payload) >= _ECHO_HEAD.size and _ECHO_HEAD.unpack_from(payload)[1] == _ASK

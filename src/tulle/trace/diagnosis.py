@@ -189,8 +189,7 @@ def names(path: TracedPath) -> Iterator[Step]:
     if not resolved.answered:
         advice = (
             f"let the firewalls of {start.location.host} and of the container accept UDP port 53, and check"
-            " the"
-            " container's resolv.conf"
+            " the container's resolv.conf"
         )
         text = f"gets no answer from the DNS server {resolved.server}"
         yield start.step("problem" if wanted else "note", text, advice)
@@ -283,8 +282,8 @@ def firewalls(path: TracedPath) -> Iterator[Step]:
 
 def _rules(path: TracedPath) -> str:
     """Where the firewalls of the hosts may drop the packets between them."""
-    locations = [f"{', '.join(chains)} on {host}" for host, chains in path.drops.items()]
-    return f"; look for rules that drop packets in {' and '.join(locations)}" if locations else ""
+    where = [f"{', '.join(chains)} on {host}" for host, chains in path.drops.items()]
+    return f"; look for rules that drop packets in {' and '.join(where)}" if where else ""
 
 
 def _working_path(path: TracedPath) -> Step:
@@ -355,7 +354,7 @@ def paused(path: TracedPath) -> Iterator[Step]:
             )
 
 
-def access_rules(path: TracedPath) -> Iterator[Step]:
+def allow_rules(path: TracedPath) -> Iterator[Step]:
     """The destination's network policy may reject the source."""
     end = path.end
     if path.on_one_network and end.refusal is not None:
@@ -433,10 +432,10 @@ def port(path: TracedPath) -> Iterator[Step]:
     elif path.udp and path.replies.port == "silent":
         yield end.step("unknown", f"{what} does not answer, which is normal for UDP")
     else:
-        yield end.step("problem", f"a firewall closes {what}", _closing_rules(path))
+        yield end.step("problem", f"a firewall closes {what}", _dropping_rules(path))
 
 
-def _closing_rules(path: TracedPath) -> str:
+def _dropping_rules(path: TracedPath) -> str:
     """Where the rules are that drop the packets to a port: most likely in the destination itself."""
     for end in (path.end, path.start):
         seen = end.seen or Sightings()
@@ -468,10 +467,10 @@ CHECKS: Sequence[Check] = (
     clocks,
     health,
     paused,
-    access_rules,
+    allow_rules,
     network_policies,
     ping,
     ip_versions,
     port,
 )
-"""In the order in which steps at the same place are shown."""
+"""In the order in which steps at the same location are shown."""

@@ -1,5 +1,6 @@
-"""The result of a trace that begins or ends outside of the containers: at a client, a host, or behind a
-gateway."""
+"""Draws conclusions about a trace that begins or ends outside the container networks: at an external client,
+a VPN client, a host, or behind an egress gateway.
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 

@@ -21,7 +21,7 @@ class _Leg(NamedTuple):
 
 
 def where_lost(path: TracedPath) -> Step:
-    """The failure at the place after the last sighting."""
+    """The failure at the hop after the last sighting."""
     start, end = path.start.seen, path.end.seen
     if start is None or end is None:
         return path.step("unknown", "no answer comes, and where the packets stop cannot be seen")

@@ -182,5 +182,5 @@ class TracedPath:
 
 
 def heading(location: Location) -> tuple[str, str]:
-    """A place in two columns: its name, and its address and host."""
+    """A location in two columns: its name, and its address and host."""
     return location.name, location.address if location.is_host else f"{location.address} on {location.host}"

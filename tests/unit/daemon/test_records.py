@@ -12,7 +12,7 @@ from tulle.daemon.state.records import KINDS, load_records
 from tulle.features.membership.joining import Destination, departure
 from tulle.features.policy.store import PolicyStore
 from tulle.host.store import Record, Store
-from tulle.host_keys.records import STATEMENT, is_closed
+from tulle.host_keys.records import STATEMENT, was_encrypted
 from tulle.mesh.peername import PeerName
 from tulle.resources.policy import NOBODY
 
@@ -66,5 +66,5 @@ def test_damaged_statements_keep_the_cluster_encrypted_and_a_revoked_host_out() 
     lab.hosts[1].revoke(revoked, b"another password")
     lab.settle(1)
     lab.records[1] |= {(kind, key): GARBAGE for kind, key in lab.records[1] if kind == STATEMENT}
-    assert is_closed((kind, key, value) for (kind, key), value in lab.records[1].items())
+    assert was_encrypted((kind, key, value) for (kind, key), value in lab.records[1].items())
     assert "was revoked" in lab.launch(1).refuses(PeerName(2), revoked)

@@ -102,7 +102,7 @@ def test_nobody_is_told_to_remove_a_host_that_may_return() -> None:
     known.update(frozenset(), {}, 1000.0)
     assert known.advice([B], 1000.0 + ABSENCE - 1) == ""
     assert "`tulle host rm --force 02:00:00:00:00:02`" in known.advice([B], 1000.0 + ABSENCE)
-    known.answers = lambda peer: peer == B
+    known.host_responds = lambda peer: peer == B
     assert known.advice([B], 1000.0 + ABSENCE) == "", "its host answers"
 
 

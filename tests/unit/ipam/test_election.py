@@ -5,7 +5,7 @@ import pytest
 from ipam.builders import NOW, A, B, C, config
 from tulle.ipam.config import Consensus, Observer, Seed
 from tulle.ipam.election import MAX_SILENCE, NOTHING, PATIENCE, REPEAT, Election, Step
-from tulle.ipam.paxos import Claims, NodeId, Proposal
+from tulle.ipam.paxos import ALL_PEERS, Claims, NodeId, Proposal
 
 
 def election(bootstrap: Consensus | Seed | Observer, may_vote: bool = True) -> Election:
@@ -70,7 +70,7 @@ def test_a_peer_named_at_launch_that_says_nothing_may_have_divided_the_range() -
         waiting.start(NOW.later(second), {B, C})
         assert waiting.elector.voters == {B}
     waiting.start(NOW.later(PATIENCE), {B, C})
-    assert waiting.elector.voters is None
+    assert waiting.elector.voters is ALL_PEERS
 
 
 def test_all_peers_named_at_launch_must_vote_at_first() -> None:

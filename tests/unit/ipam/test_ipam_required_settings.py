@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from tulle.ipam.required_settings import DIVISION_FEATURE, RANGE_FEATURE, required_settings, written
+from tulle.ipam.required_settings import BOOTSTRAP_FEATURE, RANGE_FEATURE, required_settings, written
 from tulle.ipam.ring import Range, Ring
 from tulle.mesh.links.required_settings import Disagreement, as_features, check_settings
 from tulle.mesh.peername import PeerName
@@ -35,7 +35,7 @@ def test_peers_with_an_incompatible_ring_are_refused() -> None:
         required_settings(DIVIDED),
         as_features(required_settings(replace(DIVIDED, entries=DIVIDED.entries[:1]))),
     )
-    assert DIVISION_FEATURE in as_features(required_settings(DIVIDED))
+    assert BOOTSTRAP_FEATURE in as_features(required_settings(DIVIDED))
 
 
 def test_ranges_are_written_as_operators_do() -> None:

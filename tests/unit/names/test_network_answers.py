@@ -131,11 +131,11 @@ def test_who_has_the_same_subnet_on_another_network_is_not_found() -> None:
     for payload in there.encode_all("weave", NOW):
         here.merge("weave", payload, PeerName(2), False, NOW)
     made = NetworkAnswers(here, 1, Random(1))
-    for strangers, found in (
+    for foreign_hosts, found in (
         (frozenset(), {"10.1.0.1", "10.1.0.2"}),
         (frozenset([PeerName(2)]), {"10.1.0.1"}),
     ):
-        made.set_views([SHOP], {IN_SHOP: View(frozenset({Zone("shop", SHOP, strangers)}), False)})
+        made.set_views([SHOP], {IN_SHOP: View(frozenset({Zone("shop", SHOP, foreign_hosts)}), False)})
         assert ask(made, IN_SHOP, "db") == ask(made, IN_SHOP, "db.shop.tulle.internal") == found
     assert ask(made, IN_SHOP, "db.blog.tulle.internal") is None
     reverse = dns.message.make_query(dns.reversename.from_address("10.1.0.2"), "PTR").to_wire()
@@ -156,7 +156,7 @@ def test_queries_of_internal_networks_do_not_leave() -> None:
     for asker in (IN_SHOP, IN_BOTH, IN_SHARED, ANYBODY):
         assert made.answer_udp(query, asker.packed) is Verdict.FORWARD
         assert not made.stays_inside(asker.packed)
-    made.update_views({unknown: View(frozenset({Zone("shop", SHOP)}), False, closed=True)})
+    made.update_views({unknown: View(frozenset({Zone("shop", SHOP)}), False, internal_only=True)})
     assert made.stays_inside(unknown.packed)
     assert ask(made, unknown, "db") == {"10.1.0.1"}
 

@@ -136,7 +136,7 @@ def test_hosts_on_another_network_with_the_same_subnet_are_strangers() -> None:
     exchange(one, two, three)
     assert one.generation > before
     for host in (one, two, three):
-        assert [host.strangers(network) for network in (mine, theirs, apart)] == [{TWO}, {ONE}, set()]
+        assert [host.foreign_hosts(network) for network in (mine, theirs, apart)] == [{TWO}, {ONE}, set()]
 
 
 def test_what_a_host_says_of_a_new_container_does_not_grow_with_those_it_has() -> None:

@@ -1,4 +1,4 @@
-"""Gives the host itself addresses and a DNS name on the container network (``tulle expose``).
+"""Gives the host itself addresses and a DNS name on the container network (``tulle daemon expose``).
 
 The addresses are added to the bridge. An address is released only after the bridge has lost it, so that no
 container gets it too.

@@ -27,7 +27,7 @@ HowToJoin = Callable[[str, str], Awaitable[str]]
 
 
 class ContainerLookup:
-    """Serves the RPC subject ``trace-find``. The request body is what the user typed."""
+    """Serves the RPC subjects ``trace-find`` and ``trace-join``. Their bodies have what the user typed."""
 
     def __init__(
         self,
@@ -54,7 +54,7 @@ class ContainerLookup:
         return [location for _, location in self._locations(await self._containers())]
 
     async def called(self, text: str) -> list[Location]:
-        """The places that match by name, id, reference or address."""
+        """The locations that match by name, id, reference or address."""
         locations = self._locations(await self._containers())
         return [location for row, location in locations if self._is_called(row, location, text)]
 
@@ -65,10 +65,8 @@ class ContainerLookup:
             return Found(locations=found)
         try:
             owner = await self._owner_of_network(text)
-            if (
+            if owner and (
                 found := [location for location in await self.all() if location.container == owner]
-                if owner
-                else []
             ):
                 return Found(locations=found)
             in_docker = exists = owner is not None
@@ -90,8 +88,8 @@ class ContainerLookup:
         return await self._how_to_join(container, network)
 
     def _is_called(self, row: ContainerReport, location: Location, text: str) -> bool:
-        """Whether a user means this place. An address selects one place, other words all places of a
-        container.
+        """Whether a user means this location. An address selects one location, a name or id selects all
+        locations of a container.
         """
         if location.is_host:
             return text in (EXPOSED_HOST, location.address)
@@ -114,10 +112,8 @@ class ContainerLookup:
         host, ipam = self._node.mesh.config.nickname, self._node.ipam
         if ipam is None:
             return Found(problem=problem, advice=advice)
-        pending, waiting = (
-            [pending_allocate.ident for pending_allocate in ipam.status().pending_allocates],
-            "",
-        )
+        pending = [request.ident for request in ipam.status().pending_allocates]
+        waiting = ""
         if pending:
             waiting = f"containers on {host} wait for an address: {waiting_for(await self._report())}"
         if any(text in (holder, holder.removeprefix("netns:")) for holder in pending):
@@ -131,7 +127,7 @@ class ContainerLookup:
         )
 
     def _locations(self, rows: Sequence[ContainerReport]) -> Iterator[tuple[ContainerReport, Location]]:
-        """A place for each address of each container, and of the host itself."""
+        """A location for each address of each container, and of the host itself."""
         mesh, host = self._node.mesh, self._node.mesh.config.nickname
         there = {str(address.ip): endpoint for endpoint in self._endpoints for address in endpoint.addresses}
         for row in rows:

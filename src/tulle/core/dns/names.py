@@ -121,7 +121,7 @@ class Names:
 
     def queued(self, name: str) -> str:
         """A complete name that publishes a port, queued behind other holders of the name: see
-        ``published_ports``.
+        ``resources.ingress``.
         """
         ports = self._runner.node.settings.of_kind(PublishedPort)
         return queued(name, self.nameserver.directory, self.domain, ports)

@@ -1,4 +1,7 @@
-"""Starts the DNS server for containers, and redirects their queries to it."""
+"""Starts the DNS server for containers, and redirects their queries to it.
+
+This is only wiring: the sockets and the nftables rules inside containers are in ``host/dns``.
+"""
 
 import secrets
 from contextlib import AsyncExitStack

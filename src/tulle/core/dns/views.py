@@ -1,4 +1,8 @@
-"""Which DNS names each container can resolve: the names on its own networks."""
+"""Which DNS names each container can resolve: the names on its own networks.
+
+The resolver recognizes a container by its source address. This module keeps the view of each local address up
+to date, in memory. A change of one endpoint updates only the views of its container.
+"""
 
 from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Address
@@ -54,7 +58,7 @@ class DnsViews:
             zone = Zone(
                 zone_of(client_network.name),
                 client_network.range,
-                frozenset(self._node.networks.strangers(client_network)),
+                frozenset(self._node.networks.foreign_hosts(client_network)),
             )
             views[address] = View(frozenset([zone]), shared=False) if client_network.isolated else View()
         for network in self._endpoints.networks():
@@ -66,14 +70,16 @@ class DnsViews:
     def _views(self, endpoints: Sequence[Endpoint]) -> dict[IPv4Address, View]:
         """The names for one container, by each of its addresses."""
         assert self._node.networks is not None
-        strangers = self._node.networks.strangers
+        foreign_hosts = self._node.networks.foreign_hosts
         zones = frozenset(
             Zone(
-                zone_of(endpoint.network.name), endpoint.network.range, frozenset(strangers(endpoint.network))
+                zone_of(endpoint.network.name),
+                endpoint.network.range,
+                frozenset(foreign_hosts(endpoint.network)),
             )
             for endpoint in endpoints
             if endpoint.network.isolated
         )
-        closed = all(endpoint.network.internal for endpoint in endpoints)
-        view = View(zones, any(not endpoint.network.isolated for endpoint in endpoints), closed)
+        internal_only = all(endpoint.network.internal for endpoint in endpoints)
+        view = View(zones, any(not endpoint.network.isolated for endpoint in endpoints), internal_only)
         return {address.ip: view for endpoint in endpoints for address in endpoint.addresses}

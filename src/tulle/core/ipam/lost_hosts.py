@@ -1,4 +1,4 @@
-"""Removes all hosts that have been unreachable for a given time (``rmpeer --unreachable-for``).
+"""Removes all hosts that have been unreachable for a given time (``host rm --unreachable-for``).
 
 The time is measured on this daemon's monotonic clock, so no two hosts' clocks are compared, and a restart of
 the daemon starts the count again. That can only make the command remove fewer hosts.
@@ -22,7 +22,7 @@ async def remove_lost_hosts(node: Node, addresses: Addresses, seconds: float, fo
         host = LostHost(format_name(peer), _nickname(node, peer), int(unreachable))
         if unreachable < seconds:
             host.reason = "not unreachable for long enough"
-        elif node.mesh.answers(peer) or peer in node.without_daemon(now().mono):
+        elif node.mesh.host_responds(peer) or peer in node.without_daemon(now().mono):
             host.reason = "its machine still responds"
         elif force:
             host.addresses = (await addresses.takeover(host.name, force=True)).addresses

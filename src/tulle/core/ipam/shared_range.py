@@ -1,7 +1,8 @@
 """Remembers on the bridge that other hosts have a part of the address range.
 
 A host that has lost its state would otherwise bootstrap IPAM a second time. The others would refuse it, and
-addresses would be used twice. The bridge exists as long as the machine runs, or until ``tulle reset``.
+addresses would be used twice. The bridge exists as long as the machine runs, or until ``tulle cluster
+leave``.
 """
 
 from collections.abc import Sequence
@@ -35,7 +36,7 @@ async def is_lost(options: LaunchOptions, records: Sequence[Record]) -> bool:
     return not known and await alias_of(options.bridge) == bridge_mark(options.ipalloc_range)
 
 
-def without_division(options: LaunchOptions) -> LaunchOptions:
+def without_bootstrap(options: LaunchOptions) -> LaunchOptions:
     """The options for a host that waits until another host sends the IPAM ring."""
     return replace(options, ipalloc_init=Observer())
 

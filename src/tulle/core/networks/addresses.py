@@ -1,7 +1,7 @@
 """Allocates addresses on isolated networks.
 
-Most are allocated through the part of the ring that stands for the network (``networks.addresses``). Their
-container holds two addresses: its own, and the address that represents it in the ring.
+Most are allocated through the part of the ring that stands for the network (``networks.address_choice``).
+Their container holds two addresses: its own, and the address that represents it in the ring.
 """
 
 import asyncio

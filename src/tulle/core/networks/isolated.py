@@ -256,8 +256,8 @@ class IsolatedNetworks:
             *self._changed_on_some_hosts(),
             *(
                 f"the networks {network.name} ({network.subnet}) and {other.name} ({other.subnet}) overlap,"
-                " so a host"
-                " may be unable to start containers of both; remove one, and create it with another --subnet"
+                " so a host may be unable to start containers of both; remove one, and create it with"
+                " another --subnet"
                 for network, other in overlaps
             ),
         ]

@@ -85,7 +85,7 @@ def router_report(
         multicast_interests=_interests(node),
         unreachable=_unreachable(node, now, started),
         awaited=_awaited(node, now, started),
-        refused=mesh.problems(ProblemKind.STRANGERS, now),
+        refused=mesh.problems(ProblemKind.UNAUTHENTICATED, now),
         open_at="" if config.password is not None else mesh.public_address(),
     )
 

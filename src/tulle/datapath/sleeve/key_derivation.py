@@ -17,12 +17,12 @@ _KEY_SIZE = 32
 def link_path(near: Neighbour) -> NativePath:
     """The path for a link. The end that opened the connection is the leader."""
     secret = near.conn_uid.to_bytes(8, "big") + (near.session_key or b"")
-    return native_path(near.peer, secret, leads=near.outbound, encrypted=near.secret)
+    return native_path(near.peer, secret, is_initiator=near.outbound, encrypted=near.secret)
 
 
-def native_path(peer: PeerName, secret: bytes, leads: bool, encrypted: bool) -> NativePath:
-    """A path to a peer. Both ends have the same ``secret``, and one of them ``leads``."""
-    ours, theirs = (b"leader", b"follower") if leads else (b"follower", b"leader")
+def native_path(peer: PeerName, secret: bytes, is_initiator: bool, encrypted: bool) -> NativePath:
+    """A path to a peer. Both ends have the same ``secret``, and exactly one is the initiator."""
+    ours, theirs = (b"leader", b"follower") if is_initiator else (b"follower", b"leader")
     return NativePath(
         peer=peer,
         send_index=_index(secret, ours),

@@ -132,7 +132,7 @@ class NativePathMonitor:
 
         The first call means that frames will probably take another path; the second call that they do.
         """
-        wait = STANDBY_DELAY if self._standing_by and not self._setup.leads else FIRST_DELAY
+        wait = STANDBY_DELAY if self._standing_by and not self._setup.is_initiator else FIRST_DELAY
         if self._standing_by and not standing_by:
             self._size.restart(now.mono)
             self._echoes.next_probe = min(self._echoes.next_probe, now.mono)
@@ -284,14 +284,14 @@ class NativePathMonitor:
                 self._echoes.next_probe = now
         elif here and now - self._challenged_at >= _CHALLENGE_PAUSE:
             self._challenged_at = now
-            if self._setup.leads:
+            if self._setup.is_initiator:
                 self._echoes.next_probe = now
             else:
                 self._ask(_Asked(source, follow=True), now)
 
     def _rely_on_probes(self, here: bool, again: bool, now: float) -> None:
         """Without traffic, only the initiator probes. If it must ask ``again``, our replies may be lost."""
-        if self._setup.leads or self._standing_by or now < self._busy_until or not self._established:
+        if self._setup.is_initiator or self._standing_by or now < self._busy_until or not self._established:
             return
         if here and not again:
             self._echoes.rest(now)

@@ -25,16 +25,16 @@ from tulle.instant import Instant
 class Setup(msgspec.Struct, frozen=True):
     """The properties of a path.
 
-    ``conn_uid`` is the number of the link at both ends (0 without a link). ``leads``: this end opened the
-    connection, so it sends first. ``encrypted``: the path has keys. ``candidates`` are possible addresses of
-    the other end; without any, this end waits for its first datagram. ``mtu`` is the overlay's; ``port`` is
-    our UDP port, for messages. ``ordinal`` is the number of paths before this path, by which probes are
+    ``conn_uid`` is the number of the link at both ends (0 without a link). ``is_initiator``: this end opened
+    the connection, so it sends first. ``encrypted``: the path has keys. ``candidates`` are possible addresses
+    of the other end; without any, this end waits for its first datagram. ``mtu`` is the overlay's; ``port``
+    is our UDP port, for messages. ``ordinal`` is the number of paths before this path, by which probes are
     spread over time.
     """
 
     path: PathId
     conn_uid: int
-    leads: bool
+    is_initiator: bool
     encrypted: bool
     candidates: tuple[UdpAddress, ...]
     short_id: ShortId | None

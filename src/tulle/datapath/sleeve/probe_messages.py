@@ -15,8 +15,8 @@ from tulle.errors import BadMessage
 
 _ASK, _ANSWER = 1, 2
 _REPLY = struct.Struct(">BBIQQ16sH")
-_QUESTION = struct.Struct(">BBI34x")
-assert _QUESTION.size == _REPLY.size
+_REQUEST = struct.Struct(">BBI34x")
+assert _REQUEST.size == _REPLY.size
 
 
 class Ask(msgspec.Struct, frozen=True):
@@ -27,7 +27,7 @@ class Ask(msgspec.Struct, frozen=True):
 
     def encode(self) -> bytes:
         """The message without padding."""
-        return _QUESTION.pack(_ASK, self.here, self.number)
+        return _REQUEST.pack(_ASK, self.here, self.number)
 
 
 class Answer(msgspec.Struct, frozen=True):
@@ -56,7 +56,7 @@ def decode(data: bytes) -> Message:
     if len(data) < _REPLY.size:
         raise BadMessage("a message of a path is too short")
     if data[0] == _ASK:
-        _, here, number = _QUESTION.unpack_from(data)
+        _, here, number = _REQUEST.unpack_from(data)
         return Ask(number, bool(here))
     if data[0] == _ANSWER:
         _, _, number, received, expected, packed, port = _REPLY.unpack_from(data)

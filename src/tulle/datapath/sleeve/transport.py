@@ -78,7 +78,7 @@ class SleeveTransport:
         setup = Setup(
             path=self._next_id(),
             conn_uid=neighbour.conn_uid,
-            leads=neighbour.outbound,
+            is_initiator=neighbour.outbound,
             encrypted=neighbour.secret,
             candidates=candidates,
             short_id=neighbour.short_id,
@@ -159,7 +159,7 @@ class SleeveTransport:
         setup = Setup(
             path=self._next_id(),
             conn_uid=0,
-            leads=self._me < peer,
+            is_initiator=self._me < peer,
             encrypted=format.keys is not None,
             candidates=tuple(candidates),
             short_id=short_id,

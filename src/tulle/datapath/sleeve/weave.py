@@ -54,7 +54,7 @@ class WeavePathMonitor:
     def __init__(self, setup: Setup) -> None:
         self._setup = setup
         self._short_id = setup.short_id
-        self._endpoint = setup.candidates[0] if setup.leads and setup.candidates else None
+        self._endpoint = setup.candidates[0] if setup.is_initiator and setup.candidates else None
         self._heartbeat = heartbeat(setup.conn_uid)
         self._next_heartbeat = inf
         self._confirmed = False

@@ -49,17 +49,17 @@ class HostViews:
         self._traffic = traffic
         self._views: dict[PeerName, HostView | str] = {}
         self._in_use_until = 0.0
-        self._asking = False
-        self._answer: object = None
-        self._answer_until = 0.0
+        self._is_polling = False
+        self._response: object = None
+        self._response_until = 0.0
         rpc.serve(SUBJECT, self._tell)
 
     def latest(self) -> Mapping[str, HostView | str]:
         """What each host that can be reached has reported, or why it has not. Returns immediately."""
         self._in_use_until = time.monotonic() + IN_USE
-        if not self._asking:
-            self._asking = True
-            self._runner.spawn(self._ask_all())
+        if not self._is_polling:
+            self._is_polling = True
+            self._runner.spawn(self._poll_all())
         return {format_name(peer): view for peer, view in self._views.items()}
 
     async def query_all(self) -> Mapping[str, HostView | str]:
@@ -74,24 +74,24 @@ class HostViews:
 
         return dict(zip(map(format_name, peers), await asyncio.gather(*map(query, peers)), strict=True))
 
-    async def _ask_all(self) -> None:
+    async def _poll_all(self) -> None:
         pause = FIRST_PAUSE
         try:
             while time.monotonic() < self._in_use_until:
                 peers = self._runner.node.mesh.routes.unicast_all.keys() - {self._runner.node.mesh.self_name}
                 self._views = {peer: view for peer, view in self._views.items() if peer in peers}
                 for peer in sorted(peers):
-                    self._runner.spawn(self._ask(peer))
+                    self._runner.spawn(self._poll(peer))
                     await asyncio.sleep(pause)
                 await asyncio.sleep(max(0.0, ROUND - pause * len(peers)))
                 pause = PAUSE
         finally:
-            self._asking = False
+            self._is_polling = False
             self._views.clear()
 
-    async def _ask(self, peer: PeerName) -> None:
+    async def _poll(self, peer: PeerName) -> None:
         view = await self._view_of(peer, None)
-        if self._asking and view != self._views.get(peer):
+        if self._is_polling and view != self._views.get(peer):
             self._views[peer] = view
 
     async def _view_of(self, peer: PeerName, body: str | None) -> HostView | str:
@@ -104,10 +104,10 @@ class HostViews:
         """The view of this host."""
         if body == WITHOUT_TRAFFIC:
             return msgspec.to_builtins(host_view(await self._report()))
-        if time.monotonic() >= self._answer_until:
+        if time.monotonic() >= self._response_until:
             traffic = (await self._traffic.measure(False)).hosts[0]
             before = time.thread_time()
-            self._answer = msgspec.to_builtins(with_traffic(host_view(await self._report()), traffic))
+            self._response = msgspec.to_builtins(with_traffic(host_view(await self._report()), traffic))
             pause = (time.thread_time() - before) / SHARE
-            self._answer_until = time.monotonic() + min(pause, LONGEST)
-        return self._answer
+            self._response_until = time.monotonic() + min(pause, LONGEST)
+        return self._response

@@ -1,4 +1,8 @@
-"""Changes the password of all hosts, and revokes hosts."""
+"""Changes the password of all hosts, and revokes hosts.
+
+Each change is a signed statement (``host_keys``). The command waits until it is on disk, and for a moment
+until all reachable hosts have it. The current password is also written to the state directory, for new hosts.
+"""
 
 import asyncio
 import logging
@@ -91,7 +95,7 @@ class Members:
         return structs.replace(change, outdated=sent.outdated, disconnected=disconnected, restored=restored)
 
     async def set_owner_key(self, public: str) -> None:
-        """See ``DaemonApi``."""
+        """Announce the public part of the owner key, given in Base64. Raises UserError and StorageError."""
         try:
             key = b64decode(public, validate=True)
         except (Error, ValueError):

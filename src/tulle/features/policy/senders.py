@@ -65,15 +65,17 @@ class Senders:
         keys = [key for form in filter(is_hostname, forms) for key in names.directory.named(wire_form(form))]
         if networks is None or not network.isolated:
             return {key.address for key in keys}
-        strangers = networks.strangers(network)
-        return {key.address for key in keys if key.ip in network.range and key.origin not in strangers}
+        foreign_hosts = networks.foreign_hosts(network)
+        return {key.address for key in keys if key.ip in network.range and key.origin not in foreign_hosts}
 
     def is_outside(self, network: Network, address: int) -> bool:
         """Whether the packets of this address come from a host: it belongs to a VPN client, to a host after
         ``expose``, or to a machine that ``dns-add`` has named."""
         names, networks = self._node.names, self._node.networks
         keys = names.directory.at(address) if names is not None else []
-        on_other_network = networks.strangers(network) if networks is not None and network.isolated else ()
+        on_other_network = (
+            networks.foreign_hosts(network) if networks is not None and network.isolated else ()
+        )
         return any(
             key.container.startswith(CLIENT)
             or key.container == EXPOSED_HOST

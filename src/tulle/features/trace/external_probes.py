@@ -59,15 +59,15 @@ class ExternalProbes:
         usable = [
             address for address in candidates if address.version == source.version and _is_external(address)
         ]
-        locations = [
+        listening = [
             (status, address)
             for address in usable
             for status in opened
             if self._publishing.opens(status.port, address)
         ]
-        if not locations:
+        if not listening:
             return IngressState(problem=f"it listens on no address that {client} can reach")
-        found, address = locations[0]
+        found, address = listening[0]
         return IngressState(
             containers=len(found.service.targets),
             has_route=True,

@@ -88,9 +88,8 @@ class ExternalTracer:
         ]
 
     async def listening(self, location: Location, client: str, port: int | None, udp: bool) -> End:
-        other = (
-            client if client and ":" not in client else str(DEFAULT_RESOLVER)
-        )  # rules name no addresses of IPv6
+        is_ipv4 = bool(client) and ":" not in client  # allow rules have no IPv6 addresses
+        other = client if is_ipv4 else str(DEFAULT_RESOLVER)
         probe = Probe(address=location.address, other=other, port=port, udp=udp, outside=True)
         return End(location, (await self._rpc.try_call(location.peer, "interface", probe, Interface))[0])
 

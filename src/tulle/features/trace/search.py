@@ -1,4 +1,7 @@
-"""Finds out which host has a container that a user specifies, or why no host has it."""
+"""Finds out which host has a container that a user specifies, or why no host has it.
+
+It asks this host first, then the hosts that DNS points to, then all hosts, by RPC.
+"""
 
 import asyncio
 from collections.abc import Collection, Sequence

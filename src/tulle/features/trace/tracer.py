@@ -171,8 +171,8 @@ class Tracer:
         """Name the command that connects a Docker container to the network of the other end."""
         if not (found.peer and others.locations):
             return found
-        question = [text, others.locations[0].network]
-        command, _ = await self._rpc.try_call(found.peer, "join", question, str)
+        body = [text, others.locations[0].network]
+        command, _ = await self._rpc.try_call(found.peer, "join", body, str)
         host = nicknames(report).get(found.peer) or found.peer
         return msgspec.structs.replace(found, advice=f"on {host}: run `{command}`") if command else found
 
@@ -181,8 +181,8 @@ class Tracer:
         joins, network = path.joining
         if path.on_one_network or joins.engine != "docker":
             return ""
-        question = [joins.location.name, network]
-        return (await self._rpc.try_call(joins.location.peer, "join", question, str))[0] or ""
+        body = [joins.location.name, network]
+        return (await self._rpc.try_call(joins.location.peer, "join", body, str))[0] or ""
 
     async def _look_up(self, report: Report, start: Location, name: str) -> Trace:
         """Look up a name that is outside the cluster, and the gateway for it."""
@@ -343,7 +343,7 @@ def _dns_name(location: Location, text: str) -> str:
 
 
 def _as_written(location: Location, text: str) -> Location:
-    """A container may have several names: show the one that the user knows."""
+    """A container may have several names: show the name that the user gave."""
     return msgspec.structs.replace(location, name=_dns_name(location, text) or location.name)
 
 

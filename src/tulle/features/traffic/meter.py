@@ -1,4 +1,9 @@
-"""Measures who talks to whom from the kernel's counters, on request."""
+"""Measures who talks to whom from the kernel's counters, on request.
+
+Rates are the difference between two readings, so the first request waits for ``INTERVAL``. Nothing is
+measured or kept by pair while no requests arrive. Every reading also goes to ``totals``, so the metrics lose
+no traffic.
+"""
 
 import asyncio
 import math
@@ -57,21 +62,21 @@ class TrafficMeter:
         """What was counted since then. Empty if nobody has asked for long."""
         self._peers_before: dict[PeerName, Volume] = {}
         self._latest = HostTraffic(name="", nickname="")
-        self._asking = asyncio.Lock()
-        self._asked = -math.inf
+        self._querying = asyncio.Lock()
+        self._queried_at = -math.inf
         self._everywhere = TrafficReport(hosts=[])
-        rpc.serve("traffic", self._answer)
+        rpc.serve("traffic", self._respond)
 
     async def measure(self, everywhere: bool) -> TrafficReport:
         """The present traffic of this host, or of all reachable ones."""
         if not everywhere:
             return TrafficReport(hosts=[await self._here()])
-        async with self._asking:
-            if monotonic() - self._asked >= SHORTEST:
-                asking = self._rpc.call_others("traffic", None, HostTraffic)
-                here, others = await asyncio.gather(self._here(), asking)
+        async with self._querying:
+            if monotonic() - self._queried_at >= SHORTEST:
+                calls = self._rpc.call_others("traffic", None, HostTraffic)
+                here, others = await asyncio.gather(self._here(), calls)
                 hosts = [here, *(self._named(peer, response) for peer, response in others.items())]
-                self._everywhere, self._asked = TrafficReport(hosts=hosts), monotonic()
+                self._everywhere, self._queried_at = TrafficReport(hosts=hosts), monotonic()
             return self._everywhere
 
     def read(self) -> None:
@@ -84,7 +89,7 @@ class TrafficMeter:
         for pair, traffic in new.items():
             self._pairs[pair] = traffic.plus(self._pairs.get(pair))
 
-    async def _answer(self, _body: object) -> object:
+    async def _respond(self, _body: object) -> object:
         return msgspec.to_builtins(await self._here())
 
     def _named(self, peer: PeerName, response: HostTraffic | UserError) -> HostTraffic:

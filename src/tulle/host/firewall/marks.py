@@ -61,7 +61,7 @@ def give(where: Expression, mark: int) -> Expression:
 
 @cache
 def publish() -> Sequence[Expression]:
-    """Before a rule that replaces the destination by a container: how ``port_forwarding`` knows the
+    """Before a rule that replaces the destination by a container: how ``after_dnat`` knows the
     connection."""
     return [give(where, PUBLISHED) for where in (PACKET, CONNECTION)]
 

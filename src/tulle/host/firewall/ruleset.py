@@ -8,9 +8,8 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 
 from tulle.host.containers.bridge import RESOLVER_6
-from tulle.host.firewall import after_dnat as port_forwarding
+from tulle.host.firewall import after_dnat, marks, nft, pods
 from tulle.host.firewall import default_gateway as gateway
-from tulle.host.firewall import marks, nft, pods
 from tulle.host.firewall.default_gateway import NOBODY, Gateway, Routed
 from tulle.host.firewall.expressions import (
     ACCEPT,
@@ -147,7 +146,7 @@ def all_rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
         *wireguard_rules(config.wireguard, config.port),
         *_tunnels(config),
         *_closed(config, wanted.others),
-        *port_forwarding.rules(config.gateway, wanted.routed, _networks_of(wanted.exposed), wanted.publishes),
+        *after_dnat.rules(config.gateway, wanted.routed, _networks_of(wanted.exposed), wanted.publishes),
         *_services(config, wanted.exposed),
         *_forwarded(config, wanted),
         *(_let_out(config) if wanted.drops_output else ()),

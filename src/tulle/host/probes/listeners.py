@@ -18,7 +18,7 @@ _SOCKET = struct.Struct("=B3xH2x16s32xII8x")
 _INODE = struct.Struct("=68xI")
 _ONLY_IPV6 = 11
 _LISTEN, _CLOSE = 10, 7
-"""States of sockets that accept packets from anybody: of TCP, and of UDP."""
+"""States of sockets that accept packets from any source: for TCP, and for UDP."""
 
 
 class Listener(NamedTuple):
@@ -43,7 +43,7 @@ def find_listeners(port: int, udp: bool) -> list[Listener]:
 
 
 def taken_ports(udp: bool) -> dict[int, int]:
-    """The ports on which programs of this host accept packets from anybody, each with the inode of a socket.
+    """The ports on which local processes accept packets from any source, each with the inode of a socket.
     Blocking. Raises OSError."""
     protocol, state = (socket.IPPROTO_UDP, _CLOSE) if udp else (socket.IPPROTO_TCP, _LISTEN)
     with NetlinkSocket(_SOCK_DIAG) as kernel:
@@ -64,7 +64,7 @@ def _sockets(kernel: NetlinkSocket, request: bytes) -> list[tuple[int, bytes]]:
 
 
 def _listener(body: bytes, port: int, udp: bool) -> Iterator[Listener]:
-    family, own_port, source, waiting, most = _SOCKET.unpack_from(body)
+    family, own_port, source, waiting, backlog = _SOCKET.unpack_from(body)
     if socket.ntohs(own_port) != port:
         return
     address = ip_address(source[:4] if family == socket.AF_INET else source)
@@ -73,4 +73,4 @@ def _listener(body: bytes, port: int, udp: bool) -> Iterator[Listener]:
         address = address.ipv4_mapped or (
             IPv4Address(0) if address.is_unspecified and not only_ipv6 else address
         )
-    yield Listener(address, not udp and waiting > most, family == socket.AF_INET6 and not any(source))
+    yield Listener(address, not udp and waiting > backlog, family == socket.AF_INET6 and not any(source))

@@ -28,7 +28,7 @@ class Native:
         self._path = path
         self.peer = format.peer
         self.index = format.receive_index
-        self.beginning = INDEX.pack(self.index)
+        self.prefix = INDEX.pack(self.index)
         self._outlets = outlets
         self._sender = PathSender(format, outlets.socket, buffers, clock)
         self._receiver = PathReceiver(format, buffers.opened, clock)

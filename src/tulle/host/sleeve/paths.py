@@ -21,7 +21,7 @@ SMALL = 256
 class Path(Protocol):
     """An open path. All calls come from the event loop, and none of them blocks."""
 
-    beginning: bytes
+    prefix: bytes
     """The first bytes of every datagram that arrives on it."""
 
     def set_target(self, order: UsePath) -> None:

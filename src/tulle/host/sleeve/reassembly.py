@@ -1,7 +1,7 @@
 """Collects the datagrams of units until they are complete.
 
-The number and size of incomplete units are limited, because anybody who sees a path's index could start units
-without end. The oldest unit is dropped first.
+The number and size of incomplete units are limited, because an attacker who sees a path's index could start
+units without end. The oldest unit is dropped first.
 """
 
 import msgspec

@@ -57,10 +57,10 @@ class RelayedDatagrams:
         self, pieces: Vectors, count: int, length: int, together: int, endpoint: UdpAddress
     ) -> None:
         """Send datagrams of this length, ``together`` of which are one unit, in as few frames as possible."""
-        most = min(MAX_SEGMENTS, (MAX_BYTES - HEADERS) // length)
-        most = most // together * together or most
-        for start in range(0, count, most):
-            self._send(pieces.join(2 * start, 2 * min(most, count - start)), length)
+        limit = min(MAX_SEGMENTS, (MAX_BYTES - HEADERS) // length)
+        limit = limit // together * together or limit
+        for start in range(0, count, limit):
+            self._send(pieces.join(2 * start, 2 * min(limit, count - start)), length)
 
     def _send(self, payload: bytes, length: int) -> None:
         end = _PAYLOAD + len(payload)

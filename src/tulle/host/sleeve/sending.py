@@ -194,7 +194,7 @@ class PathSender:
         self._socket.send_many(layout, layout.cut(length), piece + HEADER.size, together, self._endpoint)
 
 
-def _even(length: int, most: int) -> int:
-    """The length of datagrams, at most ``most``, that needs the least padding."""
-    count = -(-length // most)
-    return min(most, -(-length // (count * ALIGN)) * ALIGN)
+def _even(length: int, limit: int) -> int:
+    """The length of datagrams, at most ``limit``, that needs the least padding."""
+    count = -(-length // limit)
+    return min(limit, -(-length // (count * ALIGN)) * ALIGN)

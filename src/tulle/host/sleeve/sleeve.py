@@ -329,14 +329,14 @@ class Sleeve:
 
     def _open(self, order: OpenPath) -> None:
         self._close(ClosePath(order.path))
-        known = {path.beginning for path in self._paths.values()}
+        known = {path.prefix for path in self._paths.values()}
         if isinstance(order.format, NativePath):
             native = Native(order.path, order.format, self, self._buffers, self._clock)
             self._native[native.index] = self._paths[order.path] = native
         else:
             self._paths[order.path] = self._weave.open(order.path, order.format, self)
-        if self._paths[order.path].beginning not in known:  # closed paths stay in the filter until then
-            self.socket.accept_only({path.beginning for path in self._paths.values()})
+        if self._paths[order.path].prefix not in known:  # closed paths stay in the filter until then
+            self.socket.accept_only({path.prefix for path in self._paths.values()})
 
     def _close(self, order: ClosePath) -> None:
         path = self._paths.pop(order.path, None)

@@ -26,11 +26,11 @@ DROP: Instruction = (_RETURN, 0, 0, 0)
 TAKE: Instruction = (_RETURN, 0, 0, _EVERYTHING)
 
 
-def program(beginnings: Collection[bytes]) -> list[Instruction]:
+def program(prefixes: Collection[bytes]) -> list[Instruction]:
     """A filter for datagrams that begin with one of these values, of six or eight bytes each."""
     rests: dict[int, list[bytes]] = {}
-    for beginning in sorted(set(beginnings)):
-        rests.setdefault(int.from_bytes(beginning[:_HEAD], "big"), []).append(beginning[_HEAD:])
+    for prefix in sorted(set(prefixes)):
+        rests.setdefault(int.from_bytes(prefix[:_HEAD], "big"), []).append(prefix[_HEAD:])
     return [(_LOAD_WORD, 0, 0, _UDP_HEADER), *_search(sorted(rests), rests)]
 
 
@@ -51,13 +51,13 @@ def _search(heads: Sequence[int], rests: Mapping[int, Sequence[bytes]]) -> list[
     return [*code, DROP]
 
 
-def accept_only(udp: socket.socket, beginnings: Collection[bytes]) -> bool:
+def accept_only(udp: socket.socket, prefixes: Collection[bytes]) -> bool:
     """Let a socket receive only datagrams that begin with one of these values.
 
     Returns False if the kernel refuses the filter, for example because it is too long; then everything is
     received.
     """
-    code = program(beginnings)
+    code = program(prefixes)
     if len(code) <= _LONGEST and attach(udp, code):
         return True
     _detach(udp)

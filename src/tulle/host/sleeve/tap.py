@@ -169,8 +169,8 @@ class Tap:
                 self._end_reading()
             self._end_reading = None
 
-    def _read_frames(self, most: int) -> list[memoryview]:
-        """Read up to ``most`` waiting frames.
+    def _read_frames(self, limit: int) -> list[memoryview]:
+        """Read up to ``limit`` waiting frames.
 
         All are read before the first one is handled: this keeps the code and data of each step in the
         CPU's cache.
@@ -178,7 +178,7 @@ class Tap:
         found: list[memoryview] = []
         fd, read, add = self._fd, os.readv, found.append
         try:
-            for buffer in self._buffers[:most]:
+            for buffer in self._buffers[:limit]:
                 add(buffer[: read(fd, (buffer,))])
         except BlockingIOError:
             pass

@@ -88,9 +88,9 @@ class UdpSocket:
         """The port it is bound to."""
         return int(self._socket.getsockname()[1])
 
-    def accept_only(self, beginnings: Collection[bytes]) -> None:
+    def accept_only(self, prefixes: Collection[bytes]) -> None:
         """Let the kernel drop datagrams that begin with none of these values; see ``socket_filter``."""
-        socket_filter.accept_only(self._socket, beginnings)
+        socket_filter.accept_only(self._socket, prefixes)
 
     @property
     def refused(self) -> int:
@@ -156,19 +156,19 @@ class UdpSocket:
         if count <= MAX_SEGMENTS and count * length <= MAX_BYTES:
             self._sending.post(QueuedData(endpoint, pieces, 0, 2 * count, length if count > 1 else 0))
             return
-        most = min(MAX_SEGMENTS, MAX_BYTES // length)
-        most = most // together * together or most
-        for start in range(0, count, most):
-            some = min(most, count - start)
+        limit = min(MAX_SEGMENTS, MAX_BYTES // length)
+        limit = limit // together * together or limit
+        for start in range(0, count, limit):
+            some = min(limit, count - start)
             self._sending.post(QueuedData(endpoint, pieces, 2 * start, 2 * some, length if some > 1 else 0))
 
     def send_alike(self, data: bytes, length: int, endpoint: UdpAddress) -> None:
         """Send datagrams of ``length`` bytes that are stored one after the other; the last may be shorter."""
         whole = memoryview(bytearray(data))
         pieces = Vectors([whole[at : at + length] for at in range(0, len(whole), length)])
-        most = min(MAX_SEGMENTS, MAX_BYTES // length)
-        for start in range(0, len(pieces.pieces), most):
-            some = min(most, len(pieces.pieces) - start)
+        limit = min(MAX_SEGMENTS, MAX_BYTES // length)
+        for start in range(0, len(pieces.pieces), limit):
+            some = min(limit, len(pieces.pieces) - start)
             self._sending.post(QueuedData(endpoint, pieces, start, some, length if some > 1 else 0))
         self._sending.flush()
 

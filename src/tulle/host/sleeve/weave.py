@@ -92,7 +92,7 @@ class WeaveTraffic:
     ) -> None:
         self._path = path
         self._me, self._peer = format.me, format.peer
-        self.beginning = name_bytes(format.peer)
+        self.prefix = name_bytes(format.peer)
         self._sealed = format.session_key is not None
         self._writer = PacketWriter(format.me, format.session_key, format.dialler)
         self._reader = PacketReader(format.session_key, format.dialler)

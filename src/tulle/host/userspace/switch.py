@@ -125,7 +125,7 @@ class Switch:
         return {Pair(macs[6:], macs[:6]): traffic for macs, traffic in found.items()}
 
     def continue_counters(self, former: "Switch") -> None:
-        """Count on from what another one has counted."""
+        """Continue with the counters of an earlier switch."""
         self.counters, self._traffic = former.counters, former._traffic
 
     # -- inside --------------------------------------------------------------------------------------------
@@ -218,7 +218,7 @@ class Switch:
             self._macs[mac] = place
             return False
         if len(self._macs) >= MAX_MACS:
-            del self._macs[next(iter(self._macs))]  # the one without frames for the longest time
+            del self._macs[next(iter(self._macs))]  # the entry without frames for the longest time
         if place is None or moved:
             self.counters[Counter.LEARNED] += 1
         self._macs[mac] = _MacEntry(peer, now)

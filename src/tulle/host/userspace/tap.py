@@ -98,11 +98,11 @@ class BridgeTap(Tap):
             self._take_data(frames)
         self._passing.clear()
 
-    def _read_frames(self, most: int) -> list[memoryview]:
+    def _read_frames(self, limit: int) -> list[memoryview]:
         """Read frames of the bridge for other hosts, with their headers."""
         self._outbound.clear()
         found: list[memoryview] = []
-        for buffer, read in zip(self._whole, super()._read_frames(most), strict=False):
+        for buffer, read in zip(self._whole, super()._read_frames(limit), strict=False):
             frame = buffer[: _SPACE + len(read)]
             frame[: VNET.size] = shifted_vnet_header(read, _SPACE)
             found += self._switch.from_bridge(frame, self._outbound.take)

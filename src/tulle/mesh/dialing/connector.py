@@ -254,7 +254,7 @@ class Connector:
         self._tick_at = min(self._tick_at, self._known_peers.next_deadline())
 
     def lost_inbound(self, peer: PeerName, reason: str, failure: DialFailure) -> None:
-        """The inbound connection from this peer has ended."""
+        """The inbound connection from this peer has closed."""
         known = self._known_peers.addresses
         self._last_errors = {name: why for name, why in self._last_errors.items() if name in known} | {
             peer: (reason, failure)
@@ -350,7 +350,7 @@ class Connector:
         target = self._dial_targets.get(address)
         return None if target is None or self.is_configured(address) else target.expected_peer
 
-    def answers(self, peer: PeerName) -> bool:
+    def host_responds(self, peer: PeerName) -> bool:
         """Whether a peer without a link responded to the last attempt, which shows that its host is up."""
         alive = (DialFailure.CLOSED, DialFailure.REJECTED)
         return any(

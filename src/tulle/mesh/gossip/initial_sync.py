@@ -33,7 +33,7 @@ class InitialSync:
             self._due[name] = min(send_by, now.mono + QUIET_SECONDS)
 
     def cancel(self, peer: PeerName) -> None:
-        """The link to this peer has ended."""
+        """The link to this peer has closed."""
         self._due.pop(peer, None)
         self._send_by.pop(peer, None)
 

@@ -213,6 +213,6 @@ def _boolean(text: str) -> bool:
     return text in _TRUE
 
 
-def shown(text: str, most: int = 80) -> str:
-    """The first ``most`` characters of a received text, without control characters, for log lines."""
-    return "".join(char if char.isprintable() else "?" for char in text[:most])
+def shown(text: str, limit: int = 80) -> str:
+    """The first ``limit`` characters of a received text, without control characters, for log lines."""
+    return "".join(char if char.isprintable() else "?" for char in text[:limit])

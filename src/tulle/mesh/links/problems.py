@@ -22,12 +22,15 @@ _UNKNOWN_HOST = "another host has our name"
 
 
 class ProblemKind(Enum):
-    """What a problem is about. ``STRANGERS``: machines that cannot join, for example with another password.
-    Any unauthenticated host can cause these."""
+    """What a problem is about. ``NAMES``: two hosts have one peer ID. ``TERMS``: a required setting differs.
+
+    ``UNAUTHENTICATED``: machines that cannot join, for example with another password. Any host can cause
+    these, so they are limited separately.
+    """
 
     NAMES = auto()
     TERMS = auto()
-    STRANGERS = auto()
+    UNAUTHENTICATED = auto()
 
 
 class Problems:

@@ -62,5 +62,5 @@ class DigestReplies:
         self._replied_at.clear()
 
     def matches(self, neighbour: PeerName) -> None:
-        """This neighbour's digest is the same as ours, or its link has ended."""
+        """This neighbour's digest is the same as ours, or its link has closed."""
         self._differed_once.discard(neighbour)

@@ -111,7 +111,7 @@ class TopologyGossip:
             self._schedule(peer, self._fanout.not_neighbours_of(peer, news), now)
 
     def neighbour_down(self, peer: PeerName, now: Instant) -> None:
-        """The link to this peer has ended."""
+        """The link to this peer has closed."""
         recent = now.mono - RECENT_SECONDS
         sent = self._receipts.neighbour_down(peer) & self._sources.since(recent)
         unsent = self._pending.pop(peer, set())
@@ -263,8 +263,8 @@ class TopologyGossip:
         ours = self._topology.peers
         apart = [name for name in outdated if uids[name] != ours[name].uid]
         recent = now.mono - IN_FLIGHT_SECONDS
-        settled = [name for name in outdated if not self._sources.is_newer_than(name, recent)]
-        self._schedule(sender.peer, self._fanout.not_neighbours_of(sender.peer, settled).union(apart), now)
+        stable = [name for name in outdated if not self._sources.is_newer_than(name, recent)]
+        self._schedule(sender.peer, self._fanout.not_neighbours_of(sender.peer, stable).union(apart), now)
 
     def _resend(self, source: PeerName, lost: Iterable[PeerName], now: Instant) -> None:
         """``source`` has lost its connections to these peers: send them what it may not have forwarded."""

@@ -51,4 +51,4 @@ def common_secret(private: bytes, me: End, other: End, proof: bytes | None, purp
 def agree(private: bytes, me: End, other: End, proof: bytes | None) -> NativePath:
     """The path format of our end of the direct path. Raises BadMessage for an invalid key."""
     secret = common_secret(private, me, other, proof, _DIRECT_PATH)
-    return native_path(other.name, secret, leads=me.name < other.name, encrypted=proof is not None)
+    return native_path(other.name, secret, is_initiator=me.name < other.name, encrypted=proof is not None)

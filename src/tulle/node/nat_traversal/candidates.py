@@ -87,10 +87,10 @@ class LocalAddresses:
         return not (nowhere or in_this_network or of_container or in_tunnel)
 
 
-def _some(endpoints: Sequence[UdpAddress], most: int) -> list[UdpAddress]:
+def _some(endpoints: Sequence[UdpAddress], limit: int) -> list[UdpAddress]:
     """The first endpoints of each family."""
     families = (
-        [udp_address for udp_address in endpoints if is_ipv6(udp_address.ip) == which][:most]
+        [udp_address for udp_address in endpoints if is_ipv6(udp_address.ip) == which][:limit]
         for which in (False, True)
     )
     return [udp_address for family in families for udp_address in family]

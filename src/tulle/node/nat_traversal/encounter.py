@@ -61,16 +61,16 @@ class EncounterView(msgspec.Struct, frozen=True):
 class Encounter:
     """The state for one peer. Times are monotonic.
 
-    ``leads``: this end makes the offers; the other end can only request them. ``due``: when to send the next
-    message without an event. ``until``: when to stop waiting for a message of the peer. ``try_until``: when
-    an attempt has failed, or a lost path to an unreachable peer is closed. ``local``: the peer's addresses in
-    its own network. ``reachable``: over the mesh. ``pending``: there was a link on which no frames passed at
-    the last check. ``waits_for_room``: the maximum number of direct paths was reached when its turn came.
-    ``last_frame_at``: when frames were last sent to the peer.
+    ``is_initiator``: this end makes the offers; the other end can only request them. ``due``: when to send
+    the next message without an event. ``until``: when to stop waiting for a message of the peer.
+    ``try_until``: when an attempt has failed, or a lost path to an unreachable peer is closed. ``local``: the
+    peer's addresses in its own network. ``reachable``: over the mesh. ``pending``: there was a link on which
+    no frames passed at the last check. ``waits_for_room``: the maximum number of direct paths was reached
+    when its turn came. ``last_frame_at``: when frames were last sent to the peer.
     """
 
     peer: PeerName
-    leads: bool
+    is_initiator: bool
     due: float = math.inf
     step: RendezvousStep = RendezvousStep.NONE
     until: float = math.inf

@@ -105,7 +105,7 @@ def decode(data: bytes) -> Message | None:
 
 
 def _encode_candidates(candidates: tuple[Candidate, ...], version: int) -> bytes:
-    layout, most = _CANDIDATES[version]
+    layout, limit = _CANDIDATES[version]
     usable = [
         candidate
         for candidate in candidates
@@ -113,17 +113,17 @@ def _encode_candidates(candidates: tuple[Candidate, ...], version: int) -> bytes
     ]
     return b"".join(
         layout.pack(origin, ip_address(_mapped(ip) if version == BOTH_FAMILIES else ip).packed, port)
-        for origin, (ip, port) in usable[:most]
+        for origin, (ip, port) in usable[:limit]
     )
 
 
 def _decode_candidates(data: bytes, version: int) -> tuple[Candidate, ...]:
     """The candidates after a key. Raises BadMessage."""
-    layout, most = _CANDIDATES[version]
+    layout, limit = _CANDIDATES[version]
     rows = data[KEY_SIZE:]
     if len(data) < KEY_SIZE or len(rows) % layout.size:
         raise BadMessage("a rendezvous message ends in the middle")
-    if len(rows) > most * layout.size:
+    if len(rows) > limit * layout.size:
         raise BadMessage("a rendezvous message has too many addresses")
     return tuple(_candidate(*row) for row in layout.iter_unpack(rows))
 

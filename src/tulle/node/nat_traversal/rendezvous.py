@@ -134,7 +134,7 @@ class Rendezvous(OnlyUnicasts):
                 if encounter.step is RendezvousStep.ANSWERED and encounter.attempt == attempt:
                     self._start_attempt(encounter, now.mono)
             case Nudge():
-                if encounter.leads and encounter.path not in (Path.TRYING, Path.MET):
+                if encounter.is_initiator and encounter.path not in (Path.TRYING, Path.MET):
                     encounter.retry_soon(now.mono)
 
     # -- called by the node --------------------------------------------------------------------------------
@@ -213,7 +213,7 @@ class Rendezvous(OnlyUnicasts):
             if encounter is None:
                 continue
             encounter.last_frame_at = at
-            if encounter.waits_for_room and encounter.leads and peer in relayed:
+            if encounter.waits_for_room and encounter.is_initiator and peer in relayed:
                 encounter.waits_for_room = False
                 encounter.retry_soon(now.mono)
                 self._deadline = None
@@ -275,7 +275,7 @@ class Rendezvous(OnlyUnicasts):
         encounter.due = math.inf
         if not self._rate_limit.take(mono):
             encounter.due = self._rate_limit.ready_at(mono)
-        elif not encounter.leads:
+        elif not encounter.is_initiator:
             self._send(encounter, Nudge(), mono)
         elif not self._has_room(encounter, mono):
             encounter.waits_for_room = True
@@ -296,7 +296,12 @@ class Rendezvous(OnlyUnicasts):
 
     def _offered(self, encounter: Encounter, offer: Offer, mono: float) -> None:
         hasty = mono < encounter.heard_at + PAUSE_SECONDS
-        if encounter.leads or hasty or not self._rate_limit.take(mono) or not self._has_room(encounter, mono):
+        if (
+            encounter.is_initiator
+            or hasty
+            or not self._rate_limit.take(mono)
+            or not self._has_room(encounter, mono)
+        ):
             return
         encounter.end_exchange()
         encounter.heard_at = mono
@@ -313,8 +318,8 @@ class Rendezvous(OnlyUnicasts):
         if encounter.step is not RendezvousStep.OFFERED or encounter.attempt != answer.attempt:
             return
         self._agree(encounter, answer)
-        lead = min((mono - encounter.said_at) / 2, MAX_START_DELAY)
-        encounter.step, encounter.until = RendezvousStep.STARTING, mono + lead
+        delay = min((mono - encounter.said_at) / 2, MAX_START_DELAY)
+        encounter.step, encounter.until = RendezvousStep.STARTING, mono + delay
         self._send(encounter, Go(encounter.attempt), mono)
 
     def _agree(self, encounter: Encounter, theirs: Offer | Answer) -> None:
@@ -355,7 +360,9 @@ class Rendezvous(OnlyUnicasts):
     def _retry_later(self, encounter: Encounter, reason: str, mono: float) -> None:
         """The attempt failed. The leader tries again later."""
         encounter.reason = reason
-        encounter.due = mono + encounter.backoff.wait(self._rng, fast=False) if encounter.leads else math.inf
+        encounter.due = (
+            mono + encounter.backoff.wait(self._rng, fast=False) if encounter.is_initiator else math.inf
+        )
 
     def _schedule_first_offer(self, encounter: Encounter, pending: bool, mono: float) -> None:
         """Schedule the first offer to a peer."""
@@ -363,7 +370,7 @@ class Rendezvous(OnlyUnicasts):
         pause = PENDING_LINK_DELAY if pending else FIRST_OFFER_DELAY
         begin = mono + pause * (0.5 + self._rng.random())
         encounter.said_at = begin - PAUSE_SECONDS
-        encounter.due = begin if encounter.leads else math.inf
+        encounter.due = begin if encounter.is_initiator else math.inf
 
     def _close_path(self, encounter: Encounter) -> None:
         if encounter.path is not Path.NONE:

@@ -87,7 +87,7 @@ def first_addresses_at_once(plan: Plan) -> None:
 @scenario("joining-weave-net", "S25", "S50")
 def joining_weave_net(plan: Plan) -> None:
     """Hosts are launched with the address of a Weave Net router, and perhaps of others. The router was
-    given none and divides the address range alone, also if it starts last: it is divided once."""
+    given none and divides the address range alone, even if it starts last: it is divided once."""
     size = plan.rng.randrange(3, 6)
     first = plan.some_host()
     password = plan.rng.choice((b"secret", None))

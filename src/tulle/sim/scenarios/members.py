@@ -55,7 +55,7 @@ def revoked_on_two_sides(plan: Plan) -> None:
 
 @scenario("new-password-among-old-versions")
 def new_password_among_old_versions(plan: Plan) -> None:
-    """Hosts without keys, like those of Weave Net, are normal peers. A new password disconnects only them."""
+    """Hosts without keys, such as Weave Net hosts, are normal peers. A new password disconnects only them."""
     old = tuple(sorted(plan.rng.sample(range(1, 7), 2)))
     plan.cluster(Settings(hosts=6, password=b"first", keyless=old))
     plan.do(Settle())

@@ -42,8 +42,8 @@ def load_balancing(plan: Plan) -> None:
 
 @scenario("alone-with-its-names", "S46", "S49")
 def alone_with_its_names(plan: Plan) -> None:
-    """A host that is disconnected from all others first still resolves all names, and later those of its own
-    containers. Names of hosts that no longer run are removed.
+    """A host that is disconnected from all others first still resolves all names, and later only its own
+    containers' names. Names of hosts that no longer run are removed.
     """
     plan.cluster(Settings(hosts=4))
     plan.do(Settle())

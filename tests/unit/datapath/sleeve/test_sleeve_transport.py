@@ -70,7 +70,7 @@ def test_two_peers_without_a_link_can_open_a_path() -> None:
     paths: list[PathId] = []
     for side, end in enumerate(wire.ends):
         far, peer = wire.ends[1 - side].at, PeerName(2 - side)
-        path = native_path(peer, secret, leads=side == 0, encrypted=True)
+        path = native_path(peer, secret, is_initiator=side == 0, encrypted=True)
         paths.append(end.transport.introduce(peer, ShortId(12 - side), path, [far], wire.now))
     wire.run(1)
     assert [end.news for end in wire.ends] == [

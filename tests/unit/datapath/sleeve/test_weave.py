@@ -33,9 +33,9 @@ HERE, THERE = UdpAddress("10.0.0.1", 6783), UdpAddress("10.0.0.2", 6783)
 ZERO = Instant(1000.0, 0.0)
 
 
-def conversation(leads: bool, encrypted: bool = False) -> WeavePathMonitor:
-    candidates = (THERE,) if leads else ()
-    return WeavePathMonitor(Setup(PATH, UID, leads, encrypted, candidates, ShortId(9), 1376, 6783, 0))
+def conversation(is_initiator: bool, encrypted: bool = False) -> WeavePathMonitor:
+    candidates = (THERE,) if is_initiator else ()
+    return WeavePathMonitor(Setup(PATH, UID, is_initiator, encrypted, candidates, ShortId(9), 1376, 6783, 0))
 
 
 class Wire:
@@ -110,7 +110,7 @@ def test_both_ends_come_to_work(encrypted: bool, mtu: int) -> None:
 
 
 def test_who_accepted_says_nothing_before_it_has_heard() -> None:
-    end = conversation(leads=False)
+    end = conversation(is_initiator=False)
     end.start(ZERO)
     end.tick(ZERO.later(100))
     assert end.collect() == []
@@ -122,7 +122,7 @@ def test_heartbeats_are_frequent_until_confirmed() -> None:
     wire.deaf = {THERE}
     wire.run(5)
     assert len(beats(wire, HERE)) <= 3  # the other end has said over TCP that it heard the first
-    end = conversation(leads=True)
+    end = conversation(is_initiator=True)
     end.start(ZERO)
     for turn in range(8):
         end.tick(ZERO.later(turn * 0.5))
@@ -147,7 +147,7 @@ def test_each_end_says_once_that_it_has_heard() -> None:
 
 
 def test_heartbeats_of_another_connection_do_not_count() -> None:
-    end = conversation(leads=False)
+    end = conversation(is_initiator=False)
     end.arrived(ReceivedMessage(PATH, heartbeat(UID + 1), HERE, 42), ZERO)
     assert end.collect() == []
 
@@ -249,7 +249,7 @@ def test_an_end_that_moves_is_followed_and_its_path_tested_anew() -> None:
 
 
 def test_without_a_key_tests_from_strangers_are_not_answered() -> None:
-    end = conversation(leads=True)
+    end = conversation(is_initiator=True)
     end.start(ZERO)
     end.arrived(ReceivedMessage(PATH, bytes(1000), UdpAddress("192.0.2.1", 1), 1020), ZERO)
     assert not [item for item in end.collect() if isinstance(item, SendControlMessage)]
@@ -262,7 +262,7 @@ def test_without_a_key_tests_from_strangers_are_not_answered() -> None:
 
 
 def test_a_flood_of_tests_is_answered_at_a_bounded_pace() -> None:
-    end = conversation(leads=True)
+    end = conversation(is_initiator=True)
     for _ in range(10_000):
         end.arrived(ReceivedMessage(PATH, bytes(100), THERE, 120), ZERO)
     assert len([item for item in end.collect() if isinstance(item, SendControlMessage)]) == ANSWERS_PER_SECOND
@@ -293,7 +293,7 @@ def test_loss_is_said_when_enough_was_counted() -> None:
 
 
 def test_why_it_does_not_work() -> None:
-    end = conversation(leads=True)
+    end = conversation(is_initiator=True)
     end.start(ZERO)
     assert "firewall" in end.status().reason
     end.arrived(ReceivedMessage(PATH, heartbeat(UID), THERE, 42), ZERO)
@@ -310,7 +310,7 @@ def test_why_it_does_not_work() -> None:
     )
 )
 def test_nothing_that_the_other_end_says_does_harm(said: list[tuple[int, bytes, bytes, float]]) -> None:
-    end, now = conversation(leads=True), ZERO
+    end, now = conversation(is_initiator=True), ZERO
     end.start(now)
     for tag, payload, message, pause in said:
         end.control(tag, payload, now)

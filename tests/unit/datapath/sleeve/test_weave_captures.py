@@ -20,7 +20,9 @@ from tulle.mesh.wire_protocol.weave.sealing import Opener
 PATH = PathId(1)
 PORT = 6783
 WIRE_MTU = 1500
-CONNECTIONS = [(run, item, leads) for run in RUNS for item in recordings(run) for leads in (True, False)]
+CONNECTIONS = [
+    (run, item, is_initiator) for run in RUNS for item in recordings(run) for is_initiator in (True, False)
+]
 
 
 @dataclass
@@ -73,26 +75,26 @@ def conn_uid(recording: Recording) -> int:
 class Replay:
     """One end of a recorded connection, played by us."""
 
-    def __init__(self, run: str, recording: Recording, leads: bool) -> None:
+    def __init__(self, run: str, recording: Recording, is_initiator: bool) -> None:
         self.encrypted = bool(recording.session_key)
-        other_ip = (recording.server if leads else recording.client).split(":")[0]
+        other_ip = (recording.server if is_initiator else recording.client).split(":")[0]
         self.conversation = WeavePathMonitor(
             Setup(
                 path=PATH,
                 conn_uid=conn_uid(recording),
-                leads=leads,
+                is_initiator=is_initiator,
                 encrypted=self.encrypted,
-                candidates=(UdpAddress(other_ip, PORT),) if leads else (),
+                candidates=(UdpAddress(other_ip, PORT),) if is_initiator else (),
                 short_id=ShortId(7),
                 mtu=1376,
                 port=PORT,
                 ordinal=0,
             )
         )
-        self.theirs = spoken(run, recording, by_client=not leads)
+        self.theirs = spoken(run, recording, by_client=not is_initiator)
         self.told: list[SendControlMessage] = []
         self.sent: list[SendMessage] = []
-        self.time = next(time for time, _ in timed_bodies(recording, from_client=not leads))
+        self.time = next(time for time, _ in timed_bodies(recording, from_client=not is_initiator))
 
     @property
     def now(self) -> Instant:
@@ -151,11 +153,11 @@ def kinds(messages: Iterable[bytes]) -> list[bytes]:
     return list(dict.fromkeys(messages))
 
 
-@pytest.mark.parametrize(("run", "recording", "leads"), CONNECTIONS, ids=str)
-def test_we_say_what_the_original_said(run: str, recording: Recording, leads: bool) -> None:
-    replay = Replay(run, recording, leads)
+@pytest.mark.parametrize(("run", "recording", "is_initiator"), CONNECTIONS, ids=str)
+def test_we_say_what_the_original_said(run: str, recording: Recording, is_initiator: bool) -> None:
+    replay = Replay(run, recording, is_initiator)
     replay.play()
-    original = spoken(run, recording, by_client=leads)
+    original = spoken(run, recording, by_client=is_initiator)
     assert replay.told == [tell for _, tell in original.control]
     assert kinds(sent.message for sent in replay.sent) == kinds(
         item.message for _, item in original.datagrams

@@ -41,6 +41,6 @@ def test_strangers_displace_no_other_problem() -> None:
     problems = Problems(PeerName(1))
     problems.note(ProblemKind.TERMS, "another range", 0.0)
     for number in range(1000):
-        problems.note(ProblemKind.STRANGERS, f"stranger {number}", 1.0)
+        problems.note(ProblemKind.UNAUTHENTICATED, f"stranger {number}", 1.0)
     assert problems.current(ProblemKind.TERMS, 2.0) == ["another range"]
-    assert len(problems.current(ProblemKind.STRANGERS, 2.0)) == MAX_REMEMBERED
+    assert len(problems.current(ProblemKind.UNAUTHENTICATED, 2.0)) == MAX_REMEMBERED

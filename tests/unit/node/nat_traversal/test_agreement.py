@@ -59,7 +59,9 @@ def test_the_secret_is_made_as_the_standard_says() -> None:
     extracted = hmac.digest(sha256(b"tulle shortcut 1secret").digest(), shared, sha256)
     context = b"tulle shortcut 1" + name_bytes(LOW) + name_bytes(HIGH) + ENDS[0].key + ENDS[1].key
     secret = hmac.digest(extracted, context + b"\x01", sha256)
-    assert agree(PRIVATE_LOW, *ENDS, b"secret") == native_path(HIGH, secret, leads=True, encrypted=True)
+    assert agree(PRIVATE_LOW, *ENDS, b"secret") == native_path(
+        HIGH, secret, is_initiator=True, encrypted=True
+    )
 
 
 @pytest.mark.parametrize("key", [bytes(32), b"\x01" + bytes(31)])

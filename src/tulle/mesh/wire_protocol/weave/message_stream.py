@@ -104,9 +104,9 @@ class MessageStream:
 
     def _read_length(self) -> None:
         size = int.from_bytes(self._take(), "big")
-        most = MAX_FRAME if self.has_features else MAX_FEATURES
-        if size > most:
-            raise BadMessage(f"the peer sends a message of {size} bytes; {most} are allowed")
+        limit = MAX_FRAME if self.has_features else MAX_FEATURES
+        if size > limit:
+            raise BadMessage(f"the peer sends a message of {size} bytes; {limit} are allowed")
         self._next(self._read_message if self.has_features else self._read_features, size)
 
     def _read_features(self) -> Features:

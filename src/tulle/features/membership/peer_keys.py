@@ -36,7 +36,7 @@ AWAY = 5.0
 _AT_ONCE, _PATIENCE = 4, 5.0
 
 
-class OpenHosts:
+class PeerKeys:
     """Collects and stores the keys of the other hosts. ``ask`` returns the key of a host. Raises
     UserError.
     """
@@ -79,7 +79,7 @@ class OpenHosts:
             reachable = self._runner.node.mesh.routes.unicast_all.keys()
             self._forget_removed(reachable)
             await self._learn(reachable)
-            if await self._were_closed_out(reachable):
+            if await self._was_encrypted_meanwhile(reachable):
                 return follow(self._me, self.keys, self._rng, now())
 
     def _forget_removed(self, reachable: Set[PeerName]) -> None:
@@ -109,7 +109,7 @@ class OpenHosts:
             return None
         return key if len(key) == PUBLIC_SIZE else None
 
-    async def _were_closed_out(self, reachable: Set[PeerName]) -> bool:
+    async def _was_encrypted_meanwhile(self, reachable: Set[PeerName]) -> bool:
         """Whether an unreachable host has encrypted the cluster, and knows this host."""
         at = now().mono
         self._left_at = {peer: self._left_at.get(peer, at) for peer in self.keys if peer not in reachable}
