@@ -1,5 +1,6 @@
 """Everything that was measured, as one page: bench/results/README.md."""
 
+from collections import Counter
 from collections.abc import Iterable
 from typing import Any
 
@@ -14,7 +15,9 @@ _HEAD = """# All measurements
 
 `docs/measurements.md` says how these were measured, and what matters to users. The docstring of
 `bench/PART.py` describes the method of a part; `PART.json` has the raw data and the measured commit.
+The parts were measured with these versions of tulle:
 
+{versions}
 ## Speed
 
 Where something is compared, the figure is the ratio.
@@ -77,13 +80,20 @@ After the faults end, all hosts that can reach each other agree on topology, add
 reach every host exactly once. Scenarios of disasters (lost disks, hosts removed by force while they run)
 allow an address in use twice, which `status` then reports.
 
+The runs were collected over several versions, and **a run says nothing about later versions**. Each seed ran
+once. `make test-slow` runs every scenario with the current code, but with only a few seeds.
+
 """
 
 
 def page(results: dict[str, Any]) -> str:
     """The whole page."""
     found = {part: entry["result"] for part, entry in results.items() if part != "simulation"}
-    text = _HEAD
+    parts_by_version: dict[str, list[str]] = {}
+    for part in sorted(found):
+        parts_by_version.setdefault(results[part]["version"], []).append(f"`{part}`")
+    rows = ((version, ", ".join(names)) for version, names in sorted(parts_by_version.items()))
+    text = _HEAD.format(versions=table(("version", "parts"), rows))
     for topic, parts in TOPICS.items():
         lines = [line for part in parts if part in found for line in GOALS[part](found[part])]
         text += f"\n### {topic}\n\n" + speed_table(lines)
@@ -91,7 +101,7 @@ def page(results: dict[str, Any]) -> str:
         text += _ENCRYPTED + encrypted_table(found["encrypted"])
     text += _OVERLAY + _partitions(found["docker"]["partitions"], "overlay", "Docker's overlay")
     text += _STORE + _partitions(found["quorum"]["rows"], "store", "etcd")
-    text += _RATES + _rates(found["quorum"]["rates"])
+    text += _RATES + _rates(found["quorum_rate"])
     sizes = found["scale"]["sizes"]
     text += _SCALE.format(links=sizes[-1]["links_per_peer"]) + _scale(sizes)
     return text + _simulated(results["simulation"])
@@ -194,8 +204,13 @@ def _simulated(results: dict[str, Row]) -> str:
         rows.append((scenario.claim.rstrip("."), f"`{scenario.name}`", f"{row['seeds']:,}", verdict))
     total = sum(row["seeds"] for row in results.values())
     days = sum(row["seconds"] for row in results.values()) / 86400
+    runs: Counter[str] = Counter()
+    for row in results.values():
+        runs.update(row["versions"])
     return (
         _SIMULATED
+        + table(("version", "runs"), ((version, f"{count:,}") for version, count in sorted(runs.items())))
+        + "\n"
         + table(("claim", "scenario", "seeds", "result"), rows)
         + f"\nIn total {total:,} runs and {days:.1f} days of virtual time.\n"
     )

@@ -47,7 +47,7 @@ def run(few: int = 100, many: int = 900, rounds: int = 50) -> dict[str, float]:
         connected = 0
         for size in (few, many):
             for number in range(connected, size):
-                _request(host, "attach", host.container(f"c{number}"))
+                request(host, "attach", host.container(f"c{number}"))
             connected = size
             times = _measure(host, size, rounds)
             ratios[size] = {
@@ -78,8 +78,8 @@ def _measure(host: Host, size: int, rounds: int) -> dict[str, list[float]]:
     for number in range(rounds):
         container, plain = (host.container(f"{kind}{size}n{number}") for kind in "pq")
         address = IPv4Interface((FIRST + number, 12))
-        timed("attach", lambda one=container: _request(host, "attach", one))
-        timed("detach", lambda one=container: _request(host, "detach", one))
+        timed("attach", lambda one=container: request(host, "attach", one))
+        timed("detach", lambda one=container: request(host, "detach", one))
         timed("ip_attach", lambda one=plain, at=address: _attach_by_ip(host, one, at))
         timed("ip_detach", lambda one=container: _ip(host, f"link delete {PORT}"))
         if number < rounds // 5:
@@ -88,7 +88,8 @@ def _measure(host: Host, size: int, rounds: int) -> dict[str, list[float]]:
     return times
 
 
-def _request(host: Host, what: str, container: Container) -> None:
+def request(host: Host, what: str, container: Container) -> None:
+    """``attach`` or ``detach`` over the API, which is much quicker than the command."""
     connection = http.client.HTTPConnection("localhost", timeout=120)
     connection.sock = socket.socket(socket.AF_UNIX)
     connection.sock.connect(str(host.socket_path))

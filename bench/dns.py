@@ -2,7 +2,7 @@
 
 The client is on an isolated network, and so are the names.
 
-Run ``python -m bench.dns`` for a table, or call ``run()``. It takes a minute and a half.
+Run ``python -m bench.dns`` for a table, or call ``run()``. It takes under a minute.
 """
 
 import asyncio
@@ -10,7 +10,6 @@ import contextlib
 import os
 import random
 import re
-import shutil
 import socket
 import statistics
 import subprocess
@@ -22,8 +21,10 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from typing import Any, NamedTuple
 
-ROUNDS = 9
-SECONDS = 0.6
+from bench.rivals import use_newest_servers, version_of
+
+ROUNDS = 5
+SECONDS = 0.5
 SIZES = (100, 10_000)
 DOMAIN = "tulle.internal"
 _FIRST = IPv4Address("10.32.0.0")
@@ -46,17 +47,17 @@ class Measurement(NamedTuple):
     cpu: float
 
 
+def rivals() -> dict[str, str]:
+    return {"dnsmasq": version_of("dnsmasq", "--version")}
+
+
 def run() -> dict[str, Any]:
     """Measure. ``{"rows": [...]}``: one row for each case and number of names.
 
     The two servers take turns, and the ratio is the median of that of each turn: what else the machine does
     meanwhile hits both. Rates are the best of all turns.
-
-    Without dnsmasq and dnsperf there is only ``{"skipped": why}``.
     """
-    missing = [program for program in ("dnsmasq", "dnsperf") if shutil.which(program) is None]
-    if missing:
-        return {"skipped": f"needs {' and '.join(missing)}"}
+    use_newest_servers()
     with tempfile.TemporaryDirectory(prefix="bench-dns-") as directory:
         cases = _write_queries(Path(directory))
         return {"rows": [row for size in SIZES for row in _compare(size, cases, Path(directory))]}
@@ -64,8 +65,6 @@ def run() -> dict[str, Any]:
 
 def table(result: dict[str, Any]) -> str:
     """The result for people."""
-    if "skipped" in result:
-        return f"DNS: skipped, {result['skipped']}"
     titles = ("query", "names", "tulle/s", "dnsmasq/s", "ratio", "us cpu", "us cpu", "lost")
     rows = [
         (

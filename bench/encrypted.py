@@ -3,23 +3,23 @@
 ``python -m bench encrypted`` as root. It unpacks the others from the newest Debian packages. All four
 networks run on the same two hosts and take turns: TCP with one and four streams (iperf3), ping, and requests
 per second on open and on new connections (``requests.py``). tulle is measured from container to container,
-the others from host to host. The processor time is that of the whole machine, iperf3 included.
+the others from host to host. The CPU time is that of the whole machine, iperf3 included.
 """
 
 import json
-import os
 import shutil
 import statistics
 import sys
 import textwrap
-from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests"))
 
+from bench.rivals import use_newest_vpns, version_of
 from bench.sleeve import PASSWORD, Ends, cable, connect_containers, ping, tcp
 from bench.turns import in_turns
 from lab.host import Host
@@ -27,36 +27,21 @@ from lab.lab import Lab
 from lab.namespace import run as command
 from lab.wait import wait_until
 
-ROUNDS, SECONDS = 3, 2.0
-RIVALS = ("wireguard-go", "wireguard-tools", "nebula", "tinc")
-LIBRARIES = (
-    "libc6",
-    "libssl3t64",
-    "liblzo2-2",
-    "zlib1g",
-    "libzstd1",
-    "libsystemd0",
-    "libcap2",
-    "libreadline8t64",
-)
+ROUNDS, SECONDS, PINGS = 5, 0.7, 300
 REQUESTS = str(Path(__file__).resolve().parent / "requests.py")
-COLUMNS = {
-    "TCP, 1 stream, Gbit/s": lambda ends: tcp(ends, 1).value,
-    "TCP, 4 streams, Gbit/s": lambda ends: tcp(ends, 4).value,
-    "CPU s per GB": lambda ends: tcp(ends, 1).cpu_per_gb,
-    "ping p50, ms": lambda ends: ping(ends).value,
-    "requests/s, 1 client": lambda ends: _requests(ends, 1),
-    "requests/s, 32 clients": lambda ends: _requests(ends, 32),
-    "connections/s, 1 client": lambda ends: _requests(ends, 1, "connect"),
-    "connections/s, 32 clients": lambda ends: _requests(ends, 32, "connect"),
-}
+
+
+def rivals() -> dict[str, str]:
+    return {
+        "wireguard-go": version_of("wireguard-go", "--version"),
+        "nebula": version_of("nebula", "-version"),
+        "tinc": version_of("tincd", "--version"),
+    }
 
 
 def run() -> dict[str, Any]:
     """Medians by network and column."""
-    unpack = Path(__file__).resolve().parents[1] / "scripts" / "unpack-debian"
-    programs = command([unpack, "sid", "vpn", *RIVALS, *LIBRARIES]).stdout.strip()
-    os.environ["PATH"] = f"{programs}:{os.environ['PATH']}"
+    use_newest_vpns()
     with Lab() as lab:
         hosts = cable(lab)
         folder = lab.directory
@@ -66,20 +51,31 @@ def run() -> dict[str, Any]:
         networks["no encryption"] = Ends(hosts[0], hosts[1], hosts[1].address)
         for name, ends in networks.items():
             wait_until(lambda ends=ends: _answers(ends), 30, f"{name} works")
-        found: dict[str, dict[str, float]] = {name: {} for name in networks}
-        for column, measure in COLUMNS.items():
-            turns = in_turns({name: _one(measure, ends) for name, ends in networks.items()}, ROUNDS)
-            for name, values in turns.items():
-                found[name][column] = statistics.median(values)
-    return {"columns": list(COLUMNS), "rows": found}
+        rounds = in_turns({name: partial(_measure, ends) for name, ends in networks.items()}, ROUNDS)
+    columns = list(rounds["tulle"][0])
+    rows = {
+        name: {column: statistics.median(figures[column] for figures in measured) for column in columns}
+        for name, measured in rounds.items()
+    }
+    return {"columns": columns, "rows": rows}
+
+
+def _measure(ends: Ends) -> dict[str, float]:
+    """One round on one network."""
+    stream = tcp(ends, 1)
+    return {
+        "TCP, 1 stream, Gbit/s": stream.value,
+        "TCP, 4 streams, Gbit/s": tcp(ends, 4).value,
+        "CPU s per GB": stream.cpu_per_gb,
+        "ping p50, ms": ping(ends, PINGS).value,
+        "requests/s, 1 client": _requests(ends, 1),
+        "requests/s, 32 clients": _requests(ends, 32),
+        "connections/s, 1 client": _requests(ends, 1, "connect"),
+    }
 
 
 def _answers(ends: Ends) -> bool:
     return ends.client.run("ping", "-c", "1", "-W", "1", str(ends.address), check=False).returncode == 0
-
-
-def _one(measure: Callable[[Ends], float], ends: Ends) -> Callable[[], float]:
-    return lambda: measure(ends)
 
 
 def _requests(ends: Ends, clients: int, *words: str) -> float:

@@ -43,7 +43,7 @@ def _install(result: Any) -> list[Line]:
         lines.append(_at_most(what, figures["ping_s"], 60))
         lines.append(_at_most(f"{release}: `tulle status`, seconds", figures["status_s"], 0.15))
         if "add_s" in figures:
-            what = f"{release}: `tulle add` on a fresh system until a ping by name, seconds"
+            what = f"{release}: `tulle host add` on a fresh system until a ping by name, seconds"
             lines.append(_at_most(what, figures["add_s"], 30))
     return lines
 

@@ -1,8 +1,7 @@
 """A daemon with nothing to do: how soon it is ready, how much memory it takes, how much of a core.
 
-Run as root: ``python bench/idle.py``. Three real daemons each of this version and of a released one run at
-the same time, in two networks; the figures are of the first in each. Their ratio means the same on every
-machine.
+Run as root: ``python -m bench idle``. The daemon is one of three in an encrypted cluster. Its start and its
+restart take turns with those of the first released version, so the ratios hold on other machines too.
 
 What limits the idle daemon: each second it wakes up with cold caches, to test its paths, and every four
 seconds it reads the settings that the kernel changes without a notification.
@@ -19,11 +18,12 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests"))
 
+from bench.attach import request
 from lab import Host, Lab
 
 ROOT = Path(__file__).resolve().parent.parent
 RELEASED = "31844bc"
-SETTLE, WATCH, LAUNCHES, CONTAINERS = 10.0, 60.0, 5, 5
+SETTLE, WATCH, LAUNCHES, CONTAINERS = 10.0, 30.0, 5, 5
 MANY = 100
 """Containers on a host whose daemon is restarted."""
 SECRET = ("--password", "between-us")
@@ -36,62 +36,57 @@ class _Released(Host):
         return super().environment() | {"PYTHONPATH": str(self.directory / "src")}
 
 
+def rivals() -> dict[str, str]:
+    return {"tulle": "0.1.0"}
+
+
 def run() -> dict[str, float]:
-    """Seconds of ``launch`` (best of some), resident MB, and CPU in percent of a core.
-
-    ``cpu_ratio`` and ``launch_ratio`` compare processor time with the released version; ``launch_ratio`` is
-    that of the daemon until it is ready. See ``restart`` for the other figures.
-    """
+    """The figures of ``_idle``, ``_launches`` and ``_restarts``."""
     _compile(ROOT / "src")
+    figures = _idle()
     with Lab() as lab:
-        ours, released = lab.make_hosts(3), [lab.host(kind=_Released) for _ in range(3)]
-        for host in released:
-            _unpack(host)
-        launches: dict[Host, list[tuple[float, float]]] = {ours[0]: [], released[0]: []}
-        for _ in range(LAUNCHES):
-            for host, measured in launches.items():
-                measured.append(_launch(host))
-        for hosts in (ours, released):
-            for host in hosts:
-                host.launch(*SECRET, *(() if host is hosts[0] else (hosts[0],)))
-            lab.wait_connected(hosts)
-            for number in range(CONTAINERS):
-                hosts[0].attach(hosts[0].container(f"box{number}"))
-        time.sleep(SETTLE)
-        processes = [int(hosts[0].report()["Pid"]) for hosts in (ours, released)]
-        before = [_cpu_seconds(process) for process in processes]
-        time.sleep(WATCH)
-        used = [_cpu_seconds(process) - start for process, start in zip(processes, before, strict=True)]
-        seconds, cpu = zip(*launches[ours[0]], strict=True)
-        figures = {
-            "ready_s": min(seconds),
-            "ready_worst_s": max(seconds),
-            "resident_mb": _resident_bytes(processes[0]) / 1e6,
-            "cpu_percent": 100 * used[0] / WATCH,
-            "cpu_ratio": used[0] / used[1],
-            "launch_ratio": min(cpu) / min(one for _, one in launches[released[0]]),
-        }
-    return figures | restart()
-
-
-def restart() -> dict[str, float]:
-    """Seconds of ``stop`` and ``launch`` with MANY containers (best of some), for both versions."""
-    with Lab() as lab:
-        ours, released = lab.host(), lab.host(kind=_Released)
+        ours, released = lab.host(kind=Host), lab.host(kind=_Released)
         _unpack(released)
-        seconds: dict[Host, list[float]] = {ours: [], released: []}
-        for host in seconds:
-            host.tulle("launch")
-            for number in range(MANY):
-                host.attach(host.container(f"box{number}"))
-        for _ in range(LAUNCHES):
-            for host, measured in seconds.items():
-                began = time.monotonic()
-                host.tulle("stop")
-                host.tulle("launch")
-                measured.append(time.monotonic() - began)
-        for host in seconds:
+        return figures | _launches(ours, released) | _restarts(ours, released)
+
+
+def _idle() -> dict[str, float]:
+    """Resident MB, and CPU time in percent of a core."""
+    with Lab() as lab:
+        host = lab.network(3, *SECRET)[0]
+        for number in range(CONTAINERS):
+            request(host, "attach", host.container(f"box{number}"))
+        process = int(host.report()["Pid"])
+        time.sleep(SETTLE)
+        before = _cpu_seconds(process)
+        time.sleep(WATCH)
+        used = _cpu_seconds(process) - before
+        return {"resident_mb": _resident_bytes(process) / 1e6, "cpu_percent": 100 * used / WATCH}
+
+
+def _launches(ours: Host, released: Host) -> dict[str, float]:
+    """Seconds of ``launch`` (best of some). ``launch_ratio`` compares the daemons' CPU time until then."""
+    rounds = [(_launch(ours), _launch(released)) for _ in range(LAUNCHES)]
+    seconds, cpu = zip(*(launch for launch, _ in rounds), strict=True)
+    released_cpu = min(used for _, (_, used) in rounds)
+    return {"ready_s": min(seconds), "ready_worst_s": max(seconds), "launch_ratio": min(cpu) / released_cpu}
+
+
+def _restarts(ours: Host, released: Host) -> dict[str, float]:
+    """Seconds of ``stop`` and ``launch`` with MANY containers (best of some), for both versions."""
+    seconds: dict[Host, list[float]] = {ours: [], released: []}
+    for host in seconds:
+        host.tulle("launch")
+        for number in range(MANY):
+            request(host, "attach", host.container(f"box{number}"))
+    for _ in range(LAUNCHES):
+        for host, measured in seconds.items():
+            began = time.monotonic()
             host.tulle("stop")
+            host.tulle("launch")
+            measured.append(time.monotonic() - began)
+    for host in seconds:
+        host.tulle("stop")
     return {"restart_s": min(seconds[ours]), "restart_released_s": min(seconds[released])}
 
 

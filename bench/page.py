@@ -24,18 +24,6 @@ Results = dict[str, Any]
 Cells = tuple[str, ...]
 
 HIGHER, LOWER = "higher", "lower"
-_VERSIONS = {
-    "576cd8b": "0.1.0",
-    "36ffb1f": "0.3.1",
-    "7b83e2c": "0.3.1",
-    "1e3fe182": "0.3.2",
-    "df2947fc": "0.4.0",
-    "821dc745": "0.5.0",
-    "071ca6e0": "0.6.0",
-    "d6ba7abc": "0.6.0",
-    "earlier": "not recorded",
-}
-"""By commit, for the result files that were saved without a version."""
 _COMPARISON = ("Measure", "Compared with", "Ratio", "Better", "Version")
 
 _PAGE = """# Benchmarks
@@ -78,7 +66,7 @@ These figures do not apply to an encrypted cluster.
 
 The idle daemon is one of three in an encrypted cluster, and has five containers. The installation runs on
 fresh Debian systems. `docker run` starts and removes a container that does nothing. The DNS client is
-`dnsperf` on loopback, and the range covers existing and unknown names.
+`dnsperf` on loopback; the range covers existing and unknown names, with 100 and with 10,000 names.
 
 {daemon}{failover}
 ## Partitions
@@ -142,7 +130,7 @@ _SHOWN = (
 
 
 def load() -> Results:
-    """All results by part, as ``save`` wrote them. Old files lack ``version`` and ``rivals``."""
+    """All results by part, as ``save`` wrote them. Old files lack ``rivals``."""
     return {path.stem: json.loads(path.read_text()) for path in sorted(RESULTS.glob("*.json"))}
 
 
@@ -194,7 +182,7 @@ def page(results: Results) -> str:
 
 
 def _version(entry: Results) -> str:
-    return entry.get("version") or _VERSIONS.get(entry["code"], f"commit {entry['code']}")
+    return str(entry["version"])
 
 
 def _better(measure: str) -> str:
@@ -299,7 +287,8 @@ def _share(rows: Iterable[Results], system: str) -> str:
 
 
 def _clusters(entry: Results) -> tuple[Cells, list[Cells]]:
-    sizes = [size for size in entry["result"]["sizes"] if size["peers"] in (25, 100, 1000)]
+    *smaller, largest = entry["result"]["sizes"]
+    sizes = [*(size for size in smaller if size["peers"] in (25, 100)), largest]
     measures = {
         "convergence after all hosts start, s": [f"{size['cold_s']:.0f}" for size in sizes],
         "idle gossip per host, bytes/s": [f"{size['idle_bytes'] / 60:.0f}" for size in sizes],

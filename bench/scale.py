@@ -22,7 +22,8 @@ from tulle.sim.clock import Clock
 from tulle.sim.network import Network
 from tulle.sim.world import World
 
-SIZES = (25, 50, 100, 200, 300, 1000)
+SIZES = (25, 100, 200)
+"""The simulation's CPU time grows faster than the square of the size: 1,000 hosts take an hour."""
 WATCHED = 20
 """The peer whose life is told again to it alone."""
 LINKS = 4
@@ -160,6 +161,7 @@ class _Echo:
 
     def __init__(self, network: Network, number: int) -> None:
         self.ip, self.port, self._network = str(IPv4Address("10.0.0.0") + number), 6783, network
+        self.addresses: tuple[str, ...] = (self.ip,)
 
     def accept(self, connection: int, remote: object) -> bool:
         return True
@@ -167,7 +169,7 @@ class _Echo:
     def dialled(self, connection: int, target: object, local: object) -> None:
         self._network.send(connection, b"x" * 100)
 
-    def dial_failed(self, target: object, reason: str) -> None:
+    def dial_failed(self, target: object, reason: str, failure: object) -> None:
         raise AssertionError(reason)
 
     def received(self, connection: int, data: bytes) -> None:

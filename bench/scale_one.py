@@ -74,6 +74,7 @@ def replay(path: Path, idle_from: float, idle_until: float) -> dict[str, float]:
     began = time.process_time()
     _name_all(daemon, count)
     world.clock.run_until(world.clock.mono + 1)
+    assert len(daemon.names.entries()) >= NAMES, "the peer did not accept the names"
     return {
         "start_cpu_s": spent[0],
         "idle_cpu_share": spent[1] / (idle_until - idle_from),
@@ -105,6 +106,8 @@ def _names_of(host: PeerName, first: int, daemon: Daemon) -> list[bytes]:
     for number in range(first, first + NAMES_OF_ONE):
         address = IPv4Address(int(IPv4Address("10.32.0.0")) + number)
         server.add(f"container-{number:052x}", f"name-{number}", address, daemon.now)
+    server.collect()
+    server.written()  # names are announced only once they are on disk
     return server.encode_all("weave", daemon.now)
 
 

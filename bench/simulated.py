@@ -10,17 +10,16 @@ Each run writes the pages anew.
 
 import argparse
 import json
-import subprocess
 import sys
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from bench.page import RESULTS, write_pages
+from tulle import __version__
 from tulle.sim.run import run
 from tulle.sim.scenarios import SCENARIOS
 
-ROOT = Path(__file__).resolve().parent.parent
 COSTLY = {
     "local-allocation": 20,
     "no-votes-after-the-first": 20,
@@ -37,14 +36,14 @@ COSTLY = {
 class Row:
     """What was run of one scenario: seeds 0 to ``seeds`` - 1; those in ``failed`` did not pass.
 
-    ``codes``: how many of them with the code of each commit.
+    ``versions``: how many of them ran with each version of tulle.
     """
 
     seeds: int = 0
     failed: list[int] = field(default_factory=list)
     seconds: float = 0.0
     events: int = 0
-    codes: dict[str, int] = field(default_factory=dict)
+    versions: dict[str, int] = field(default_factory=dict)
 
 
 Results = dict[str, Row]
@@ -62,7 +61,6 @@ def _one_run(name: str, seed: int) -> tuple[str, int, str, float, int]:
 
 def _run_seeds(results: Results, chosen: list[str], seeds: int, jobs: int, path: Path) -> None:
     """Run so many new seeds of each of these scenarios. Results are kept after each round."""
-    code = _commit()
     with ProcessPoolExecutor(jobs) as pool:
         for number in range(seeds):
             names = [name for name in chosen if number % COSTLY.get(name, 1) == 0]
@@ -72,7 +70,7 @@ def _run_seeds(results: Results, chosen: list[str], seeds: int, jobs: int, path:
                 row.seeds += 1
                 row.seconds += seconds
                 row.events += events
-                row.codes[code] = row.codes.get(code, 0) + 1
+                row.versions[__version__] = row.versions.get(__version__, 0) + 1
                 if failure:
                     row.failed.append(seed)
                     print(f"{name}, seed {seed}: {failure}", flush=True)
@@ -81,12 +79,6 @@ def _run_seeds(results: Results, chosen: list[str], seeds: int, jobs: int, path:
 
 def _save(results: Results, path: Path) -> None:
     path.write_text(json.dumps({name: asdict(row) for name, row in results.items()}, indent=1) + "\n")
-
-
-def _commit() -> str:
-    """The code as it is: a commit, and a star if there are changes besides."""
-    command = ["git", "describe", "--always", "--abbrev=8", "--dirty=*", "--exclude=*"]
-    return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, cwd=ROOT).stdout.strip()
 
 
 def main() -> int:

@@ -166,7 +166,7 @@ def _take_turns(variants: Mapping[str, Measure]) -> dict[str, dict[str, float]]:
 
 def tcp(ends: Ends, streams: int) -> Rate:
     """Gbit/s that arrive."""
-    end, cpu = _iperf(ends, "-P", streams, "-O", "0.3")
+    end, cpu = _iperf(ends, "-P", streams)
     received = end["sum_received"]
     return Rate(received["bits_per_second"] / 1e9, cpu / (received["bytes"] / 1e9))
 
@@ -199,10 +199,10 @@ def _busy() -> float:
     return (user + nice + system + irq + softirq) / 100
 
 
-def ping(ends: Ends) -> Rate:
+def ping(ends: Ends, count: int = PINGS) -> Rate:
     """Median round trip in milliseconds, from processors on that may halt: see ``host.sleeve.pm_qos``."""
     wait_until(_may_halt, 10, "processors may halt")
-    done = ends.client.run("ping", "-n", "-i", "0.002", "-c", str(PINGS), str(ends.address))
+    done = ends.client.run("ping", "-n", "-i", "0.002", "-c", str(count), str(ends.address))
     return Rate(statistics.median(map(float, re.findall(r"time=([\d.]+) ms", done.stdout))))
 
 

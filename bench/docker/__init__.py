@@ -1,11 +1,11 @@
 """Docker with tulle beside Docker alone: the default bridge, and the overlay of a swarm of the same engines.
 
-Three hosts with a real engine each, all three managers of one swarm, and tulle's daemons beside them. What is
-compared takes turns in the same run:
+Three hosts with the newest Debian engine each, all three managers of one swarm, and tulle's daemons beside
+them. Neither network is encrypted. What is compared takes turns in the same run:
 
 * ``docker run --rm IMAGE true``, on the default bridge, on a network of tulle, and through tulle's proxy;
 * TCP and ping between containers of two engines, over tulle and over the overlay;
-* fifty containers started at once on each engine, until every host resolves every name;
+* twenty containers started at once on each engine, until every host resolves every name;
 * ``docker cp`` of 200 MB and ``docker logs`` of 100 MB, through the proxy and without it;
 * what still works on each side of a partition.
 
@@ -17,6 +17,7 @@ from typing import Any
 
 from bench.docker import crowd, partitions, starts, streams, traffic
 from bench.docker.ground import Ground
+from bench.rivals import use_newest_docker, version_of
 
 PARTS = {
     "starts": starts.run,
@@ -27,8 +28,13 @@ PARTS = {
 }
 
 
+def rivals() -> dict[str, str]:
+    return {"Docker": version_of("dockerd", "--version")}
+
+
 def run(chosen: tuple[str, ...] = tuple(PARTS)) -> dict[str, Any]:
     """Figures of each part, and one line (what, figure, goal, met) for each promise."""
+    use_newest_docker()
     results: dict[str, Any] = {}
     lines: list[tuple[str, str, str, bool]] = []
     with Ground() as ground:

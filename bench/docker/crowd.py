@@ -1,4 +1,4 @@
-"""Fifty containers started at once on each of three engines, until every host resolves every name.
+"""Twenty containers started at once on each of three engines, until every host resolves every name.
 
 All are asked of the engines' API at the same moment. A container that was there before asks, on each host,
 the name server that Docker gave it, as the programs in it would. A start that is refused is tried again.
@@ -18,7 +18,7 @@ import dns.rdatatype
 from bench.docker.ground import DOMAIN, OVERLAY, TULLE, Box, Ground
 from lab.engines import Engine
 
-EACH = 50
+EACH = 20
 TIMEOUT = 300.0
 """Seconds after which the names are given up."""
 _ANSWER = 2.0

@@ -47,6 +47,6 @@ def run(ground: Ground) -> tuple[dict[str, float], list[Any]]:
     return seconds, lines
 
 
-ROUNDS = 15
+ROUNDS = 11
 _SECOND = "bench-second"
 _WHERE = {"network": "on a network of tulle", "proxy": "through the proxy"}

@@ -9,7 +9,7 @@ from lab.engines import CLIENT
 from lab.wait import wait_until
 
 MEGABYTES = {"cp": 200, "logs": 100}
-GOAL = 0.7
+GOAL, ROUNDS = 0.7, 3
 _LINE = "x" * 999
 
 
@@ -35,7 +35,8 @@ def run(ground: Ground) -> tuple[dict[str, Any], list[Any]]:
             {
                 "direct": lambda what=what: rate(what),
                 "proxy": lambda what=what: rate(what, "--host", proxy),
-            }
+            },
+            ROUNDS,
         )
         for what in commands
     }

@@ -9,7 +9,7 @@ from bench.docker.ground import OVERLAY, TULLE, Box, Ground
 from bench.turns import beside
 from lab.wait import wait_until
 
-ROUNDS = 13
+ROUNDS, PING_ROUNDS = 9, 5
 TCP_GOAL, PING_GOAL = 0.95, 1.1
 
 
@@ -20,9 +20,9 @@ def run(ground: Ground) -> tuple[dict[str, Any], list[Any]]:
         name: (Box(one, f"{name}-from", network), Box(two, f"{name}-to", network))
         for name, network in (("tulle", TULLE), ("overlay", OVERLAY))
     }
-    figures = {f"tcp, {streams} streams": _tcp(ends, streams) for streams in (1, 4)}
+    figures = {"tcp, 1 streams": _tcp(ends, 1)}
     ours, baseline = (partial(ping, pair[0], _address(pair[1])) for pair in ends.values())
-    figures["ping p50 in ms"] = beside(ours, baseline)
+    figures["ping p50 in ms"] = beside(ours, baseline, PING_ROUNDS)
     for pair in ends.values():
         for box in pair:
             box.remove()

@@ -5,7 +5,6 @@ from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from bench.quorum import rate
 from bench.quorum.agent import TulleClient
 from bench.quorum.network import OPERATIONS, Network, Times
 from bench.quorum.store import StoreClient, members
@@ -28,15 +27,10 @@ SITUATIONS: tuple[tuple[str, tuple[Side, ...]], ...] = (
 
 
 def run() -> dict[str, Any]:
-    """What succeeds in partitions and how long it takes, and how fast more and more hosts get addresses."""
-    return {**partitions(), "rates": rate.run()}
-
-
-def partitions() -> dict[str, Any]:
     """By situation, side, system and operation; and the longest time from a heal until all knew all names."""
     with Lab() as lab:
         hosts = lab.network(HOSTS, "--ipalloc-init", f"consensus={HOSTS}")
-        with members(hosts[:MEMBERS]), ThreadPoolExecutor() as pool:
+        with members(hosts[:MEMBERS]), ThreadPoolExecutor(2 * HOSTS) as pool:
             networks = {
                 "store": Network(lambda host: StoreClient(host, hosts[:MEMBERS])),
                 "tulle": Network(TulleClient),

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.quorum.network import TIMEOUT, Unavailable
+from bench.rivals import use_newest_servers
 from lab.host import Host
 from lab.wait import wait_until
 
@@ -30,6 +31,7 @@ _SPARSE_FIRST, _SPARSE_SIZE = IPv4Address("10.48.0.0"), 1 << 20
 @contextmanager
 def members(hosts: list[Host]) -> Iterator[None]:
     """An etcd cluster with a member on each of these hosts."""
+    use_newest_servers()
     cluster = ",".join(f"{one.short}=http://{one.address}:2380" for one in hosts)
     processes = [_start(host, cluster) for host in hosts]
     try:
