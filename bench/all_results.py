@@ -99,7 +99,7 @@ def page(results: dict[str, Any]) -> str:
         text += f"\n### {topic}\n\n" + speed_table(lines)
     if "encrypted" in found:
         text += _ENCRYPTED + encrypted_table(found["encrypted"])
-    text += _OVERLAY + _partitions(found["docker"]["partitions"], "overlay", "Docker's overlay")
+    text += _OVERLAY + _partitions(found["docker_partitions"]["partitions"], "overlay", "Docker's overlay")
     text += _STORE + _partitions(found["quorum"]["rows"], "store", "etcd")
     text += _RATES + _rates(found["quorum_rate"])
     sizes = found["scale"]["sizes"]

@@ -155,7 +155,7 @@ def _scale(result: Any) -> list[Line]:
 
 TOPICS = {
     "Installation and daemon": ("install", "idle"),
-    "Containers, Docker and addresses": ("allocate", "attach", "docker", "plugins"),
+    "Containers, Docker and addresses": ("allocate", "attach", "docker", "docker_partitions", "plugins"),
     "DNS": ("dns",),
     "Traffic by `fastdp`, between containers": (
         "fast_path",
@@ -188,6 +188,7 @@ GOALS: dict[str, Callable[[Any], list[Line]]] = {
     "published": _lines,
     "wireguard": _lines,
     "docker": _lines,
+    "docker_partitions": _lines,
     "failover": _failover,
     "quorum": _quorum,
     "scale": _scale,

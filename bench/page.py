@@ -71,10 +71,10 @@ fresh Debian systems. `docker run` starts and removes a container that does noth
 {daemon}{failover}
 ## Partitions
 
-How many operations succeeded on all sides of a partition together. Against Docker's overlay with three swarm
-managers, each host creates a network, starts a container, resolves its name and removes it. Against an
-allocator on etcd with three members, each of five hosts allocates an address, and registers, resolves and
-releases a name.
+How many operations succeeded during several partitions, on all sides together. Against Docker's overlay with
+three swarm managers, each host creates a network, starts a container, resolves its name and removes it.
+Against an allocator on etcd with three members, each of five hosts allocates an address, and registers,
+resolves and releases a name.
 
 {partitions}
 ## Large clusters
@@ -125,7 +125,7 @@ _PER_CPU_TIME = {
 }
 _SHOWN = (
     *("wireguard", "encrypted", "datapath", "docker", "published", "fast_path"),
-    *("install", "idle", "dns", "failover", "quorum", "scale"),
+    *("install", "idle", "dns", "failover", "docker_partitions", "quorum", "scale"),
 )
 
 
@@ -271,7 +271,7 @@ def _failover(entry: Results) -> Iterator[Cells]:
 
 def _partitions(results: Results) -> Iterator[Cells]:
     for title, other, part, key in (
-        ("Docker's overlay", "overlay", "docker", "partitions"),
+        ("Docker's overlay", "overlay", "docker_partitions", "partitions"),
         ("etcd", "store", "quorum", "rows"),
     ):
         cut = [

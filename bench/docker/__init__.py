@@ -9,7 +9,7 @@ them. Neither network is encrypted. What is compared takes turns in the same run
 * ``docker cp`` of 200 MB and ``docker logs`` of 100 MB, through the proxy and without it;
 * what still works on each side of a partition.
 
-``python -m bench docker`` (as root; needs Debian's ``docker.io``) runs it all.
+``python -m bench docker docker_partitions`` (as root; needs Debian's ``docker.io``) runs it all.
 ``python -m bench.docker PART...`` runs parts and prints what they measured.
 """
 
@@ -32,7 +32,7 @@ def rivals() -> dict[str, str]:
     return {"Docker": version_of("dockerd", "--version")}
 
 
-def run(chosen: tuple[str, ...] = tuple(PARTS)) -> dict[str, Any]:
+def run(chosen: tuple[str, ...] = ("starts", "traffic", "crowd", "streams")) -> dict[str, Any]:
     """Figures of each part, and one line (what, figure, goal, met) for each promise."""
     use_newest_docker()
     results: dict[str, Any] = {}
