@@ -1,15 +1,9 @@
-"""Every scenario with some of the seeds of ``bench/results/simulation.json``: others with every commit.
+"""Every scenario with fixed seeds, so that the result changes only when the code does.
 
-So a commit that breaks something is found out, and the same code has the same result always. TULLE_SEED=N
-takes other ones; ``tulle simulate NAME --seed N`` shows a failure with its shortest schedule.
+TULLE_SEED=N selects other seeds. ``tulle simulate NAME --seed N`` shows a failure with its shortest schedule.
 """
 
-import json
 import os
-import shutil
-import subprocess
-from pathlib import Path
-from typing import Any
 
 import pytest
 from election_orders import explore
@@ -17,47 +11,13 @@ from election_orders import explore
 from tulle.sim.run import run
 from tulle.sim.scenarios import SCENARIOS
 
-ROOT = Path(__file__).parents[3]
-PROVEN: dict[str, dict[str, Any]] = json.loads((ROOT / "bench" / "results" / "simulation.json").read_text())
-
-
-def _of_this_commit() -> int:
-    """A number that is another with every commit; 0 where there is no repository."""
-    git = shutil.which("git")
-    if git is None:
-        return 0
-    asked = subprocess.run([git, "rev-parse", "HEAD"], cwd=ROOT, capture_output=True, check=False)
-    return int(asked.stdout[:6], 16) if asked.returncode == 0 else 0
-
-
-WANTED = os.environ.get("TULLE_SEED")
-SHARE = _of_this_commit() if WANTED is None else int(WANTED)
-OFTEN = ("chaos", "chaos-of-disks", "disaster", "first-division")
-SELDOM = (
-    "no-votes-after-the-first",
-    "local-allocation",
-    "any-size",
-    "every-partition-of-four",
-    "behind-routers",
-    "router-restarts",
-    "a-host-that-does-not-read",
-)
-"""They take seconds: one of them at a time."""
-
-
-def _seed(name: str, number: int) -> int:
-    proven = PROVEN.get(name, {"seeds": 0})["seeds"]
-    return SHARE + number if WANTED else (SHARE + number) % max(1, proven)
-
-
+FIRST_SEED = int(os.environ.get("TULLE_SEED") or 0)
+WITH_THREE_SEEDS = ("chaos", "chaos-of-disks", "disaster", "first-division")
 RUNS = [
-    (name, _seed(name, number))
+    (name, FIRST_SEED + number)
     for name in SCENARIOS
-    if name not in SELDOM or SELDOM[SHARE % len(SELDOM)] == name
-    for number in range(3 if name in OFTEN else 1)
-    if _seed(name, number) not in PROVEN.get(name, {}).get("failed", ())
+    for number in range(3 if name in WITH_THREE_SEEDS else 1)
 ]
-"""Without those that are known to fail: see docs/measurements.md."""
 
 
 @pytest.mark.slow
