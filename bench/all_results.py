@@ -81,7 +81,7 @@ reach every host exactly once. Scenarios of disasters (lost disks, hosts removed
 allow an address in use twice, which `status` then reports.
 
 The runs were collected over several versions, and **a run says nothing about later versions**. Each seed ran
-once. `make test-slow` runs every scenario with the current code, but with only a few seeds.
+once. `make test-slow` runs the scenarios with the current code, but with only a few seeds.
 
 """
 

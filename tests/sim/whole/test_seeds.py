@@ -1,4 +1,4 @@
-"""Every scenario with fixed seeds, so that the result changes only when the code does.
+"""The scenarios with fixed seeds, so that the result changes only when the code does.
 
 TULLE_SEED=N selects other seeds. ``tulle simulate NAME --seed N`` shows a failure with its shortest schedule.
 """
@@ -11,11 +11,14 @@ from election_orders import explore
 from tulle.sim.run import run
 from tulle.sim.scenarios import SCENARIOS
 
-FIRST_SEED = int(os.environ.get("TULLE_SEED") or 0)
+CHOSEN_SEED = os.environ.get("TULLE_SEED")
 WITH_THREE_SEEDS = ("chaos", "chaos-of-disks", "disaster", "first-division")
+ON_REQUEST = ("local-allocation",)
+"""Its 10,000 allocations take minutes, so it runs only with TULLE_SEED."""
 RUNS = [
-    (name, FIRST_SEED + number)
+    (name, int(CHOSEN_SEED or 0) + number)
     for name in SCENARIOS
+    if CHOSEN_SEED or name not in ON_REQUEST
     for number in range(3 if name in WITH_THREE_SEEDS else 1)
 ]
 
