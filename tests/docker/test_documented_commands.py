@@ -81,7 +81,11 @@ def run(host: EngineHost, command: str, folder: Path) -> None:
 
 
 @pytest.mark.parametrize("page", ["README.md", "docs/getting-started.md"])
-def test_every_command_works_as_typed(lab: Lab, page: str, tmp_path: Path) -> None:
+def test_every_command_works_as_typed(
+    lab: Lab, page: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # So the mount points that `prepare` creates stay off the machine.
+    monkeypatch.setattr(EngineHost, "shadowed", ("/etc", "/opt", "/var/lib"))
     write_project(page, tmp_path)
     made = engines(lab, 2)
     hosts = [engine.host for engine in made]

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from lab.engine_image import image_archive
-from lab.namespace import run
+from lab.namespace import NETNS_CONFIGURATION, run
 from lab.plugin_host import PluginHost
 from lab.wait import wait_until
 
@@ -60,6 +60,12 @@ class PodmanHost(PluginHost):
             'runroot = "/run/containers/storage"\n'
         )
         self.podman("import", image_archive(), IMAGE)
+        self.lab.at_end(self._remove_resolv_confs)
+
+    def _remove_resolv_confs(self) -> None:
+        """`tulle attach` writes these to the machine, and only detaching a container removes them."""
+        for namespace in self.private("/run/netns").glob("netns-*"):
+            shutil.rmtree(NETNS_CONFIGURATION / namespace.name, ignore_errors=True)
 
     @property
     def uses_cni(self) -> bool:  # type: ignore[override]
