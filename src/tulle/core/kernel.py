@@ -380,7 +380,7 @@ class Plan:
 
 
 async def _open_path(plan: Plan, missing: tuple[str, ...]) -> DataPath:
-    """The data path in the kernel, or the one in user space if the kernel lacks something."""
+    """The data path in the kernel, or the user-space data path if the kernel lacks something."""
     problem = "; ".join(missing)
     if not problem:
         try:

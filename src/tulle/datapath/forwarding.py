@@ -104,7 +104,7 @@ class Forwarding:
         keep_cleartext: float = 0.0,
     ) -> None:
         self._allowed = allowed
-        self._open_until = now.mono + keep_cleartext if keep_cleartext else math.inf
+        self._cleartext_until = now.mono + keep_cleartext if keep_cleartext else math.inf
         self.tables = adopted or Tables()
         if not keep_cleartext:
             self.tables = self.tables.without_unencrypted(allowed)
@@ -155,9 +155,9 @@ class Forwarding:
 
     def expire(self, now: Instant) -> bool:
         """Forget outages that are over. Returns whether to call ``update``."""
-        ended = now.mono >= self._open_until
+        ended = now.mono >= self._cleartext_until
         if ended:
-            self._open_until = math.inf
+            self._cleartext_until = math.inf
             self.tables = self.tables.without_unencrypted(self._allowed)
             self.outages.close_tunnels(self._allowed)
             known = {name: hop for name, hop in self._last.direct.items() if hop.may_pass(self._allowed)}
@@ -171,7 +171,7 @@ class Forwarding:
 
     def next_deadline(self) -> float:
         """When ``expire`` has something to do."""
-        return min(self.outages.next_deadline(), self._open_until)
+        return min(self.outages.next_deadline(), self._cleartext_until)
 
     def without_daemon(self) -> tuple[Outage, ...]:
         """The hosts without a daemon in the tables."""

@@ -1,4 +1,4 @@
-"""Sockets for IPv4 and IPv6 at once, and the forms of their addresses.
+"""Dual-stack sockets for IPv4 and IPv6, and the forms of their addresses.
 
 Such a socket has IPv4 addresses as ``::ffff:192.0.2.7``. Everywhere else they are ``192.0.2.7``, and IPv6
 addresses of one link have its name: ``fe80::7%eth0``.

@@ -45,7 +45,7 @@ class Tasks:
 
 
 def log_failure(task: "asyncio.Future[Any]") -> None:
-    """Log the error of a finished task that nobody waits for."""
+    """Log the error of a finished task that is not awaited."""
     if not task.cancelled() and (error := task.exception()) is not None:
         log_error("a background task failed", error)
 

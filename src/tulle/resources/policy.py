@@ -7,9 +7,10 @@ kernel compares packets with (``host/bpf/rules.h``).
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from enum import Enum, auto
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from tulle.errors import UserError
 from tulle.names.hostname import is_hostname
@@ -65,6 +66,15 @@ class Rule(NamedTuple):
 
 
 Rules = tuple[Rule, ...]
+
+
+class NoPolicy(Enum):
+    """In place of rules: a container accepts every sender on its network. Empty rules accept none."""
+
+    ALLOW_ALL = auto()
+
+
+ALLOW_ALL: Final = NoPolicy.ALLOW_ALL
 
 
 class Permit(NamedTuple):

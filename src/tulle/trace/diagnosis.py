@@ -1,6 +1,6 @@
 """Draws conclusions from the facts about a traced path.
 
-``CHECKS`` are the questions that a network engineer would ask. Each is a function that yields a step for each
+``CHECKS`` are what a network engineer would test. Each is a function that yields a step for each
 thing that it has to say. A path that works is never blamed: see ``diagnose``.
 """
 

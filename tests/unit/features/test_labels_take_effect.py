@@ -22,7 +22,7 @@ from tulle.networks import options
 from tulle.networks.endpoints import Container, Endpoint, Endpoints
 from tulle.networks.network import SHARED, Network
 from tulle.resources.labels import Labels, nearest
-from tulle.resources.policy import parse_rules
+from tulle.resources.policy import ALLOW_ALL, parse_rules
 from tulle.runtimes.docker.plugin import unapplied_options
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork
 from tulle.runtimes.docker.plugin.network_definitions import definition
@@ -103,7 +103,7 @@ def test_each_label_is_in_effect_or_reported(
     labels = Labels.of(merged, ()) if image_exists else Labels.without_image(merged, "its image is gone")
     container, endpoints = running(labels), list(map(endpoint_on, networks))
     policy, backend = policy_of(labels), desired_backend(container, endpoints, OPEN_PORTS)
-    site = desired_site(container, endpoints, lambda endpoint: None)
+    site = desired_site(container, endpoints, lambda endpoint: ALLOW_ALL)
     general = check_labels(container, bool(endpoints))
     replicas = unintended_replicas(container, endpoints, lambda name, endpoint: set())
     for item in filter(None, [*general, *backend.unapplied, *replicas, site.invalid, site.unreachable]):

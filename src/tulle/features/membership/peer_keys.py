@@ -83,7 +83,7 @@ class PeerKeys:
                 return follow(self._me, self.keys, self._rng, now())
 
     def _forget_removed(self, reachable: Set[PeerName]) -> None:
-        """Forget hosts that have left, and those that a user has removed: others have their addresses."""
+        """Forget hosts that have left, or were removed by a user: others have their addresses."""
         ipam = self._runner.node.ipam
         owners, before = (ipam.ring.owners if ipam is not None else frozenset()), self._owners
         self._owners = owners

@@ -10,6 +10,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Set
 from contextlib import contextmanager
+from enum import Enum, auto
 from functools import partial
 
 from msgspec import structs
@@ -29,7 +30,17 @@ from tulle.host.vxlan.device import KernelPath
 from tulle.networks.container_reference import is_engine_id
 from tulle.networks.endpoints import Change, Endpoint
 from tulle.resources.labels import Labels
-from tulle.resources.policy import LABEL, MAX_PERMITS, Permit, Rules, format_rules, parse_rules, permits
+from tulle.resources.policy import (
+    ALLOW_ALL,
+    LABEL,
+    MAX_PERMITS,
+    NoPolicy,
+    Permit,
+    Rules,
+    format_rules,
+    parse_rules,
+    permits,
+)
 
 CHECK = 0.5
 """Seconds between two checks for changes that have no event, while containers have rules."""
@@ -37,6 +48,12 @@ RETRY = 30.0
 """Seconds until rules are written again that the kernel has refused."""
 MAX_KEPT = 1000
 """Rules of containers that do not run, and whose removal no engine reports."""
+
+
+class Reset(Enum):
+    """In place of the rules of a command: forget earlier commands."""
+
+    TO_LABEL = auto()
 
 
 class PolicyEnforcer:
@@ -87,9 +104,9 @@ class PolicyEnforcer:
             host_uses_labels=self.stored.label_seen,
         )
 
-    def rules_at(self, endpoint: Endpoint) -> Rules | None:
-        """The rules of an endpoint; None: it accepts everybody on its network."""
-        return self._ruled.get(endpoint.port)
+    def rules_at(self, endpoint: Endpoint) -> Rules | NoPolicy:
+        """The rules that apply to an endpoint."""
+        return self._ruled.get(endpoint.port, ALLOW_ALL)
 
     def ruled(self) -> list[Endpoint]:
         """The endpoints with rules."""
@@ -152,8 +169,8 @@ class PolicyEnforcer:
         self._apply_at({endpoint.port for endpoint in endpoints})
         self._runner.pump()
 
-    def command(self, endpoint: Endpoint, in_docker: str, rules: Rules | None) -> None:
-        """Replace the rules of a container; None: by the rules in its label. ``in_docker`` is its id there.
+    def command(self, endpoint: Endpoint, in_docker: str, rules: Rules | Reset) -> None:
+        """Replace the rules of a container. ``in_docker`` is its id there.
 
         They are saved soon. Raises UserError and StorageError.
         """
@@ -164,7 +181,7 @@ class PolicyEnforcer:
         if not ident:
             raise UserError("Docker has not reported this container yet; try again", 503)
         self._seen.update(endpoint.port for endpoint in there)
-        text = None if rules is None else format_rules(rules)
+        text = None if rules is Reset.TO_LABEL else format_rules(rules)
         given = structs.replace(self.stored.get(ident), command=text, in_docker=bool(in_docker))
         self._set(ident, given, there)
 
@@ -233,7 +250,7 @@ class PolicyEnforcer:
 
     def _disconnected(self, endpoint: Endpoint) -> None:
         ident = self.owner(endpoint)
-        self._note(endpoint.port, None)
+        self._note(endpoint.port, ALLOW_ALL)
         self._seen.discard(endpoint.port)
         self._again.pop(endpoint.port, None)
         self.faults.pop(endpoint.port, None)
@@ -316,8 +333,8 @@ class PolicyEnforcer:
         self.faults.pop(port, None)
         if decision.fault is not None:
             self.faults[port] = decision.fault
-        rules = decision.rules if decision.access is Access.BY_RULES else None
-        is_same = is_new or rules == self._ruled.get(port)
+        rules = decision.rules if decision.access is Access.BY_RULES else ALLOW_ALL
+        is_same = is_new or rules == self.rules_at(endpoint)
         self._note(port, rules)
         if isinstance(path, KernelPath):
             try:
@@ -326,7 +343,7 @@ class PolicyEnforcer:
                 reason = f"are incomplete: the kernel says {error.strerror}"
                 self.faults[port] = Fault(reason, "let the containers of this host name fewer ports")
                 self._again[port] = time.monotonic() + RETRY
-        elif rules is not None:
+        elif rules is not ALLOW_ALL:
             self.faults[port] = Fault(
                 f"have no effect: {path.reason}", "run the container on a host with eBPF"
             )
@@ -338,29 +355,30 @@ class PolicyEnforcer:
             return False
         return bool(path.rules.permits(endpoint.index)) or not endpoint.network.closed
 
-    def _note(self, port: str, rules: Rules | None) -> None:
-        if self._ruled.get(port) == rules:
+    def _note(self, port: str, rules: Rules | NoPolicy) -> None:
+        if self._ruled.get(port, ALLOW_ALL) == rules:
             return
         for name in self._names_in(self._ruled.pop(port, ())):
             self._by_name[name].discard(port)
             if not self._by_name[name]:
                 del self._by_name[name]
-        if rules is not None:
-            self._ruled[port] = rules
-            self.check.request()
-        for name in self._names_in(rules or ()):
+        if rules is ALLOW_ALL:
+            return
+        self._ruled[port] = rules
+        self.check.request()
+        for name in self._names_in(rules):
             self._by_name[name].add(port)
 
     def _names_in(self, rules: Rules) -> set[str]:
         """Addresses are included: an address can be assigned to a VPN client."""
         return {self.senders.short(rule.who) for rule in rules}
 
-    def _enforce(self, path: KernelPath, endpoint: Endpoint, rules: Rules | None, only_add: bool) -> None:
+    def _enforce(self, path: KernelPath, endpoint: Endpoint, rules: Rules | NoPolicy, only_add: bool) -> None:
         """``only_add``: a new daemon keeps allowing the senders that were allowed, until it has heard the
         names of other hosts.
         """
         index = endpoint.index
-        if rules is None:
+        if rules is ALLOW_ALL:
             path.set_rule_state(index, RuleState.NONE)
             path.rules.forget([index])
             return

@@ -30,7 +30,7 @@ from tulle.names.hostname import of_container
 from tulle.networks.endpoints import Endpoint
 from tulle.networks.ipv6 import with_prefix
 from tulle.node.node import Node
-from tulle.resources.policy import PING, TCP, UDP, accepts, format_rules
+from tulle.resources.policy import ALLOW_ALL, PING, TCP, UDP, accepts, format_rules
 from tulle.trace.facts import Interface, Names, PortAnswer, Replies, Sightings
 
 T = TypeVar("T")
@@ -153,7 +153,7 @@ class Probes:
             ipv6=endpoint.ipv6,
             clock=time.time(),
             blocked_by=[*self._kernel.blocked_by],
-            rules="" if rules is None else format_rules(rules),
+            rules="" if rules is ALLOW_ALL else format_rules(rules),
             needs_rule=self._missing_rule(endpoint, probe),
         )
 

@@ -7,11 +7,11 @@ from tulle.core.containers.inventory import ContainerInfo
 from tulle.errors import UserError
 from tulle.names.short_names import some_of
 from tulle.networks.endpoints import Endpoint
-from tulle.resources.policy import Rules
+from tulle.resources.policy import ALLOW_ALL, NoPolicy, Rules
 from tulle.resources.traefik import PREFIX, Labelled, configuration, parse_labels, without_effect
 from tulle.resources.unapplied import RECREATE, Unapplied
 
-RulesAt = Callable[[Endpoint], Rules | None]
+RulesAt = Callable[[Endpoint], Rules | NoPolicy]
 """See ``PolicyEnforcer.rules_at``."""
 
 
@@ -55,8 +55,10 @@ def desired_site(container: ContainerInfo, endpoints: Sequence[Endpoint], rules_
         reason = f"ignores a part of the labels of {name}: {some_of(reasons)}"
         invalid = Unapplied("Traefik", reason, f"correct that, and {RECREATE}")
     rules = rules_at(shared[0])
-    for protocol, port in _server_ports(labelled) if rules is not None else ():
-        if not any(not rule.name and rule.covers(protocol, port) for rule in rules or ()):
+    if rules is ALLOW_ALL:
+        return Site(labelled, invalid)
+    for protocol, port in _server_ports(labelled):
+        if not any(not rule.name and rule.covers(protocol, port) for rule in rules):
             reason = f"cannot reach {name}, whose policy does not allow hosts at port {port}"
             return Site(labelled, invalid, Unapplied("Traefik", reason, f"allow outside:{port}"))
     return Site(labelled, invalid)

@@ -30,11 +30,11 @@ from tulle.networks.network import SHARED
 from tulle.report.schema import ContainerReport
 
 INTERVAL = 1.0
-"""Seconds for which traffic is measured if nobody has asked before."""
+"""Seconds for which traffic is measured if there was no recent request."""
 SHORTEST, LONGEST = 0.5, 5.0
 """Seconds between two requests: sooner, both get the same response; later, the traffic is measured again."""
 FORGOTTEN = 60.0
-"""Seconds after which nobody is expected to ask again."""
+"""Seconds after which no further request is expected."""
 MAX_PARTNERS = 1000
 """How many rows about partners a response has. Sums include the others."""
 
@@ -59,7 +59,7 @@ class TrafficMeter:
         self._lock = asyncio.Lock()
         self._since = -math.inf
         self._pairs: dict[Pair, PairTraffic] = {}
-        """What was counted since then. Empty if nobody has asked for long."""
+        """What was counted since then. Empty after ``FORGOTTEN`` seconds without a request."""
         self._peers_before: dict[PeerName, Volume] = {}
         self._latest = HostTraffic(name="", nickname="")
         self._querying = asyncio.Lock()

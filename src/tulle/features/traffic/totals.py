@@ -15,7 +15,7 @@ from tulle.node.node import Node
 from tulle.report.schema import MAX_COUNTED, ContainerReport, ContainerTotals, NetworkTotals
 
 MAX_ENDED = 1000
-"""How many ended endpoints are remembered until their last traffic is read."""
+"""How many removed endpoints are remembered until their last traffic is read."""
 
 
 class Volume(msgspec.Struct):
@@ -60,13 +60,13 @@ class TrafficTotals:
         self._read = read
         self._by_network = defaultdict[str, Volume](Volume)
         self._by_port = defaultdict[str, Volume](Volume)
-        self._ended: dict[str, Endpoint] = {}
-        """Endpoints that have ended since the last reading, by MAC address."""
+        self._removed: dict[str, Endpoint] = {}
+        """Endpoints that were removed since the last reading, by MAC address."""
 
     def add(self, new: Mapping[Pair, PairTraffic]) -> None:
         """Count what the kernel has counted since the last call."""
-        here = self._ended | {endpoint.mac: endpoint for endpoint in self._endpoints}
-        self._ended = {}
+        here = self._removed | {endpoint.mac: endpoint for endpoint in self._endpoints}
+        self._removed = {}
         for pair, traffic in new.items():
             for mac, add in ((pair.source, Volume.add_sent), (pair.target, Volume.add_received)):
                 endpoint = here.get(mac.hex(":"))
@@ -110,6 +110,6 @@ class TrafficTotals:
     def endpoint_changed(self, change: Change) -> None:
         """Remember a removed endpoint until its last traffic is read."""
         if change.after is None and change.before is not None:
-            self._ended[change.before.mac] = change.before
-            if len(self._ended) > MAX_ENDED:
+            self._removed[change.before.mac] = change.before
+            if len(self._removed) > MAX_ENDED:
                 self._read()

@@ -23,7 +23,7 @@ _LISTEN, _CLOSE = 10, 7
 
 class Listener(NamedTuple):
     """``address`` 0.0.0.0: it accepts IPv4 on all addresses. ``is_full``: no further connection is accepted
-    until the program takes those that wait. ``accepts_ipv6``: it accepts IPv6 on all addresses."""
+    until the process accepts the waiting ones. ``accepts_ipv6``: it accepts IPv6 on all addresses."""
 
     address: IPv4Address | IPv6Address
     is_full: bool

@@ -123,7 +123,7 @@ class KernelObjects:
     async def _restore(self, kernel_object: KernelObject) -> None:
         """Restore an object, unless it was released since the comparison.
 
-        This does not wait for a thread, in which time it could be released: nobody else would remove it.
+        This does not wait for a thread, in which time it could be released: nothing would remove it again.
         """
         if kernel_object in self._describe():
             with Rtnl() as rtnl:

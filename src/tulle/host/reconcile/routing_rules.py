@@ -21,7 +21,7 @@ _LOCAL_TABLE = 255
 _LOWEST = 10
 """Rules with a lower priority stay before ours, which would not fit before them."""
 OWN_TABLES = range(6783, 6790)
-"""All routing tables of tulle."""
+"""All tulle routing tables."""
 _OTHER_PACKETS = ("FRA_FWMARK", "FRA_OIFNAME", "FRA_L3MDEV")
 """Selectors of rules that are not for packets from or to containers."""
 _SELECTORS = (

@@ -10,7 +10,7 @@ chooses its random number, which takes the place of a path's index. The secret i
 the secret that both ends share, so no message is needed before the first frame.
 
 A session can return after it has ended, because its keys stay valid for as long as both daemons run. So the
-receiver remembers how far it was, and nobody can repeat frames. The sender continues its session if a peer
+receiver remembers how far it was, and frames cannot be replayed. The sender continues its session if a peer
 returns with the same key, so there are few to remember.
 """
 

@@ -21,7 +21,7 @@ from tulle.host.sleeve.vnet_header import ETHERNET, HOPS, PREFIX, TAP_HEADER, VN
 from tulle.networks.mac_address import PREFIX as ISOLATED
 
 MOVE_PAUSE = 1.0
-"""Seconds in which a MAC address cannot move between this host and another one. This stops loops if somebody
+"""Seconds in which a MAC address cannot move between this host and another one. This stops loops if a user
 connects the bridges of two hosts."""
 LOCAL_MAC_TIME = 600.0
 """Seconds without frames after which a local MAC address is unknown."""

@@ -85,7 +85,7 @@ class DialTarget:
         self.due = mono + Backoff().wait(rng, fast=True)
 
     def lost(self, reason: str, failure: DialFailure, up_since: float, rng: Random, mono: float) -> None:
-        """The connection was a link and has ended."""
+        """The connection was a link and has closed."""
         self.release()
         self.error, self.failure = reason, failure
         if mono - up_since >= STABLE_SECONDS:

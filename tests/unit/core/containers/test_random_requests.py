@@ -34,7 +34,7 @@ from tulle.networks.address_arguments import AddressSpec, AutoAddress, ManualAdd
 from tulle.networks.container_reference import parse_container
 from tulle.networks.endpoints import Container, Endpoint
 from tulle.resources.labels import Labels
-from tulle.resources.policy import format_rules
+from tulle.resources.policy import ALLOW_ALL, format_rules
 
 BOXES = [f"netns:box{number}" for number in range(3)]
 CHOSEN = [IPv4Interface((IPv4Address("10.40.1.0") + number, 16)) for number in range(4)]
@@ -111,7 +111,9 @@ class Daemon(FakePorts):
     def rules(self) -> dict[str, str]:
         """Those of each connected container."""
         found = {endpoint.container.id: self.policy.rules_at(endpoint) for endpoint in self.endpoints}
-        return {box: "everybody" if rules is None else format_rules(rules) for box, rules in found.items()}
+        return {
+            box: "everybody" if rules is ALLOW_ALL else format_rules(rules) for box, rules in found.items()
+        }
 
     def forget(self, port: str) -> None:
         self.policy.changed(self.endpoints.remove(port))
@@ -171,7 +173,7 @@ class Daemon(FakePorts):
 
     def change(self, endpoint: Endpoint) -> Endpoint:
         self.policy.changed(self.endpoints.put(endpoint))
-        assert not LABELS[endpoint.container.id] or self.policy.rules_at(endpoint) is not None
+        assert not LABELS[endpoint.container.id] or self.policy.rules_at(endpoint) is not ALLOW_ALL
         self.machine.kernel[endpoint.port] = endpoint
         self.machine.check()
         return endpoint

@@ -20,7 +20,7 @@ from tulle.host.containers.veth import Wiring
 from tulle.networks.address_arguments import AutoAddress
 from tulle.networks.endpoints import PODMAN, Change, Container, Endpoint
 from tulle.networks.network import SHARED, Network
-from tulle.resources.policy import format_rules, parse_rules
+from tulle.resources.policy import ALLOW_ALL, format_rules, parse_rules
 
 FORMER, BOX = "netns:former", test_containers.BOX
 IN_PODMAN = {"engine": PODMAN, "attachment": "a" * 64, "names": ("db",)}
@@ -81,7 +81,7 @@ class Rig(test_containers.Rig):
         """At each interface, after the rules were applied again."""
         self.rules.networks_changed()
         found = map(self.rules.rules_at, self.ports.endpoints)
-        return ["everybody" if one is None else format_rules(one) for one in found]
+        return ["everybody" if rules is ALLOW_ALL else format_rules(rules) for rules in found]
 
 
 @pytest.fixture
