@@ -55,7 +55,7 @@ nav:
       - How it works: how-it-works.md
       - Limits and failure behaviour: limits.md
       - Benchmarks: measurements.md
-      - CLI and configuration: commands.md
+      - CLI: commands.md
       - Variables and labels: configuration.md
       - HTTP API: http-api.md
       - Migration and compatibility: compatibility.md

@@ -52,12 +52,12 @@ class HostsDemo(Demo):
         """Create a container and attach it."""
         container = self.lab.container(short)
         option = f"--hostname {name} " if name else ""
-        printed = self.stage.type(host, f"tulle attach {option}{container.reference}")
+        printed = self.stage.type(host, f"tulle container attach {option}{container.reference}")
         address = IPv4Address(printed.split()[0].partition("/")[0])
         self.containers[short] = (host, container, address)
         return address
 
-    def carried_by_kernels(self) -> bool:
+    def uses_kernel_path(self) -> bool:
         """Whether no host uses the sleeve, which stops with its daemon."""
         return all(" sleeve " not in host.view("connections") for host in self.lab.hosts)
 
@@ -72,12 +72,12 @@ class HostsDemo(Demo):
     def launch(self) -> None:
         self.stage.section(
             "Three hosts, a daemon on each",
-            "The first host starts an encrypted cluster, and invites the others. No other host can join."
-            " Only traffic within trusted subnets is not encrypted.",
+            "The first host starts a cluster, and invites the others. No other host can join."
+            " The demo declares its underlay a trusted subnet, so container traffic uses plain kernel VXLAN.",
         )
         self.start_network()
         self.stage.claim("each host is connected to both others", self.all_connected, timeout=40)
-        self.stage.type(self.three, "tulle status connections")
+        self.stage.type(self.three, "tulle host ls")
 
     def addresses(self) -> None:
         self.stage.section(
@@ -204,7 +204,7 @@ class HostsDemo(Demo):
             "A daemon is killed",
             "Traffic continues, because the kernel forwards it. The next daemon takes over the containers.",
         )
-        self.stage.claim("the kernel forwards all traffic again", self.carried_by_kernels, timeout=30)
+        self.stage.claim("the kernel forwards all traffic again", self.uses_kernel_path, timeout=30)
         client, address = self.container("client"), self.address("web3")
         self.stage.does(f"pings web3 on host3 from client on host1, twenty times a second: {address}")
         stream = client.ping_stream(address, self.lab.directory / "ping.log")
@@ -215,7 +215,7 @@ class HostsDemo(Demo):
         self.stage.claim("replies arrive without the daemon", lambda: stream.answers > before + 40)
         self.stage.type(self.one, "tulle daemon run --resume --trusted-subnets 10.99.0.0/24")
         self.stage.claim("the hosts are connected again", self.all_connected, timeout=40)
-        self.stage.type(self.one, "tulle ps")
+        self.stage.type(self.one, "tulle container ls")
         sent, answered = stream.stop()
         self.stage.claim(f"{answered} of {sent} pings were answered", lambda: answered >= sent - 1)
         self.attach(self.one, "late")

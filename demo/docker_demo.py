@@ -135,7 +135,7 @@ class DockerDemo(Demo):
             "The API proxy attaches containers before their command runs.",
         )
         printed = self.stage.type(
-            self.two, f'eval "$(tulle env)"; docker run --rm --name guest {IMAGE} ping -c 2 hello'
+            self.two, f'eval "$(tulle proxy env)"; docker run --rm --name guest {IMAGE} ping -c 2 hello'
         )
         self.stage.claim("the guest on host2 reached hello on host1", lambda: "2 packets received" in printed)
 

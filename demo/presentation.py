@@ -133,9 +133,12 @@ class Demo(ABC):
         first, *others = self.hosts
         self.stage.type(first, "tulle init --trusted-subnets 10.99.0.0/24")
         for host in others:
-            printed = self.stage.type(first, "tulle invite", shown=0).splitlines()
-            command = next(line for line in printed if line.startswith("tulle launch "))
-            self.stage.type(host, " ".join(filter(None, [command, (options or {}).get(host)])))
+            printed = self.stage.type(first, "tulle host invite", shown=0).splitlines()
+            if options and host in options:  # `join` takes only the options that all hosts share
+                printed = [
+                    line.replace("tulle join ", f"tulle daemon run {options[host]} ") for line in printed
+                ]
+            self.stage.type(host, next(line for line in printed if line.startswith("tulle ")))
 
     def all_connected(self) -> bool:
         """Whether every host is connected to every other."""

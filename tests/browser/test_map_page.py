@@ -58,7 +58,8 @@ def test_the_ways_in_and_out(browser: Browser, serve: Serve) -> None:
     assert " ".join(browser.run("document.getElementById('ways').innerText").split()) == (
         f"Port 443/tcp of all hosts → web web h1 Internet ← ci h2 {MARKUP} h3 in use"
     )
-    assert "gateway for internet, anna" in browser.run("document.getElementById('hosts').innerText")
+    hosts = browser.run("document.getElementById('hosts').innerText")
+    assert "gateway for internet; VPN endpoint for anna" in hosts
     assert browser.run(OUTSIDE) == []
     browser.run(click("#clients button", "anna"))
     assert "connected to h3" in browser.run(DETAILS)

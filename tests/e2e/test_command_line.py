@@ -49,6 +49,7 @@ def test_from_init_to_a_published_port(hosts: list[Host]) -> None:
     assert first.json("port", "ls") == first.json("publish")
     assert first.json("publish")["ports"]
     assert first.json("gateway", "ls")["gateways"][0]["subnet"] == "192.168.8.0/24"
+    assert '"subnet": "192.168.8.0/24"' in first.tulle("gateway", "--json", "ls")
     assert first.json("policy", "ls")["containers"][0]["allow"] == ["outside:80"]
     first.tulle("port", "rm", "8443")
     first.tulle("gateway", "remove", "192.168.8.0/24")
@@ -63,13 +64,21 @@ def test_from_init_to_a_published_port(hosts: list[Host]) -> None:
     assert "is ready on port" in first.tulle("logs")
 
 
-def test_join_with_a_wrong_password_fails_with_the_reason(lab: Lab) -> None:
+def test_a_refused_join_changes_nothing_and_can_be_repeated(lab: Lab) -> None:
     (first,) = lab.network(1, "--password", "the-right-password")
     second, file = lab.host(), lab.directory / "password"
     file.write_text("another-password\n")
     try:
         said = second.refuses("join", "--password-file", file, first.address).stderr
+        assert "no host has admitted this host, so nothing has changed: " in said
+        assert "another password" in said
+        assert "the daemon is not running" in second.refuses("status").stderr
+        assert "tulle" not in second.run("ip", "link").stdout
+        assert [file.name for file in second.state.iterdir()] == ["tulle.log"]
+
+        join = shlex.split(first.tulle("host", "invite"))[1:]
+        second.tulle(*join)
+        assert (second.state / "password").exists()
+        assert "already, so there is nothing to do" in second.refuses(*join).stderr
     finally:
         second.tulle("cluster", "leave", "--force")
-    assert "no host has accepted this host yet: " in said
-    assert "another password" in said

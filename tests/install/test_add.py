@@ -143,7 +143,7 @@ def test_what_cannot_be_added_stays_as_it_was(
     closed.sh(f"apt-get install -y {closed.put(debian_packages[0])}; tulle enable; ip netns add web")
     closed.sh("tulle attach netns:web")
     refused = first.sh(f"tulle add root@{closed.address}", check=False)
-    assert f"run `tulle join --invitation TEXT {first.address}`" in refused.stderr
+    assert f"run `tulle join --invitation TOKEN {first.address}`" in refused.stderr
     lab.switch.rules()
     closed.sh(f"echo '{PASSWORD}' | tulle join --password-file - {first.address}")
     assert "netns:web" in closed.sh("tulle ps").stdout

@@ -45,7 +45,7 @@ def test_without_systemd(debian_packages: tuple[Path, Path]) -> None:
         machine.sh("tulle launch")
         ping = attach_two(machine)
         assert (
-            "run `tulle daemon stop`, then launch it again"
+            "run `tulle daemon stop`, then start it again"
             in machine.sh(f"apt-get install -y {second}").stdout
         )
         machine.sh(ping)

@@ -1,4 +1,4 @@
-"""The command ``allow``, which manages network policy."""
+"""The commands of ``policy``, and their released spelling ``allow``."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -31,9 +31,9 @@ def allow(
     if "/" not in (container or ""):  # for namespace/name, the daemon says that pods have NetworkPolicy
         checked(parse_rules, ", ".join(rules))
     if reset and (rules or remove or not container):
-        raise click.UsageError("--reset takes only a container, as in: tulle allow --reset db")
+        raise click.UsageError("--reset takes only a container, as in: tulle policy reset db")
     if remove and not rules:
-        raise click.UsageError("name the rules to remove, as in: tulle allow --remove db web:5432")
+        raise click.UsageError("name the rules to remove, as in: tulle policy rm db web:5432")
     if rules or reset:
         body = {"container": container, "reset": reset, "remove" if remove else "add": list(rules)}
         answer = session.client.post("rules", body=body)

@@ -29,13 +29,13 @@ _BLACK_ON_WHITE, _NORMAL = "\x1b[30;107m", "\x1b[0m"
     metavar="NAME",
     default="",
     shell_complete=complete_networks,
-    help="An isolated network.  [default: the shared one]",
+    help="An isolated network.  [default: the shared network]",
 )
 @click.option(
     "--through",
     multiple=True,
     metavar="HOST[=ADDRESS]",
-    help="A gateway, and where the client reaches it. Repeatable.  [default: this host and another]",
+    help="A VPN endpoint, and its public address. Repeatable.  [default: this host and another]",
 )
 @click.option("--no-ipv6", is_flag=True, help="For a device that has IPv6 turned off.")
 @json_option()
@@ -43,7 +43,7 @@ _BLACK_ON_WHITE, _NORMAL = "\x1b[30;107m", "\x1b[0m"
 def add(
     session: Session, name: str, network: str, through: tuple[str, ...], no_ipv6: bool, as_json: bool
 ) -> None:
-    """Add a client, and print a configuration of WireGuard for each of its gateways.
+    """Add a VPN client, and print a WireGuard configuration for each of its VPN endpoints.
 
     On a terminal, each has a QR code. The private key in them is stored nowhere, and shown only once.
     """
@@ -90,8 +90,7 @@ def _advise(gateways: list[dict[str, Any]]) -> None:
         if not gateway["is_public"]:
             note(
                 f"{gateway['endpoint']} is a private address; if the client reaches {gateway['host']} at"
-                " another one,"
-                " correct the line Endpoint"
+                " another address, correct the line Endpoint"
             )
 
 
@@ -129,7 +128,7 @@ def qr_code(text: str) -> str:
 @json_option()
 @pass_session
 def list_clients(session: Session, as_json: bool) -> None:
-    """List all clients."""
+    """List the VPN clients, and the hosts that are their VPN endpoints (GATEWAYS)."""
     answer = session.client.get_json("clients")
     if as_json:
         say_json(answer)
@@ -154,7 +153,7 @@ def list_clients(session: Session, as_json: bool) -> None:
 @json_option()
 @pass_session
 def remove(session: Session, name: str, as_json: bool) -> None:
-    """Revoke a VPN client. Lists the gateways that cannot be reached, and so still admit it."""
+    """Revoke a VPN client. Unreachable VPN endpoints still admit it, so the command lists them."""
     if not name:
         raise click.UsageError("a client has an empty name; `client ls` lists all")
     response = session.client.request("DELETE", ["clients", name.lower()]).text
@@ -163,4 +162,4 @@ def remove(session: Session, name: str, as_json: bool) -> None:
         say_json({"name": name.lower(), "unconfirmed": unconfirmed})
         return
     for host, reason in unconfirmed.items():
-        note(f"warning: {host} admits {name.lower()} until its daemon hears of the removal: {reason}")
+        note(f"warning: {host} admits {name.lower()} until its daemon receives the removal: {reason}")

@@ -13,7 +13,7 @@ import click
 
 from tulle.cli.commands import Cli
 from tulle.cli.program_name import Personality
-from tulle.cli.session import discard
+from tulle.cli.session import JOIN_TOKEN, discard
 from tulle.errors import StorageError, UserError, shortage
 
 CANNOT = 1
@@ -71,6 +71,7 @@ def _typed_command(ctx: click.Context) -> str:
 
 
 def _fail(where: str, text: str, status: int) -> int:
+    text = JOIN_TOKEN.sub("(a join token)", text)
     line = f"{where}: {text}"
     if "JOURNAL_STREAM" in os.environ:
         from logging import ERROR

@@ -61,7 +61,7 @@ _CLUSTER = {
     "encrypt": Entry("lock:lock", "Encrypt a running, unauthenticated cluster.", "--yes"),
     "rotate": Entry("members:rotate", "Change the password of all hosts.", "--password-file new-password"),
     "owner-key": Entry("members:owner_key", "Create the key that outranks all hosts.", "> owner.key"),
-    "leave": Entry("lifecycle:reset", "Leave the cluster and remove everything from this host.", "", _BOTH),
+    "leave": Entry("lifecycle:reset", "Leave the cluster, and delete this host's state.", "", _BOTH),
 }
 _NETWORK = {
     "ls": Entry("networks:list_networks", "List all networks.", "--json"),
@@ -85,8 +85,8 @@ _PORT = {
         fixed={"remove": False},
         required=("port", "container"),
         help="Publish a PORT on all hosts. Connections go to the containers called NAME, on any host.\n\n"
-        "PORT is written as for `docker run -p`. Containers can also publish ports with the label"
-        " tulle.publish.",
+        "PORT is written as for `docker run -p`: 443, 443:8080, 53/udp, 10000-10100/udp or"
+        " 127.0.0.1:8080:80. Containers can also publish ports with the label tulle.publish.",
     ),
     "rm": Entry(
         "publishing:publish",
@@ -177,9 +177,9 @@ _PROXY = {
 SECTIONS: Mapping[str, Mapping[str, Entry | Noun]] = {
     "Get started": {
         "init": Entry("init:init", "Start an encrypted cluster on this host.", "", _BOTH),
-        "join": Entry("joining:join", "Join a cluster.", "--password-file password 192.0.2.7", _BOTH),
+        "join": Entry("joining:join", "Join a cluster.", "--invitation TOKEN 192.0.2.1", _BOTH),
         "status": Entry("status:status", "Show a summary, and problems with their remedies.", "connections"),
-        "ps": Entry("status:ps", "List the containers connected on this host.", "web"),
+        "ps": Entry("status:ps", "List the containers on this host.", "web"),
         "trace": Entry("trace:trace", "Test whether A reaches B, and show what blocks it.", "web db:5432"),
         "map": Entry("map:show_map", "Show the cluster in the browser."),
         "top": Entry("top:top", "Show the current traffic between containers.", "--once"),
@@ -204,8 +204,13 @@ SECTIONS: Mapping[str, Mapping[str, Entry | Noun]] = {
     "This host": {
         "up": Entry("service:up", "Start the service, now and at boot.", "", _BOTH),
         "down": Entry("service:disable", "Stop the service; containers stay connected.", "", _BOTH),
-        "set": Entry("set_options:set_options", "Change or show the service's options.", "--mtu 1400", _BOTH),
-        "drain": Entry("drain:drain", "Take a host out as backend and gateway, for maintenance.", "h2"),
+        "set": Entry(
+            "set_options:set_options",
+            "Change or show the service's options.",
+            "--metrics-addr 127.0.0.1:6782",
+            _BOTH,
+        ),
+        "drain": Entry("drain:drain", "Move new connections away from a host, for maintenance.", "h2"),
         "daemon": Noun("Run and stop the daemon without systemd.", _DAEMON),
         "proxy": Noun("Use the Docker API proxy.", _PROXY),
     },
@@ -267,7 +272,7 @@ FOR_SYSTEMD = {
 """Started by systemd units only."""
 
 SYNONYMS = {
-    **dict.fromkeys(("hosts", "node", "nodes"), "host"),
+    **dict.fromkeys(("hosts", "node", "nodes", "machine"), "host"),
     **{f"{noun}s": noun for noun in ("network", "container", "port", "gateway", "client")},
     **dict.fromkeys(("remove", "delete", "del"), "rm"),
     "list": "ls",

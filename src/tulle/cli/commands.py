@@ -135,6 +135,7 @@ class _Verbs(_Table):
     def make_context(
         self, info_name: str | None, args: list[str], parent: click.Context | None = None, **extra: Any
     ) -> click.Context:
+        args = self._verb_first(args)
         first = args[0] if args else ""
         has_verb = SYNONYMS.get(first, first) in self._table or first in _HELP_OPTIONS
         completes_verb = not args and extra.get("resilient_parsing")
@@ -142,6 +143,15 @@ class _Verbs(_Table):
             released = _load(self._path, SUPERSEDED[self._path], self.personality)
             return released.make_context(info_name, args, parent, **extra)
         return super().make_context(info_name, args, parent, **extra)
+
+    def _verb_first(self, args: list[str]) -> list[str]:
+        """Move ``--json`` and ``--socket`` behind the verb, so that they may stand on either side of it."""
+        index = 0
+        while index < len(args) and args[index].partition("=")[0] in ("--json", "--socket"):
+            index += 2 if args[index] == "--socket" else 1
+        if index < len(args) and SYNONYMS.get(args[index], args[index]) in self._table:
+            return [args[index], *args[:index], *args[index + 1 :]]
+        return args
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         self._write_list(formatter, "Commands", self._table)

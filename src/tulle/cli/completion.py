@@ -41,7 +41,7 @@ are taken from the complete line, and only the part after the last colon is retu
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 @click.pass_context
 def completion(ctx: click.Context, shell: str) -> None:
-    """Print the set-up for completion in a shell.
+    """Print the script for shell completion. The Debian package has installed it already.
 
     For bash, put this into ~/.bashrc: eval "$(tulle completion bash)"
     """

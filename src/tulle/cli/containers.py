@@ -77,7 +77,7 @@ WORDS_HELP = (
     multiple=True,
     metavar="WHO[:PORT]",
     type=CheckedText("rules", parse_rules),
-    help="Let only these connect to it, see `policy`. Repeatable.",
+    help="An allow rule; all other connections are denied. See `policy`. Repeatable.",
 )
 @NETWORK
 @WORDS
@@ -158,11 +158,11 @@ def _is_address(word: str) -> bool:
     return word.startswith(("ip:", "net:")) or (word[:1].isdigit() and "/" in word) or is_ip(word)
 
 
-def _post(client: Client, row: str, body: dict[str, Any]) -> dict[str, list[str]]:
+def _post(client: Client, route: str, body: dict[str, Any]) -> dict[str, list[str]]:
     """Send a request that may wait for an address, and print the notes in the response."""
     try:
         with explain_delay(client, "an address"):
-            answer: dict[str, list[str]] = client.post(row, body=body, wait=True)
+            answer: dict[str, list[str]] = client.post(route, body=body, wait=True)
     except Refused as error:
         name = body.get("container", "")
         if not name or "/" in name or not os.path.exists(f"/run/netns/{name}"):

@@ -24,7 +24,7 @@ _ANY_HOST = ("0.0.0.0", "::", "")
 @click.option("--restore", is_flag=True, help="Select the previous engine again.")
 @pass_session
 def env(session: Session, restore: bool) -> None:
-    """Print the shell command that makes Docker clients use the proxy: eval $(tulle env).
+    """Print the shell command that makes Docker clients use the proxy: eval $(tulle proxy env).
 
     The proxy attaches new containers before their command runs.
     """
@@ -34,7 +34,7 @@ def env(session: Session, restore: bool) -> None:
 @click.command()
 @pass_session
 def config(session: Session) -> None:
-    """Print the option that selects the proxy for one Docker command: docker $(tulle config) run ..."""
+    """Print the option that selects the proxy for one command: docker $(tulle proxy flag) run ..."""
     say(f"-H={_proxy(session)}")
 
 

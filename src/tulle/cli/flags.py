@@ -30,7 +30,7 @@ class Flag(NamedTuple):
 
 FLAGS = (
     Flag("password", "TEXT", "Encrypt and authenticate; the same on all hosts. Prefer --password-file."),
-    Flag("invitation", "TEXT", "Use a join token instead of the password; see `host invite`."),
+    Flag("invitation", "TOKEN", "Use a join token instead of the password; see `host invite`."),
     Flag(
         "trusted_subnets",
         "CIDR,...",
@@ -68,7 +68,7 @@ FLAGS = (
         "Range of all container addresses, the same on all hosts; '': none.",
         "10.32.0.0/12",
     ),
-    Flag("ipalloc_default_subnet", "CIDR", "Subnet for containers that name none.", "the range"),
+    Flag("ipalloc_default_subnet", "CIDR", "Subnet for containers that request no subnet.", "the range"),
     Flag("no_dns", None, "Run no DNS server."),
     Flag("dns_domain", "DOMAIN", "DNS domain of the containers.", "{domain}"),
     Flag("dns_listen_address", "IP[:PORT]", "Where the DNS server listens.", "the bridge, port 53"),
@@ -78,11 +78,19 @@ FLAGS = (
     Flag(
         "http_addr", "ADDR", "Serve the control API here too, without authentication: IP:PORT or path.", "off"
     ),
-    Flag("status_addr", "ADDR", "Serve status, report and metrics here: IP:PORT or path.", "off"),
     Flag(
-        "status_group", "GROUP", "Members of this group may use status, report, ps and version.", "only root"
+        "status_addr",
+        "ADDR",
+        "Serve the status, map and metrics here, read-only and without authentication: IP:PORT or path.",
+        "off",
     ),
-    Flag("metrics_addr", "ADDR", "Serve only metrics here: IP:PORT or path.", "off"),
+    Flag(
+        "status_group",
+        "GROUP",
+        "This group may run commands that only read, such as status, ps, host ls and top, but no traces.",
+        "only root",
+    ),
+    Flag("metrics_addr", "ADDR", "Serve only metrics here, without authentication: IP:PORT or path.", "off"),
     Flag(
         "docker_api",
         "SOCKET",
@@ -121,10 +129,10 @@ FLAGS = (
     Flag(
         "hostname_match",
         "REGEXP",
-        "Proxy: derive the host name from that label or the container's name: replace this",
+        "Proxy: the part of that label, or of the container's name, that is replaced to get the host name.",
         "(.*)",
     ),
-    Flag("hostname_replacement", "TEXT", "Proxy: by this.", "$1"),
+    Flag("hostname_replacement", "TEXT", "Proxy: the replacement for --hostname-match.", "$1"),
     Flag("rewrite_inspect", None, "Proxy: show the address on the tulle network in `docker inspect`."),
     Flag("no_default_ipalloc", None, "Proxy: attach only containers with TULLE_CIDR in their environment."),
     Flag("no_rewrite_hosts", None, "Proxy: do not change /etc/hosts in containers."),
@@ -152,7 +160,7 @@ TOPICS = {
     "DNS": "no_dns dns_domain dns_listen_address dns_ttl dns_fallback_timeout resolv_conf",
     "Control and monitoring": "foreground socket state_dir status_group status_addr http_addr",
     "Docker": "docker_api no_plugin plugin_name plugin_v2 no_proxy",
-    "Other container engines": "cni kubernetes no_network_policy",
+    "Other container engines": "cni no_cni kubernetes no_network_policy",
     "Docker API proxy": (
         "proxy_listen hostname_from_label hostname_match hostname_replacement rewrite_inspect"
         " no_default_ipalloc no_rewrite_hosts no_multicast_route without_dns tls tlsverify tlscacert tlscert"

@@ -1,4 +1,4 @@
-"""The command ``gateway``."""
+"""The commands ``gateway ls``, ``add`` and ``rm``, and their released spelling ``gateway``."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -11,19 +11,21 @@ from tulle.resources.egress import parse_check, parse_outside
 
 
 @click.command()
-@click.option("--internet", is_flag=True, help="In place of SUBNET: everything outside, over IPv4 and IPv6.")
+@click.option(
+    "--internet", is_flag=True, help="In place of SUBNET: all external addresses, over IPv4 and IPv6."
+)
 @click.option(
     "--network",
     metavar="NAME",
     default="",
     shell_complete=complete_networks,
-    help="For the containers of this isolated network.  [default: the shared one]",
+    help="For the containers of this isolated network.  [default: the shared network]",
 )
 @click.option(
     "--check",
     metavar="IP",
     default="",
-    help="A gateway works if this machine answers its pings.  [default: if its next router or its LAN does]",
+    help="Health check: a gateway works while this address answers ping.  [default: its next hop]",
 )
 @click.option("--remove", is_flag=True, help="Let containers leave through their own hosts again.")
 @click.argument("words", nargs=-1, metavar="[SUBNET] [HOST...]")
@@ -62,12 +64,12 @@ def gateway(
 
 
 def _problems(route: Mapping[str, Any]) -> str:
-    of_hosts = [f"{host}: {problem}" for host, problem in route["problems"].items()]
-    return "; ".join(filter(None, [*of_hosts, route.get("problem")]))
+    host_problems = [f"{host}: {problem}" for host, problem in route["problems"].items()]
+    return "; ".join(filter(None, [*host_problems, route.get("problem")]))
 
 
 @click.command()
-@click.option("--internet", is_flag=True, help="In place of SUBNET: the gateways for everything outside.")
+@click.option("--internet", is_flag=True, help="In place of SUBNET: the gateways for all external addresses.")
 @click.option(
     "--network",
     metavar="NAME",

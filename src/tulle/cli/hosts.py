@@ -18,14 +18,14 @@ if TYPE_CHECKING:
     from tulle.deploy.package import Package
     from tulle.deploy.ssh import Shell
 
-AT_ONCE = 16
+MAX_CONCURRENT = 16
 """Number of hosts to install on concurrently."""
 
 
 def _refuse_ssh_options(ctx: click.Context, _param: click.Parameter, value: str | None) -> None:
     if value is not None:
         raise click.UsageError(
-            "options of ssh belong into ~/.ssh/config; a port can be given as in ssh://root@192.0.2.7:2222",
+            "ssh options belong in ~/.ssh/config; a port can be given as in ssh://root@192.0.2.7:2222",
             ctx,
         )
 
@@ -66,7 +66,7 @@ def add(session: Session, file: Path | None, hosts: tuple[str, ...], as_json: bo
     with _package(file) as package, _connected(hosts) as shells:
         cancelled = _catch_signals("what was begun on the hosts is being undone")
         cluster = Cluster(session.client, cancelled)
-        with ThreadPoolExecutor(AT_ONCE) as pool:
+        with ThreadPoolExecutor(MAX_CONCURRENT) as pool:
             started = {
                 pool.submit(add_host, shell, package, cluster, _steps_of(shell)): shell for shell in shells
             }
@@ -105,14 +105,14 @@ def upgrade(session: Session, targets: tuple[str, ...], as_json: bool) -> int:
         if len(remote) < len(set(hosts)):
             raise UserError("no host was upgraded, because some cannot be reached")
         shells = [*([Shell()] if file is not None else []), *remote]
-        cancelled = _catch_signals("the present host is finished first")
+        cancelled = _catch_signals("the current host is finished first")
         results = _Results([shell.name for shell in shells], as_json)
         for number, shell in enumerate(shells):
             if cancelled.is_set():
                 raise click.Abort
             try:
                 done = upgrade_host(
-                    shell, package, survey(shell), _steps_of(shell), also_older=file is not None
+                    shell, package, survey(shell), _steps_of(shell), allow_downgrade=file is not None
                 )
             except UserError as error:
                 results.failed(shell.name, error)

@@ -25,7 +25,9 @@ def init(ctx: click.Context, /, **shared: str | None) -> None:
     assert session is not None
     service.need_root("init")
     state, password = Path(session.state_dir, "tulle.db"), Path(session.state_dir, "password")
-    if session.client.pid() is not None or state.exists():
+    if not session.client.is_running() and state.exists():
+        raise UserError(new_host.STOPPED)
+    if session.client.is_running():
         raise UserError(
             "this host is in a cluster already, which `tulle status` shows: `tulle cluster encrypt` encrypts"
             " an unauthenticated one, and `tulle cluster leave` leaves it"
@@ -35,7 +37,7 @@ def init(ctx: click.Context, /, **shared: str | None) -> None:
             f"{password} is the password of a cluster: `tulle join PEER` joins that cluster; for a new one,"
             " remove the file first"
         )
-    if new_host.uses_service(session):
+    if service.manages(session):
         _check_settings()
     new_host.start(ctx, shared, password=secrets.token_urlsafe(18))
     inform("only hosts that you add or invite can join: `tulle host add root@HOST`, or `tulle host invite`")
@@ -52,5 +54,5 @@ def _check_settings() -> None:
     if is_set(settings, PEERS):
         raise UserError(
             f"{SETTINGS} has the peers of a cluster: `tulle host invite` on one of them prints the command to"
-            " join it; for a new one, remove TULLE_PEERS first"
+            " join it; for a new cluster, run `tulle set --unset peers` first"
         )

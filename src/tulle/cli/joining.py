@@ -1,4 +1,4 @@
-"""The command ``join``."""
+"""The command ``join``, which starts a new host in a cluster, or moves a running host there."""
 
 import contextlib
 import shlex
@@ -11,17 +11,15 @@ from typing import Any
 import click
 
 from tulle.api.client import Client
-from tulle.api.unix_http import DEFAULT_SOCKET
 from tulle.cli import new_host, service
 from tulle.cli.flags import shared_options
 from tulle.cli.password_file import read_password
-from tulle.cli.peers import PEER
-from tulle.cli.session import Session, inform, json_option, say_json
+from tulle.cli.peers import PEER, is_connected_to
+from tulle.cli.service_options import current_options
+from tulle.cli.session import Session, inform, json_option, option_words, say_json
 from tulle.errors import UserError
 
 PAUSE = 0.2
-CONNECT_TIMEOUT = 30.0
-"""Seconds in which a new host must have a connection."""
 LONGEST_RESTART = 60.0
 """Seconds for which the daemon may be unreachable while it restarts."""
 
@@ -46,42 +44,32 @@ def join(
 
     On a new host, this starts the service. A host that already runs alone moves to the other cluster: its
     containers stay connected and keep their DNS names and networks. They also keep their addresses, unless
-    one is in use there; the command lists those that change. If the cluster is unreachable, nothing moves.
+    one is in use there; the command lists those that change.
+
+    If no host admits this host, the command fails and changes nothing.
     """
     session = ctx.find_object(Session)
     assert session is not None
     if password_file is not None and invitation is not None:
-        raise click.UsageError("an invited host needs no password; leave one of them out")
+        raise click.UsageError("give either a join token or a password, not both")
     password = None if password_file is None else read_password(password_file)
     changed = []
     with contextlib.redirect_stdout(sys.stderr) if as_json else contextlib.nullcontext():
-        if session.client.pid() is None and not Path(session.state_dir, "tulle.db").exists():
+        if session.client.is_running():
+            _check_not_joined(session.client, peers)
+            _check_options(session, shared)
+            changed = _move(session, peers, password, invitation)
+        elif Path(session.state_dir, "tulle.db").exists():
+            raise UserError(new_host.STOPPED)
+        else:
             _check_credentials(session, password, invitation)
             service.need_root("join")
             new_host.start(ctx, shared, peers=peers, password=password, invitation=invitation)
-            _wait_for_connection(session.client)
-        else:
-            _check_options(shared)
-            changed = _move(session, peers, password, invitation)
+        inform(f"this host is in the cluster of {' '.join(peers)} now")
+        for line in changed:
+            inform(f"new address: {line}")
     if as_json:
         say_json({"peers": peers, "changed": changed})
-
-
-def _wait_for_connection(client: Client) -> None:
-    """Raise UserError if no host accepts this new host in time, for example because of a wrong password."""
-    deadline = time.monotonic() + CONNECT_TIMEOUT
-    while True:
-        connections = client.get_json("report")["Router"]["Connections"] or ()
-        if any(connection["State"] in ("established", "pending") for connection in connections):
-            return
-        if time.monotonic() > deadline:
-            reasons = filter(None, (connection.get("Reason") for connection in connections))
-            raise UserError(
-                f"no host has accepted this host yet: {next(reasons, 'no response')}. The daemon keeps"
-                " trying;"
-                " to start over, run `tulle cluster leave --force`"
-            )
-        time.sleep(PAUSE)
 
 
 def _check_credentials(session: Session, password: str | None, invitation: str | None) -> None:
@@ -97,14 +85,24 @@ def _check_credentials(session: Session, password: str | None, invitation: str |
         )
 
 
-def _check_options(shared: Mapping[str, str | None]) -> None:
-    if given := [
-        f"--{flag.replace('_', '-')}={value}" for flag, value in shared.items() if value is not None
-    ]:
-        raise UserError(
-            f"this host is not new, and a move keeps its options: run `tulle set {shlex.join(given)}` first,"
-            " and then this command without them"
-        )
+def _check_not_joined(client: Client, peers: tuple[str, ...]) -> None:
+    """Raise UserError if this host is connected to one of the peers, as after a repeated command."""
+    for peer in peers:
+        if is_connected_to(client, peer):
+            raise UserError(f"this host is in a cluster with {peer} already, so there is nothing to do")
+
+
+def _check_options(session: Session, shared: Mapping[str, str | None]) -> None:
+    """Raise UserError for options that the running daemon may not have, because a move keeps its options."""
+    is_service = service.manages(session) and service.is_active()
+    current = current_options(service.variables()) if is_service else {}
+    words = option_words({field: value for field, value in shared.items() if value != current.get(field)})
+    if not words:
+        return
+    remedy = f"run `tulle set {shlex.join(words)}`, and repeat this command"
+    if not is_service:
+        remedy = f"restart the daemon with {shlex.join(words)}, and repeat this command without these options"
+    raise UserError(f"this host is not new, and a move keeps its options: {remedy}")
 
 
 def _move(
@@ -114,26 +112,23 @@ def _move(
     session.client.post("join", body={"peers": peers, "password": password, "invitation": invitation})
     move = _wait(session.client)
     if move["state"] != "done":
-        reason = move["reason"] or "see the log of the daemon"
+        reason = move["reason"] or "see `tulle logs`"
         raise UserError(f"the other cluster cannot be reached, and nothing has changed: {reason}")
     _change_service(session, peers, other_password=bool(password or invitation))
-    inform(f"this host is in the cluster of {' '.join(peers)} now")
-    for line in move["changed"]:
-        inform(f"new address: {line}")
     return list(move["changed"])
 
 
 def _wait(client: Client) -> Any:
     """Wait for the end of the move, during which the daemon restarts."""
-    answered = time.monotonic()
+    last_response = time.monotonic()
     while True:
         try:
             move = client.get_json("join")
         except UserError:  # the daemon is exiting, or not running
-            if time.monotonic() - answered > LONGEST_RESTART:
+            if time.monotonic() - last_response > LONGEST_RESTART:
                 raise
         else:
-            answered = time.monotonic()
+            last_response = time.monotonic()
             if move["state"] != "connecting":
                 return move
         time.sleep(PAUSE)
@@ -141,6 +136,6 @@ def _wait(client: Client) -> Any:
 
 def _change_service(session: Session, peers: tuple[str, ...], other_password: bool) -> None:
     """Let the service start with these peers from now on. The daemon itself has the new password."""
-    if session.socket == DEFAULT_SOCKET and service.is_active():
+    if service.manages(session) and service.is_active():
         former = dict.fromkeys(("TULLE_PASSWORD", "TULLE_PASSWORD_FILE") if other_password else ())
         service.change_settings({"TULLE_PEERS": " ".join(peers), **former})

@@ -1,4 +1,4 @@
-"""The command ``launch``."""
+"""The command ``daemon run``, released as ``launch``: checks the options, and starts the daemon."""
 
 import os
 import re
@@ -8,6 +8,8 @@ from typing import Any
 
 import click
 
+from tulle.api.unix_http import DEFAULT_SOCKET
+from tulle.cli.admission import UNAUTHENTICATED
 from tulle.cli.flags import TOPICS, launch_options
 from tulle.cli.launch_password import add_password, variable_of
 from tulle.cli.program_name import WEAVE, Personality
@@ -72,8 +74,9 @@ def launch(personality: Personality) -> click.Command:
         help=(
             "Start the daemon without a service, for example under another supervisor.\n\nEach PEER is HOST"
             " or HOST:PORT of a host in the cluster; one is enough, the daemon finds the others. The"
-            " command returns when the daemon is ready. A new host needs --password-file or --invitation:"
-            " without them, the cluster is unauthenticated and unencrypted.\n\nMost options can also be set"
+            " command returns when the daemon is ready.\n\nStart a new host with `init` or `join` first, or"
+            " give it --password-file or --invitation. Otherwise its cluster is unauthenticated and"
+            " unencrypted.\n\nMost options can also be set"
             f" by a variable: {personality.environment}_PORT is --port."
         ),
     )
@@ -118,12 +121,25 @@ def _guarded(personality: Personality) -> Callable[..., None]:
                 f"note: anyone who can reach {options.http_addr} controls this daemon; keep others away"
                 " from it"
             )
-        _launch(session, flags, options.log_path, foreground)
+        _launch(session, flags, options.log_path, foreground, _starts_unauthenticated(ctx, session, flags))
 
     return callback
 
 
-def _launch(session: Session, flags: dict[str, Any], log: str, foreground: bool) -> None:
+def _starts_unauthenticated(ctx: click.Context, session: Session, flags: dict[str, Any]) -> bool:
+    """Whether to warn that a new host has no credentials.
+
+    Scripts that call ``weave launch``, or ``launch`` for further daemons of a machine, keep their output.
+    """
+    is_script = ctx.info_name == "launch" and session.socket != DEFAULT_SOCKET
+    if session.personality is WEAVE or is_script:
+        return False
+    has_credentials = any(flags.get(field) for field in ("password", "invitation", "kubernetes"))
+    has_state = any(os.path.exists(f"{session.state_dir}/{name}") for name in ("tulle.db", "password"))
+    return not (has_credentials or has_state)
+
+
+def _launch(session: Session, flags: dict[str, Any], log: str, foreground: bool, warn: bool) -> None:
     from tulle.api import single_instance
     from tulle.cli import daemon_process
 
@@ -133,9 +149,13 @@ def _launch(session: Session, flags: dict[str, Any], log: str, foreground: bool)
         raise single_instance.already_running(running)
     secret = variable_of(session.personality)
     if foreground:
+        if warn:
+            note(UNAUTHENTICATED)
         daemon_process.exec_daemon(flags, session.socket, secret)
     daemon_process.start_daemon(flags, session.client, log, secret)
     inform(f"{session.personality.command} is running; its log is {log}")
+    if warn:
+        note(UNAUTHENTICATED)
 
 
 def _docker_of_this_shell() -> str | None:

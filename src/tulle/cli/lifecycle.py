@@ -1,4 +1,4 @@
-"""The commands ``stop`` and ``reset``."""
+"""The commands ``daemon stop`` and ``cluster leave``."""
 
 import os
 
@@ -33,14 +33,16 @@ def stop(session: Session) -> None:
 @click.option("--force", is_flag=True, help="Even if no other host can take over the addresses.")
 @pass_session
 def reset(session: Session, force: bool) -> None:
-    """Leave the cluster, hand this host's addresses to other hosts, and remove everything from this machine.
+    """Leave the cluster, and hand this host's addresses to other hosts.
 
-    Containers lose their interfaces. Run it while the daemon runs: otherwise the addresses stay reserved
-    until `host rm` is run for this host.
+    This stops the daemon, and removes its interfaces, firewall rules, networks and state. Containers lose
+    their tulle interfaces. The installed package and /etc/default/tulle stay.
+
+    Run it while the daemon runs: otherwise the addresses stay reserved until `host rm` is run for this host.
     """
     client = session.client
     password = os.path.join(session.state_dir, "password")
-    was_closed = os.path.exists(password)
+    was_encrypted = os.path.exists(password)
     try:
         pid = client.pid()
         client.request("POST", ["reset"], {"force": "true"} if force else {}, wait=True)
@@ -49,7 +51,7 @@ def reset(session: Session, force: bool) -> None:
     else:
         wait_until_ended(client, pid)
     if session.socket == DEFAULT_SOCKET and os.path.lexists(_AT_BOOT):
-        _prepare_next_boot(password if was_closed else "")
+        _prepare_next_boot(password if was_encrypted else "")
 
 
 def _prepare_next_boot(password: str) -> None:

@@ -1,4 +1,4 @@
-"""The command ``lock``."""
+"""The command ``cluster encrypt``."""
 
 import sys
 import time
@@ -16,8 +16,8 @@ PAUSE, PATIENCE = 0.2, 30.0
 
 @click.command()
 @click.option("--yes", is_flag=True, help="Do not ask.")
-@click.option("--without", multiple=True, metavar="HOST", help="Leave this host outside. Repeatable.")
-@click.option("--force", is_flag=True, help="Even if hosts would stay outside that cannot be members.")
+@click.option("--without", multiple=True, metavar="HOST", help="Do not make HOST a member. Repeatable.")
+@click.option("--force", is_flag=True, help="Even if that disconnects hosts that cannot be members.")
 @click.option(
     "--trusted-subnets",
     default="",

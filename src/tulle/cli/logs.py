@@ -1,11 +1,11 @@
 """The command ``logs``."""
 
+import os
 import subprocess
 from pathlib import Path
 
 import click
 
-from tulle.api.unix_http import DEFAULT_SOCKET
 from tulle.cli import service
 from tulle.cli.session import Session, pass_session
 from tulle.errors import UserError
@@ -26,8 +26,7 @@ from tulle.errors import UserError
 def logs(session: Session, follow: bool, lines: int) -> int:
     """Print the log of the daemon: the journal of the service, or tulle.log in the state directory."""
     file = Path(session.state_dir, "tulle.log")
-    may_be_service = session.socket == DEFAULT_SOCKET and service.SYSTEMD.exists()
-    if may_be_service and (service.is_in_use() or not file.exists()):
+    if service.manages(session) and not _is_run_by_hand(session, file):
         command = ["journalctl", "--no-pager", "--unit", "tulle", f"--lines={lines}"]
         follow_option = "--follow"
     elif file.exists():
@@ -38,3 +37,10 @@ def logs(session: Session, follow: bool, lines: int) -> int:
     if follow:
         command.insert(1, follow_option)
     return 1 if subprocess.run(command, check=False).returncode else 0
+
+
+def _is_run_by_hand(session: Session, file: Path) -> bool:
+    """Whether the running daemon, or else the usual one, logs to this file instead of the journal."""
+    if service.is_active() or not os.path.exists(file):
+        return False
+    return session.client.is_running() or not service.is_in_use()

@@ -164,7 +164,7 @@ def _tell(answer: dict[str, Any], as_json: bool, *, revoked: str = "") -> None:
         )
     if answer.get("excluded"):
         inform(f"Expelled too, because they were admitted by {revoked}: {', '.join(answer['excluded'])}")
-        inform("To admit one of them again, launch it with the new password or a join token.")
+        inform("To admit one of them again, start it with the new password or a join token.")
     for field, text in (
         ("guests", "These were admitted by it and stay; `host revoke` them if they should not"),
         ("restored", "Members again, because it had revoked or removed them"),
@@ -177,4 +177,4 @@ def _tell(answer: dict[str, Any], as_json: bool, *, revoked: str = "") -> None:
             " them back, repeat the command on this host with --since TIME, from before that."
         )
     if answer["disconnected"]:
-        inform(f"Launch these again with the new password: {', '.join(answer['disconnected'])}")
+        inform(f"Restart these hosts with the new password: {', '.join(answer['disconnected'])}")

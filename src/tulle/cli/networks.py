@@ -17,7 +17,7 @@ IP = CheckedText("address", parse_ip)
 @json_option()
 @pass_session
 def list_networks(session: Session, as_json: bool) -> None:
-    """List all networks."""
+    """List the shared network and all isolated networks. --json has only the isolated networks."""
     answer = session.client.get_json("networks")
     if as_json:
         say_json(answer)
@@ -39,7 +39,7 @@ def list_networks(session: Session, as_json: bool) -> None:
 
 
 @click.command()
-@click.option("--subnet", metavar="CIDR", type=SUBNET, help="Subnet.  [default: a free one]")
+@click.option("--subnet", metavar="CIDR", type=SUBNET, help="Subnet.  [default: a free subnet]")
 @click.option("--internal", is_flag=True, help="No access to anything outside the network.")
 @click.option(
     "--default-deny",

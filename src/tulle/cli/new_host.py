@@ -1,23 +1,30 @@
-"""Starts the daemon for the first time, in an encrypted cluster: the common part of ``init`` and ``join``."""
+"""Starts the daemon for the first time, in an encrypted cluster: the common part of ``init`` and ``join``.
 
+Writes the password file, and under systemd the settings file and the units. After a failure the host is new
+again, so the command can be repeated, and nothing starts at boot without the password.
+"""
+
+import contextlib
+import io
 import shlex
-from collections.abc import Mapping
+from collections.abc import Generator, Mapping
 from pathlib import Path
 
 import click
 
-from tulle.api.unix_http import DEFAULT_SOCKET
 from tulle.cli import service
-from tulle.cli.service_options import configured_state_dir
-from tulle.cli.session import DEFAULT_STATE_DIR, Session, inform
+from tulle.cli.admission import wait_for_admission
+from tulle.cli.service_options import configured_path
+from tulle.cli.session import DEFAULT_STATE_DIR, Session, inform, option_words
 from tulle.cli.settings_file import SETTINGS
 from tulle.errors import UserError
 from tulle.host.atomic_files import write_private
 
-
-def uses_service(session: Session) -> bool:
-    """Whether systemd manages the daemon of this session."""
-    return service.SYSTEMD.exists() and session.socket == DEFAULT_SOCKET
+STOPPED = (
+    "this host is in a cluster already, and its daemon is not running: `tulle up` starts it, and `tulle"
+    " cluster leave` then leaves that cluster"
+)
+_STATE_FILES = ("tulle.db", "tulle.db-wal", "tulle.db-shm", "host-key", "password")
 
 
 def start(
@@ -28,61 +35,84 @@ def start(
     password: str | None = None,
     invitation: str | None = None,
 ) -> None:
-    """Start the service, or else a daemon in the background. After a failure, the host is new again."""
+    """Start the service, or else a daemon in the background, and wait until one of the peers admits it."""
     session = ctx.find_object(Session)
     assert session is not None
-    if uses_service(session):
+    uses_service = service.manages(session)
+    if uses_service:
         _check_state_dir(session)
-    password_file = Path(session.state_dir, "password")
-    is_new_password = password is not None and not password_file.exists()
-    if is_new_password:
-        try:
-            password_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            write_private(password_file, f"{password}\n".encode())  # the daemon takes it over
-        except OSError as error:
-            raise UserError(f"{password_file} could not be written: {error.strerror}") from None
-    try:
-        if uses_service(session):
-            ctx.invoke(service.enable, peers=peers, cni=None, invitation=invitation, **shared)
+    with _undone_on_failure(session):
+        if password is not None:
+            _write_password(Path(session.state_dir, "password"), password)
+        if uses_service:
+            service.install(session, peers, invitation, shared)
         else:
-            _launch(ctx.find_root(), {**shared, "invitation": invitation}, peers)
-    except BaseException:
-        _undo(session, remove_password=is_new_password)
-        raise
+            _launch(ctx.find_root(), [*option_words({**shared, "invitation": invitation}), *peers])
+        if peers:
+            _require_admission(session)
+    if not uses_service:
+        command = shlex.join(["tulle", "daemon", "run", "--foreground", *option_words(shared)])
+        inform(f"tulle is running, but nothing starts it at boot: let your supervisor run `{command}`")
+        return
+    if invitation is not None:
+        service.change_settings({"TULLE_INVITATION": None})
+    inform(service.RUNNING)
 
 
 def _check_state_dir(session: Session) -> None:
     """Raise UserError if the service would not find the password, and so start unauthenticated."""
-    of_service = configured_state_dir(service.variables()) or DEFAULT_STATE_DIR
-    if Path(of_service).resolve() != Path(session.state_dir).resolve():
+    state_dir = configured_path(service.variables(), "state_dir") or DEFAULT_STATE_DIR
+    if Path(state_dir).resolve() != Path(session.state_dir).resolve():
         raise UserError(
-            f"the state directory of the service is {of_service}, not {session.state_dir}: use --state-dir"
-            f" {of_service}, or set TULLE_STATE_DIR in {SETTINGS}"
+            f"the state directory of the service is {state_dir}, not {session.state_dir}: use --state-dir"
+            f" {state_dir}, or set TULLE_STATE_DIR in {SETTINGS}"
         )
 
 
-def _undo(session: Session, remove_password: bool) -> None:
-    """Let the command be repeated after a failed start. Nothing may start later without the password."""
-    from tulle.api import single_instance
-
-    state = Path(session.state_dir, "tulle.db")
-    if uses_service(session):
-        service.stop(at_boot=True)
-    if not state.exists() or single_instance.find() is None:
-        for file in state.parent.glob(f"{state.name}*"):
-            file.unlink(missing_ok=True)
-        if remove_password:
-            state.with_name("password").unlink(missing_ok=True)
+def _write_password(file: Path, password: str) -> None:
+    """The daemon takes the password from this file at its first start."""
+    try:
+        file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        write_private(file, f"{password}\n".encode())
+    except OSError as error:
+        raise UserError(f"{file} could not be written: {error.strerror}") from None
 
 
-def _launch(root: click.Context, flags: Mapping[str, str | None], peers: tuple[str, ...]) -> None:
-    """Start the daemon in the background, as nothing here starts services."""
+def _launch(root: click.Context, words: list[str]) -> None:
+    """Start the daemon in the background. Its success message would come too early."""
     assert isinstance(root.command, click.Group)
     launch = root.command.get_command(root, "launch")
     assert launch is not None
-    words = [f"--{flag.replace('_', '-')}={value}" for flag, value in flags.items() if value is not None]
-    with launch.make_context("launch", [*words, *peers], parent=root) as inner:
-        launch.invoke(inner)
-    options = [word for word in words if not word.startswith("--invitation=")]
-    command = shlex.join(["tulle", "daemon", "run", "--foreground", *options])
-    inform(f"nothing starts it at boot: let your supervisor run `{command}`")
+    with launch.make_context("launch", words, parent=root) as ctx, contextlib.redirect_stdout(io.StringIO()):
+        launch.invoke(ctx)
+
+
+def _require_admission(session: Session) -> None:
+    """Stop the daemon and remove its interfaces, unless a host admits it."""
+    try:
+        if reason := wait_for_admission(session):
+            raise UserError(f"no host has admitted this host, so nothing has changed: {reason}")
+    except BaseException:
+        service.shut_down(session)
+        raise
+
+
+@contextlib.contextmanager
+def _undone_on_failure(session: Session) -> Generator[None]:
+    """After an error or Ctrl-C in the block, restore the service, its settings and the state directory."""
+    from tulle.api import single_instance
+
+    files = [Path(session.state_dir, name) for name in _STATE_FILES]
+    new_files = [file for file in files if not file.exists()]
+    settings = service.variables() if service.manages(session) else None
+    try:
+        yield
+    except BaseException:
+        if settings is not None:
+            service.uninstall()
+            service.restore_settings(settings)
+        is_in_use = Path(session.state_dir, "tulle.db").exists() and single_instance.find() is not None
+        if not is_in_use:
+            for file in new_files:
+                file.unlink(missing_ok=True)
+        raise

@@ -5,6 +5,8 @@ from collections.abc import Collection, Mapping
 
 import click
 
+from tulle.cli.flags import FLAGS
+
 MAX_OPTIONS = 8
 """Maximum number of options listed in an error."""
 _STATUS_VIEWS = "targets connections ipam groups members"
@@ -18,8 +20,7 @@ def _table(rows: Mapping[str, str]) -> dict[str, str]:
 INSTEAD = _table(
     {
         "start boot install": "`tulle up` starts the service, `tulle init` a new cluster, and `tulle host"
-        " add`"
-        " installs tulle on another host",
+        " add` installs tulle on another host",
         "restart reload": "`systemctl restart tulle` restarts the service; containers stay connected",
         "shutdown halt kill quit exit": "`tulle down` stops the service; containers stay connected",
         "run exec create": "start containers with their engine, as in `docker run --network tulle`, or"
@@ -34,6 +35,9 @@ INSTEAD = _table(
         "ip addr resolve lookup dig nslookup": "`tulle dns lookup NAME` and `tulle container ls` print"
         " addresses",
         "password passwd": "`tulle cluster rotate` changes the password",
+        "login": "`tulle init` starts a cluster, and `tulle join` joins one",
+        "logout": "`tulle down` stops the service, and `tulle cluster leave` leaves the cluster",
+        "exit-node subnet-router": "`tulle gateway add` routes external traffic through a host",
         "token invitation": "`tulle host invite` prints a join token",
         "update": "`tulle host upgrade` installs another version",
         "stats traffic watch monitor": "`tulle top` shows the traffic, `tulle status` problems",
@@ -85,6 +89,22 @@ def _fits(option: click.Option, word: str, ctx: click.Context) -> bool:
     return True
 
 
+def _option_hint(ctx: click.Context, option: str) -> str:
+    """Where an option belongs that users of other tools give to this command; "" if that is not known."""
+    if ctx.info_name in ("up", "init", "join", "enable"):
+        if option in ("--authkey", "--auth-key", "--setup-key", "--token", "--invitation"):
+            return "`tulle join --invitation TOKEN PEER` uses a join token"
+        if option != "--password" and any(option == flag.spelling for flag in FLAGS):
+            return f"`tulle set {option}` changes that option, before or after this command"
+    if option in ("--format", "--output", "-o") and any(
+        "--json" in param.opts for param in ctx.command.params
+    ):
+        return "--json prints JSON"
+    if option == "--json" and isinstance(ctx.command, click.Group):
+        return "it follows the command, as in `tulle host ls --json`"
+    return ""
+
+
 def explained(error: click.UsageError) -> str:
     """The text of an error, with what the command takes if something was missing or unknown."""
     text, ctx = error.format_message().removesuffix("."), error.ctx
@@ -94,6 +114,8 @@ def explained(error: click.UsageError) -> str:
         usage = " ".join([ctx.command_path, *ctx.command.collect_usage_pieces(ctx)])
         return f"{text}; write `{usage}`"
     if isinstance(error, click.NoSuchOption):
+        if hint := _option_hint(ctx, error.option_name):
+            return f"No such option {error.option_name!r}; {hint}"
         known = [
             max(param.opts, key=len)
             for param in ctx.command.params

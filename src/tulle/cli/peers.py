@@ -1,4 +1,4 @@
-"""The commands ``connect``, ``forget``, ``rmpeer`` and ``prime``."""
+"""The commands ``host connect``, ``host forget``, ``host rm`` and ``daemon wait``."""
 
 import json
 import re
@@ -15,6 +15,7 @@ from tulle.api.validation import check_target
 from tulle.cli.program_name import WEAVE
 from tulle.cli.progress import explain_delay
 from tulle.cli.session import (
+    JOIN_TOKEN,
     CheckedText,
     Session,
     checked,
@@ -30,7 +31,14 @@ from tulle.errors import UserError
 from tulle.mesh.peer_addresses import parse_target
 from tulle.mesh.peername import called
 
-PEER = CheckedText("peer", check_target)
+
+def _check_peer(text: str) -> None:
+    if JOIN_TOKEN.search(text):
+        raise UserError("a join token is not a peer; write `tulle join --invitation TOKEN PEER`")
+    check_target(text)
+
+
+PEER = CheckedText("peer", _check_peer)
 
 ATTEMPT = 6.0
 """Seconds for which ``connect`` waits for the result of the first attempts."""
@@ -43,10 +51,10 @@ _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 @click.argument("peers", nargs=-1, type=PEER, metavar="PEER...")
 @pass_session
 def connect(session: Session, replace: bool, peers: tuple[str, ...]) -> None:
-    """Connect to more peers, each given as HOST or HOST:PORT.
+    """Connect to more hosts. Each PEER is HOST or HOST:PORT.
 
-    Waits some seconds, and says which of them cannot be reached. If a host has several addresses, the one
-    that is named here is preferred while it answers.
+    The command waits some seconds, and lists those that are unreachable. If a host has several addresses, the
+    address given here is preferred while it works.
     """
     if not peers and not replace:
         raise click.UsageError("name at least one peer")
@@ -67,9 +75,14 @@ def _report_failures(client: Client, peers: Sequence[str]) -> None:
         time.sleep(0.2)
     for peer, why in states.items():
         if why:
-            note(f"note: {peer} cannot be reached: {why}. This is tried again; `host forget` ends that")
-        elif parse_target(peer).is_literal and any(map(_works, _connections(client, peer))):
+            note(f"note: {peer} cannot be reached: {why}. The daemon retries until `host forget`")
+        elif parse_target(peer).is_literal and is_connected_to(client, peer):
             note(f"note: connected to {peer}, which is preferred to other addresses of the same host")
+
+
+def is_connected_to(client: Client, peer: str) -> bool:
+    """Whether this host has a control connection to a peer, given as HOST or HOST:PORT."""
+    return any(map(_works, _connections(client, peer)))
 
 
 def _failure(client: Client, peer: str, late: bool) -> str | None:
@@ -103,22 +116,22 @@ def _addresses(host: str) -> set[str]:
 
 
 def _is_at(connection: dict[str, Any], hosts: set[str], port: int | None) -> bool:
-    its = parse_target(connection["Address"])
-    return its.host in hosts and port in (None, its.port)
+    remote = parse_target(connection["Address"])
+    return remote.host in hosts and port in (None, remote.port)
 
 
 @click.command()
-@click.option("--key", is_flag=True, help="Forget the keys of these hosts, given by nickname or name.")
+@click.option("--key", is_flag=True, help="Forget the keys of these hosts, given by host name or peer ID.")
 @click.argument("peers", nargs=-1, required=True, metavar="PEER...")
 @pass_session
 def forget(session: Session, key: bool, peers: tuple[str, ...]) -> None:
-    """Stop connecting to peers, given as for launch or connect.
+    """Stop connecting to hosts. Each PEER is written as for `host connect`.
 
-    Open connections stay open. A host remembers the others, so a forgotten one that restarts connects again,
-    also without peers; `reset` on it ends that.
+    Open connections stay open. The other host connects again when it restarts, unless you run `cluster leave`
+    on it.
 
-    With --key, a host can return that lost its key or went back to a version without keys. It needs the
-    current password, and keeps its name and addresses.
+    --key lets a host return that has lost its key, or was downgraded to a version without keys. It needs the
+    current password, and keeps its peer ID and addresses.
     """
     if key:
         for peer in peers:
@@ -157,11 +170,12 @@ def _known_targets(client: Client) -> set[str]:
 def rmpeer(
     session: Session, force: bool, unreachable_for: str | None, peers: tuple[str, ...], as_json: bool
 ) -> None:
-    """Free the addresses of hosts that no longer exist, given by nickname or name.
+    """Free the addresses of hosts that no longer exist. Each PEER is a host name or a peer ID.
 
-    If containers of such a host still run, their addresses will be allocated a second time. tulle cannot see
-    that of an unreachable host. So without --force, this command changes nothing: it prints what is known
-    about the host.
+    To remove a host that still works, run `cluster leave` on it instead.
+
+    tulle cannot see whether an unreachable host still runs containers, whose addresses would be allocated a
+    second time. So without --force, this command only prints what is known about the host.
     """
     if unreachable_for is not None:
         if peers:

@@ -1,4 +1,4 @@
-"""The command ``publish``."""
+"""The commands of ``port``, and their released spelling ``publish``."""
 
 from typing import Any
 
@@ -54,7 +54,7 @@ def publish(
     """
     if port is None:
         if remove or udp or network or affinity:
-            raise click.UsageError("name a port, as in: tulle publish --remove 443")
+            raise click.UsageError("name a port, as in: tulle port rm 443")
         _list(session, as_json)
         return
     (wanted, inside), *more = parse_ports(port)
@@ -67,7 +67,7 @@ def publish(
         _remove(session, wanted, as_json)
         return
     if not container:
-        raise click.UsageError("name the containers, as in: tulle publish 443:8443 web")
+        raise click.UsageError("name the containers, as in: tulle port add 443:8443 web")
     name, _, target = container.partition(":")
     if target:
         if inside not in (wanted.number, checked(parse_port, target)):

@@ -1,23 +1,26 @@
-"""The commands ``up``, ``down`` and ``enable``, which install the systemd service.
+"""The systemd service, and the commands ``up``, ``down`` and ``enable``.
 
-The Debian package contains the units. For other installations (pipx, uv, a virtual environment), ``enable``
-writes them, with the executable's path.
+Writes /etc/default/tulle, always atomically and only in a form that systemd reads as intended. The Debian
+package contains the units. For other installations (pipx, uv, a virtual environment), ``install`` writes them
+to /etc/systemd/system, with the executable's path.
 """
 
 import os
 import re
 import subprocess
 import sys
-import time
 from collections.abc import Mapping
 from importlib.resources import files
 from pathlib import Path
 
 import click
 
+from tulle import __version__
+from tulle.api.unix_http import DEFAULT_SOCKET
+from tulle.cli.admission import UNAUTHENTICATED, wait_for_admission
 from tulle.cli.flags import shared_options
-from tulle.cli.service_options import changed_variables, current_options
-from tulle.cli.session import Session, inform, note, pass_session
+from tulle.cli.service_options import changed_variables, configured_path, current_options
+from tulle.cli.session import DEFAULT_STATE_DIR, Session, inform, note, pass_session
 from tulle.cli.settings_file import PASSWORD, SETTINGS, is_set, read_settings
 from tulle.errors import UserError
 from tulle.host.atomic_files import write_private
@@ -31,20 +34,19 @@ _FOR_DOCKER = "tulle-docker.socket"
 """Responds to Docker while the daemon is not running."""
 _PROGRAM = re.compile(r"^ExecStart=(/usr/bin/env tulle|\S+)", re.MULTILINE)
 _STOP_PROGRAM = f"ExecStop=-{PACKAGED}"
-_PATIENCE, _PAUSE = 30.0, 0.2
-"""Seconds for other hosts to admit this host, and between polls."""
+RUNNING = "the service tulle is running; `tulle status` shows its state"
 _SETTING = r"""^[ \t]*{}[ \t]*=[ \t]*(?:(["'])[^=]*?\1|(?:.*\\\n)*).*$"""
 """The value may have several lines, in quotes or with backslashes at their ends."""
 
 
 @click.command()
-@click.option("--invitation", metavar="TEXT", help="Use a join token; `host invite` prints the command.")
+@click.option("--invitation", metavar="TOKEN", help="Use a join token; `host invite` prints the command.")
 @shared_options
 @click.argument("peers", nargs=-1, metavar="[PEER...]")
 @click.option(
     "--cni/--no-cni",
     default=None,
-    help="Offer the networks to containerd, nerdctl, Nomad, CRI-O and Podman 4, or no longer.",
+    help="Offer the networks to containerd, nerdctl, Nomad, CRI-O and Podman 4, or remove them.",
 )
 @pass_session
 def enable(
@@ -61,6 +63,25 @@ def enable(
     /etc/default/tulle; other settings there stay. On a new host without a join token or a password, this
     starts an unauthenticated cluster.
     """
+    install(session, peers, invitation, shared, cni)
+    if invitation is not None:
+        if reason := wait_for_admission(session):
+            note(f"no host has admitted this host yet, and the daemon keeps trying: {reason}")
+        else:
+            change_settings({"TULLE_INVITATION": None})
+    inform(RUNNING)
+    if _is_unauthenticated(session):
+        note(UNAUTHENTICATED)
+
+
+def install(
+    session: Session,
+    peers: tuple[str, ...],
+    invitation: str | None,
+    shared: Mapping[str, str | None],
+    cni: bool | None = None,
+) -> None:
+    """Store these settings, and start or restart the service, now and at boot. Raises UserError."""
     import asyncio
 
     from tulle.config.options import parse_options
@@ -75,13 +96,16 @@ def enable(
     need_root("enable")
     if not SYSTEMD.exists():
         raise UserError(
-            "this machine does not use systemd: `tulle init` or `tulle join` starts a new host; later, use"
-            " `tulle daemon run`, or let your supervisor run `tulle daemon run --foreground`"
+            "this machine does not use systemd: `tulle init` or `tulle join` starts a new host; after that,"
+            " use `tulle daemon run`, or let your supervisor run `tulle daemon run --foreground`"
         )
     changes = _changed_settings(peers, cni, invitation, given)
     _checked_settings(changes)
-    if invitation is not None:
-        _check_is_free(session)
+    if invitation is not None and _is_unauthenticated(session):  # a join token alone does not make it leave
+        raise UserError(
+            "this host is in an unauthenticated cluster already: `tulle join --invitation TOKEN PEER...`"
+            " moves it to the other cluster, and its containers stay connected"
+        )
     program = _own_program()
     installed = _program_of_unit()
     if installed not in (None, program) and os.path.exists(str(installed)) and is_in_use():
@@ -110,29 +134,30 @@ def enable(
     if _systemctl("cat", "docker.service").returncode == 0:
         _must("enable", "--quiet", "--now", _FOR_DOCKER)
     _must("enable", "--quiet", _UNIT)
-    _must("restart", _UNIT)
-    if invitation is not None:
-        _wait_for_admission(session)
-    inform("the service tulle is running; `tulle status` shows its state")
-    _warn_if_unauthenticated(session)
+    restart()
 
 
 @click.command()
 @click.pass_context
 def up(ctx: click.Context) -> None:
-    """Start the service, now and at boot. On a new host, use `init` or `join` instead."""
+    """Start the service, now and at boot. On a new host, use `init` or `join` instead.
+
+    A service that still runs another version is restarted. `set` changes its options.
+    """
     session = ctx.find_object(Session)
     assert session is not None
     need_root("up")
-    settings = _stored_settings()
-    has_state = any(Path(session.state_dir, name).exists() for name in ("tulle.db", "password"))
+    check_selected(session)
+    state_dir = configured_path(variables(), "state_dir") or session.state_dir
+    has_state = any(Path(state_dir, name).exists() for name in ("tulle.db", "password"))
     has_token = "invitation" in current_options(variables())
-    if not (has_state or has_token or is_set(settings, PASSWORD)):  # peers alone do not authenticate
+    if not (has_state or has_token or is_set(_stored_settings(), PASSWORD)):  # peers do not authenticate
         raise UserError(
             "this host is in no cluster yet: `tulle init` starts an encrypted cluster, and `tulle host"
             " invite` on a host of an existing one prints the `tulle join` command"
         )
-    if is_active() and not _systemctl("is-enabled", "--quiet", _UNIT).returncode:
+    is_enabled = is_active() and not _systemctl("is-enabled", "--quiet", _UNIT).returncode
+    if is_enabled and not _runs_another_version(session):
         inform("the service tulle is already running; `tulle status` shows its state")
         return
     ctx.invoke(enable, peers=(), cni=None, invitation=None)
@@ -146,37 +171,67 @@ def disable(session: Session) -> None:
     If no container is connected, interfaces and firewall rules are removed too. Addresses, names and settings
     are kept for `up`; `cluster leave` leaves the cluster for good.
     """
+    need_root("down")
+    if manages(session):
+        uninstall()
+    pid = session.client.pid()
+    if pid is not None and not _is_own_process(pid):
+        note(f"the daemon of another installation still runs (process {pid})")
+    elif connected := shut_down(session):
+        inform(f"the daemon is stopped; {connected} containers stay connected")
+    else:
+        inform("the daemon is stopped, and its interfaces and rules are removed")
+
+
+def shut_down(session: Session) -> int:
+    """Stop the daemon, and remove its kernel objects unless containers use them.
+
+    Returns the number of containers that stay connected.
+    """
     import asyncio
 
     from tulle.cli.daemon_process import wait_until_ended
     from tulle.config.options import parse_options
     from tulle.daemon.cleanup import remove_unused
 
-    need_root("disable")
+    if (pid := session.client.pid()) is not None:
+        session.client.post("stop")
+        wait_until_ended(session.client, pid)
+    return asyncio.run(remove_unused(parse_options(session.launch_flags)))
+
+
+def uninstall() -> None:
+    """Stop the service, and do not start it at boot, unless it belongs to another installation."""
     program = _own_program()
-    if SYSTEMD.exists() and _program_of_unit() == program:
+    if _program_of_unit() == program:
         _systemctl("disable", "--quiet", "--now", _UNIT, _FOR_DOCKER)
         if program != str(PACKAGED):
             _remove_written_units()
             _systemctl("daemon-reload")
-    pid = session.client.pid()
-    if pid is not None and not _is_own_process(pid):
-        note(f"the daemon of another installation still runs (process {pid})")
-        return
-    if pid is not None:
-        session.client.post("stop")
-        wait_until_ended(session.client, pid)
-    connected = asyncio.run(remove_unused(parse_options(session.launch_flags)))
-    if connected:
-        inform(f"the daemon is stopped; {connected} containers stay connected")
-    else:
-        inform("the daemon is stopped, and its interfaces and rules are removed")
 
 
-def stop(*, at_boot: bool = False) -> None:
-    """Stop the service, even if systemd keeps restarting it. ``at_boot``: also disable it at boot."""
+def manages(session: Session) -> bool:
+    """Whether systemd runs, and the session's ``--socket`` does not select another daemon."""
+    return SYSTEMD.exists() and (
+        session.socket == DEFAULT_SOCKET or session.socket == configured_path(variables(), "socket")
+    )
+
+
+def check_selected(session: Session) -> None:
+    """Raise UserError if ``--socket`` or ``--state-dir`` selects another daemon than the service."""
+    for field, default in (("socket", DEFAULT_SOCKET), ("state_dir", DEFAULT_STATE_DIR)):
+        selected = getattr(session, field)
+        if SYSTEMD.exists() and selected not in (default, configured_path(variables(), field)):
+            raise UserError(
+                f"this command is only for the service, which does not use {selected}: give another daemon"
+                f" its options when you start it, or write TULLE_{field.upper()} into {SETTINGS}"
+            )
+
+
+def stop() -> None:
+    """Stop the service, even if systemd keeps restarting it."""
     if SYSTEMD.exists():
-        _systemctl(*(("disable", "--now") if at_boot else ("stop",)), "--quiet", _UNIT)
+        _systemctl("stop", "--quiet", _UNIT)
 
 
 def restart() -> None:
@@ -234,6 +289,13 @@ def change_settings(changes: Mapping[str, str | None]) -> None:
         raise UserError(f"{SETTINGS} could not be changed: {error.strerror}") from None
 
 
+def restore_settings(before: Mapping[str, str]) -> None:
+    """Give the settings file these variables again, which ``variables`` has returned earlier."""
+    now = variables()
+    if changed := [name for name in {**before, **now} if before.get(name) != now.get(name)]:
+        change_settings({name: before.get(name) for name in changed})
+
+
 def with_setting(settings: str, name: str, value: str | None) -> str:
     """Replace a setting in the text of the settings file; None removes it."""
     pattern = re.compile(_SETTING.format(name) + ("" if value is not None else r"\n?"), re.MULTILINE)
@@ -241,7 +303,9 @@ def with_setting(settings: str, name: str, value: str | None) -> str:
     line = "" if value is None else f'{name}="{escaped}"'
     if value is None or pattern.search(settings):
         return pattern.sub(lambda _: line, settings)
-    return f"{settings}{'' if settings.endswith(chr(10)) or not settings else chr(10)}{line}\n"
+    if settings and not settings.endswith("\n"):
+        settings += "\n"
+    return f"{settings}{line}\n"
 
 
 def _changed_settings(
@@ -258,36 +322,12 @@ def _changed_settings(
     return changes
 
 
-def _warn_if_unauthenticated(session: Session) -> None:
-    if session.client.pid() is not None and not session.client.get_json("report")["Router"]["Encryption"]:
-        note(
-            "note: the cluster is unauthenticated: any machine that reaches this host can join, and traffic"
-            " is not encrypted; `tulle cluster encrypt` changes that"
-        )
+def _is_unauthenticated(session: Session) -> bool:
+    return session.client.is_running() and not session.client.get_json("report")["Router"]["Encryption"]
 
 
-def _check_is_free(session: Session) -> None:
-    """Raise UserError if this host is in an unauthenticated cluster, because a join token for another cluster
-    does not make it leave."""
-    if session.client.pid() is not None and not session.client.get_json("report")["Router"]["Encryption"]:
-        raise UserError(
-            "this host is in an unauthenticated cluster already: `tulle join --invitation TEXT PEER...`"
-            " moves it to the other one, and its containers stay connected"
-        )
-
-
-def _wait_for_admission(session: Session) -> None:
-    """Wait until the other hosts have admitted this host, after which it no longer needs the join token."""
-    deadline = time.monotonic() + _PATIENCE
-    while time.monotonic() < deadline:
-        links = session.client.get_json("report")["Router"]["Connections"] or ()
-        if Path(session.state_dir, "password").exists() and any(
-            link["State"] == "established" for link in links
-        ):
-            change_settings({"TULLE_INVITATION": None})
-            return
-        time.sleep(_PAUSE)
-    note("no host of the cluster has admitted this one yet; `tulle status` says why")
+def _runs_another_version(session: Session) -> bool:
+    return session.client.is_running() and session.client.get_json("report")["Version"] != __version__
 
 
 def _checked_settings(changes: Mapping[str, str | None]) -> bytes:
@@ -358,7 +398,7 @@ def _must(*words: str) -> None:
     done = _systemctl(*words)
     if done.returncode:
         reason = " ".join(done.stderr.split()) or f"status {done.returncode}"
-        raise UserError(f"the service does not work: {_last_error() or reason}; see `journalctl -u tulle`")
+        raise UserError(f"the service does not work: {_last_error() or reason}; see `tulle logs`")
 
 
 def _last_error() -> str:

@@ -5,6 +5,7 @@ precedence. A change removes both and writes one, so the last change always take
 ``TULLE_OPTIONS`` stays.
 """
 
+import os
 import shlex
 from collections.abc import Iterator, Mapping
 from itertools import pairwise
@@ -34,7 +35,7 @@ def current_options(variables: Mapping[str, str]) -> dict[str, Value]:
     """The options that the service gets from these variables, by field."""
     options: dict[str, Value] = {}
     for flag in FLAGS:
-        if text := variables.get(_variable(flag)):  # the daemon ignores empty variables
+        if text := variables.get(_variable(flag.field)):  # the daemon ignores empty variables
             options[flag.field] = tuple(text.split()) if flag.repeatable else text
     repeated: dict[str, tuple[str, ...]] = {}
     for written_flag, value, _ in _written(variables):
@@ -46,15 +47,15 @@ def current_options(variables: Mapping[str, str]) -> dict[str, Value]:
     return options
 
 
-def configured_state_dir(variables: Mapping[str, str]) -> str:
-    """The state directory that the service gets from these variables; "" for the default."""
+def configured_path(variables: Mapping[str, str], field: str) -> str:
+    """The ``socket`` or ``state_dir`` that the service gets from these variables; "" for the default."""
     words = [word for written in _written(variables) for word in written.words]
-    directory = variables.get("TULLE_STATE_DIR", "")
+    path = variables.get(_variable(field), "")
     for word, following in pairwise([*words, ""]):
         spelling, equals, value = word.partition("=")
-        if spelling == "--state-dir":
-            directory = value if equals else following
-    return directory
+        if spelling == "--" + field.replace("_", "-"):
+            path = value if equals else following
+    return path and os.path.normpath(path)
 
 
 def changed_variables(
@@ -67,18 +68,17 @@ def changed_variables(
     words = [word for written in kept for word in written.words]
     result: dict[str, str | None] = {}
     for field, value in changes.items():
-        flag = _BY_FIELD[field]
         text = " ".join(value) if isinstance(value, tuple) else value
-        result[_variable(flag)] = text or None
+        result[_variable(field)] = text or None
         if text == "":  # an empty variable has no effect, unlike an empty option
-            words += [flag.spelling, ""]
+            words += [_BY_FIELD[field].spelling, ""]
     if words != [word for written in before for word in written.words]:
         result[_OPTIONS] = shlex.join(words)
     return result
 
 
-def _variable(flag: Flag) -> str:
-    return f"TULLE_{flag.field.upper()}"
+def _variable(field: str) -> str:
+    return f"TULLE_{field.upper()}"
 
 
 def _written(variables: Mapping[str, str]) -> Iterator[_Written]:

@@ -2,8 +2,9 @@
 
 import json
 import os
+import re
 import sys
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, TextIO, TypeVar
@@ -17,6 +18,8 @@ from tulle.cli.program_name import WEAVE, Personality
 from tulle.errors import UserError
 
 DEFAULT_STATE_DIR = "/var/lib/tulle"
+JOIN_TOKEN = re.compile(r"tulle1[A-Za-z0-9_-]{30,}")
+"""A join token, or its beginning. No message may repeat one, because output ends up in logs."""
 Parsed = TypeVar("Parsed")
 
 
@@ -140,6 +143,11 @@ def say_addresses(answer: dict[str, list[str]], as_json: bool) -> None:
         say(" ".join(address.partition("/")[0] for address in answer["addresses"]))
 
 
+def option_words(options: Mapping[str, str | None]) -> list[str]:
+    """The options that have a value, by field, as words of a command line."""
+    return [f"--{field.replace('_', '-')}={value}" for field, value in options.items() if value is not None]
+
+
 def json_option() -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """The option ``--json``."""
     return click.option("--json", "as_json", is_flag=True, help="Print JSON.")
@@ -175,14 +183,14 @@ class _Excess(click.Argument):
 
 def common_option(field: str, personality: Personality | None) -> click.Option:
     """``--socket`` or ``--state-dir``. Only with a personality, environment variables can set it."""
-    help_texts = {
+    help_text = {
         "socket": f"Control socket of the daemon.  [default: {DEFAULT_SOCKET}]",
         "state_dir": f"Directory of the daemon's state and log.  [default: {DEFAULT_STATE_DIR}]",
     }[field]
     return click.Option(
         ["--" + field.replace("_", "-"), field],
         metavar="PATH",
-        help=help_texts,
+        help=help_text,
         envvar=f"{personality.environment}_{field.upper()}" if personality else None,
         show_envvar=personality is not None,
         expose_value=False,

@@ -38,22 +38,36 @@ def set_options(personality: Personality) -> click.Command:
         option.envvar, option.show_envvar = None, False  # only what is typed is a change
         option.hidden = option.name in _NOT_OPTIONS
     unset = click.Option(
-        ["--unset"], multiple=True, metavar="NAME", help="Restore the default of this option. Repeatable."
+        ["--unset"],
+        multiple=True,
+        metavar="NAME",
+        help="Restore the default of this option; `peers` removes the stored peers. Repeatable.",
     )
+    no_cni = click.Option(["--no-cni"], is_flag=True, help="Remove the networks from CNI again.")
     return _Set(
         "set",
         callback=click.pass_context(_set),
-        params=[*options, unset, click.Option(["--json", "as_json"], is_flag=True, help="Print JSON.")],
+        params=[
+            *options,
+            no_cni,
+            unset,
+            click.Option(["--json", "as_json"], is_flag=True, help="Print JSON."),
+        ],
         help="Change options of the service, and restart it. Containers stay connected.\n\n"
         "Without options, show those that are set. They are stored in /etc/default/tulle. If the daemon does"
         " not start with the new options, the former ones are restored.",
     )
 
 
-def _set(ctx: click.Context, /, unset: tuple[str, ...], as_json: bool, **given: Any) -> None:
+def _set(ctx: click.Context, /, unset: tuple[str, ...], no_cni: bool, as_json: bool, **given: Any) -> None:
     session = ctx.find_object(Session)
     assert session is not None
+    service.check_selected(session)
+    if no_cni and given["cni"]:
+        raise click.UsageError("give either --cni or --no-cni, not both")
     changes: dict[str, Value | None] = dict.fromkeys(map(_field, unset))
+    if no_cni or "cni" in changes:
+        changes["cni"] = "0"  # without a value, the daemon keeps the networks that it finds
     for field, value in given.items():
         if value not in (None, (), False):
             changes[field] = "1" if value is True else value
@@ -75,7 +89,7 @@ def _set(ctx: click.Context, /, unset: tuple[str, ...], as_json: bool, **given: 
 def _field(name: str) -> str:
     """The field of an option that was typed as metrics-addr, --metrics-addr or TULLE_METRICS_ADDR."""
     field = name.lstrip("-").replace("-", "_").lower().removeprefix("tulle_")
-    fields = [flag.field for flag in FLAGS]
+    fields = [*(flag.field for flag in FLAGS), "peers"]
     if field not in fields:
         close = difflib.get_close_matches(field, fields, 1)
         hint = f"; did you mean {close[0].replace('_', '-')}?" if close else ""
@@ -92,7 +106,8 @@ def _check(changes: Mapping[str, Value | None]) -> None:
     from tulle.config.options import FlagError, parse_options
 
     try:
-        parse_options({**current_options(service.variables()), **changes})
+        options = {**current_options(service.variables()), **changes}
+        parse_options({field: value for field, value in options.items() if value is not None})
     except FlagError as error:
         raise click.UsageError(str(error)) from None
 
@@ -103,18 +118,17 @@ def _apply(session: Session, changes: Mapping[str, Value | None]) -> bool:
     is_active = service.is_active()
     if not service.SYSTEMD.exists() or (not is_active and session.client.pid() is not None):
         raise UserError(
-            "the daemon is not run by the service, so it would ignore this; stop it, and give the option to"
-            " `tulle daemon run`"
+            "no service runs the daemon, so it would ignore this; give the option to the command that starts"
+            " the daemon, or put it into that command's environment"
         )
     before = service.variables()
-    variables = changed_variables(before, changes)
-    service.change_settings(variables)
+    service.change_settings(changed_variables(before, changes))
     if not is_active:
         return False
     try:
         service.restart()
     except UserError as error:
-        service.change_settings({name: before.get(name) for name in variables})
+        service.restore_settings(before)
         service.restart()
         raise UserError(f"the former options were restored, because {error}") from None
     return True

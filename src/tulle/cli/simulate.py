@@ -92,25 +92,25 @@ def simulate(
     report: str | None,
     scenarios: tuple[str, ...],
 ) -> None:
-    """Simulate clusters with faults.
+    """Simulate a cluster in one process, with virtual time and injected faults. This needs no daemon.
 
-    With --peers, a cluster of that size runs for some minutes. Otherwise scenarios are run: those of --list,
-    or your own from a Python file. The same scenario and seed always give the same result. For a failure, the
-    command prints the shortest schedule that it found, and the state of every daemon.
+    A SCENARIO is a name that --list prints, or a Python file with your own scenarios. --peers runs a cluster
+    of that size instead. The same scenario and seed always give the same result. If a check fails, the
+    command prints the shortest failing sequence of events that it found, and the state of every daemon.
     """
     from tulle.cli import simulation_run
 
     if only_list:
         simulation_run.list_scenarios()
         return
-    wishes = {
+    settings = {
         "churn": churn,
         "launches": launches,
         "partition": partition,
         "minutes": minutes,
         "links": links,
     }
-    given = {name: value for name, value in wishes.items() if value is not None}
+    given = {name: value for name, value in settings.items() if value is not None}
     if peers is None and given:
         raise click.UsageError(f"--{min(given)} needs --peers")
     if peers is not None and seeds > 1:

@@ -55,11 +55,11 @@ def status(session: Session, view: str | None, as_json: bool, check: bool, verbo
 
     targets: addresses that this host connects to; connections: this host's, with their transports; peers: the
     connections of all hosts; dns: DNS records; ipam: each host's address ranges; groups: multicast groups and
-    their members; members: host keys, including revoked ones.
+    their members; members: host keys, including revoked keys.
     """
     if check:
         if view is not None or as_json:
-            raise click.UsageError("--check goes with no view and no --json")
+            raise click.UsageError("--check takes neither a view nor --json")
         return _check(session.client)
     if not as_json:
         steps = ["status", *([view] if view else [])]
@@ -68,7 +68,7 @@ def status(session: Session, view: str | None, as_json: bool, check: bool, verbo
             query["details"] = "false"  # scripts of released versions read the details
         text = session.client.request("GET", steps, query).text
         if view == "members" and not text:
-            note("note: hosts have keys only in networks with a password")
+            note("note: hosts have keys only in an encrypted cluster")
         say(text)
         return None
     part: Any = session.client.get_json("report")
@@ -127,7 +127,11 @@ def _filled_in(client: Client, template: str) -> str:
 @json_option()
 @pass_session
 def ps(session: Session, containers: tuple[str, ...], as_json: bool) -> None:
-    """List attached containers with MAC and IP addresses. weave:expose is this host."""
+    """List the containers on this host: ID, MAC address, IP addresses and name.
+
+    The rows have no header, for scripts; `container ls` prints a table. After `daemon expose`, this host has
+    a row too.
+    """
     for container in containers:
         if container != EXPOSED_HOST:
             checked(parse_container, container)

@@ -5,7 +5,7 @@ import click
 from tulle.cli.session import note
 
 _START_YOURSELF = (
-    "start it with `docker`, on a network of this or after `eval $(weave env)`, or `attach` it later"
+    "start it with `docker`, on a tulle network or after `eval $(weave env)`, or `attach` it later"
 )
 _ONE_DAEMON = "there is one daemon with everything in it; use `launch` and `stop`"
 
@@ -25,7 +25,7 @@ REMOVED = {
     "create-bridge": "`launch` makes the bridge",
     "bridge-type": "there is only one type of bridge",
     "attach-bridge": "other bridges are not joined to the network; `expose` the host and route instead",
-    "setup-cni": "`tulle enable --cni` offers the networks to CNI",
+    "setup-cni": "`tulle set --cni` offers the networks to CNI",
 }
 
 IGNORED = {"setup": "nothing needs to be set up before `launch`"}

@@ -37,7 +37,7 @@ def main() -> int:
         launch: dict[str, Any] = json.load(sys.stdin)
         background, flags = bool(launch["background"]), launch["flags"]
     except (ValueError, KeyError, TypeError):
-        return _fail("this is the daemon itself; start it with `tulle daemon run`", 2)
+        return _fail("this is the daemon itself; start it with `tulle up`", 2)
     try:
         options = parse_options(flags)
     except UserError as error:

@@ -17,7 +17,7 @@ from tulle.config.shared_options import as_settings
 from tulle.deploy.package import Package
 from tulle.deploy.ssh import Failed, Lost, Shell
 from tulle.deploy.survey import PROGRAM, Survey, check, survey
-from tulle.deploy.upgrading import Tell, upgrade
+from tulle.deploy.upgrading import ReportStep, upgrade
 from tulle.deploy.workplace import ABANDONED, workplace
 from tulle.errors import UserError
 from tulle.host.socket_addresses import is_own_address
@@ -26,7 +26,7 @@ from tulle.mesh.peer_addresses import format_address, is_ipv6, parse_target
 from tulle.report.problems import unconnected
 from tulle.report.schema import Report
 
-PATIENCE = 60.0
+CONNECT_TIMEOUT = 60.0
 """Seconds to wait until a new host is connected."""
 PAUSE = 0.3
 
@@ -59,8 +59,8 @@ class Cluster:
         return name == router["Name"] or any(route["Dest"] == name for route in router["UnicastRoutes"])
 
     def wait_for(self, name: str) -> bool:
-        """Wait until a host is connected. Returns False after PATIENCE seconds."""
-        deadline = time.monotonic() + PATIENCE
+        """Wait until a host is connected. Returns False after CONNECT_TIMEOUT seconds."""
+        deadline = time.monotonic() + CONNECT_TIMEOUT
         while not self.reaches(name):
             if time.monotonic() > deadline:
                 return False
@@ -82,23 +82,23 @@ class Cluster:
         address = self.address(caller) or "HOST"
         if not self._client.get_json("report")["Router"]["Encryption"]:
             return f"run `tulle join {address}` there"
-        return f"run `tulle join --invitation TEXT {address}` there, with the text of `tulle host invite`"
+        return f"run `tulle join --invitation TOKEN {address}` there, with a token from `tulle host invite`"
 
     def invite(self, caller: str) -> dict[str, str | None]:
         """The settings with which a new host joins; None removes a setting. ``caller``: see Survey."""
-        answer = self._client.post("invite", body={"hours": 1, "or_open": True})
+        response = self._client.post("invite", body={"hours": 1, "or_open": True})
         own = self.address(caller)
         peers = (
-            [own, *(target for target in answer["peers"] if _may_reach(own, target))]
+            [own, *(target for target in response["peers"] if _may_reach(own, target))]
             if own
-            else answer["peers"]
+            else response["peers"]
         )
         return {
             "TULLE_PEERS": " ".join(dict.fromkeys(peers)),  # that the new host can reach
-            "TULLE_INVITATION": answer["invitation"] or None,
+            "TULLE_INVITATION": response["invitation"] or None,
             "TULLE_PASSWORD": None,
             "TULLE_PASSWORD_FILE": None,
-            **as_settings(dict(zip(answer["options"][::2], answer["options"][1::2], strict=True))),
+            **as_settings(dict(zip(response["options"][::2], response["options"][1::2], strict=True))),
         }
 
 
@@ -108,17 +108,17 @@ def _may_reach(target: str, other: str) -> bool:
     return not second.is_literal or is_ipv6(first.host) == is_ipv6(second.host)
 
 
-def add(shell: Shell, package: Package, cluster: Cluster, tell: Tell) -> str:
+def add(shell: Shell, package: Package, cluster: Cluster, report_step: ReportStep) -> str:
     """Add a host to the cluster, and return what was done. Raises UserError."""
-    seen = survey(shell)
-    if seen.has_daemon:
-        return _update(shell, package, cluster, seen, tell)
-    check(seen, package)
-    with workplace(shell, _undo_script(seen)) as place:
+    host = survey(shell)
+    if host.has_daemon:
+        return _update(shell, package, cluster, host, report_step)
+    check(host, package)
+    with workplace(shell, _undo_script(host)) as place:
         try:
-            return _join(shell, package, cluster, seen, place, tell)
+            return _join(shell, package, cluster, host, place, report_step)
         except Exception as error:
-            raise UserError(f"{error}. {_undone(shell, place, seen)}") from None
+            raise UserError(f"{error}. {_undone(shell, place, host)}") from None
 
 
 _RESTORE = """
@@ -129,29 +129,31 @@ done
 [ ! -e $place/settings ] || cp -p $place/settings /etc/default/tulle"""
 
 
-def _undo_script(seen: Survey) -> str:
+def _undo_script(host: Survey) -> str:
     """The script that restores a host to its surveyed state."""
-    if seen.version:
+    if host.version:
         return _RESTORE
-    if seen.has_state:
+    if host.has_state:
         return f"{_RESTORE}\nremove_program"
     return "remove_package"
 
 
-def _join(shell: Shell, package: Package, cluster: Cluster, seen: Survey, place: str, tell: Tell) -> str:
+def _join(
+    shell: Shell, package: Package, cluster: Cluster, host: Survey, place: str, report_step: ReportStep
+) -> str:
     shell.run(f"[ ! -e /etc/default/tulle ] || cp -p /etc/default/tulle {place}/settings")
-    if seen.version != package.version:
-        tell("receives the package")
+    if host.version != package.version:
+        report_step("receives the package")
         shell.put(package.file(), f"{place}/new.deb")
-        tell("installs it")
+        report_step("installs it")
         shell.run(f"keep_package {place}; install_package {place}/new.deb")
     cluster.check()
-    tell("starts, and connects")
-    _change_settings(shell, cluster.invite(seen.caller))
+    report_step("starts, and connects")
+    _change_settings(shell, cluster.invite(host.caller))
     shell.run("/usr/bin/tulle enable >/dev/null")
     report = json.loads(shell.run("tulle report"))
     if not cluster.wait_for(report["Router"]["Name"]):
-        raise UserError(_why_alone(shell))
+        raise UserError(_why_not_connected(shell))
     _change_settings(shell, {"TULLE_INVITATION": None})  # the join token has been used
     return f"connected, as {report['Router']['NickName']}"
 
@@ -160,19 +162,19 @@ def _change_settings(shell: Shell, settings: Mapping[str, str | None]) -> None:
     shell.run(f"change_settings <<'END'\n{json.dumps(settings)}\nEND")
 
 
-def _update(shell: Shell, package: Package, cluster: Cluster, seen: Survey, tell: Tell) -> str:
+def _update(shell: Shell, package: Package, cluster: Cluster, host: Survey, report_step: ReportStep) -> str:
     """Update a host on which a daemon is already running."""
-    if seen.report is None:
+    if host.report is None:
         raise UserError("a daemon runs there in a container: remove that first, or leave it as it is")
-    if not cluster.knows(seen.name):
-        advice = cluster.how_to_join(seen.caller)
+    if not cluster.knows(host.name):
+        advice = cluster.how_to_join(host.caller)
         raise UserError(f"it belongs to another cluster. To move it with its containers, {advice}")
-    if not cluster.wait_for(seen.name):
+    if not cluster.wait_for(host.name):
         raise UserError("it belongs to this cluster, but is not connected; `tulle status` there says why")
-    if seen.program != PROGRAM:
+    if host.program != PROGRAM:
         return "connected already"
     with _UPGRADES:
-        done = upgrade(shell, package, seen, tell)
+        done = upgrade(shell, package, host, report_step)
     return f"connected already; {done}" if done else "connected already"
 
 
@@ -182,7 +184,7 @@ def _undone(shell: Shell, place: str, before: Survey) -> str:
         version = shell.run(f"sh {place}/undo >/dev/null; installed_version").strip()
     except Lost:
         return (
-            f"It does not answer any more, and undoes everything by itself within {ABANDONED // 60} minutes,"
+            f"It is unreachable now, and undoes everything by itself within {ABANDONED // 60} minutes,"
             " unless it is connected by then"
         )
     except Failed as error:
@@ -195,8 +197,8 @@ def _undone(shell: Shell, place: str, before: Survey) -> str:
     return "Everything was undone there"
 
 
-def _why_alone(shell: Shell) -> str:
+def _why_not_connected(shell: Shell) -> str:
     """Why a new host is not connected, by its own report."""
     report = msgspec.json.decode(shell.run("tulle report"), type=Report)
-    reasons = unconnected(report) or "no other host answers"
+    reasons = unconnected(report) or "no other host responds"
     return f"it is still not connected after a minute ({reasons}); TCP port {report.router.port} must be open"

@@ -1,6 +1,7 @@
 """What is known about a host before something is installed there."""
 
 import json
+import re
 from dataclasses import dataclass
 from typing import Any
 
@@ -53,31 +54,31 @@ def survey(shell: Shell) -> Survey:
     )
 
 
-def check(seen: Survey, package: Package) -> None:
+def check(host: Survey, package: Package) -> None:
     """Raise UserError if the package cannot work on a host."""
-    if seen.machine != package.machine:
+    if host.machine != package.machine:
         raise UserError(
-            f"it has another CPU architecture ({seen.machine}) than this package ({package.machine}): run"
+            f"it has another CPU architecture ({host.machine}) than this package ({package.machine}): run"
             " this on a host like it, or give a package for it with --package"
         )
-    if not seen.libc:
+    if not host.libc:
         raise UserError("it has no GNU C library, which the package needs")
-    if numbers(seen.libc) < numbers(package.libc):
+    if version_numbers(host.libc) < version_numbers(package.libc):
         raise UserError(
-            f"its C library {seen.libc} is too old for the package, which needs {package.libc}: run tulle"
+            f"its C library {host.libc} is too old for the package, which needs {package.libc}: run tulle"
             " there as an image (docs/install.md)"
         )
-    if not seen.has_systemd:
+    if not host.has_systemd:
         raise UserError(
-            "it does not use systemd: install the package there, and let its supervisor run `tulle daemon"
-            " run --foreground`"
+            "it does not use systemd: install the package there, and run the `tulle join` command that"
+            " `tulle host invite` prints here"
         )
-    if not seen.can_unpack:
+    if not host.can_unpack:
         raise UserError("it has neither tar nor Python to unpack the package: install tar and gzip there")
-    if seen.program not in ("", PROGRAM):
-        raise UserError(f"it has another installation, {seen.program}: upgrade or remove that first")
+    if host.program not in ("", PROGRAM):
+        raise UserError(f"it has another installation, {host.program}: upgrade or remove that first")
 
 
-def numbers(version: str) -> list[int]:
+def version_numbers(version: str) -> list[int]:
     """The numbers of a version, to compare them."""
-    return [int(part) for part in "".join(c if c.isdigit() else " " for c in version).split()]
+    return [int(number) for number in re.findall(r"[0-9]+", version)]

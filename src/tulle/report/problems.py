@@ -119,18 +119,18 @@ def _about_domains(report: Report) -> list[str]:
     if report.dns is None:
         return []
     ours = f".{report.dns.domain.lower()}"
-    called = {peer.name: peer.nick_name for peer in report.router.peers}
+    host_names = {peer.name: peer.nick_name for peer in report.router.peers}
     names: dict[str, list[str]] = {}
     for entry in report.dns.entries:
-        if not entry.tombstone and entry.origin in called:
+        if not entry.tombstone and entry.origin in host_names:
             names.setdefault(entry.origin, []).append(entry.hostname.lower())
     others = [peer for peer, known in names.items() if not any(name.endswith(ours) for name in known)]
     if not others:
         return []
-    hosts = ", ".join(label(peer, called[peer]) for peer in sorted(others))
+    hosts = ", ".join(label(peer, host_names[peer]) for peer in sorted(others))
     return [
         f"containers here do not find the names of {hosts}: those are not in the domain"
-        f" {report.dns.domain}; launch all hosts with the same --dns-domain"
+        f" {report.dns.domain}; give all hosts the same --dns-domain"
     ]
 
 
@@ -149,10 +149,8 @@ def _about_connections(report: Report) -> list[str]:
         if group:
             noun, gone = "connections are", "; `tulle host forget` gives up hosts that are gone"
             if len(group) == 1:
-                noun, gone = (
-                    "connection is",
-                    f"; `tulle host forget {group[0].address}` gives up a host that is gone",
-                )
+                noun = "connection is"
+                gone = f"; `tulle host forget {group[0].address}` gives up a host that is gone"
             reasons = ["" if connection.reason in explained else connection.reason for connection in group]
             returning = [
                 connection.failure == DialFailure.REJECTED or connection.peer in report.router.awaited
@@ -170,14 +168,14 @@ def about_paths(report: Report) -> list[str]:
     names = {
         connection.address: known.get(connection.peer) or connection.address for connection in connections
     }
-    mute = [
+    without_traffic = [
         connection for connection in connections if connection.state == "pending" and connection.attrs.reason
     ]
-    if mute:
-        noun = "peer is" if len(mute) == 1 else "peers are"
+    if without_traffic:
+        noun = "peer is" if len(without_traffic) == 1 else "peers are"
         problems.append(
-            f"{len(mute)} {noun} connected, but no frames get through; `tulle status connections` shows the"
-            f" reason for {some_of(names[connection.address] for connection in mute)}"
+            f"{len(without_traffic)} {noun} connected, but no frames get through; `tulle status connections`"
+            f" shows the reason for {some_of(names[connection.address] for connection in without_traffic)}"
         )
     slow = [
         connection
@@ -262,7 +260,7 @@ def _used_elsewhere(report: Report, ipam: IpamReport) -> list[str]:
     }
     return [
         f"{address} of {ours[address]} is used by {container} on {label(origin, nicknames.get(origin, ''))}"
-        " too; detach and attach that one to give it a new address"
+        " too; detach and attach that container to give it a new address"
         for address, container, origin in sorted(others)
     ]
 
@@ -278,7 +276,7 @@ def _missing(report: Report, ipam: IpamReport, share: Share, unique: bool) -> st
         return f"{who} was revoked and still owns {owned}; run {remedy} on one host to free them"
     if state == "excluded":
         return (
-            f"{who} was expelled with a revoked host and still owns {owned}: launch it with the current"
+            f"{who} was expelled with a revoked host and still owns {owned}: start it with the current"
             f" password or a join token to admit it again, or run {remedy} on one host to free them"
         )
     failed = [connection for connection in report.router.connections if connection.peer == share.peer]
@@ -286,8 +284,7 @@ def _missing(report: Report, ipam: IpamReport, share: Share, unique: bool) -> st
     reason = next((f" ({connection.reason})" for connection in failed if connection.reason), "")
     start = "Start it with `tulle up`"
     if unique and any(
-        unreachable_report.name == share.peer and unreachable_report.forwarding
-        for unreachable_report in report.router.unreachable
+        unreachable.name == share.peer and unreachable.forwarding for unreachable in report.router.unreachable
     ):
         if any(connection.failure != DialFailure.CLOSED for connection in failed):
             return (
@@ -300,10 +297,10 @@ def _missing(report: Report, ipam: IpamReport, share: Share, unique: bool) -> st
     if rejected is not None:
         return f"peer {who} does not connect and owns {owned}: {rejected.reason}"
     if any(connection.failure == DialFailure.CLOSED for connection in failed):
-        return f"peer {who} owns {owned}, and its host answers, but no daemon runs there. {start}"
+        return f"peer {who} owns {owned}, and its host responds, but no daemon runs there. {start}"
     if share.peer in report.router.awaited:
         return (
-            f"peer {who} cannot be reached since a short time and owns {owned}{reason}; it may be restarting"
+            f"peer {who} has been unreachable for a short time and owns {owned}{reason}; it may be restarting"
         )
     return (
         f"peer {who} cannot be reached and owns {owned}{reason}; if it is gone for good, run {remedy} on one"
@@ -320,5 +317,5 @@ def _no_ring(ipam: IpamReport) -> str:
         )
     return (
         f"no addresses can be allocated yet: {ipam.paxos.quorum} hosts must be connected first (now:"
-        f" {ipam.paxos.known_nodes}); launch the others, or `tulle host connect` to one of them"
+        f" {ipam.paxos.known_nodes}); start the others, or `tulle host connect` to one of them"
     )

@@ -26,9 +26,9 @@ from tulle.report.schema import (
 )
 from tulle.report.shares import shares
 
-_SHOWN = 10
+_MAX_SHOWN = 10
 """Maximum number of containers that the summary lists."""
-_LEAST_SHARE = 0.0001
+_MIN_SHARE = 0.0001
 
 
 def status(report: Report) -> str:
@@ -98,15 +98,14 @@ def _upstream(dns: DnsReport) -> str:
 
 
 def _container_section(report: Report) -> list[tuple[str, str]]:
-    by_id = {
-        container.container: container for container in report.containers
-    }  # a container may be on several networks
+    # A container may be on several networks.
+    by_id = {container.container: container for container in report.containers}
     attached = [container for container in by_id.values() if container.container != EXPOSED_HOST]
     names = ", ".join(
         container.name or short_id(container.engine_id or container.container)
-        for container in attached[:_SHOWN]
+        for container in attached[:_MAX_SHOWN]
     )
-    more = ", ..." if len(attached) > _SHOWN else ""
+    more = ", ..." if len(attached) > _MAX_SHOWN else ""
     rows = [
         ("Service", "containers"),
         ("Attached", f"{len(attached)}" + (f" ({names}{more})" if names else "")),
@@ -195,8 +194,8 @@ def _connection(connection: ConnectionReport) -> str:
 
 def _direct_path(direct_path: DirectPathReport, report: Report) -> str:
     begin = f"{DIRECT_PATH} {direct_path.address or '-':<21} {direct_path.state:<11}"
-    shield = direct_path.attrs.encrypted if report.router.encryption else None
-    info = established_info(direct_path.attrs.name, direct_path.peer, direct_path.nick_name, shield)
+    encrypted = direct_path.attrs.encrypted if report.router.encryption else None
+    info = established_info(direct_path.attrs.name, direct_path.peer, direct_path.nick_name, encrypted)
     if direct_path.state == "direct":
         measures = _measures(direct_path.attrs, direct_path.traffic)
         return " ".join((begin, info, *measures, "(direct path without a control connection)"))
@@ -230,7 +229,7 @@ def _traffic(traffic: Traffic) -> list[str]:
 
 def percentage(share: float) -> str:
     """A share with two significant digits: ``0%``, ``0.13%``, ``12%``."""
-    return f"{_rounded(share * 100, 2)}%" if share >= _LEAST_SHARE else "0%"
+    return f"{_rounded(share * 100, 2)}%" if share >= _MIN_SHARE else "0%"
 
 
 def _rounded(value: float, digits: int) -> str:
@@ -293,18 +292,18 @@ def dns(report: Report) -> str:
 
 def ipam(report: Report) -> str:
     """The share of each peer in the address range, first this host; then waiting requests and conflicts."""
-    status_of = report.ipam
-    if status_of is None:
+    allocation = report.ipam
+    if allocation is None:
         return "address allocation is turned off (launched with an empty --ipalloc-range)\n"
     rows = [_share_line(report, *share) for share in shares(report)] or [ipam_status(report)]
-    rows += [f"waiting for an address: {ident}" for ident in status_of.pending_allocates]
-    rows += [f"waiting to claim {claim.cidr}: {claim.ident}" for claim in status_of.pending_claims]
+    rows += [f"waiting for an address: {ident}" for ident in allocation.pending_allocates]
+    rows += [f"waiting to claim {claim.cidr}: {claim.ident}" for claim in allocation.pending_claims]
     rows += [
         f"conflict: {conflict.address} is used by {conflict.container} here but belongs to "
         f"{label(conflict.owner, conflict.owner_nickname)}"
-        for conflict in status_of.conflicts
+        for conflict in allocation.conflicts
     ]
-    rows += [f"refused: {text}" for text in status_of.incompatible]
+    rows += [f"refused: {text}" for text in allocation.incompatible]
     return _lines(rows)
 
 
@@ -390,10 +389,10 @@ def _counts(counter: Counter[str], order: Sequence[str]) -> str:
     return ", ".join(f"{counter[key]} {key}" for key in keys if counter[key])
 
 
-def _table(rows: Iterable[tuple[str, ...]], least: Sequence[int]) -> str:
-    """Columns with the width of their longest word, and at least ``least``. The last column is not padded."""
+def _table(rows: Iterable[tuple[str, ...]], min_widths: Sequence[int]) -> str:
+    """Columns as wide as their longest word, and at least ``min_widths``. The last column is not padded."""
     known = list(rows)
-    widths = [max([low, *(len(row[column]) for row in known)]) for column, low in enumerate(least)]
+    widths = [max([low, *(len(row[column]) for row in known)]) for column, low in enumerate(min_widths)]
     return _lines(
         " ".join([*(word.ljust(width) for word, width in zip(row, widths, strict=False)), row[-1]])
         for row in known

@@ -52,9 +52,9 @@ class InstalledFiles:
         podman_needs_cni = self._podman.exists and not self._podman.calls_plugins
         if (podman_needs_cni or self._cni.has_engine) and not self._cni.has_networks:
             engines = "containerd, nerdctl, Nomad and Podman 4"
-            found[_CNI] = f"off; `tulle enable --cni` turns it on, for {engines}"
+            found[_CNI] = f"off; `tulle set --cni` turns it on, for {engines}"
         elif lacking := self._cni.lacking:
-            found[_CNI] = f"the plugin is missing in {lacking[0]}; `tulle enable` installs it"
+            found[_CNI] = f"the plugin is missing in {lacking[0]}; `systemctl restart tulle` installs it"
         if podman_needs_cni and not self._podman.uses_cni:
             setting = 'write network_backend = "cni" under [network] in /etc/containers/containers.conf'
             found[_PODMAN] = f"this version needs CNI: {setting}"

@@ -52,7 +52,7 @@ ASKED: list[tuple[str, tuple[Any, ...], str]] = [
         "revoke --force h4",
         ("revoke", "h4", None, True),
         "The password was changed. On every host, it is in /var/lib/tulle/password.\n"
-        "Launch these again with the new password: old\n",
+        "Restart these hosts with the new password: old\n",
     ),
     (
         "revoke stolen",
@@ -60,7 +60,7 @@ ASKED: list[tuple[str, tuple[Any, ...], str]] = [
         "The password was changed. On every host, it is in /var/lib/tulle/password.\nstolen joined before"
         " this host, so an attacker who has it can expel this one instead. Against that, repeat the command"
         " on a host that joined earlier, or with --owner-key.\nExpelled too, because they were admitted by"
-        " stolen: guest\nTo admit one of them again, launch it with the new password or a join token.\n",
+        " stolen: guest\nTo admit one of them again, start it with the new password or a join token.\n",
     ),
     ("prime", ("prime",), ""),
     ("attach netns:web", ("attach", AttachRequest(WEB)), "10.32.0.1\n"),
@@ -171,7 +171,7 @@ def test_connect_says_why_a_host_cannot_be_reached(tulle: Run, daemon: FakeDaemo
     daemon.current = msgspec.structs.replace(daemon.current, router=router)
     got = tulle("connect", "h9")
     assert (got.status, got.out, got.err.count("\n")) == (0, "", 1)
-    assert f"h9 cannot be reached: {why}. This is tried again; `host forget` ends that" in got.err
+    assert f"h9 cannot be reached: {why}. The daemon retries until `host forget`" in got.err
     assert tulle("connect", "h9", personality=WEAVE) == (0, "", "")
 
 

@@ -52,6 +52,13 @@ def test_a_daemon_comes_and_goes(tulle: Run, tmp_path: Path) -> None:
     assert tulle("status").status == 1
 
 
+def test_a_new_host_without_credentials_is_warned(tulle: Run, tmp_path: Path) -> None:
+    assert "the cluster is unauthenticated" in tulle("daemon", "run").err
+    tulle("daemon", "stop")
+    (tmp_path / "state" / "password").write_text("wabbit\n")
+    assert tulle("daemon", "run").err == ""
+
+
 def test_the_help_begins_with_ten_options_and_has_all(tulle: Run) -> None:
     text = tulle("launch", "--help").out
     first, *others = re.split(r"\n\n(?=\S.*:\n)", text)[1:]

@@ -185,7 +185,7 @@ def electing() -> str:
     [
         (
             electing(),
-            ": no addresses can be allocated yet: 2 hosts must be connected first (now: 1); launch the"
+            ": no addresses can be allocated yet: 2 hosts must be connected first (now: 1); start the"
             " others, or `tulle host connect` to one of them",
         ),
         (to_json(recorded("three-peers")).decode(), ""),

@@ -15,6 +15,8 @@ from tulle.cli.command_line import run
 from tulle.cli.command_tree import COMMANDS, SYNONYMS
 from tulle.cli.other_words import INSTEAD
 from tulle.cli.program_name import TULLE, WEAVE
+from tulle.host_keys.invitation import Invitation
+from tulle.mesh.peername import PeerName
 
 WRONG = [
     ("nonsense", "tulle: there is no command 'nonsense'"),
@@ -33,6 +35,11 @@ WRONG = [
     ("set --mtu wide", "--mtu: 'wide' is not"),
     ("set --unset metric-addr", "did you mean metrics-addr?"),
     ("set --password swordfish", "`tulle cluster rotate`"),
+    ("set --cni --no-cni", "not both"),
+    ("up --metrics-addr :6782", "`tulle set --metrics-addr`"),
+    ("up --authkey x", "`tulle join --invitation TOKEN PEER`"),
+    ("host ls --format json", "--json prints JSON"),
+    ("--json host ls", "it follows the command"),
     ("network create shop 10.5.0.0/16", "did you mean `--subnet 10.5.0.0/16`?"),
     ("trace web", "write `tulle trace [OPTIONS] A B`"),
     ("trace web db 80", "did you mean `--port 80`?"),
@@ -112,6 +119,18 @@ def test_wrong_command_lines(tulle: Run, line: str, words: str) -> None:
     assert words in got.err
     assert got.err.count("\n") == 1
     assert "--help`)\n" in got.err
+
+
+@pytest.mark.parametrize(
+    "line",
+    ["join {} h2", "join h2 {}", "{}", "up {}", "enable {} h2", "launch {}", "host forget {}", "status {}"],
+)
+def test_no_error_repeats_a_join_token(tulle: Run, line: str) -> None:
+    token = Invitation(PeerName(1), bytes(range(32)), bytes(16)).token()
+    got = tulle(*line.format(token).split())
+    assert got.status == 2
+    assert "a join token" in got.err
+    assert token[6:20] not in got.err
 
 
 ACT_WITHOUT_A_DAEMON = {"init", "join", "launch", "reset", "up", "down", "enable", "disable", "set", "logs"}

@@ -118,7 +118,7 @@ def test_no_root(
 ) -> None:
     monkeypatch.setattr("os.geteuid", lambda: 1000)
     assert run(TULLE, [command]) == 1
-    assert f"{command}\n" in capsys.readouterr().err
+    assert f" {command.replace('disable', 'down')}\n" in capsys.readouterr().err
     assert not list(machine.iterdir())
 
 
@@ -186,7 +186,7 @@ def test_an_invited_host_needs_no_other_password(
     monkeypatch.setattr(service, "SYSTEMD", machine)
     monkeypatch.setattr(service, "_systemctl", answering(""))
     monkeypatch.setattr(kernel_features, "_missing", list)
-    monkeypatch.setattr(service, "_wait_for_admission", lambda _: None)
+    monkeypatch.setattr(service, "wait_for_admission", lambda _: "no response")
     (machine / "default").write_text('TULLE_PASSWORD="old"\nTULLE_MTU="1400"\n')
     invitation = Invitation(PeerName(1), bytes(32), bytes(16)).token()
     words = [
@@ -239,6 +239,8 @@ def test_init_replaces_no_password(machine: Path, capsys: pytest.CaptureFixture[
 @pytest.fixture
 def systemd(machine: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The settings file of a machine whose service runs."""
+    monkeypatch.setattr(service, "DEFAULT_SOCKET", str(machine / "tulle.sock"))
+    monkeypatch.setattr(service, "DEFAULT_STATE_DIR", str(machine / "state"))
     monkeypatch.setattr(service, "SYSTEMD", machine)
     monkeypatch.setattr(service, "_systemctl", answering(""))
     monkeypatch.setattr(kernel_features, "_missing", list)
@@ -283,6 +285,36 @@ def test_set_changes_shows_and_unsets_options(systemd: Path, capsys: pytest.Capt
         "TULLE_OPTIONS": "",
         "TULLE_METRICS_ADDR": "127.0.0.1:6782",
     }
+
+
+@pytest.mark.parametrize("words", ["--no-cni", "--cni=false", "--unset cni"])
+def test_set_turns_cni_off(systemd: Path, words: str) -> None:
+    """Without a value, the daemon would keep the networks that it has installed."""
+    systemd.write_text('TULLE_OPTIONS="--cni"\n')
+    assert run(TULLE, ["set", *words.split()]) == 0
+    assert service.variables() == {"TULLE_OPTIONS": "", "TULLE_CNI": "0"}
+
+
+@pytest.mark.parametrize("option", ["--socket", "--state-dir"])
+@pytest.mark.parametrize("line", ["set --no-dns", "set", "up"])
+def test_the_service_is_not_mistaken_for_another_daemon(
+    systemd: Path, line: str, option: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    other = systemd.with_name("other")
+    systemd.write_text('TULLE_PASSWORD="swordfish"\n')
+    assert run(TULLE, [*line.split(), option, str(other)]) == 1
+    assert f"only for the service, which does not use {other}" in capsys.readouterr().err
+    assert service.variables() == {"TULLE_PASSWORD": "swordfish"}
+    service.change_settings({"TULLE_OPTIONS": f"{option} {other}"})
+    assert run(TULLE, [*line.split(), option, str(other)]) == 0
+
+
+@pytest.mark.parametrize("line", ["init", "join 192.0.2.1"])
+def test_a_stopped_host_is_not_new(systemd: Path, line: str, capsys: pytest.CaptureFixture[str]) -> None:
+    systemd.with_name("state").mkdir()
+    (systemd.with_name("state") / "tulle.db").touch()
+    assert run(TULLE, line.split()) == 1
+    assert "in a cluster already, and its daemon is not running: `tulle up`" in capsys.readouterr().err
 
 
 def test_options_with_which_the_daemon_does_not_start_are_undone(
@@ -337,6 +369,5 @@ def test_init_writes_the_password_only_where_the_service_reads_it(
     state = systemd.with_name("state")
     systemd.write_text(settings.format(state=state))
     monkeypatch.setattr("tulle.cli.init.SETTINGS", systemd)
-    monkeypatch.setattr("tulle.cli.new_host.uses_service", lambda _: True)
     assert run(TULLE, ["init", "--state-dir", str(state)]) == status
     assert (state / "password").exists() == systemd.with_name("tulle.service").exists() == (status == 0)

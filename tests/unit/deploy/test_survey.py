@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tulle.deploy.package import Package
-from tulle.deploy.survey import Survey, check, numbers
+from tulle.deploy.survey import Survey, check, version_numbers
 from tulle.errors import UserError
 
 PACKAGE = Package(Path("tulle.deb"), "0.5", "amd64", "2.34")
@@ -35,5 +35,5 @@ def test_the_reason_is_said(seen: Survey, reason: str) -> None:
 
 
 def test_versions_are_compared_by_their_numbers() -> None:
-    assert numbers("0.10.0") > numbers("0.9.3")
-    assert numbers("2.34") > numbers("2.9")
+    assert version_numbers("0.10.0") > version_numbers("0.9.3")
+    assert version_numbers("2.34") > version_numbers("2.9")

@@ -145,8 +145,8 @@ def test_everything_wrong_is_listed_with_the_daemons_own_warnings_first() -> Non
     ("failure", "state", "told"),
     [
         (DialFailure.REJECTED, "", "does not connect and owns 25.0% of the addresses: it says so"),
-        (DialFailure.CLOSED, "", "its host answers, but no daemon runs there. Start it"),
-        (DialFailure.SILENT, "excluded", "launch it with the current password or a join token"),
+        (DialFailure.CLOSED, "", "its host responds, but no daemon runs there. Start it"),
+        (DialFailure.SILENT, "excluded", "start it with the current password or a join token"),
     ],
 )
 def test_a_host_that_answers_is_not_gone(failure: str, state: str, told: str) -> None:
@@ -170,7 +170,7 @@ def test_a_host_that_may_be_restarting_is_not_removed() -> None:
     report = msgspec.structs.replace(report, router=router)
     (line,) = find_problems(report)
     assert line.endswith(
-        "(h3) cannot be reached since a short time and owns 25.0% of the addresses; it may be restarting"
+        "(h3) has been unreachable for a short time and owns 25.0% of the addresses; it may be restarting"
     )
     assert "host rm" not in ipam_status(report)
 

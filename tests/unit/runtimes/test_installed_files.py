@@ -50,7 +50,7 @@ def test_cni_changes_nothing_unless_a_user_asks(tmp_path: Path, networks: Path, 
     made = InstalledFiles("tulle", asked, tmp_path)
     made.update([SHOP])
     assert files(networks) == set()
-    assert "tulle enable --cni" in made.advice["CNI"]
+    assert "tulle set --cni" in made.advice["CNI"]
     InstalledFiles("tulle", True, tmp_path).update([SHOP])
     assert "CNI" not in made.advice
     made.update([SHOP])
@@ -177,7 +177,7 @@ def test_a_plugin_that_the_service_could_not_install(tmp_path: Path, networks: P
     made.update([])
     assert made.advice == {}
     (tmp_path / "usr/libexec/cni").mkdir(parents=True)
-    assert "usr/libexec/cni; `tulle enable` installs it" in made.advice["CNI"]
+    assert "usr/libexec/cni; `systemctl restart tulle` installs it" in made.advice["CNI"]
     made.install_plugins()
     assert made.advice == {}
 

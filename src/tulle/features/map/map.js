@@ -366,7 +366,7 @@ function hostCard(host, withContainers) {
   const text = [addressBeside(host), hostState(host) || containersText(host)].filter(Boolean).join(", ");
   const shown = withContainers ? worstFirst(host).slice(0, host.containers.length > 6 ? 5 : 6) : [];
   const rest = host.containers.length - shown.length;
-  const role = roleOf(host) && make("small", { class: "role" }, `gateway for ${roleOf(host)}`);
+  const role = roleOf(host) && make("small", { class: "role" }, roleOf(host));
   return make("div", { class: hostClass(host) }, hostButton(host, text, make("small", {}, text), role),
     shown.length ? make("ul", {}, shown.map((one) => make("li", {}, chip(one, undefined, shortened(one.name)))),
       rest ? make("li", { class: "quiet" }, `+${rest}`) : "") : "");
@@ -414,8 +414,8 @@ const clientState = ({ problem, through }) => problem || (through ? `connected t
 function roleOf(host) {
   const isHere = ({ through }) => through === host.full;
   const subnets = new Set(sections.gateways.filter(isHere).map(({ subnet }) => subnet));
-  const all = [...[...subnets].map((name) => ({ name })), ...map.clients.filter(isHere)];
-  return named(all);
+  const roles = { "gateway": [...subnets].map((name) => ({ name })), "VPN endpoint": map.clients.filter(isHere) };
+  return Object.entries(roles).filter(([, served]) => served.length).map(([role, served]) => `${role} for ${named(served)}`).join("; ");
 }
 
 function showClients() {
@@ -431,7 +431,7 @@ function showClients() {
 
 function clientDetails(one) {
   return [facts([["State", clientState(one)], ["Address", one.address], ["Network", networkName(one.network)],
-    ["Gateways", one.gateways.map(shortName).join(", ")], ["Added by", shortName(one.added_by)]])];
+    ["VPN endpoints", one.gateways.map(shortName).join(", ")], ["Added by", shortName(one.added_by)]])];
 }
 
 function showWays() {
@@ -535,8 +535,8 @@ function hostDetails(host) {
   const others = map.hosts.filter((one) => hostState(one) === "" && !linked.has(one)).length;
   const relayed = paths.length && others ? `${count(others, "other host")} reached through these` : "";
   return [
-    facts([["State", state], ["Address", host.address], ["Name", full], ["Id", host.id], ["Version", host.version],
-      ["Gateway for", roleOf(host)], ["Details", host.unknown]]),
+    facts([["State", state], ["Address", host.address], ["Name", full], ["Peer ID", host.id], ["Version", host.version],
+      ["Role", roleOf(host)], ["Details", host.unknown]]),
     make("h3", {}, containersText(host)),
     make("div", { class: "chips" }, worstFirst(host).map((one) => chip(one))),
     make("h3", {}, count(paths.length, "connection")),

@@ -22,7 +22,7 @@ def find_peer(peers: Mapping[PeerName, PeerSummary], text: str) -> PeerName:
         return name
     matches = sorted(called(text, {name: [peer.nickname] for name, peer in peers.items()}))
     if not matches:
-        raise UserError(f"there is no peer {text}; `tulle host ls` lists all that are known", 404)
+        raise UserError(f"there is no peer {text}; `tulle host ls` lists all names", 404)
     if len(matches) > 1:
         names = ", ".join(map(format_name, matches))
         raise UserError(f"several peers are called {text}: {names}; use the name of the one you mean", 409)

@@ -1,0 +1,50 @@
+"""Waits until the other hosts have admitted a host that has just started."""
+
+import time
+from pathlib import Path
+from typing import Any
+
+from tulle.cli.session import Session
+
+TIMEOUT = 30.0
+"""Seconds in which a new host must have a connection."""
+REFUSAL_TIMEOUT = 8.0
+"""Seconds for which all peers may refuse it. A new join token needs a moment to reach every host."""
+_PAUSE = 0.2
+_CONNECTED = ("established", "pending")
+_REFUSED = ("rejected", "itself")
+
+UNAUTHENTICATED = (
+    "note: the cluster is unauthenticated: any machine that reaches this host can join, and traffic is not"
+    " encrypted; `tulle cluster encrypt` changes that"
+)
+
+
+def wait_for_admission(session: Session) -> str:
+    """Wait until this host is connected and has stored the password, so that it needs no join token any more.
+
+    Returns why no host has admitted it; "" if one has.
+    """
+    password = Path(session.state_dir, "password")
+    started = last_not_refused = time.monotonic()
+    while True:
+        router = session.client.get_json("report")["Router"]
+        connections = router["Connections"] or ()
+        is_connected = any(connection["State"] in _CONNECTED for connection in connections)
+        if is_connected and password.exists():
+            return ""
+        now = time.monotonic()
+        if not connections or any(connection.get("Failure") not in _REFUSED for connection in connections):
+            last_not_refused = now
+        if now - started > TIMEOUT or now - last_not_refused > REFUSAL_TIMEOUT:
+            return "" if is_connected else _reasons(connections, router["Port"])
+        time.sleep(_PAUSE)
+
+
+def _reasons(connections: Any, port: int) -> str:
+    reasons = [
+        f"{connection['Address']}: {connection.get('Reason') or 'no response'}" for connection in connections
+    ]
+    if not any(connection.get("Failure") in _REFUSED for connection in connections):
+        reasons.append(f"check the address, that tulle runs there, and that TCP port {port} is open")
+    return "; ".join(reasons)
