@@ -74,7 +74,7 @@ def test_a_refused_join_changes_nothing_and_can_be_repeated(lab: Lab) -> None:
         assert "another password" in said
         assert "the daemon is not running" in second.refuses("status").stderr
         assert "tulle" not in second.run("ip", "link").stdout
-        assert [file.name for file in second.state.iterdir()] == ["tulle.log"]
+        assert {file.name for file in second.state.iterdir()} <= {"lock", "wait", "tulle.log"}
 
         join = shlex.split(first.tulle("host", "invite"))[1:]
         second.tulle(*join)

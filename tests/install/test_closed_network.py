@@ -62,7 +62,7 @@ def check_join(member: Debian, new: Debian) -> None:
     assert "in no cluster yet" in new.sh("tulle up", check=False).stderr
     assert "tulle set --unset peers" in new.sh("tulle init", check=False).stderr
     new.sh("tulle set --unset peers")
-    traces = "cat /etc/default/tulle; ls /var/lib/tulle /sys/class/net"
+    traces = "cat /etc/default/tulle; find /var/lib/tulle -maxdepth 1 -type f; ip -oneline link | wc -l"
     before = new.sh(traces).stdout
     refused = new.sh(f"echo wrong | tulle join --password-file - --mtu 1300 {member.address}", check=False)
     assert (refused.returncode, refused.stdout) == (1, "")

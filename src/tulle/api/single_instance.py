@@ -73,7 +73,7 @@ def already_running(daemon: RunningDaemon | None) -> UserError:
     stop = f"`tulle --socket {daemon.socket} stop`" if daemon and elsewhere else "`tulle daemon stop`"
     return UserError(
         f"a daemon is already running ({daemon or 'it is just starting'}), and a host can have only one;"
-        f" to launch with other options, stop it first: {stop}",
+        f" to start it with other options, stop it first: {stop}",
         409,
     )
 

@@ -1,4 +1,4 @@
-"""The commands ``attach``, ``detach``, ``expose`` and ``hide``."""
+"""The commands ``container attach`` and ``detach``, and ``daemon expose`` and ``hide``."""
 
 import os
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""The commands ``env``, ``config`` and ``docker-tls-args``, which select the proxy in Docker clients."""
+"""The commands ``proxy env``, ``flag`` and ``tls-args``, which select the API proxy in Docker clients."""
 
 import json
 import os

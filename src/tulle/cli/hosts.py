@@ -1,4 +1,4 @@
-"""The commands ``add`` and ``upgrade``, which install tulle on other hosts over SSH."""
+"""The commands ``host add`` and ``host upgrade``, which install tulle on other hosts over SSH."""
 
 import signal
 import tempfile

@@ -1,4 +1,4 @@
-"""The command ``invite``."""
+"""The command ``host invite``, which prints a join token."""
 
 import shlex
 

@@ -20,7 +20,7 @@ from tulle.cli.session import Session, inform, json_option, option_words, say_js
 from tulle.errors import UserError
 
 PAUSE = 0.2
-LONGEST_RESTART = 60.0
+RESTART_TIMEOUT = 60.0
 """Seconds for which the daemon may be unreachable while it restarts."""
 
 
@@ -125,7 +125,7 @@ def _wait(client: Client) -> Any:
         try:
             move = client.get_json("join")
         except UserError:  # the daemon is exiting, or not running
-            if time.monotonic() - last_response > LONGEST_RESTART:
+            if time.monotonic() - last_response > RESTART_TIMEOUT:
                 raise
         else:
             last_response = time.monotonic()

@@ -10,7 +10,7 @@ from tulle.api.client import Client
 from tulle.cli.session import Session, inform, json_option, note, pass_session, say_json
 from tulle.errors import UserError
 
-PAUSE, PATIENCE = 0.2, 30.0
+PAUSE, RECONNECT_TIMEOUT = 0.2, 30.0
 """Seconds between polls, and until the hosts should be connected again."""
 
 
@@ -48,16 +48,16 @@ def lock(
         inform("the cluster is encrypted; `tulle host add` and `tulle host invite` admit further hosts")
 
 
-def _confirm(found: Any) -> None:
+def _confirm(preview: Any) -> None:
     """List the hosts, and ask for confirmation. Raises UserError without a terminal."""
     note("these hosts become members, who can read and send all traffic:")
-    for host in found["members"]:
+    for host in preview["members"]:
         state = "off, follows when it returns" if host["off"] else host["address"] or "this host"
         note(f"  {host['nickname'] or host['name']}  {state}")
     for title, hosts in (
-        ("cannot be members", found["outside"]),
-        ("left outside", found["left_out"]),
-        ("no encrypted traffic passes between", found["blocked"]),
+        ("cannot be members", preview["outside"]),
+        ("left outside", preview["left_out"]),
+        ("no encrypted traffic passes between", preview["blocked"]),
     ):
         if hosts:
             note(f"{title}:")
@@ -71,7 +71,7 @@ def _confirm(found: Any) -> None:
 
 def _wait(client: Client, members: int) -> None:
     """Wait until the hosts are connected again."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + RECONNECT_TIMEOUT
     while time.monotonic() < deadline:
         time.sleep(PAUSE)
         try:

@@ -106,8 +106,8 @@ def dns_args(
         return
     if port != "53":
         raise UserError(
-            f"the DNS server listens on port {port} of {address}, but containers can only use port 53; launch"
-            " with --dns-listen-address ADDRESS:53, or without this flag"
+            f"the DNS server listens on port {port} of {address}, but containers can only use port 53; start"
+            " the daemon with --dns-listen-address ADDRESS:53, or without this flag"
         )
     domain = session.client.get("domain")
     options = [f"--dns={address}"]

@@ -45,6 +45,8 @@ def start(
         if password is not None:
             _write_password(Path(session.state_dir, "password"), password)
         if uses_service:
+            if password is not None:
+                _remove_stored_credentials()
             service.install(session, peers, invitation, shared)
         else:
             _launch(ctx.find_root(), [*option_words({**shared, "invitation": invitation}), *peers])
@@ -76,6 +78,12 @@ def _write_password(file: Path, password: str) -> None:
         write_private(file, f"{password}\n".encode())
     except OSError as error:
         raise UserError(f"{file} could not be written: {error.strerror}") from None
+
+
+def _remove_stored_credentials() -> None:
+    """Credentials of a former cluster in the settings would take precedence over the password file."""
+    if stored := service.variables().keys() & {"TULLE_PASSWORD", "TULLE_PASSWORD_FILE", "TULLE_INVITATION"}:
+        service.change_settings(dict.fromkeys(stored))
 
 
 def _launch(root: click.Context, words: list[str]) -> None:

@@ -5,7 +5,7 @@ import re
 from tulle.errors import UserError
 from tulle.text import decode
 
-LARGEST = 64 * 1024
+MAX_SIZE = 64 * 1024
 """Maximum number of bytes. A larger file was probably specified by mistake."""
 
 INVISIBLE = re.compile("[\u00a0\u00ad\u200b\u2028\u2060\ufeff]")
@@ -17,12 +17,14 @@ def read_password(path: str) -> str:
     shown = "standard input" if path == "-" else repr(path)
     try:
         with open(0 if path == "-" else path, "rb", closefd=path != "-") as file:
-            data = file.read(LARGEST + 1)
+            data = file.read(MAX_SIZE + 1)
     except (OSError, ValueError) as error:
         reason = getattr(error, "strerror", None) or str(error)
         raise UserError(f"cannot read {shown}: {reason.lower()}") from None
-    if len(data) > LARGEST:
-        raise UserError(f"{shown} is larger than {LARGEST // 1024} KB; name the file that holds the password")
+    if len(data) > MAX_SIZE:
+        raise UserError(
+            f"{shown} is larger than {MAX_SIZE // 1024} KB; name the file that holds the password"
+        )
     try:
         text = decode(data)
     except ValueError as error:

@@ -33,12 +33,12 @@ _WITH_PASSWORD = "-k -S -p ''"
 _FULL = "No space left on device"
 _NO_REASON = ("sudo: unable to resolve host", "tar: Exiting", "tar: Error is not recoverable")
 """Prefixes of output lines that do not explain a failure."""
-CONNECTING = 20
+CONNECT_TIMEOUT = 20
 """Connection timeout in seconds. By default, ``ssh`` waits for minutes."""
-ATTEMPTS = 3
+MAX_PASSWORD_ATTEMPTS = 3
 """How often a password for ``sudo`` is asked for."""
 _SUDO_FAILED, _SSH_FAILED = 1, 255
-IDLE = 600
+IDLE_TIMEOUT = 600
 """Seconds after which an unused connection ends, if this process cannot end it."""
 
 
@@ -119,7 +119,7 @@ class SshShell(Shell):
 
     def open(self) -> None:
         """Connect. ``ssh`` and ``sudo`` may ask for passwords on the terminal. Raises Failed."""
-        options = ["-oControlMaster=yes", f"-oControlPersist={IDLE}"]
+        options = ["-oControlMaster=yes", f"-oControlPersist={IDLE_TIMEOUT}"]
         try:
             done = self._try([*self._ssh(), *options, "--", self.name, "true"])
         except FileNotFoundError:
@@ -133,7 +133,7 @@ class SshShell(Shell):
     def _ask_password(self) -> None:
         """Ask for the password that ``sudo`` wants there. If all are wrong, the next step fails."""
         self._sudo = _WITH_PASSWORD
-        for _ in range(ATTEMPTS):
+        for _ in range(MAX_PASSWORD_ATTEMPTS):
             self._password = getpass.getpass(f"Password of {self.name} for sudo: ")
             if not self._execute("true", io.BytesIO()).returncode:
                 return
@@ -160,7 +160,7 @@ class SshShell(Shell):
 
     def _ssh(self) -> list[str]:
         # Override settings for interactive use that the user's configuration may have.
-        options = ["ClearAllForwardings=yes", "RemoteCommand=none", f"ConnectTimeout={CONNECTING}"]
+        options = ["ClearAllForwardings=yes", "RemoteCommand=none", f"ConnectTimeout={CONNECT_TIMEOUT}"]
         options += ["ServerAliveInterval=15", "ServerAliveCountMax=3"]
         return ["ssh", "-T", f"-S{self._control}", *(f"-o{option}" for option in options)]
 

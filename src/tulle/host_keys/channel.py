@@ -57,7 +57,7 @@ OLD_PASSWORD = (
 )
 
 READMIT = (
-    "to admit it again, run `tulle cluster leave --force` on it, and launch it with the current password or"
+    "to admit it again, run `tulle cluster leave --force` on it, and join it with the current password or"
     " a join token"
 )
 
@@ -157,7 +157,7 @@ class MembersChannel:
         if own in self.view.present or self._left:
             return ""
         return (
-            "the other hosts refuse this one until it is admitted again: launch it with the current"
+            "the other hosts refuse this one until it is admitted again: start it with the current"
             f" password, or run `tulle host invite` on another host{self._answer}"
         )
 
@@ -175,7 +175,7 @@ class MembersChannel:
         if host is not None and host.name != name and host.name in self._passwords.peers:
             return (
                 f"{self._store.label(key)} is connected and has the same key, so one of the two is a copy of"
-                " the other: on the copy, stop the daemon, remove its state directory and launch it again. If"
+                " the other: on the copy, stop the daemon, remove its state directory and join again. If"
                 " somebody else may have made the copy, revoke this host: the key stays valid until then"
             )
         known, rank = view.keys.get(name, key), self._store.seniority.rank
@@ -185,7 +185,7 @@ class MembersChannel:
             f"the name {format_name(name)} belongs to a host with the key {fingerprint(known)}, and this one"
             f" has {fingerprint(key)}. If it is a copy of that host, run `tulle cluster leave` on the copy."
             " If it is the same host and has lost its key, run `tulle host forget --key"
-            f" {format_name(name)}` on another host, and launch this one with the current password"
+            f" {format_name(name)}` on another host, and start this host with the current password"
         )
 
     def is_revoked(self, key: bytes) -> bool:

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 COPIED = (
     "the host there has the same key as this one, so one is a copy of the other: stop the daemon on the copy,"
-    " remove its state directory and launch it again. If somebody else may have made the copy, revoke this"
+    " remove its state directory and join again. If somebody else may have made the copy, revoke this"
     " host: the key stays valid until then"
 )
 NOT_INVITED = (

@@ -456,4 +456,4 @@ def _prefetches(
 
 
 def _left() -> UserError:
-    return UserError("this host has left the cluster and allocates no addresses; launch it again first", 503)
+    return UserError("this host has left the cluster and allocates no addresses; run `tulle join` first", 503)

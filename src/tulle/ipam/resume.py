@@ -20,7 +20,7 @@ def resume(previous: Restored, config: IpamConfig, owned: OwnedRanges, journal: 
         journal.log(
             "error",
             "the stored division of the address range cannot be read: addresses are allocated again after a"
-            " peer has sent it; if this is the only host, run `tulle cluster leave` and launch it again",
+            " peer has sent it; if this is the only host, run `tulle cluster leave` and `tulle init`",
         )
     elif stored is not None and stored.range != owned.allocation_range:
         journal.log(

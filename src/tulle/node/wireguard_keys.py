@@ -59,6 +59,6 @@ class WireguardKeys:
         if self._owners[inside_address(key)] > 1:
             return (
                 "another host has the same key; if one is a copy of the other, delete the state directory of"
-                " the copy and launch it again"
+                " the copy and join again"
             )
         return key

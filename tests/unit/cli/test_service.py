@@ -317,6 +317,21 @@ def test_a_stopped_host_is_not_new(systemd: Path, line: str, capsys: pytest.Capt
     assert "in a cluster already, and its daemon is not running: `tulle up`" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("reason", ["", "another password"])
+def test_join_replaces_stored_credentials_only_if_it_is_admitted(
+    systemd: Path, monkeypatch: pytest.MonkeyPatch, reason: str
+) -> None:
+    systemd.write_text('TULLE_PASSWORD="former"\n')
+    file = systemd.with_name("new-password")
+    file.write_text("swordfish\n")
+    monkeypatch.setattr("tulle.cli.new_host.DEFAULT_STATE_DIR", service.DEFAULT_STATE_DIR)
+    monkeypatch.setattr("tulle.cli.new_host.wait_for_admission", lambda _: reason)
+    monkeypatch.setattr(service, "shut_down", lambda _: 0)
+    assert run(TULLE, ["join", "--password-file", str(file), "192.0.2.1"]) == (1 if reason else 0)
+    assert service.variables() == ({"TULLE_PASSWORD": "former"} if reason else {"TULLE_PEERS": "192.0.2.1"})
+    assert Path(service.DEFAULT_STATE_DIR, "password").exists() == (not reason)
+
+
 def test_options_with_which_the_daemon_does_not_start_are_undone(
     systemd: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -70,7 +70,7 @@ class SharedRange:
         return [
             "the state of this host is lost, and only other hosts know which addresses are free: run `tulle"
             " daemon stop` and `tulle daemon run PEER` with one of them; containers stay connected. If no"
-            " other host is left, launch with --ipalloc-init consensus=1"
+            " other host is left, start with --ipalloc-init consensus=1"
         ]
 
 

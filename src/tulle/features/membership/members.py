@@ -36,8 +36,7 @@ MAX_WAIT, _PAUSE = 3.0, 0.05
 """Seconds that a command waits until all reachable hosts have the change, and seconds between two checks."""
 
 NO_PASSWORD = (
-    "this cluster has no password, so nothing identifies its hosts; launch all of them with the same"
-    " --password-file first"
+    "this cluster has no password, so nothing identifies its hosts; run `tulle cluster encrypt` first"
 )
 
 
@@ -156,7 +155,7 @@ class Members:
         if names and not force:
             raise UserError(
                 f"a new password would disconnect {', '.join(names)}: Weave Net and older versions of tulle"
-                " know the password alone. Upgrade them first, or repeat this with --force and launch them"
+                " know the password alone. Upgrade them first, or repeat this with --force and start them"
                 " again with the new password",
                 409,
             )

@@ -15,7 +15,7 @@ MAX_REMEMBERED = 32
 
 RENAME = (
     "if one machine is a copy of the other, leave the original alone; on the copy, stop tulle, remove its"
-    " state directory and launch it again. If neither is, launch one of them with another --name"
+    " state directory and join again. If neither is, start one of them with another --name"
 )
 
 _UNKNOWN_HOST = "another host has our name"

@@ -27,7 +27,7 @@ MAX_FEATURES = 64 * 1024
 MAX_BODY = MAX_FRAME - OVERHEAD
 """Maximum bytes in a message with its tag."""
 
-USE_ONE = "launch the new host with the password of the other one, or as `tulle host invite` says there"
+USE_ONE = "start the new host with the password of the other host, or as `tulle host invite` says there"
 OTHER_PASSWORD = f"the peer uses another password: {USE_ONE}"
 
 LENGTH_SIZE = 4
