@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from tulle.api.client import Client
+from tulle.api.client import Client, Refused
 from tulle.cli import new_host, service
 from tulle.cli.flags import shared_options
 from tulle.cli.password_file import read_password
@@ -56,8 +56,8 @@ def join(
     changed = []
     with contextlib.redirect_stdout(sys.stderr) if as_json else contextlib.nullcontext():
         if session.client.is_running():
-            _check_not_joined(session.client, peers)
-            _check_options(session, shared)
+            if not _connected_peer(session.client, peers):
+                _check_options(session, shared)
             changed = _move(session, peers, password, invitation)
         elif Path(session.state_dir, "tulle.db").exists():
             raise UserError(new_host.STOPPED)
@@ -85,13 +85,6 @@ def _check_credentials(session: Session, password: str | None, invitation: str |
         )
 
 
-def _check_not_joined(client: Client, peers: tuple[str, ...]) -> None:
-    """Raise UserError if this host is connected to one of the peers, as after a repeated command."""
-    for peer in peers:
-        if is_connected_to(client, peer):
-            raise UserError(f"this host is in a cluster with {peer} already, so there is nothing to do")
-
-
 def _check_options(session: Session, shared: Mapping[str, str | None]) -> None:
     """Raise UserError for options that the running daemon may not have, because a move keeps its options."""
     is_service = service.manages(session) and service.is_active()
@@ -105,11 +98,23 @@ def _check_options(session: Session, shared: Mapping[str, str | None]) -> None:
     raise UserError(f"this host is not new, and a move keeps its options: {remedy}")
 
 
+def _connected_peer(client: Client, peers: tuple[str, ...]) -> str:
+    """The first peer to which this host is connected, as after a repeated command; "" if there is none."""
+    return next((peer for peer in peers if is_connected_to(client, peer)), "")
+
+
 def _move(
     session: Session, peers: tuple[str, ...], password: str | None, invitation: str | None
 ) -> list[str]:
     """Move the running daemon. Returns a line for each container whose address has changed."""
-    session.client.post("join", body={"peers": peers, "password": password, "invitation": invitation})
+    try:
+        session.client.post("join", body={"peers": peers, "password": password, "invitation": invitation})
+    except Refused as error:
+        if error.status == 409 and (peer := _connected_peer(session.client, peers)):
+            raise UserError(
+                f"this host is in a cluster with {peer} already, so there is nothing to do"
+            ) from None
+        raise
     move = _wait(session.client)
     if move["state"] != "done":
         reason = move["reason"] or "see `tulle logs`"
