@@ -41,7 +41,7 @@ def test_without_systemd(debian_packages: tuple[Path, Path]) -> None:
         machine = Debian(lab, "bookworm", supervised=False)
         first, second = (machine.put(package) for package in debian_packages)
         machine.sh(f"apt-get install -y {first}")
-        assert "start the daemon with `tulle daemon run`" in refused(machine, "tulle enable")
+        assert "use `tulle daemon run`" in refused(machine, "tulle enable")
         machine.sh("tulle launch")
         ping = attach_two(machine)
         assert (
