@@ -295,8 +295,8 @@ class IsolatedNetworks:
         if not apart:
             return []
         return [
-            f"containers here do not reach those of other hosts on the network {', '.join(apart)}, which was"
-            " created twice, for example during a partition. Stop all its containers on this host for 10"
+            f"containers here do not reach other hosts' containers on the network {', '.join(apart)}, which"
+            " was created twice, for example during a partition. Stop all its containers on this host for 10"
             " seconds, and start them again"
         ]
 

@@ -122,7 +122,7 @@ class RoutingRules(msgspec.Struct, frozen=True):
         if not all(rule.is_(there[place]) for rule, place in zip(self.rules, places, strict=True)):
             return "were changed"
         is_late = self.first and any(map(_is_general, there[: places[-1]]))
-        return "came after those of another process" if is_late else ""
+        return "came after another process's rules" if is_late else ""
 
     def restore(self, rtnl: Rtnl) -> None:
         """See KernelObject. The new rules come first, so that packets always have a route."""
