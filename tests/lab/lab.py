@@ -97,7 +97,8 @@ class Lab:
         host.further_addresses = addresses[1:]
         self.adopt(host)
         if not FAST_PATH:
-            host.ip("xfrm policy add src 0.0.0.0/0 dst 0.0.0.0/0 proto udp dport 6784 dir out")
+            for anywhere in ("0.0.0.0/0", "::/0"):
+                host.ip(f"xfrm policy add src {anywhere} dst {anywhere} proto udp dport 6784 dir out")
         if plugged:
             self.switch.plug(host, "eth0", host.port, mtu)
             for address in addresses:

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 import pytest
 
 from lab import Container, Host, Lab, probe, wait_until
+from lab.families import also_over_ipv6
 from lab.lab import FAST_PATH
 from lab.wiretap import Wiretap
 from netns.living import Living
@@ -25,6 +26,7 @@ from tulle.host.bpf import hook_order
 from tulle.host.bpf.filters import Direction
 from tulle.host.bpf.layout import Counter
 from tulle.host.fast_path import tcx
+from tulle.host.netlink.netlink_socket import NetlinkSocket
 from tulle.host.vxlan.device import remove_device
 from tulle.host.vxlan.programs import BpfObject
 from tulle.host.wireguard.device import is_available as has_wireguard
@@ -39,6 +41,9 @@ AMOUNT = 5_000_000
 SEGMENTING = ("tso", "tx-udp_tnl-segmentation", "tx-udp_tnl-csum-segmentation")
 FRAME = 14 + 20 + 8
 """Headers of a frame with a UDP datagram."""
+XFRM, NEW_POLICY, ACKNOWLEDGED = 6, 0x13, 4
+BLOCK_EVERYTHING = struct.Struct("=40xH118xBB6x")
+"""Of ``struct xfrm_userpolicy_info``: family, direction (1 is out) and action (1 is block)."""
 
 
 class Conversation:
@@ -77,7 +82,7 @@ class Conversation:
 
 def seen_by_stacks(nodes: Sequence[Node]) -> list[int]:
     """Of each host, the bytes of tunnel packets that its input hook and its output hook have seen."""
-    listed = "".join(node.host.run("nft", "list table ip seen").stdout for node in nodes)
+    listed = "".join(node.host.run("nft", "list table inet seen").stdout for node in nodes)
     return list(map(int, re.findall(r"bytes (\d+)", listed)))
 
 
@@ -87,13 +92,13 @@ def watch_stacks(nodes: Sequence[Node]) -> None:
         for hook in ("input", "output")
     )
     for node in nodes:
-        node.host.nft(f"table ip seen {{\n{chains}}}")
+        node.host.nft(f"table inet seen {{\n{chains}}}")
 
 
 def shares_of_stacks(nodes: Sequence[Node], conversation: Conversation, size: int = 100) -> list[float]:
     before = seen_by_stacks(nodes)
     conversation.talk(size)
-    total = ROUND_TRIPS * (size + FRAME + 36)
+    total = ROUND_TRIPS * (size + FRAME + 36)  # at least: IPv6 headers are longer
     return [(now - earlier) / total for now, earlier in zip(seen_by_stacks(nodes), before, strict=True)]
 
 
@@ -132,11 +137,20 @@ def programs(host: Host, directions: Sequence[Direction] = tuple(Direction)) -> 
     return host.inside(lambda: [found for way in directions for found in hook_order.tcx_programs(index, way)])
 
 
+def recorded_packet(nodes: Sequence[Node], conversation: Conversation) -> bytes:
+    """A tunnel packet of the first host, with its link header and complete checksums."""
+    nodes[0].host.run("ethtool", "-K", "eth0", "tx", "off")
+    with Wiretap(nodes[1].host, "eth0") as wire:
+        assert conversation.arrives(conversation.near, conversation.far, b"recorded")
+    return next(frame for frame in wire.frames if frame.endswith(b"recorded"))
+
+
 def send_both_ways(near: Container, far: Container, number: int = 2) -> None:
     assert transfer(near, far, f"10.1.0.{number}", AMOUNT) == AMOUNT
     assert transfer(far, near, "10.1.0.1", AMOUNT) == AMOUNT
 
 
+@also_over_ipv6
 def test_packets_skip_both_stacks_and_are_counted(lab: Lab) -> None:
     nodes, conversation = pair(lab)
     near, far = (node.containers[0] for node in nodes)
@@ -164,22 +178,87 @@ def test_packets_skip_both_stacks_and_are_counted(lab: Lab) -> None:
     assert not any(node.path.counters()[drop] for node in nodes for drop in drops)
 
 
+@also_over_ipv6
 def test_both_paths_write_the_same_headers(lab: Lab) -> None:
     """With the ECN bits of the container, and the DSCP that the host's firewall sets."""
     nodes, conversation = pair(lab)
+    over_ipv6 = ":" in nodes[0].ip
     nodes[0].host.nft(
-        "table ip shaping { chain out { type filter hook postrouting priority 0;"
-        f" udp dport {PORT} ip dscp set af41; }}; }}"
+        "table inet shaping { chain out { type filter hook postrouting priority 0;"
+        f" udp dport {PORT} {'ip6' if over_ipv6 else 'ip'} dscp set af41; }}; }}"
     )
     conversation.near.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, 1)
     nodes[0].path._configure()  # the next packet takes the regular path
     with Wiretap(nodes[1].host, "eth0") as wire:
         wait_fast(nodes, conversation, 333)
-    source = socket.inet_aton(nodes[0].ip)
-    sent = [frame for frame in wire.frames if len(frame) == 333 + FRAME + 50 and frame[26:30] == source]
-    without_id_and_checksum = {frame[:18] + frame[20:24] + frame[26:64] for frame in sent}
+    outer = 70 if over_ipv6 else 50
+    from_near = [frame for frame in wire.frames if frame[outer + 26 : outer + 30] == bytes([10, 1, 0, 1])]
+    sent = [frame for frame in from_near if len(frame) == 333 + FRAME + outer]
     assert len(sent) >= ROUND_TRIPS
-    assert [headers[15] for headers in without_id_and_checksum] == [34 << 2 | 1]
+    if over_ipv6:
+        (headers,) = {frame[: outer + 14] for frame in sent}
+        assert headers[14:18] == struct.pack(">I", 6 << 28 | (34 << 2 | 1) << 20)
+    else:
+        without_id_and_checksum = {frame[:18] + frame[20:24] + frame[26:64] for frame in sent}
+        assert [headers[15] for headers in without_id_and_checksum] == [34 << 2 | 1]
+
+
+@also_over_ipv6
+@pytest.mark.slow
+def test_checksums_are_right_for_a_receiver_without_the_fast_path(lab: Lab) -> None:
+    """As an older version. Without offloads, the sender computes checksums and the receiver checks them."""
+    nodes, conversation = pair(lab)
+    near, far = (node.containers[0] for node in nodes)
+    nodes[1].host.inside(tcx.detach_everywhere)
+    for node in nodes:
+        node.host.run("ethtool", "-K", "eth0", "tx", "off", "rx", "off")
+    speak_ipv6([near, far])
+    assert near.pings("fd00::2")
+    for talking in (conversation, Conversation(lab, *nodes, prefix="fd00::")):
+        for size in (1, 100, 333):
+            wait_fast(nodes[:1], talking, size)
+    send_both_ways(near, far)
+    assert transfer(near, far, "fd00::2", AMOUNT, socket.AF_INET6) == AMOUNT
+    for receiver in (nodes[1].host, far):
+        assert set(re.findall(r"CsumErrors +(\d+)", receiver.run("nstat", "-asz").stdout)) == {"0"}
+
+
+@also_over_ipv6
+@pytest.mark.slow
+def test_a_damaged_tunnel_header_is_refused(lab: Lab) -> None:
+    """A packet is repeated with another TTL over IPv4, or source port over IPv6, but the same checksum."""
+    nodes, conversation = pair(lab)
+    damaged = bytearray(recorded_packet(nodes, conversation))
+    damaged[55 if ":" in nodes[0].ip else 22] ^= 1
+    with nodes[0].host.socket(socket.AF_PACKET, socket.SOCK_RAW) as sender:
+        for _ in range(5):
+            sender.sendto(damaged, ("eth0", 0))
+            conversation.talk()  # fails if anything else arrives
+
+
+@pytest.mark.slow
+def test_packets_that_a_host_forwards_skip_the_stacks(lab: Lab) -> None:
+    """An external client reaches a container through another host, as with a published port."""
+    nodes, conversation = pair(lab)
+    entry, client = nodes[0].host, lab.host()
+    entry.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
+    entry.ip(f"address add 10.1.0.254/24 dev {BRIDGE}")
+    entry.nft(
+        "table ip published { chain out { type nat hook postrouting priority 100;"
+        f" oifname {BRIDGE} masquerade; }}; }}"
+    )
+    client.ip(f"route add 10.1.0.0/24 via {nodes[0].ip}")
+    with client.socket() as external, nodes[1].containers[0].socket() as server:
+        server.bind(("10.1.0.2", 0))
+        external.connect(server.getsockname())
+        external.send(b"first")
+        server.connect(server.recvfrom(10)[1])
+        conversation.near, conversation.far = external, server
+        wait_until(lambda: shares_of_stacks(nodes, conversation)[1] < 0.5, what="the entry host sends fast")
+        entry.nft(
+            "table ip marking { chain out { type filter hook forward priority 0; meta mark set 0x100; }; }"
+        )
+        assert shares_of_stacks(nodes, conversation)[1] >= 1, "a mark may select another route"
 
 
 @pytest.mark.slow
@@ -207,13 +286,12 @@ def test_a_firewall_rule_cuts_a_peer_off(lab: Lab, hook: str) -> None:
     wait_fast(nodes, conversation)
 
 
-def require_esp(node: Node, peer: Node, direction: str) -> None:
-    source, destination = (node.ip, peer.ip) if direction == "out" else (peer.ip, node.ip)
-    node.host.ip(
-        f"xfrm policy add src {source} dst {destination} dir {direction} tmpl proto esp mode transport"
-    )
+def require_esp(node: Node, peer: Node, direction: str, mode: str = "transport") -> None:
+    ends = f"src {node.ip} dst {peer.ip}" if direction == "out" else f"src {peer.ip} dst {node.ip}"
+    node.host.ip(f"xfrm policy add {ends} dir {direction} tmpl {ends} proto esp mode {mode}")
 
 
+@also_over_ipv6
 @pytest.mark.parametrize("direction", ["in", "out"])
 def test_an_ipsec_policy_applies_without_a_daemon(lab: Lab, direction: str) -> None:
     """There are no keys, so nothing may pass."""
@@ -226,6 +304,26 @@ def test_an_ipsec_policy_applies_without_a_daemon(lab: Lab, direction: str) -> N
     assert not any(conversation.arrives(*ends) for _ in range(3))
     assert reconcile(*nodes) == "an IPsec policy may apply to the peer"
     assert not programs(nodes[0].host)
+
+
+@pytest.mark.slow
+def test_an_ipsec_policy_applies_to_the_next_packet_even_if_the_daemon_is_busy(lab: Lab) -> None:
+    """The policy is added between two packets, so that no proof expires by itself meanwhile."""
+    nodes, conversation = pair(lab)
+    daemon = Living(nodes[0])
+    lab.at_end(daemon.end)
+
+    async def while_the_event_loop_is_blocked(xfrm: NetlinkSocket, direction: int) -> bool:
+        ends = [conversation.far, conversation.near]
+        conversation.talk()
+        xfrm.request(NEW_POLICY, ACKNOWLEDGED, BLOCK_EVERYTHING.pack(socket.AF_INET, direction, 1))
+        return conversation.arrives(*(ends[::-1] if direction else ends))
+
+    with nodes[0].host.inside(lambda: NetlinkSocket(XFRM)) as xfrm:
+        for direction in (0, 1):
+            wait_fast(nodes, conversation)
+            assert not daemon.run(while_the_event_loop_is_blocked(xfrm, direction))
+            nodes[0].host.ip("xfrm policy flush")
 
 
 @pytest.mark.slow
@@ -248,18 +346,21 @@ def test_a_daemon_follows_ipsec_policies_that_concern_the_tunnel(lab: Lab) -> No
     wait_fast(nodes, conversation)
 
 
+@pytest.mark.parametrize("mode", ["transport", "tunnel"])
 @pytest.mark.slow
-def test_nothing_is_readable_between_hosts_with_esp(lab: Lab) -> None:
+def test_nothing_is_readable_between_hosts_with_esp(lab: Lab, mode: str) -> None:
+    """Nor is an unencrypted packet accepted between encrypted ones, although no daemon knows the policies."""
     nodes, conversation = pair(lab)
+    unencrypted = recorded_packet(nodes, conversation)
     for node in nodes:
         for spi, (source, destination) in enumerate((nodes, nodes[::-1]), 1000):
-            state = f"xfrm state add src {source.ip} dst {destination.ip} proto esp spi {spi} mode transport"
+            state = f"xfrm state add src {source.ip} dst {destination.ip} proto esp spi {spi} mode {mode}"
             keys = ("aead", "rfc4106(gcm(aes))", "0x" + "5a" * 20, "128")
             if node.host.run("ip", *state.split(), *keys, check=False).returncode:
                 pytest.skip(f"{probe.KERNEL_LACKS} ESP")
     for node, peer in (nodes, nodes[::-1]):
         for direction in ("in", "out"):
-            require_esp(node, peer, direction)
+            require_esp(node, peer, direction, mode)
     wait_until(lambda: min(shares_of_stacks(nodes, conversation)) >= 1, what="the regular path")
     marker = secrets.token_bytes(16)
     with Wiretap(lab.switch, nodes[0].host.port) as wire:
@@ -267,6 +368,10 @@ def test_nothing_is_readable_between_hosts_with_esp(lab: Lab) -> None:
         wait_until(lambda: conversation.arrives(conversation.far, conversation.near, marker))
     assert len(wire.frames) >= 40
     assert not wire.heard(marker)
+    with nodes[0].host.socket(socket.AF_PACKET, socket.SOCK_RAW) as sender:
+        for _ in range(5):
+            sender.sendto(unencrypted, ("eth0", 0))
+            conversation.talk()  # fails if anything else arrives
 
 
 def test_what_the_firewall_admits_from_a_peer_opens_nothing_for_others(lab: Lab) -> None:
@@ -277,9 +382,7 @@ def test_what_the_firewall_admits_from_a_peer_opens_nothing_for_others(lab: Lab)
         "table ip admin { chain c { type filter hook input priority 0;"
         f" udp dport {PORT} ip saddr != {nodes[0].ip} drop; }}; }}"
     )
-    with Wiretap(nodes[1].host, "eth0") as wire:
-        assert conversation.arrives(conversation.near, conversation.far, b"recorded")
-    recorded = next(frame[42:] for frame in wire.frames if frame.endswith(b"recorded"))
+    recorded = recorded_packet(nodes, conversation)[FRAME:]
     with third.socket() as sender:
         sender.setsockopt(socket.SOL_SOCKET, 11, 1)  # SO_NO_CHECK, as in tunnel packets
         for _ in range(5):
@@ -420,6 +523,7 @@ def test_through_wireguard(lab: Lab) -> None:
     wait_fast(nodes, Conversation(lab, *nodes, prefix="fd00::"))
 
 
+@also_over_ipv6
 @pytest.mark.parametrize("offloads", ["on", "off"])
 @pytest.mark.slow
 def test_a_relay_and_a_container_that_routes(lab: Lab, offloads: str) -> None:

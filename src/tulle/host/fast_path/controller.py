@@ -1,7 +1,8 @@
 """Reconciles the programs on the uplinks and the map of allowed neighbours with the host's configuration.
 
-A thread surveys the host and attaches the programs. Only the event loop writes the map, so a survey that
-began before a change cannot allow what the change has forbidden.
+A thread surveys the host and attaches the programs. Only the event loop writes the map, so a survey cannot
+allow a former neighbour. After a change of the IPsec policies, the kernel keeps the fast path off until a
+survey that began later has been applied.
 """
 
 import asyncio
@@ -10,16 +11,25 @@ import threading
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from functools import cache
-from ipaddress import IPv4Address
+from ipaddress import ip_address
 
 from tulle.datapath.tables import Hop, ShortId, Tables, TransportKind
 from tulle.host.checks import Check
 from tulle.host.fast_path import ipsec, tcx, uplinks
-from tulle.host.fast_path.maps import NEIGHBOURS, SETTINGS, Neighbour, Settings
+from tulle.host.fast_path.maps import (
+    IPSEC_CHANGES,
+    IPSEC_COUNTS,
+    IPSEC_SURVEYED,
+    NEIGHBOURS,
+    SETTINGS,
+    Neighbour,
+    Settings,
+)
 from tulle.host.fast_path.uplinks import Unsuitable, Uplink
 from tulle.host.netlink import sysctl
 from tulle.host.netlink.notifications import Notifications
 from tulle.host.netlink.requests import Rtnl
+from tulle.host.vxlan.ipv6_neighbours import stand_ins
 from tulle.host.vxlan.programs import BpfObject
 
 CHECK_INTERVAL = 4.0
@@ -27,9 +37,21 @@ CHECK_INTERVAL = 4.0
 _PACE = 1.0
 _DEFAULT_SOURCE_PORTS = "32768 60999"
 _NOT_CHECKED = "not checked yet"
+_PROGRAMS = (*tcx.PROGRAMS.values(), ipsec.PROGRAM)
 
 Survey = Mapping[str, Uplink | str]
 """By the address of each neighbour: its uplink, or why the fast path is off."""
+
+
+def unusable_programs() -> tuple[str, ...]:
+    """The eBPF programs that must not be loaded, because this kernel cannot have the fast path."""
+    return _PROGRAMS if _kernel_obstacle() else ()
+
+
+def _kernel_obstacle() -> str:
+    if not tcx.is_available():
+        return "it needs Linux 6.6"
+    return "" if ipsec.is_in_kernel() else "it needs a kernel with CONFIG_XFRM"
 
 
 class FastPath:
@@ -44,9 +66,10 @@ class FastPath:
         undo.callback(self._settings.close)
         self._allowed = programs.map(NEIGHBOURS)
         undo.callback(self._allowed.close)
-        self._programs = {
-            direction: os.dup(programs.program(name)) for direction, name in tcx.PROGRAMS.items()
-        }
+        self._ipsec_counts = programs.map(IPSEC_COUNTS)
+        undo.callback(self._ipsec_counts.close)
+        loaded = () if _kernel_obstacle() else _PROGRAMS
+        self._programs = {name: os.dup(programs.program(name)) for name in loaded}
         self._lock = threading.Lock()
         """Protects the program descriptors, and ``_links``."""
         self._links: set[int] = set()
@@ -55,8 +78,9 @@ class FastPath:
         """Why the fast path is off for all neighbours; "" if it is not."""
         self._tables = Tables()
         self._neighbours: dict[str, Hop] = {}
+        self._stand_ins: dict[str, str] = {}
+        """What the map has in place of IPv6 addresses."""
         self._survey: Survey = {}
-        self._ipsec_changes = 0
         self._ipsec: Notifications | None = None
         self._check = Check("the fast path", self._reconcile, CHECK_INTERVAL, pace=_PACE)
         self._task: asyncio.Task[None] | None = None
@@ -64,12 +88,13 @@ class FastPath:
 
     async def start(self, *, enabled: bool) -> None:
         """Replace the programs of a previous daemon, and follow the host's configuration from now on."""
-        if not tcx.is_available():
-            self._off = "it needs Linux 6.6"
+        if obstacle := _kernel_obstacle():
+            self._off = obstacle
             return
         try:
             self._links = await asyncio.to_thread(tcx.links_with_programs)
-            self._ipsec = ipsec.watch(self._ipsec_changed) if enabled else None
+            if enabled:
+                self._ipsec = ipsec.watch(self._programs[ipsec.PROGRAM], self._check.request)
             self._off = "" if enabled else "--no-bypass"
         except OSError as error:
             self._off = _failure(error)
@@ -91,10 +116,16 @@ class FastPath:
         """Follow the forwarding tables. Former neighbours lose the fast path immediately."""
         self._tables = tables
         hops = (*tables.direct.values(), *tables.routes.values())
-        neighbours = {hop.remote_ip: hop for hop in hops if hop.transport is TransportKind.VXLAN}
-        if neighbours != self._neighbours:
+        former, self._stand_ins = self._stand_ins, stand_ins(tables)
+        neighbours = {
+            hop.remote_ip: hop
+            for hop in hops
+            if hop.transport is TransportKind.VXLAN and ":" not in self._key(hop.remote_ip)
+        }
+        if neighbours != self._neighbours or former != self._stand_ins:
             self._neighbours = neighbours
-            self._allow(self._survey)
+            renamed = {address for address, _ in former.items() ^ self._stand_ins.items()}
+            self._allow({address: found for address, found in self._survey.items() if address not in renamed})
             self._check.request()
 
     def obstacle(self, peer: ShortId) -> str | None:
@@ -105,25 +136,26 @@ class FastPath:
         uplink = self._off or self._survey.get(hop.remote_ip, _NOT_CHECKED)
         if isinstance(uplink, str):
             return uplink
-        entry = self._allowed.get(hop.remote_ip)
+        if self._ipsec_counts.get(IPSEC_CHANGES) != self._ipsec_counts.get(IPSEC_SURVEYED):
+            return _NOT_CHECKED
+        entry = self._allowed.get(self._key(hop.remote_ip))
         if entry is None or not entry.departed:
             return f"no tunnel packet has left through {uplink.name} unchanged yet"
         return ""
 
     def reconcile(self) -> None:
         """Survey the host, and apply the result. Blocking: for callers without an event loop."""
+        ipsec_changes = self._ipsec_counts.get(IPSEC_CHANGES) or 0
         self._allow(self._survey_host(self._neighbours))
+        self._ipsec_counts.set(IPSEC_SURVEYED, ipsec_changes)
 
     async def _reconcile(self) -> None:
-        ipsec_changes = self._ipsec_changes
-        survey = await asyncio.to_thread(self._survey_host, self._neighbours)
-        if ipsec_changes == self._ipsec_changes:
-            self._allow(survey)
+        ipsec_changes = self._ipsec_counts.get(IPSEC_CHANGES) or 0
+        self._allow(await asyncio.to_thread(self._survey_host, self._neighbours))
+        self._ipsec_counts.set(IPSEC_SURVEYED, ipsec_changes)
 
-    def _ipsec_changed(self) -> None:
-        self._ipsec_changes += 1
-        self._allow({})
-        self._check.request()
+    def _key(self, address: str) -> str:
+        return self._stand_ins.get(address, address)
 
     def _allow(self, survey: Survey) -> None:
         """Write the map. Raises OSError."""
@@ -132,7 +164,7 @@ class FastPath:
             return
         self._survey = dict.fromkeys(self._survey.keys() | survey.keys(), _NOT_CHECKED)  # if a write fails
         wanted = {
-            address: Neighbour(found.index, found.link_header)
+            self._key(address): Neighbour(found.index, found.link_header)
             for address, found in survey.items()
             if isinstance(found, Uplink)
         }
@@ -168,9 +200,7 @@ class FastPath:
             prepare = cache(lambda index: self._prepare(rtnl, index))
             for address, hop in neighbours.items():
                 try:
-                    if ":" in address:
-                        raise Unsuitable("the underlay is IPv6")
-                    if any(IPv4Address(address) in subnet for subnet in protected):
+                    if any(ip_address(address) in subnet for subnet in protected):
                         raise Unsuitable("an IPsec policy may apply to the peer")
                     survey[address] = prepare(uplinks.link_to(rtnl, hop, self._port))
                 except Unsuitable as reason:
@@ -187,8 +217,8 @@ class FastPath:
         """Attach the programs to a link. Raises Unsuitable and OSError."""
         uplink = uplinks.inspect(rtnl, index, self._bridge)
         self._links.add(index)
-        for direction, program in self._programs.items():
-            tcx.attach_last(index, direction, program)
+        for direction, name in tcx.PROGRAMS.items():
+            tcx.attach_last(index, direction, self._programs[name])
         return uplink
 
 

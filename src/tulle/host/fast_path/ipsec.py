@@ -4,19 +4,28 @@ import errno
 import socket
 import struct
 from collections.abc import Callable
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Network, IPv6Network
 
+from tulle.host.netlink import sysctl
 from tulle.host.netlink.netlink_socket import DUMP, NetlinkSocket
 from tulle.host.netlink.notifications import Notifications
 
+PROGRAM = "tulle_ipsec"
+"""Turns the fast path off when a policy changes."""
+
 _XFRM, _POLICY_CHANGES, _GET_POLICY = 6, 4, 0x15
-_POLICY = struct.Struct("=4s12x4s12x2s2s4xHBBB115xB")
+_POLICY = struct.Struct("=16s16s2s2s4xHBBB115xB")
 """Of ``struct xfrm_userpolicy_info``: destination, source, destination port and its mask, family, prefix
 lengths of destination and source, protocol, direction."""
 _IN, _OUT = 0, 1
 
 
-def protected_subnets(port: int) -> list[IPv4Network]:
+def is_in_kernel() -> bool:
+    """Whether the kernel was built with ``CONFIG_XFRM``, and so lets eBPF recognize decrypted packets."""
+    return sysctl.read("core/xfrm_acq_expires") is not None
+
+
+def protected_subnets(port: int) -> list[IPv4Network | IPv6Network]:
     """The remote subnets of all policies that may match UDP packets to this port, in either direction.
 
     Blocking. Raises OSError.
@@ -31,28 +40,36 @@ def protected_subnets(port: int) -> list[IPv4Network]:
     return [subnet for subnet in policies if subnet is not None]
 
 
-def watch(changed: Callable[[], None]) -> Notifications | None:
+def watch(program: int, changed: Callable[[], None]) -> Notifications | None:
     """Call ``changed`` in the running event loop after each change; None if the kernel has no IPsec.
 
-    Raises OSError.
+    The kernel runs ``program``, the descriptor of ``PROGRAM``, during the change. Raises OSError.
     """
     try:
-        return Notifications(_XFRM, _POLICY_CHANGES, lambda _: changed(), changed)
+        changes = Notifications(_XFRM, _POLICY_CHANGES, lambda _: changed(), changed)
     except OSError as error:
         if error.errno != errno.EPROTONOSUPPORT:
             raise
         return None
+    try:
+        changes.filter_with(program)
+    except OSError:
+        changes.close()
+        raise
+    return changes
 
 
-def _remote_subnet(policy: bytes, port: int) -> IPv4Network | None:
+def _remote_subnet(policy: bytes, port: int) -> IPv4Network | IPv6Network | None:
     """The local address and the source port are not compared: in doubt, a policy matches."""
     destination, source, *ports, family, destination_bits, source_bits, protocol, direction = (
         _POLICY.unpack_from(policy)
     )
     wanted_port, port_mask = (int.from_bytes(raw, "big") for raw in ports)
-    if family == socket.AF_INET6 or direction not in (_IN, _OUT):
+    if direction not in (_IN, _OUT):
         return None
     if protocol not in (0, socket.IPPROTO_UDP) or (port ^ wanted_port) & port_mask:
         return None
     address, bits = (source, source_bits) if direction == _IN else (destination, destination_bits)
-    return IPv4Network((IPv4Address(address), min(bits, 32)), strict=False)
+    if family == socket.AF_INET6:
+        return IPv6Network((address, bits), strict=False)
+    return IPv4Network((address[:4], min(bits, 32)), strict=False)

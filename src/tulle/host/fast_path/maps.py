@@ -29,5 +29,10 @@ class Neighbour(NamedTuple):
     departed: int = 0
 
 
+IPSEC_CHANGES, IPSEC_SURVEYED = 0, 1
+"""Keys of ``IPSEC_COUNTS``. The kernel counts changes of the IPsec policies, and the fast path is off until
+the daemon has written the same number."""
+
+IPSEC_COUNTS = Layout("ipsec_counts", number("I", int), number("I", int))
 SETTINGS = Layout("fast_settings", number("I", int), fields("IIII", Settings))
 NEIGHBOURS = Layout("fast_neighbours", Codec(4, socket.inet_aton, socket.inet_ntoa), fields("III", Neighbour))

@@ -3,6 +3,7 @@
 import errno
 import socket
 import struct
+from ipaddress import ip_address
 
 import msgspec
 
@@ -39,10 +40,15 @@ class Uplink(msgspec.Struct, frozen=True):
 
 def link_to(rtnl: Rtnl, hop: Hop, port: int) -> int:
     """The index of the link through which tunnel packets leave. Raises Unsuitable and OSError."""
-    fields = {"family": socket.AF_INET, "dst_len": 32, "flags": _WHOLE_ROUTE}
+    remote = ip_address(hop.remote_ip)
+    fields = {
+        "family": netlink.FAMILY[remote.version],
+        "dst_len": remote.max_prefixlen,
+        "flags": _WHOLE_ROUTE,
+    }
     packet = [("RTA_DST", hop.remote_ip), ("RTA_IP_PROTO", socket.IPPROTO_UDP), ("RTA_DPORT", port)]
     if hop.local_ip != BY_ROUTE:
-        fields["src_len"] = 32
+        fields["src_len"] = remote.max_prefixlen
         packet.append(("RTA_SRC", hop.local_ip))
     route = rtnl.get(Request(netlink.GETROUTE, 0, fields, packet, _NO_ROUTE))
     if route is None:

@@ -18,6 +18,7 @@ NFTABLES = 7
 """The group of ``NETFILTER``."""
 
 _SOL_NETLINK, _ADD_MEMBERSHIP = 270, 1
+_ATTACH_EBPF = 50
 _HEADER = struct.Struct("=IHHII")
 _ATTRIBUTE = struct.Struct("=HH")
 _TYPE_BITS = 0x3FFF
@@ -61,6 +62,10 @@ class Notifications:
         is_kind = (socket_filter.EQUAL, 0, 1, socket.htons(kind))
         load = (socket_filter.LOAD_HALF, 0, 0, 4)
         socket_filter.attach(self._socket, [load, is_kind, socket_filter.TAKE, socket_filter.DROP])
+
+    def filter_with(self, program: int) -> None:
+        """Have the kernel run the eBPF program with this descriptor for each datagram, as it is sent."""
+        self._socket.setsockopt(socket.SOL_SOCKET, _ATTACH_EBPF, program)
 
     def close(self) -> None:
         """Stop receiving. May be called twice, and after the end of the loop."""

@@ -28,7 +28,7 @@ class Ipv6Neighbours:
             for key, value in entries.items():
                 if kernel_map.get(key) != value:
                     kernel_map.set(key, value)
-        names = {hop.remote_ip: stand_in(peer) for peer, hop in _over_ipv6(tables).items()}
+        names = stand_ins(tables)
 
         def translate(hop: Hop) -> Hop | None:
             if ":" not in hop.remote_ip:
@@ -57,6 +57,11 @@ class Ipv6Neighbours:
         }
         senders = {pair.remote: stand_in(peer) for peer, pair in addresses.items()}
         return [(self._addresses, addresses), (self._stand_ins, senders)]
+
+
+def stand_ins(tables: Tables) -> dict[str, str]:
+    """The stand-in of each neighbour's IPv6 address."""
+    return {hop.remote_ip: stand_in(peer) for peer, hop in _over_ipv6(tables).items()}
 
 
 def _over_ipv6(tables: Tables) -> dict[ShortId, Hop]:

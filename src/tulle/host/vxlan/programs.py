@@ -57,6 +57,11 @@ class BpfObject:
     ) -> None:
         self._lib.free("bpf_object__close", self._object)
 
+    def leave_out(self, names: Iterable[str]) -> None:
+        """Do not load these programs: the kernel would refuse the whole object for a helper that it lacks."""
+        for name in names:
+            self._lib.call("bpf_program__set_autoload", self._program(name), False)
+
     def load(self, found: Mapping[str, FoundMap]) -> None:
         """Load the programs. They use the found maps if the layout is equal, and copies of them otherwise.
 
@@ -83,8 +88,7 @@ class BpfObject:
 
     def program(self, name: str) -> int:
         """The descriptor of a loaded program, which belongs to this object."""
-        pointer = self._lib.pointer("bpf_object__find_program_by_name", self._object, name.encode())
-        return self._lib.call("bpf_program__fd", pointer)
+        return self._lib.call("bpf_program__fd", self._program(name))
 
     def run(self, name: str) -> int:
         """What a program returns for a frame of zeros."""
@@ -110,6 +114,9 @@ class BpfObject:
 
     def _map_descriptor(self, name: str) -> int:
         return os.dup(self._lib.call("bpf_map__fd", self._map(name)))
+
+    def _program(self, name: str) -> int:
+        return self._lib.pointer("bpf_object__find_program_by_name", self._object, name.encode())
 
     def _map(self, name: str) -> int:
         return self._lib.pointer("bpf_object__find_map_by_name", self._object, name.encode())
