@@ -70,6 +70,7 @@ test-kernels: ## the data path under the kernels 5.10, 6.1, 6.12 and the newest,
 	@scripts/setup systems
 	@$(PYTHON) scripts/test-kernels $(KERNELS)
 	@$(if $(KERNELS),,$(PYTHON) scripts/test-kernels --encrypted bookworm)
+	@$(if $(KERNELS),,$(PYTHON) scripts/test-kernels --fast-path trixie sid)
 
 unit: ## only the tests that need neither root nor the kernel
 	@scripts/setup test
