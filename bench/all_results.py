@@ -107,6 +107,13 @@ def page(results: dict[str, Any]) -> str:
     return text + _simulated(results["simulation"])
 
 
+def ratio_table(ratios: dict[str, dict[str, float]], digits: int = 2) -> str:
+    """A row for each data path, and a column for each measure."""
+    measures = next(iter(ratios.values()))
+    rows = ((path, *(f"{ratio:.{digits}f}" for ratio in row.values())) for path, row in ratios.items())
+    return table(("Data path", *measures), rows)
+
+
 def speed_table(lines: Iterable[Line]) -> str:
     """What was measured against its goal."""
     rows = ((line.what, line.figure, line.goal, "met" if line.met else "**not met**") for line in lines)

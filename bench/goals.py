@@ -103,6 +103,42 @@ def _dns(result: Any) -> list[Line]:
     ]
 
 
+_AGAINST_VXLAN = {"TCP throughput": 1.5, "round trips per second": 1.55, "new connections per second": 1.6}
+
+
+def _fast_path(result: Any) -> list[Line]:
+    figures, stream = result["figures"], "TCP throughput"
+    ours, relayed = figures["plain"]["tulle"], figures["plain"]["tulle, over a relay"]
+    of_hosts = figures["hosts"]["with the programs"]["round trips per second"]
+    return [
+        *(
+            _at_least(f"{measure} against a VXLAN with a bridge", ours[measure], goal)
+            for measure, goal in _AGAINST_VXLAN.items()
+        ),
+        _at_least(
+            f"{stream} of 1,500-byte packets against the same", figures["segmented"]["tulle"][stream], 1
+        ),
+        _at_least(f"{stream} over a relay against a direct connection", relayed[stream] / ours[stream], 0.8),
+        _at_most("cost of the uplink's programs for the hosts' own round trips, %", 100 * (1 - of_hosts), 1),
+    ]
+
+
+def _published(result: Any) -> list[Line]:
+    return [
+        _at_least(title, figure["ratio"], 1)
+        for title, figure in result["figures"].items()
+        if "against version 0.6" in title or "against DNAT in front of" in title
+    ]
+
+
+def _wireguard(result: Any) -> list[Line]:
+    return [
+        _at_least(f"{measure} against a manual VXLAN over WireGuard", figure["ratio"], 1.05)
+        for measure, figure in result["figures"].items()
+        if measure in _AGAINST_VXLAN
+    ]
+
+
 def _lines(result: Any) -> list[Line]:
     """Of parts that compare with their goals by themselves."""
     return [Line(*line) for line in result["lines"]]
@@ -159,7 +195,6 @@ TOPICS = {
     "DNS": ("dns",),
     "Traffic by `fastdp`, between containers": (
         "fast_path",
-        "datapath",
         "networks",
         "rules",
         "traffic",
@@ -179,14 +214,13 @@ GOALS: dict[str, Callable[[Any], list[Line]]] = {
     "plugins": _plugins,
     "mesh_start": _mesh_start,
     "dns": _dns,
-    "fast_path": _lines,
-    "datapath": _lines,
+    "fast_path": _fast_path,
     "sleeve": _lines,
     "networks": _lines,
     "rules": _lines,
     "traffic": _lines,
-    "published": _lines,
-    "wireguard": _lines,
+    "published": _published,
+    "wireguard": _wireguard,
     "docker": _lines,
     "docker_partitions": _lines,
     "failover": _failover,

@@ -3,6 +3,7 @@
  * The client prints megabytes, round trips or connections per second. In C, so that the kernel takes nearly all of the time.
  */
 #include <arpa/inet.h>
+#include <netdb.h>
 #include <netinet/tcp.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -10,7 +11,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#define PORT 7100
+#define PORT "7100"
 
 static char buffer[1 << 17];
 
@@ -30,30 +31,30 @@ static double now(void)
 	return time.tv_sec + time.tv_nsec / 1e9;
 }
 
-static int new_socket(void)
+static int new_socket(const struct addrinfo *address)
 {
-	int made = socket(AF_INET, SOCK_STREAM, 0), on = 1;
+	int made = socket(address->ai_family, SOCK_STREAM, 0), on = 1;
 
 	setsockopt(made, IPPROTO_TCP, TCP_NODELAY, &on, sizeof(on));
 	return made;
 }
 
 /* Closing resets the connection, so that no ports are used up in TIME_WAIT. */
-static int dial(const struct sockaddr_in *server)
+static int dial(const struct addrinfo *server)
 {
 	struct linger reset = { .l_onoff = 1 };
-	int connection = new_socket();
+	int connection = new_socket(server);
 
 	setsockopt(connection, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset));
-	require(!connect(connection, (const void *)server, sizeof(*server)), "connect");
+	require(!connect(connection, server->ai_addr, server->ai_addrlen), "connect");
 	return connection;
 }
 
-static void serve(const struct sockaddr_in *address)
+static void serve(const struct addrinfo *address)
 {
-	int listener = new_socket();
+	int listener = new_socket(address);
 
-	require(!bind(listener, (const void *)address, sizeof(*address)) && !listen(listener, 128), "listen");
+	require(!bind(listener, address->ai_addr, address->ai_addrlen) && !listen(listener, 128), "listen");
 	for (;;) {
 		int connection = accept(listener, NULL, NULL);
 
@@ -67,17 +68,17 @@ static void serve(const struct sockaddr_in *address)
 
 int main(int count, char **arguments)
 {
-	struct sockaddr_in address = { .sin_family = AF_INET, .sin_port = htons(PORT) };
+	struct addrinfo numeric = { .ai_flags = AI_NUMERICHOST | AI_NUMERICSERV }, *address;
 	int connection, streams, reconnects;
 	double done = 0, began, seconds;
 
+	require((count == 2 || count == 4) && !getaddrinfo(count == 2 ? "::" : arguments[2], PORT, &numeric, &address), "arguments");
 	if (count == 2)
-		serve(&address);
-	require(count == 4 && inet_pton(AF_INET, arguments[2], &address.sin_addr) == 1, "arguments");
+		serve(address);
 	streams = !strcmp(arguments[1], "stream");
 	reconnects = !strcmp(arguments[1], "connections");
 	seconds = atoi(arguments[3]) / 1e3;
-	connection = dial(&address);
+	connection = dial(address);
 	for (began = now(); now() - began < seconds;) {
 		if (streams) {
 			require(write(connection, buffer, sizeof(buffer)) == sizeof(buffer), "write");
@@ -88,9 +89,11 @@ int main(int count, char **arguments)
 		done++;
 		if (reconnects) {
 			close(connection);
-			connection = dial(&address);
+			connection = dial(address);
 		}
 	}
+	if (streams)    /* count only what has arrived: the server closes when it has read everything */
+		require(!shutdown(connection, SHUT_WR) && !read(connection, buffer, 1), "end of the stream");
 	printf("%f\n", done / (now() - began));
 	return 0;
 }

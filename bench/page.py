@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from bench import all_results
-from bench.all_results import table
+from bench.all_results import ratio_table, table
 from tulle import __version__
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -42,10 +42,10 @@ This is what `tulle init` starts.
 
 ### With WireGuard in the kernel
 
-The usual transport, between containers on two hosts. It was measured in a slow virtual machine{interpreted},
-so even the ratios are rough. The spread is the distance between the quartiles of a ratio.
+The usual transport, between containers on two hosts. The spread is the distance between the quartiles of a
+ratio. It was measured {wireguard_machine}.
 
-{wireguard}
+{wireguard}{wireguard_paths}
 ### Without WireGuard in the kernel
 
 The daemon encrypts (`sleeve`). It is compared with other userspace networks, and with the bare link between
@@ -94,12 +94,22 @@ parts behind this page, and the versions of the software that they compare with.
 
 _ONE_VERSION = "All figures are of tulle {version}."
 _SEVERAL_VERSIONS = "**Each row gives the tulle version that was measured. Some are old.**"
+_WIREGUARD_PATHS = """
+Other data paths in the same run, as ratios to that VXLAN. Routing over WireGuard is what flannel's WireGuard
+backend does.
+
+"""
 _FAST_PATH = """
-### Fast path
+### Beside other data paths
 
-Client and server share one CPU, so these ratios compare the work done per CPU time, with the
-[fast path](how-it-works.md#fast-path) on.
+Ratios to a kernel VXLAN with a bridge, with tulle's [fast path](how-it-works.md#fast-path).
+Client and server share one CPU, so the ratios compare the work done per CPU time, and higher is better. The
+hosts have Docker's firewall rules. Routing without a tunnel is what Calico and flannel's `host-gw` do. In
+the last column, the wire carries packets of at most 1,500 bytes, and the kernel segments and merges them.
 
+{paths}
+With the fast path's programs on their uplinks, the hosts themselves made {of_hosts:.3f} times as many round
+trips as without.
 """
 _FAILOVER = """
 ## Failover
@@ -118,13 +128,8 @@ _EVENTS = {
     "stall": "harmless: daemon killed, and the client's daemon frozen for 3 s",
 }
 _CLIENTS = {"port": "published port", "dns": "DNS name", "gateway": "egress gateway"}
-_PER_CPU_TIME = {
-    "stream": "TCP throughput",
-    "round_trips": "round trips per second",
-    "connections": "new connections per second",
-}
 _SHOWN = (
-    *("wireguard", "encrypted", "datapath", "docker", "published", "fast_path"),
+    *("wireguard", "encrypted", "docker", "published", "fast_path"),
     *("install", "idle", "dns", "failover", "docker_partitions", "quorum", "scale"),
 )
 
@@ -158,19 +163,18 @@ def page(results: Results) -> str:
             return table(head[:-1], (row[:-1] for row in rows))
         return table(head, rows)
 
-    fast_path = failover = ""
-    if "fast_path" in results:
-        fast_path = _FAST_PATH + figures(_COMPARISON, _fast_path(results["fast_path"]))
+    failover = ""
     if "failover" in results:
         head = ("Event", "Client of", "Median, s", "Worst, s", "Better", "Version")
         failover = _FAILOVER + figures(head, _failover(results["failover"]))
     return _PAGE.format(
         versions=_ONE_VERSION.format(version=min(versions)) if is_one_version else _SEVERAL_VERSIONS,
-        interpreted="" if results["wireguard"]["result"]["jit"] else " that interprets eBPF",
+        wireguard_machine=_wireguard_machine(results["wireguard"]["result"]),
+        wireguard_paths=_wireguard_paths(results["wireguard"]["result"]),
         wireguard=figures((*_COMPARISON[:3], "Spread", *_COMPARISON[3:]), _wireguard(results["wireguard"])),
         sleeve=figures(*_sleeve(results["encrypted"])),
         unencrypted=figures(_COMPARISON, _unencrypted(results)),
-        fast_path=fast_path,
+        fast_path=_fast_path(results["fast_path"]) if "fast_path" in results else "",
         daemon=figures(("Measure", "Result", "Better", "Version"), _daemon(results)),
         failover=failover,
         partitions=figures(
@@ -195,6 +199,20 @@ def _wireguard(entry: Results) -> Iterator[Cells]:
         yield measure, "a manual VXLAN over WireGuard", ratio, spread, _better(measure), _version(entry)
 
 
+def _wireguard_machine(result: Results) -> str:
+    if not result["jit"]:
+        return "in a slow virtual machine that interprets eBPF, so even the ratios are rough"
+    if result["emulated"]:
+        return (
+            f"in an **emulated** machine with Linux {result['kernel']} and one CPU, so the ratios are rough"
+        )
+    return f"under Linux {result['kernel']}"
+
+
+def _wireguard_paths(result: Results) -> str:
+    return _WIREGUARD_PATHS + ratio_table(result["paths"]) if "paths" in result else ""
+
+
 def _sleeve(entry: Results) -> tuple[Cells, list[Cells]]:
     networks = entry["result"]["rows"]
     names = [name.replace("no encryption", "bare link") for name in networks]
@@ -214,26 +232,28 @@ def _unencrypted(results: Results) -> Iterator[Cells]:
     def row(part: str, measure: str, other: str, figure: Results) -> Cells:
         return measure, other, f"{figure['ratio']:.2f}", _better(measure), _version(results[part])
 
-    plain, overlay = results["datapath"]["result"]["figures"], results["docker"]["result"]["traffic"]
+    if "fast_path" in results:
+        for measure, ratio in results["fast_path"]["result"]["figures"]["docker"]["tulle"].items():
+            yield row("fast_path", f"{measure}, on one core", "Docker's overlay", {"ratio": ratio})
+    overlay = results["docker"]["result"]["traffic"]
     for measure, key in (("TCP throughput", "tcp, 1 streams"), ("ping round-trip time", "ping p50 in ms")):
-        figure = plain.get(f"{key}, offloads on") or plain[key]
-        yield row("datapath", measure, "a manual kernel VXLAN", figure)
         yield row("docker", measure, "Docker's overlay", overlay[key])
     for title, figure in results["published"]["result"]["figures"].items():
-        if title.endswith(": throughput"):
-            path, _, other = title.removesuffix(": throughput").partition(", against ")
-            preposition = "to " if path.startswith("a published port") else ""
-            yield row("published", f"TCP throughput {preposition}{path}", other, figure)
+        comparison, _, measure = title.rpartition(": ")
+        path, _, other = comparison.partition(", against ")
+        yield row("published", f"{measure}: {path}", other, figure)
 
 
-def _fast_path(entry: Results) -> Iterator[Cells]:
-    for setup, detail, other in (
-        ("plain", "", "a manual kernel VXLAN with a bridge"),
-        ("segmented", ", 1,500-byte packets", "a manual kernel VXLAN with a bridge"),
-        ("docker", "", "Docker's overlay"),
-    ):
-        for measure, ratio in entry["result"]["figures"][setup]["tulle"].items():
-            yield _PER_CPU_TIME[measure] + detail, other, f"{ratio:.2f}", HIGHER, _version(entry)
+def _fast_path(entry: Results) -> str:
+    figures = entry["result"]["figures"]
+    paths = {
+        path: ratios | {"TCP throughput, 1,500-byte packets": figures["segmented"][path]["TCP throughput"]}
+        for path, ratios in figures["plain"].items()
+    }
+    return _FAST_PATH.format(
+        paths=ratio_table(paths),
+        of_hosts=figures["hosts"]["with the programs"]["round trips per second"],
+    )
 
 
 def _daemon(results: Results) -> Iterator[Cells]:

@@ -21,18 +21,20 @@ def test_every_scenario_was_run_and_passed() -> None:
 
 def test_optional_parts_appear_with_their_version() -> None:
     source = {"code": "abc1234", "version": "0.7.0", "machine": "Linux"}
-    ratios = {"tulle": {"stream": 1.25}}
+    measures = ("TCP throughput", "round trips per second", "new connections per second")
+    paths = ("tulle", "tulle, over a relay", "with the programs")
+    ratios = dict.fromkeys(paths, dict.fromkeys(measures, 1.25))
     results = load()
     results["dns"]["version"] = "0.1.0"
     results |= {
         "fast_path": source
-        | {"result": {"figures": dict.fromkeys(("plain", "segmented", "docker"), ratios)}},
+        | {"result": {"figures": dict.fromkeys(("plain", "segmented", "docker", "hosts"), ratios)}},
         "failover": source | {"result": {"power": {"dns": [1.0, 3.0, 1.5]}}},
     }
-    results["fast_path"]["result"]["lines"] = [("fast path, stream", "1.25", "at least 1.5", False)]
-    assert "| TCP throughput | Docker's overlay | 1.25 | higher | 0.7.0 |" in page(results)
+    assert "| TCP throughput, on one core | Docker's overlay | 1.25 | higher | 0.7.0 |" in page(results)
+    assert "| tulle, over a relay | 1.25 | 1.25 | 1.25 | 1.25 |" in page(results)
     assert "| power loss | DNS name | 1.50 | 3.00 | lower | 0.7.0 |" in page(results)
-    assert "fast path, stream" in all_results.page(results)
+    assert "TCP throughput against a VXLAN with a bridge | 1.25 | at least 1.5" in all_results.page(results)
 
 
 def test_one_version_is_stated_once() -> None:
