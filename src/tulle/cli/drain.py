@@ -1,4 +1,4 @@
-"""The command ``drain``, and its variant for the service's ``ExecStop``."""
+"""The command ``drain``, and its variant for the ``ExecStop`` of tulle-drain.service."""
 
 import subprocess
 from collections.abc import Mapping

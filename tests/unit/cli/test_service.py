@@ -30,7 +30,8 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def test_the_units_run_the_program_that_wrote_them() -> None:
     unit = service.units_for("/opt/pipx/bin/tulle")["tulle.service"]
     assert "\nExecStart=/opt/pipx/bin/tulle launch --foreground $TULLE_OPTIONS $TULLE_PEERS\n" in unit
-    assert "\nExecStop=-/opt/pipx/bin/tulle drain-at-shutdown\n" in unit
+    drain = service.units_for("/opt/pipx/bin/tulle")["tulle-drain.service"]
+    assert "\nExecStop=-/opt/pipx/bin/tulle drain-at-shutdown\n" in drain
     assert unit.count("ExecStart=") == 1
 
 

@@ -1,0 +1,54 @@
+"""Under real systemd, a shutdown drains the host before its container engine stops."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from lab import Lab, wait_until
+from lab.debian import Debian
+
+ENGINE = r"""
+cat >/etc/systemd/system/docker.service <<END
+[Service]
+ExecStart=/bin/sleep infinity
+ExecStop=/bin/sh -c 'touch /run/engine-stops; sleep infinity'
+TimeoutStopSec=infinity
+END
+systemctl daemon-reload
+systemctl start docker
+"""
+"""Only the order of the units matters. This one holds up the shutdown at the moment when containers stop."""
+MAIN_PROCESS = "systemctl show --property=MainPID --value tulle"
+
+
+@pytest.mark.timeout(900)
+def test_a_shutdown_drains_and_a_restart_does_not(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
+    (observer,) = lab.network(1)
+    machine = Debian(lab, "bookworm")
+    machine.sh(f"dpkg --install {machine.put(debian_packages[0])}; tulle enable {observer.address}")
+    machine.sh(ENGINE)
+
+    def drains() -> list[dict[str, object]]:
+        return list(json.loads(observer.http("GET", "/drains")[1])["drains"])
+
+    def wait_connected() -> None:
+        machine.sh("systemctl is-active tulle")
+        wait_until(lambda: " established " in machine.sh("tulle status connections").stdout, 60)
+
+    wait_connected()
+    machine.sh("systemctl stop tulle")
+    assert drains() == []
+    assert machine.sh("systemctl is-active tulle-drain", check=False).stdout == "inactive\n"
+    machine.sh("systemctl start tulle")
+    crashed = machine.sh(MAIN_PROCESS).stdout
+    machine.sh(f"kill -KILL {crashed}")
+    wait_until(lambda: machine.sh(MAIN_PROCESS).stdout not in (crashed, "0\n"), 120, "systemd restarts it")
+    wait_until(lambda: machine.sh("systemctl is-active tulle-drain", check=False).returncode == 0, 120)
+    wait_connected()
+    assert drains() == []
+
+    machine.sh("systemctl start --no-block poweroff.target")
+    wait_until(lambda: machine.sh("test -e /run/engine-stops", check=False).returncode == 0, 120)
+    assert drains() == [{"host": machine.host.short, "for_shutdown": True}]
+    machine.sh("systemctl is-active tulle")
