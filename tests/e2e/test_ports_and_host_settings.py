@@ -39,12 +39,14 @@ def test_explicit_rules_of_ufw_and_fail2ban_win(lab: Lab, programs: Path) -> Non
         firewalls.ufw(host, "route", "delete", "deny", "from", CLIENT)
         assert is_let_in(client, host.address, 443)
 
-        # What the action iptables-allports of fail2ban runs with chain=FORWARD.
-        for command in ("-N f2b-web", "-A f2b-web -j RETURN", "-I FORWARD -p tcp -j f2b-web"):
-            host.run("iptables", *command.split())
-        host.run("iptables", "-I", "f2b-web", "1", "-s", CLIENT, "-j", "REJECT")
+        publish([host], "443/udp", "web")
+        assert is_let_in(client, host.address, 443, udp=True)
+        jail = "banaction = iptables-allports\nchain = FORWARD\nprotocol = tcp,udp"
+        firewalls.start_fail2ban(host, programs, jail).write_text(f"evil {CLIENT}\n")
+        wait_until(lambda: CLIENT in host.run("iptables", "-S").stdout, 90, "fail2ban bans the client")
         wait_until(lambda: "tulle" in host.run("iptables", "-S", "FORWARD", "1").stdout)
         assert is_blocked()
+        assert attempt(client, host.address, 443, udp=True, wait=1) != ANSWERED
 
 
 @pytest.mark.parametrize("lab", ["46"], indirect=True)

@@ -1,4 +1,4 @@
-"""ufw, firewalld and systemd-networkd on hosts of the lab, with their default rules.
+"""ufw, firewalld, fail2ban and systemd-networkd on hosts of the lab, with their default rules.
 
 The programs are the real ones, from the directory that ``scripts/unpack-firewalls`` prints. Each host has its
 own configuration, and the machine's is not changed.
@@ -69,6 +69,25 @@ def start_firewalld(host: EngineHost, programs: Path) -> None:
     log = f"--log-file={place}/log"
     host.start(PYTHON, programs / "usr/sbin/firewalld", *options, log, env=environment)
     wait_until(lambda: "reject with" in host.run("nft", "list", "ruleset").stdout, 90, "firewalld's rules")
+
+
+def start_fail2ban(host: EngineHost, programs: Path, jail: str) -> Path:
+    """Start fail2ban with one jail that has these settings. Returns a log: a line "evil ADDRESS" bans."""
+    place = host.directory / "fail2ban"
+    shutil.copytree(programs / "etc/fail2ban", place, ignore=shutil.ignore_patterns("jail.d"))
+    watched, log = place / "watched.log", place / "log"
+    watched.touch()
+    place.joinpath("fail2ban.local").write_text(
+        f"[Definition]\nlogtarget = {log}\nsocket = {place}/socket\npidfile = {place}/pid\ndbfile = None\n"
+    )
+    place.joinpath("jail.local").write_text(
+        f"[web]\nenabled = true\nbackend = polling\nlogpath = {watched}\nfilter =\nmaxretry = 1\n"
+        f"failregex = ^evil <ADDR>$\ndatepattern = {{NONE}}\n{jail}\n"
+    )
+    server = programs / "usr/bin/fail2ban-server"
+    host.start(PYTHON, server, "-c", place, "-f", "start", env=_environment(programs))
+    wait_until(lambda: log.exists() and "Jail 'web' started" in log.read_text(), 90, "fail2ban's jail")
+    return watched
 
 
 def start_networkd(host: EngineHost) -> None:
