@@ -108,7 +108,14 @@ def test_drained_and_failed_hosts_get_no_new_connections(lab: Lab) -> None:
 
         source = next(port for port in range(20000, 20200) if udp_backend(port) == "h2")
         lab.switch.rules(*(f"ip {end} {first.address} ip protocol udp drop" for end in ("saddr", "daddr")))
+        pending = [stack.enter_context(outside.socket(kind=socket.SOCK_STREAM)) for _ in range(16)]
+        for attempt in pending:
+            attempt.setblocking(False)
+            attempt.connect_ex((str(observer.address), 80))
         served_by(second)
+        for attempt in pending:  # those that began with the failed backend repeat their SYN
+            attempt.settimeout(70)
+            attempt.sendall(b"?")
         leaves(client, FAR, second)
         wait_until(lambda: udp_backend(source) == "h3", 60, "the UDP flow has moved")
         assert gateways(observer)["internet"]["problems"] == {"h2": "it cannot be reached"}

@@ -109,10 +109,12 @@ def test_a_client_that_a_stopping_backend_refuses_reaches_another(site: Site) ->
             " type filter hook input priority 0; tcp sport @seen drop;"
             " tcp dport 8090 add @seen { tcp sport }; }; }"
         )
-        ends = [stack.enter_context(client.socket(kind=socket.SOCK_STREAM)) for _ in range(20)]
-        for end in ends:
+        ends = []
+        for number, (place, address) in enumerate([(client, str(host.address)), (host, "127.0.0.1")] * 20):
+            ends.append(end := stack.enter_context(place.socket(kind=socket.SOCK_STREAM)))
+            end.bind(("", 20000 + number))  # not the port that was refused above
             end.setblocking(False)
-            end.connect_ex((str(host.address), 8090))
+            end.connect_ex((address, 8090))
         host.tulle("detach", replicas[1].reference)
         for end in ends:
             end.settimeout(70)

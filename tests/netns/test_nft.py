@@ -16,7 +16,7 @@ from tulle.host.containers.bridge import DEFAULT_RESOLVER
 from tulle.host.firewall import missing_routes, nft
 from tulle.host.firewall import ruleset as rules
 from tulle.host.firewall.default_gateway import ROUTED, UNROUTED, Gateway, Routed
-from tulle.host.firewall.ingress import ANY, Forward, table
+from tulle.host.firewall.ingress import ANY, Forward, cluster_table, rules_of
 from tulle.host.firewall.nfnetlink import NftSocket
 from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.firewall.ruleset import Exposed, FirewallConfig, OtherHosts, Wanted, whole_table
@@ -54,7 +54,7 @@ def test_the_rules_are_those_that_nft_makes(
         *whole_table(config, PEERS, wanted),
         *missing_routes.commands("tulle"),
         *(one for version in ADDRESSES for one in published_ports.commands("tl1", version, ADDRESSES, PORTS)),
-        *table([Forward(Port("tcp", 443), REPLICAS, at) for at in ANY.values()], spares_programs=True),
+        *cluster_table(rules_of(Forward(Port("tcp", 443), REPLICAS, ANY[4])), (), spares_programs=True),
     ]
     other = make_container()
     for space in (host, other):

@@ -16,6 +16,7 @@ from tulle.host.containers.ports import Ports
 from tulle.host.containers.veth import VethConfig
 from tulle.host.firewall import encoder
 from tulle.host.firewall import ingress as published_ports
+from tulle.host.firewall.nfnetlink import NftSocket
 from tulle.host.firewall.table import Firewall, FirewallConfig
 from tulle.host.netlink.connections import Connection, forget_udp
 from tulle.networks.endpoints import PODMAN, Container, Endpoint
@@ -232,3 +233,58 @@ def test_a_new_daemon_knows_which_ports_it_has_adopted(run: Run, bridge: Bridge)
     run(old.publish({Port("tcp", 80): replicas(1)}, {}))
     run(new.start())
     assert [new.has_adopted(Port(one, 80)) for one in ("tcp", "udp")] == [True, False]
+
+
+def test_a_new_daemon_keeps_the_rules_that_are_right(host: Namespace, run: Run, bridge: Bridge) -> None:
+    stays, grows, ends, damaged = (Port("tcp", number) for number in (8, 80, 81, 82))
+    old, new, fresh = (
+        published_ports.IngressTable(Firewall(FirewallConfig(bridge.name)), bridge.name) for _ in range(3)
+    )
+    run(old.publish(dict.fromkeys((stays, grows, ends, damaged), replicas(2)), {}))
+    before = rules_of_ports(host)
+    handle = min(handle for handle, rule in before.items() if rule.startswith("port 82/"))
+    host.nft(f"replace rule inet {published_ports.TABLE} ports handle {handle} drop")
+    wanted = {stays: replicas(2), grows: replicas(3), damaged: replicas(2)}
+    run(new.start())
+    run(new.publish(wanted, {}))
+    after = rules_of_ports(host)
+    assert [after[handle][:7] for handle in after.keys() & before.keys()] == ["port 8/"] * 3
+    assert run(new.differences(True)) == []
+
+    def listed() -> list[str]:
+        return sorted(host.run("nft", "list", "table", "inet", published_ports.TABLE).stdout.splitlines())
+
+    adopted = listed()
+    run(fresh.publish(wanted, {}))
+    assert adopted == listed()
+
+
+def test_a_change_does_not_read_the_table(
+    host: Namespace, run: Run, bridge: Bridge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Also while ports become a group, and leave it. The later comparison finds what was expected."""
+    published, fresh = (
+        published_ports.IngressTable(Firewall(FirewallConfig(bridge.name)), bridge.name) for _ in range(2)
+    )
+    wanted = {Port("tcp", number): replicas(2) for number in range(published_ports.MIN_GROUP - 1)}
+    run(published.publish(wanted, {}))
+    with monkeypatch.context() as patched:
+        patched.delattr(NftSocket, "rules")
+        for count in (2, 3, 1):
+            wanted = wanted | {Port("tcp", 80): replicas(count)}
+            run(published.publish(wanted, {}))
+    host.nft("add table inet other")
+    assert run(published.differences(True)) == []
+    changed = sorted(rules_of_ports(host).values())
+    run(fresh.publish(wanted, {}))
+    assert changed == sorted(rules_of_ports(host).values())
+
+
+def test_the_neighbours_return_after_the_bridge_was_down(host: Namespace, run: Run, bridge: Bridge) -> None:
+    published = published_ports.IngressTable(Firewall(FirewallConfig(bridge.name)), bridge.name)
+    run(published.publish({Port("tcp", 80): replicas(1)}, {IPv4Address("10.32.0.1"): MAC}))
+    assert run(published.differences(True)) == []
+    host.ip(f"link set {bridge.name} down", f"link set {bridge.name} up")
+    (difference,) = run(published.differences(True))
+    run(difference.restore())
+    assert f"10.32.0.1 dev {bridge.name} lladdr {MAC} PERMANENT" in host.run("ip", "neighbour").stdout

@@ -34,6 +34,8 @@ class Directory:
         self.changes: set[Key] | None = None
         """Receives the keys that are added and removed, if a consumer has set it; the consumer removes
         them."""
+        self.changed_names: set[str] | None = None
+        """The same for their names, written like ``services``, for another consumer."""
         self.failed: frozenset[PeerName] = frozenset()
         """The hosts that frames do not reach."""
         self.drained: frozenset[PeerName] = frozenset()
@@ -137,6 +139,8 @@ class Directory:
     def _changed(self, key: Key, name: bytes) -> None:
         if self.changes is not None:
             self.changes.add(key)
+        if self.changed_names is not None:
+            self.changed_names.add(_plain(key.hostname))
         self._addresses.pop(name, None)
         self.generation += 1
 

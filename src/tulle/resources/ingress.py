@@ -174,7 +174,7 @@ def _dns_name(port: Port, target: int, name: str) -> str:
     return ".".join([*options, f"_{port.number}-{target}", f"_{port.protocol}", name])
 
 
-class _Claim(NamedTuple):
+class Claim(NamedTuple):
     """What such a name, or a setting, says. ``name``: the containers' DNS name, without the domain."""
 
     place: int
@@ -185,14 +185,14 @@ class _Claim(NamedTuple):
 
 def queued(name: str, directory: Directory, domain: str, settings: Iterable[PublishedPort]) -> str:
     """One of those names, with the domain, at its place in the queue for its port."""
-    wanted = _claim(name, domain)
+    wanted = claim_of_name(name, domain)
     if wanted is None:
         return name
     same = (service for service in directory.services if f"_{wanted.port.number}-" in service)
     set_by_users = (
         published_port for published_port in settings if published_port.port == wanted.port.number
     )
-    known = [*(_claim(dns_name, domain) for dns_name in same), *map(_claim_of_user, set_by_users)]
+    known = [*(claim_of_name(dns_name, domain) for dns_name in same), *map(claim_of_setting, set_by_users)]
     queue = [claim for claim in known if claim is not None and claim.port == wanted.port]
     last = max((claim.place for claim in queue), default=-1)
     place = min((claim.place for claim in queue if claim.name == wanted.name), default=last + 1)
@@ -201,7 +201,7 @@ def queued(name: str, directory: Directory, domain: str, settings: Iterable[Publ
 
 
 @lru_cache(8192)  # all names are read again after each change
-def _claim(full: str, domain: str) -> _Claim | None:
+def claim_of_name(full: str, domain: str) -> Claim | None:
     """None if the name publishes no port, or an invalid port."""
     full = full.lower().rstrip(".")
     inside = full.removesuffix(f".{domain.lower().rstrip('.')}")
@@ -217,7 +217,7 @@ def _claim(full: str, domain: str) -> _Claim | None:
         )
     except UserError:
         return None
-    return _Claim(int(match["place"] or 0), match["name"], port, target)
+    return Claim(int(match["place"] or 0), match["name"], port, target)
 
 
 def name_of(setting: PublishedPort) -> str:
@@ -225,29 +225,30 @@ def name_of(setting: PublishedPort) -> str:
     return f"{setting.name.lower()}.{zone_of(setting.network)}".rstrip(".")
 
 
-def _claim_of_user(setting: PublishedPort) -> _Claim:
-    return _Claim(0, name_of(setting), port_of(setting), setting.target)
+def claim_of_setting(setting: PublishedPort) -> Claim:
+    return Claim(0, name_of(setting), port_of(setting), setting.target)
 
 
 def services(
     directory: Directory,
     domain: str,
     zones: Mapping[str, bool],
+    labels: Iterable[str],
     settings: Iterable[PublishedPort],
     takes_part: Callable[[PeerName], bool],
 ) -> dict[Port, Service]:
-    """The backends of each published port. ``zones``: the labels of the isolated networks, each with whether
-    it is internal.
+    """The backends of the ports that these ``labels`` (of ``Directory.services``) and settings claim.
+    ``zones``: the DNS labels of the isolated networks, each with whether it is internal.
 
     Each container gets connections at one port: the port in its own label, or else in the first setting.
     ``takes_part``: whether the containers of a host can serve external clients that connect to other hosts.
     """
     domain = domain.lower().rstrip(".")
-    claims: dict[Port, list[tuple[_Claim, str]]] = {}  # each with the name of its containers
-    for full in sorted(directory.services):
-        if (claim := _claim(full, domain)) is not None:
+    claims: dict[Port, list[tuple[Claim, str]]] = {}  # each with the name of its containers
+    for full in sorted(labels):
+        if (claim := claim_of_name(full, domain)) is not None:
             claims.setdefault(claim.port, []).append((claim, full.removesuffix(f".{domain}")))
-    for claim in map(_claim_of_user, settings):
+    for claim in map(claim_of_setting, settings):
         claims.setdefault(claim.port, []).append((claim, claim.name))
 
     @cache
@@ -258,7 +259,7 @@ def services(
         preferred = {key.address for key in directory.preferred(usable)}
         return [IPv4Address(address) for address in sorted(preferred)[:MAX_TARGETS]]
 
-    def choose(queue: Sequence[tuple[_Claim, str]]) -> Service:
+    def choose(queue: Sequence[tuple[Claim, str]]) -> Service:
         first, *others = dict.fromkeys(claim.name for claim, _ in sorted(queue))
         zone = _zone_in(first, zones)
         ports: dict[IPv4Address, int] = {}
@@ -272,15 +273,21 @@ def services(
 
 
 def running_backends(
-    directory: Directory, domain: str, zones: Container[str], settings: Iterable[PublishedPort]
+    directory: Directory,
+    domain: str,
+    zones: Container[str],
+    labels: Iterable[str],
+    settings: Iterable[PublishedPort],
 ) -> dict[Port, set[Target]]:
     """All containers that may have open connections through each port, even if they get no new connections:
     they are unhealthy, stopping, or on a drained host."""
     domain = domain.lower().rstrip(".")
-    claims = [(claim, claim.name) for claim in map(_claim_of_user, settings)]
-    labelled = {name.removeprefix(f"{UNHEALTHY}.") for name in directory.services}
+    claims = [(claim, claim.name) for claim in map(claim_of_setting, settings)]
+    labelled = {name.removeprefix(f"{UNHEALTHY}.") for name in labels}
     claims += [
-        (claim, full.removesuffix(f".{domain}")) for full in labelled if (claim := _claim(full, domain))
+        (claim, full.removesuffix(f".{domain}"))
+        for full in labelled
+        if (claim := claim_of_name(full, domain))
     ]
 
     @cache

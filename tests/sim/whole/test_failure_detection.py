@@ -51,7 +51,7 @@ class Cluster:
         """The hosts to whose containers the observer sends new connections."""
         names = self.node().names
         assert names is not None
-        (service,) = services(names.directory, DOMAIN, {}, [WEB], lambda host: True).values()
+        (service,) = services(names.directory, DOMAIN, {}, (), [WEB], lambda host: True).values()
         addresses = set(names.lookup("web"))
         assert {target.address for target in service.targets} == addresses
         return {key.origin for address in addresses for key in names.directory.at(int(address))}

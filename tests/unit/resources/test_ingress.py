@@ -6,7 +6,7 @@ import pytest
 
 from tulle.errors import UserError
 from tulle.host.firewall import nft
-from tulle.host.firewall.ingress import ANY, SHARES, Forward, shares, table
+from tulle.host.firewall.ingress import ANY, SHARES, Forward, cluster_table, rules_of, shares
 from tulle.mesh.peername import PeerName
 from tulle.names.directory import Directory
 from tulle.names.entry import Entry, Key
@@ -45,6 +45,7 @@ def behind(
         directory,
         "tulle.internal.",
         {one: one == "attic" for one in zones},
+        directory.services,
         settings,
         lambda host: host != OLD,
     )
@@ -191,7 +192,9 @@ def test_only_the_containers_that_get_connections_are_listed() -> None:
 def test_more_containers_need_no_more_rules_or_sets() -> None:
     def requests(count: int) -> int:
         replicas = frozenset(Target(IPv4Address(number), 80) for number in range(count))
-        return len(nft.encode(table([Forward(HTTPS, replicas, ANY[4])])))
+        return len(
+            nft.encode(cluster_table(rules_of(Forward(HTTPS, replicas, ANY[4])), (), spares_programs=True))
+        )
 
     assert requests(MAX_TARGETS) == requests(2)
 

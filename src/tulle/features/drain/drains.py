@@ -2,6 +2,7 @@
 
 import asyncio
 import secrets
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 import msgspec
@@ -15,6 +16,8 @@ from tulle.resources.channel import ID_SIZE, Drain
 SUBJECT = "drained"
 GOSSIP_WAIT = 2.0
 """Seconds that a host waits for a change which it is asked to confirm."""
+CONFIRM_WAIT = 5.0
+"""Seconds for that, and for the update of its published ports."""
 _LONGEST_NICKNAME = 64
 
 
@@ -36,7 +39,9 @@ class DrainResult(msgspec.Struct, frozen=True):
 class Drains:
     """The drains of all hosts, as this host knows them."""
 
-    def __init__(self, runner: NodeRunner, rpc: Rpc) -> None:
+    def __init__(self, runner: NodeRunner, rpc: Rpc, apply: Callable[[], Awaitable[bool]]) -> None:
+        """``apply`` updates this host's published ports, and returns whether that worked."""
+        self._apply = apply
         self._runner = runner
         self._node = runner.node
         self._rpc = rpc
@@ -106,29 +111,29 @@ class Drains:
     async def _unconfirmed(self, host: PeerName, drained: bool) -> dict[str, str]:
         """Hosts before 0.7 never honour a drain, so they need not hear of its end."""
         node = self._node
-        others = sorted({*node.mesh.peers(), *node.reachable, *node.failed} - {node.mesh.self_name})
+        hosts = sorted({*node.mesh.peers(), *node.reachable, *node.failed, node.mesh.self_name})
 
         async def reason(other: PeerName) -> str:
             try:
-                is_drained = await self._rpc.call_for(other, SUBJECT, [host, drained], bool)
+                is_drained = await self._rpc.call_for(other, SUBJECT, [host, drained], bool, CONFIRM_WAIT)
             except UserError as error:
                 if error.kind is Kind.REFUSED:
                     return "its version does not support drains; upgrade it" if drained else ""
                 return str(error)
-            return "" if is_drained == drained else "the change has not arrived there yet"
+            return "" if is_drained == drained else "it has not applied the change yet"
 
-        reasons = await asyncio.gather(*map(reason, others))
-        return {self._name(other): why for other, why in zip(others, reasons, strict=True) if why}
+        reasons = await asyncio.gather(*map(reason, hosts))
+        return {self._name(other): why for other, why in zip(hosts, reasons, strict=True) if why}
 
     async def _confirm(self, body: object) -> bool:
-        """Whether a host is drained here. The request may have overtaken the gossip."""
+        """Whether a host is drained here, also in the kernel. The request may have overtaken the gossip."""
         host, expected = msgspec.convert(body, tuple[int, bool])
         with suppress(TimeoutError):  # the response says so
             async with asyncio.timeout(GOSSIP_WAIT):
                 while (host in self._node.drained) != expected:
                     self._changed.clear()
                     await self._changed.wait()
-        return host in self._node.drained
+        return (host in self._node.drained) if await self._apply() else not expected
 
     # -- for people
 

@@ -1,5 +1,7 @@
 """Plugs drains into the daemon."""
 
+from collections.abc import Awaitable, Callable
+
 from tulle.core.core import Core
 from tulle.core.feature import Feature, Routes
 from tulle.features.drain.drains import Drains
@@ -8,9 +10,9 @@ from tulle.host.checks import Check
 
 
 class Draining(Feature):
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: Core, update_ports: Callable[[], Awaitable[bool]]) -> None:
         self._runner = core.runner
-        self._drains = Drains(core.runner, core.rpc)
+        self._drains = Drains(core.runner, core.rpc, update_ports)
         self._cleanup = Check("the list of drained hosts", self._drains.remove_ended)
 
     def routes(self) -> Routes:

@@ -1,7 +1,8 @@
 """Forwards connections to this host's published ports to backends on any host.
 
 ``update`` reconciles the nftables table with what should be published. It runs after changes of names and
-settings, and every few seconds, because a local process may have taken a port meanwhile.
+settings, and every few seconds, because a local process may have taken a port meanwhile. It plans only
+the ports whose backends have changed, and keeps the plans of the others.
 """
 
 import asyncio
@@ -9,7 +10,6 @@ import errno
 import secrets
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 
 import msgspec
@@ -17,7 +17,7 @@ import msgspec
 from tulle.core.networks.isolated import IsolatedNetworks
 from tulle.core.node.runner import NodeRunner
 from tulle.errors import UserError
-from tulle.features.ingress.failed_backends import FailedBackends
+from tulle.features.ingress.failed_backends import FailedBackends, in_both_families
 from tulle.host.checks import Check
 from tulle.host.containers.ports import Ports
 from tulle.host.firewall import marks
@@ -29,9 +29,9 @@ from tulle.host.probes.processes import programs_with
 from tulle.mesh.peername import PeerName
 from tulle.names.hostname import is_under
 from tulle.names.short_names import some_of
-from tulle.networks.ipv6 import with_prefix
 from tulle.networks.network import Network
 from tulle.networks.zones import zone_of
+from tulle.resources.backend_index import BackendIndex
 from tulle.resources.channel import ID_SIZE, PublishedPort, check
 from tulle.resources.ingress import (
     LABEL,
@@ -42,8 +42,6 @@ from tulle.resources.ingress import (
     overridden,
     parts_outside,
     port_of,
-    running_backends,
-    services,
 )
 from tulle.resources.port_forms import HIGHEST_PORT
 
@@ -98,6 +96,17 @@ class PortStatus:
     gaps: str = ""
 
 
+@dataclass(frozen=True, slots=True)
+class _Plan:
+    """What a port needs on this host: the arguments of ``IngressTable.publish``. ``status`` is None if
+    only draining backends claim it."""
+
+    status: PortStatus | None
+    open_parts: Mapping[Port, frozenset[Target]]
+    draining: frozenset[Target]
+    neighbours: Mapping[IPv4Address, str]
+
+
 class PortReport(msgspec.Struct, frozen=True):
     """A published port, for the HTTP API. ``problem``: why it, or a part of its range, does not work on this
     host. ``firewalls``: the chains of this host whose default deny it passes."""
@@ -137,8 +146,14 @@ class IngressController:
         no daemon.
         """
         self._failed = FailedBackends()
-        self._served: set[IPv4Address] = set()
-        """Containers that may have connections."""
+        self._served: set[int] = set()
+        """The addresses of containers that may have connections."""
+        self._index: BackendIndex | None = None
+        self._plans: dict[Port, _Plan] = {}
+        self._planned_for: object = None
+        """What all plans depend on, besides the backends of their port."""
+        self._updating = asyncio.Lock()
+        self._has_started = False
         self._answering: set[tuple[int, str, int, int]] = set()
         """The local UDP servers that were prepared: interface index, namespace, first port, ports."""
         self._programs: dict[int, str] = {}
@@ -212,16 +227,21 @@ class IngressController:
 
     def services(self) -> dict[Port, Service]:
         """The containers behind each published port."""
-        names, ports = self._node.names, self._ports()
-        if names is None or not (ports or names.directory.services):
-            return {}
-        return services(names.directory, names.domain, self._zones(), ports, cache(self._takes_part))
+        index = self._current_index()
+        return dict(index.services) if index is not None else {}
 
-    def _running_backends(self) -> dict[Port, set[Target]]:
-        names, ports = self._node.names, self._ports()
-        if names is None or not (ports or names.directory.services):
-            return {}
-        return running_backends(names.directory, names.domain, self._zones(), ports)
+    def _current_index(self) -> BackendIndex | None:
+        """None without DNS. Discards the plans that are outdated."""
+        names = self._node.names
+        if names is None:
+            return None
+        if self._index is None or self._index.directory is not names.directory:
+            self._index, self._plans = BackendIndex(names.directory, names.domain), {}
+        settings = self._ports()
+        zones = self._zones() if settings or names.directory.services else {}
+        for port in self._index.refresh(zones, settings, self._takes_part):
+            self._plans.pop(port, None)
+        return self._index
 
     def _isolated(self) -> dict[str, Network]:
         """The isolated networks, by their label in DNS."""
@@ -320,39 +340,50 @@ class IngressController:
     async def run(self) -> None:
         """Keep the ports of this host up to date, until this is cancelled."""
         await Check("the list of published ports", self._published.start).finish()
+        self._has_started = True
         await self._check.run()
 
     async def _look(self) -> float | None:
         await self.update()
         return CHECK if self.status or self._published.ports or self._published.adopted else None
 
+    async def catch_up(self) -> bool:
+        """Update now. Returns whether the kernel has the backends that are known; ``status`` says why not."""
+        if not self._has_started:
+            return False
+        try:
+            await self.update()
+        except (OSError, UserError):  # the regular check logs it, and tries again
+            return False
+        return not self._waits()
+
     async def update(self) -> None:
         """Publish what should be. Raises OSError and UserError."""
-        found, published = self.services(), self._published
-        await self._answer_from_udp_ports(found)
-        taken = await asyncio.to_thread(self._taken, found) if found else {}
+        async with self._updating:
+            found = self.services()
+            await self._answer_from_udp_ports(found)
+            taken = await asyncio.to_thread(self._taken, found) if found else {}
+            await self._publish(self._current_plans(taken))
+
+    async def _publish(self, plans: Mapping[Port, _Plan]) -> None:
+        published = self._published
         status: list[PortStatus] = []
         wanted: dict[Port, frozenset[Target]] = {}
-        closed, winners = self._open.closed(), overridden(found)
-        for port, service in sorted(found.items()):
-            rivals = {other: found[other].name for other in winners.get(port, ())}
-            port_status = self._status(port, service, self._gaps(port, service, closed, taken, rivals))
-            if len(wanted) + len(port_status.parts) > MAX_PORTS:
-                port_status = PortStatus(port, service, _TOO_MANY)
-            status.append(port_status)
-            for part in port_status.parts:
-                wanted[part] = _shifted(service.targets, part.number - port.number)
-        running = self._running_backends()
-        lost = {
-            port_status.port for port_status in status if port_status.problem and port_status.service.targets
-        }
-        draining = {
-            port: frozenset(backends - wanted.get(port, frozenset()))
-            for port, backends in running.items()
-            if backends - wanted.get(port, frozenset()) and port not in lost and parts_outside(port, closed)
-        }
+        draining: dict[Port, frozenset[Target]] = {}
+        neighbours: dict[IPv4Address, str] = {}
+        for port in sorted(plans):
+            plan = plans[port]
+            if plan.status is not None and len(wanted) + len(plan.open_parts) > MAX_PORTS:
+                status.append(PortStatus(port, plan.status.service, _TOO_MANY))
+                continue
+            if plan.status is not None:
+                status.append(plan.status)
+            if plan.draining:
+                draining[port] = plan.draining
+            wanted.update(plan.open_parts)
+            neighbours.update(plan.neighbours)
         wanted = dict.fromkeys(draining, frozenset[Target]()) | wanted
-        self.status, neighbours = status, self._neighbours(draining) | self._neighbours(wanted)
+        self.status = status
         if self._waits():
             return
         in_kernel = published.ports, published.neighbours, published.draining
@@ -364,10 +395,44 @@ class IngressController:
                     replace(port_status, problem=port_status.problem or str(error)) for port_status in status
                 ]
                 raise
-            self._served.update(target.address for backends in running.values() for target in backends)
         await self._forget_ended()
         if self._node.names is not None:
             await self._failed.move_flows(self._node.names.directory, self._served, wanted)
+
+    def _current_plans(self, taken: Mapping[Port, str]) -> Mapping[Port, _Plan]:
+        """A plan for each port that has a name or a backend. ``taken``: see ``_taken``."""
+        index = self._current_index()
+        if index is None:
+            return {}
+        found = index.services
+        rivals = {
+            port: {other: found[other].name for other in winners}
+            for port, winners in overridden(found).items()
+        }
+        networks = self._isolated() if found or index.running else {}
+        numbering = [
+            (network.range, self._networks.mac(network, network.range[0])) for network in networks.values()
+        ]
+        context = taken, rivals, numbering, self._waits(), self._shares_gateways()
+        if context != self._planned_for:
+            self._planned_for, self._plans = context, {}
+        closed = self._open.closed()
+        for port in {*found, *index.running} - self._plans.keys():
+            status, open_parts = None, {}
+            if (service := found.get(port)) is not None:
+                gaps = self._gaps(port, service, closed, taken, rivals.get(port, {}))
+                status = self._status(port, service, gaps)
+                open_parts = {
+                    part: _shifted(service.targets, part.number - port.number) for part in status.parts
+                }
+            running = index.running.get(port, set())
+            is_lost = status is not None and bool(status.problem and status.service.targets)
+            keeps_connections = not is_lost and parts_outside(port, closed)
+            draining = frozenset(running - open_parts.get(port, frozenset()) if keeps_connections else ())
+            neighbours = self._neighbours(draining.union(*open_parts.values()), networks)
+            self._plans[port] = _Plan(status, open_parts, draining, neighbours)
+            self._served.update(int(target.address) for target in running)
+        return self._plans
 
     async def find_firewalls(self) -> None:
         """Look for the default denies that ``reports`` lists. Raises UserError."""
@@ -382,11 +447,13 @@ class IngressController:
         connections.
         """
         names = self._node.names
-        ended = {address for address in self._served if names is None or not names.directory.at(int(address))}
+        if not self._served:
+            return
+        self._current_index()  # so an address that returns is planned, and served, again
+        ended = self._served.difference(names.directory.named_addresses() if names is not None else ())
         self._served -= ended
         if ended:
-            both: list[IPv4Address | IPv6Address] = [*ended, *map(with_prefix, ended)]
-            await asyncio.to_thread(forget_connections, both, marks.PUBLISHED, marks.MASK)
+            await asyncio.to_thread(forget_connections, in_both_families(ended), marks.PUBLISHED, marks.MASK)
 
     async def _answer_from_udp_ports(self, found: Mapping[Port, Service]) -> None:
         """Many UDP servers let the kernel choose the source of a reply: see ``answers_of_server``. Their
@@ -409,15 +476,13 @@ class IngressController:
             await self._interfaces.send_inside(servers[server], *answers_of_server(*server[2:]))
         self._answering = set(servers)
 
-    def _neighbours(self, ports: Mapping[Port, frozenset[Target]]) -> dict[IPv4Address, str]:
+    def _neighbours(
+        self, targets: Collection[Target], networks: Mapping[str, Network]
+    ) -> dict[IPv4Address, str]:
         """The MAC addresses of the containers on isolated networks, which answer only their own network."""
-        targets = {
-            (target.address, target.zone) for targets in ports.values() for target in targets if target.zone
-        }
-        networks = self._isolated() if targets else {}
         return {
             address: self._networks.mac(networks[zone], address)
-            for address, zone in sorted(targets)
+            for address, _, zone in sorted(targets)
             if zone in networks and address in networks[zone].range
         }
 
@@ -469,21 +534,19 @@ class IngressController:
         found: dict[Port, str] = {}
         inodes: dict[Port, int] = {}
         for protocol in {port.protocol for port in ports}:
-            these = {Port(protocol, port.number, port.size) for port in ports if port.protocol == protocol}
+            these = [port for port in ports if port.protocol == protocol]
             try:
                 sockets = taken_ports(protocol == "udp")
             except OSError as error:
                 if error.errno != errno.ENOENT:
                     raise
-                found |= dict.fromkeys(
-                    these, f"the kernel lacks {protocol}_diag to tell whether a process has it"
-                )
+                problem = f"the kernel lacks {protocol}_diag to tell whether a process has it"
+                found |= {Port(protocol, port.number, port.size): problem for port in these}
             else:
-                for port in these:
-                    numbers = filter(port.numbers.__contains__, sockets if port.size > 1 else port.numbers)
-                    inodes |= {
-                        Port(protocol, number): sockets[number] for number in numbers if number in sockets
-                    }
+                numbers = sockets.keys() & {port.number for port in these}
+                for port in (port for port in these if port.size > 1):
+                    numbers.update(filter(port.numbers.__contains__, sockets))
+                inodes |= {Port(protocol, number): sockets[number] for number in numbers}
         if self._programs.keys() != set(inodes.values()):  # the search takes long
             self._programs = programs_with(inodes.values())
         for port, inode in inodes.items():

@@ -8,16 +8,23 @@ over the address of a failed host, and the connections continue.
 
 Local processes keep their ports. Ports that other container engines publish also come first, because their
 rules have the priority before ours.
+
+A change replaces only the rules of its ports. Their comments end with a digest of the rules, so a new daemon
+keeps those that it would write again.
 """
 
 import asyncio
 import hashlib
 import itertools
 import logging
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import lru_cache, partial
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 from typing import NamedTuple, TypeVar
+
+import msgspec
 
 from tulle.host.containers.bridge import bridge_index
 from tulle.host.firewall import marks, nft, retry
@@ -59,6 +66,9 @@ MIN_GROUP = 16
 _GROUP = "ports from "
 _PRIORITY = -99
 _PORTS, _HOOKS = "ports", ("prerouting", "output")
+_CHAINS = nft.Chain(_PORTS), *(nft.Chain(hook, hook, "nat", _PRIORITY) for hook in _HOOKS)
+_DIGEST = " #"
+"""Precedes the digest in a comment."""
 FAMILIES = {4: "ip", 6: "ip6"}
 ANY: Mapping[int, IPv4Address | IPv6Address] = {4: IPv4Address(0), 6: IPv6Address(0)}
 """Stands for all addresses of the host, by IP version."""
@@ -70,6 +80,8 @@ clients of "localhost" or the host's name continue with IPv4."""
 
 Behind = Mapping[Port, frozenset[Target]]
 """The backends of each port."""
+_Similar = tuple[Port, frozenset[IPv4Address]]
+"""What ports have in common that can be a group."""
 
 
 class Forward(NamedTuple):
@@ -116,7 +128,9 @@ class IngressTable:
         """Ports open only at the host's addresses in these subnets, and at loopback; without any, at all
         addresses.
         """
-        self._forwards: dict[str, Forward] = {}
+        self._similar: dict[_Similar, Behind] = {}
+        self._comments: dict[Forward, str] = {}
+        """The forwards in the kernel."""
         self.ports: Behind = {}
         self.draining: Behind = {}
         """Containers that get no new connections, but keep their open ones."""
@@ -134,7 +148,8 @@ class IngressTable:
 
     async def start(self) -> None:
         """Continue with the table of a previous daemon. Raises OSError."""
-        self._adopted_rules = await asyncio.to_thread(self._table.comments)
+        comments = await asyncio.to_thread(self._table.comments)
+        self._adopted_rules = {comment.partition(_DIGEST)[0] for comment in comments}
         self.adopted = await asyncio.to_thread(nft.exists, TABLE)
         await self._firewall.set_publishes(self.adopted)
 
@@ -164,6 +179,7 @@ class IngressTable:
 
     async def _restore(self) -> None:
         async with self._lock:  # others may have been published since the comparison
+            self._index = 0  # its neighbours may be gone
             await self._publish(self.ports, self.neighbours)
             await move_udp_clients(self._keeping_flows(self.ports))
 
@@ -172,10 +188,12 @@ class IngressTable:
             await self._firewall.set_publishes(True)
             objects = [Forwarding(self._bridge), *loopback_access(self._bridge)]
             await asyncio.to_thread(restore, objects)
-        self._index = bridge_index(self._bridge)
-        gone = self.neighbours.keys() - neighbours.keys()
-        await asyncio.to_thread(_know, self._bridge, self._index, neighbours, gone)
-        self.neighbours = neighbours
+        index = bridge_index(self._bridge)
+        changed = _changed(self.neighbours, neighbours)
+        new = {address: neighbours[address] for address in changed if address in neighbours}
+        gone = changed - new.keys()
+        await asyncio.to_thread(_know, self._bridge, index, new if index == self._index else neighbours, gone)
+        self._index, self.neighbours = index, neighbours
         await asyncio.to_thread(self._load, ports)
         self.ports, self.adopted = ports, False
         await self._source_routing.set_wanted(bool(ports))
@@ -184,25 +202,52 @@ class IngressTable:
 
     def _load(self, ports: Behind) -> None:
         """Replace only the rules that change, if possible."""
-        wanted = {_comment(forward): forward for forward in _grouped(ports)}
-        changed = _changed(self._forwards, wanted)
-        new = _in_each_family(wanted[comment] for comment in sorted(changed & wanted.keys()))
-        if not (
-            ports and self._table.change_rules(changed, (rule for forward in new for rule in _rules(forward)))
-        ):
-            whole = partial(table, _in_each_family(wanted.values()), addresses=self.addresses)
+        similar, before, after = _regrouped(self._similar, self.ports, ports)
+        comments = dict(self._comments)
+        outdated = [comments.pop(forward) for forward in before - after]
+        new = {forward: rules_of(forward) for forward in sorted(after - before, key=_comment)}
+        comments.update((forward, rules[0][1]) for forward, rules in new.items())
+        if not ports:
+            self._table.remove()
+        elif not self._change_rules(outdated, list(new.values())):
+            every = (new.get(forward) or rules_of(forward) for forward in comments)
+            whole = partial(cluster_table, [rule for rules in every for rule in rules], self.addresses)
             try:
-                self._table.write(whole(spares_programs=True) if ports else [])
+                self._table.write(whole(spares_programs=True))
             except FileNotFoundError:  # the kernel cannot look for sockets, so only the daemon does
-                self._table.write(whole())
-        self._forwards = wanted
+                self._table.write(whole(spares_programs=False))
+        self._similar, self._comments = similar, comments
+
+    def _change_rules(self, outdated: Sequence[str], new: Sequence[Sequence[nft.Rule]]) -> bool:
+        """``new``: the rules of each new forward. Returns False if the whole table must be written."""
+        if not self.adopted:
+            return self._table.change_rules(outdated, itertools.chain(*new))
+        found = self._table.adopt()
+        wanted = Counter(comment for rules in new for _, comment, _ in rules)
+        kept = {comment for comment, count in wanted.items() if found[comment] == count}
+        missing = [rule for rules in new for rule in rules if rule[1] not in kept]
+        common = _common_rules(self.addresses, spares_programs=True)
+        with suppress(FileNotFoundError):  # a chain is missing, or the kernel cannot look for sockets
+            return bool(kept) and self._table.change_rules(found.keys() - kept, [*missing, *common])
+        return False
 
     async def differences(self, complete: bool) -> list[Difference]:
         """See ``reconciler.Part``."""
-        if self.ports and interfaces.index_of(self._bridge) != self._index:
+        if self.ports and (
+            interfaces.index_of(self._bridge) != self._index or (complete and self._lost_neighbours())
+        ):
             return [Difference("firewall", "the ports that all hosts publish", "were removed", self._restore)]
         found = await self._table.differences(complete, self._restore) if self.ports else []
         return found + await self._source_routing.differences(complete)
+
+    def _lost_neighbours(self) -> bool:
+        """The kernel deletes all neighbours of a link that goes down or changes its MAC address."""
+        address = next(iter(self.neighbours), None)
+        if address is None or self.is_changing:
+            return False
+        with Rtnl() as rtnl:
+            found = rtnl.get(netlink.find_neighbour(self._index, address))
+        return found is None or netlink.same_neighbour(found) is None
 
     async def default_denies(self) -> list[str]:
         """The firewall chains whose default deny published ports pass. Raises UserError."""
@@ -214,37 +259,58 @@ class IngressTable:
 
 
 def _changed(before: Mapping[K, object], after: Mapping[K, object]) -> set[K]:
-    return {key for key in {*before, *after} if before.get(key) != after.get(key)}
+    return {key for key, _ in before.items() ^ after.items()}
 
 
 def _comment(forward: Forward) -> str:
     return f"{_GROUP if forward.group else 'port '}{forward.port}"
 
 
-def _grouped(ports: Behind) -> Iterator[Forward]:
-    """A forward for each port with backends, or for each group of ports with the same ones."""
-    groups: dict[tuple[Port, frozenset[IPv4Address]], list[tuple[Port, int]]] = {}
-    for port, targets in sorted(ports.items(), key=lambda item: item[0]):
-        inner_ports = {target.port for target in targets}
-        if port.size == 1 and len(inner_ports) == 1:
-            key = port._replace(number=0), frozenset(target.address for target in targets)
-            groups.setdefault(key, []).append((port, inner_ports.pop()))
-        elif targets:
-            yield Forward(port, targets, ANY[4])
-    for members in groups.values():
-        if len(members) < MIN_GROUP:
-            yield from (Forward(port, ports[port], ANY[4]) for port, _ in members)
-        else:
-            first, _ = members[0]
-            yield Forward(first, ports[first], ANY[4], tuple((port.number, inner) for port, inner in members))
+def _similarity(port: Port, targets: frozenset[Target]) -> _Similar:
+    if port.size == 1 and len({target.port for target in targets}) == 1:
+        return port._replace(number=0), frozenset(target.address for target in targets)
+    return port, frozenset()
 
 
-def _in_each_family(forwards: Iterable[Forward]) -> list[Forward]:
-    return [
-        forward._replace(at=at)
-        for forward in forwards
-        for at in ([ip_address(forward.port.address)] if forward.port.address else ANY.values())
-    ]
+def _regrouped(
+    similar: Mapping[_Similar, Behind], before: Behind, after: Behind
+) -> tuple[dict[_Similar, Behind], set[Forward], set[Forward]]:
+    """The similar ports after a change; and the forwards of those that it concerns, before and after."""
+    concerned: dict[_Similar, dict[Port, frozenset[Target]]] = {}
+
+    def members(port: Port, targets: frozenset[Target]) -> dict[Port, frozenset[Target]]:
+        key = _similarity(port, targets)
+        if key not in concerned:
+            concerned[key] = dict(similar.get(key, {}))
+        return concerned[key]
+
+    for port in _changed(before, after):
+        if targets := before.get(port):
+            del members(port, targets)[port]
+        if targets := after.get(port):
+            members(port, targets)[port] = targets
+    regrouped: dict[_Similar, Behind] = {**similar, **concerned}
+    for key in (key for key, ports in concerned.items() if not ports):
+        del regrouped[key]
+    old = {forward for key in concerned for forward in _forwards(similar.get(key, {}))}
+    return regrouped, old, {forward for ports in concerned.values() for forward in _forwards(ports)}
+
+
+def _forwards(similar: Behind) -> list[Forward]:
+    """A forward for each of these ports, or one for all if they are many."""
+    if len(similar) < MIN_GROUP:
+        return [Forward(port, targets, ANY[4]) for port, targets in similar.items()]
+    first = min(similar)
+    group = sorted((port.number, next(iter(targets)).port) for port, targets in similar.items())
+    return [Forward(first, similar[first], ANY[4], tuple(group))]
+
+
+def rules_of(forward: Forward) -> list[nft.Rule]:
+    """Its rules in each IP version. The digest includes the chains, which are kept with the rules."""
+    addresses = [ip_address(forward.port.address)] if forward.port.address else ANY.values()
+    rules = [rule for at in addresses for rule in _rules(forward._replace(at=at))]
+    digest = hashlib.shake_128(msgspec.json.encode([_CHAINS, retry.CHAINS, retry.SET, rules])).hexdigest(8)
+    return [(chain, f"{comment}{_DIGEST}{digest}", expressions) for chain, comment, expressions in rules]
 
 
 async def move_udp_clients(ports: Mapping[Port, Iterable[Target]], also_others: bool = False) -> None:
@@ -326,33 +392,41 @@ async def remove() -> None:
     await asyncio.to_thread(OwnedTable(TABLE).remove)
 
 
-def table(
-    forwards: Sequence[Forward],
-    name: str = TABLE,
-    family: str = "inet",
-    priority: int = _PRIORITY,
-    spares_programs: bool = False,
-    addresses: Sequence[IPv4Network | IPv6Network] = (),
+def table(forwards: Sequence[Forward], name: str, family: str, priority: int) -> list[nft.Command]:
+    """The commands that replace a table with the ports of one container."""
+    rules = [rule for forward in forwards for rule in _rules(forward, is_inet=False)]
+    chains = [chain._replace(priority=priority) for chain in _CHAINS]
+    return nft.whole_table(name, chains, [*rules, *_hook_rules(family)], family=family)
+
+
+def cluster_table(
+    rules: Sequence[nft.Rule], addresses: Sequence[IPv4Network | IPv6Network], spares_programs: bool
 ) -> list[nft.Command]:
-    """The commands that replace a table. ``spares_programs``: a local process that listens gets external
-    clients immediately, even while no daemon runs. ``addresses``: see ``IngressTable``.
+    """The commands that replace the table of all hosts' ports. For the options, see ``_hook_rules``."""
+    all_rules = [*rules, *_common_rules(addresses, spares_programs)]
+    return nft.whole_table(TABLE, [*_CHAINS, *retry.CHAINS], all_rules, [retry.SET])
+
+
+def _common_rules(addresses: Sequence[IPv4Network | IPv6Network], spares_programs: bool) -> list[nft.Rule]:
+    return [*_hook_rules("inet", addresses, spares_programs), *retry.common_rules()]
+
+
+def _hook_rules(
+    family: str, addresses: Sequence[IPv4Network | IPv6Network] = (), spares_programs: bool = False
+) -> list[nft.Rule]:
+    """The rules that choose the connections for the ports. ``spares_programs``: a local process that listens
+    gets external clients immediately, even while no daemon runs. ``addresses``: see ``IngressTable``.
     """
     spared = [[match(field("ip", "daddr"), prefix(_LOOPBACK))]] if family != "ip6" else []
     spared += [[IS_LOCAL, HAS_SOCKET]] if spares_programs else []
     local = [IS_LOCAL, {"jump": {"target": _PORTS}}]
-    rules = [rule for forward in forwards for rule in _rules(forward, family == "inet")]
-    rules += [("prerouting", "", [*matches, RETURN]) for matches in spared]
+    rules: list[nft.Rule] = [("prerouting", "", [*matches, RETURN]) for matches in spared]
     subnets = [
         [match(field(FAMILIES[subnet.version], "daddr"), prefix(subnet))]
         for subnet in (*addresses, _LOOPBACK)
     ]
     rules += [(hook, "", [*only, *local]) for hook in _HOOKS for only in (subnets if addresses else [[]])]
-    chains = [nft.Chain(_PORTS), *(nft.Chain(hook, hook, "nat", priority) for hook in _HOOKS)]
-    if name != TABLE:  # the ports of one container
-        return nft.whole_table(name, chains, rules, family=family)
-    return nft.whole_table(
-        name, [*chains, *retry.CHAINS], [*rules, *retry.common_rules()], [retry.SET], family
-    )
+    return rules
 
 
 def _rules(forward: Forward, is_inet: bool = True) -> Iterable[nft.Rule]:

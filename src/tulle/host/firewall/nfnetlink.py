@@ -30,10 +30,15 @@ RULE_CHAIN, RULE_HANDLE, RULE_EXPRESSIONS, RULE_POSITION, RULE_USERDATA = 2, 3, 
 ELEMENT_KEY = 1
 
 CREATE, APPEND = 0x400, 0x800
+ECHO = 0x8
+"""The kernel replies with the new object, as it would list it."""
 
 _ELEMENTS_AT_ONCE = 1000
 """An element has up to 48 bytes."""
-_SO_SNDBUFFORCE = 32
+_SO_SNDBUFFORCE, _SO_RCVBUFFORCE = 32, 33
+_ECHO_SIZE = 1 << 14
+"""Bytes of the receive queue that one echo may take."""
+_ERROR = 2
 _SUBSYSTEM = 10
 GETTABLE, _GETGEN = 1, 16
 _BEGIN, _END = 16, 17
@@ -45,8 +50,9 @@ _DEFINING = {
 }
 """The attributes that define an object. The others, such as handles and counters, are not compared."""
 
-Shape = Sequence[tuple[int, list[bytes | None]]]
-"""Objects, each with its kind and those attributes."""
+Attributes = Mapping[int, bytes]
+Definition = tuple[bytes | None, ...]
+"""Those attributes of an object."""
 
 
 class Message(NamedTuple):
@@ -88,10 +94,11 @@ class NftSocket(NetlinkSocket):
             dict(attributes(message.body)).get(1, b"") for message in self._get(_GETGEN, ACK, 0, b"")
         )
 
-    def change(self, messages: Sequence[Message]) -> None:
-        """Execute all requests or none. Raises OSError with the first error."""
+    def change(self, messages: Sequence[Message]) -> list[Attributes]:
+        """Execute all requests or none. Returns the rules that were added with ``ECHO``. Raises OSError with
+        the first error."""
         if not messages:
-            return
+            return []
         begin = self._sequence + 1
         batch = _GENERIC.pack(0, 0, _SUBSYSTEM)
         requests = [encode(_BEGIN, 0, begin, batch)]
@@ -104,42 +111,50 @@ class NftSocket(NetlinkSocket):
         self._sequence = last + 1
         data = b"".join(requests)
         self._socket.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, max(1 << 17, 2 * len(data)))
+        if echoes := sum(bool(message.flags & ECHO) for message in messages):
+            self._socket.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, (1 << 17) + echoes * _ECHO_SIZE)
         self._socket.send(data)
-        errors = []
+        errors: list[int] = []
+        echoed: list[Attributes] = []
         while True:
-            for _kind, _flags, number, body in self._receive():
+            for kind, _flags, number, body in self._receive():
+                if kind == NEWRULE | _SUBSYSTEM << 8:
+                    echoed.append(dict(attributes(body[_GENERIC.size :])))
+                if kind != _ERROR:
+                    continue
                 code = -struct.unpack_from("=i", body)[0]
                 if begin <= number and code:
                     errors.append(code)
                 if number in (begin, last):
                     if errors:
                         raise OSError(errors[0], os.strerror(errors[0]))
-                    return
+                    return echoed
 
     def rules(self, family: int, table: str) -> list[dict[int, bytes]]:
         """The attributes of each rule of a table."""
         found = self.dump(GETRULE, family, attribute(TABLE, name_bytes(table)))
         return [dict(attributes(message.body)) for message in found]
 
-    def shape(self, family: int, name: str) -> Shape:
-        """What defines a table, its rules and their chains; empty if it does not exist.
+    def frame(self, family: int, name: str, chains: Iterable[bytes]) -> list[Definition]:
+        """What defines a table and these of its chains; empty if it does not exist.
 
         Chains are read by name, because the kernel lists only the chains of all tables together.
         """
-        table, rules = attribute(TABLE, name_bytes(name)), self.rules(family, name)
-        others = self._get(GETTABLE, ACK, family, table)
-        for chain in sorted({rule[RULE_CHAIN] for rule in rules}):
-            others += self._get(GETCHAIN, ACK, family, table + attribute(CHAIN_NAME, chain))
-        found = [
-            *((message.kind, dict(attributes(message.body))) for message in others),
-            *((NEWRULE, rule) for rule in rules),
-        ]
-        return [(kind, [content.get(key) for key in _DEFINING[kind]]) for kind, content in found]
+        table = attribute(TABLE, name_bytes(name))
+        found = self._get(GETTABLE, ACK, family, table)
+        for chain in sorted(chains):
+            found += self._get(GETCHAIN, ACK, family, table + attribute(CHAIN_NAME, chain))
+        return [definition(message.kind, dict(attributes(message.body))) for message in found]
 
     def members(self, family: int, table: str, name: str) -> list[bytes]:
         """The members of a set, each as the kernel describes it."""
         found = self.dump(GETSETELEM, family, named_set(table, name))
         return [member for message in found for member in members_in(message)]
+
+
+def definition(kind: int, content: Attributes) -> Definition:
+    """What is compared of a table (``NEWTABLE``), a chain or a rule."""
+    return tuple(map(content.get, _DEFINING[kind]))
 
 
 def members_in(message: Message) -> list[bytes]:
@@ -180,7 +195,7 @@ def text_of(content: bytes) -> str:
     return content.split(b"\0")[0].decode(errors="replace")
 
 
-def comment_of(rule: Mapping[int, bytes]) -> str:
+def comment_of(rule: Attributes) -> str:
     """The comment in the attributes of a rule, which nft stores as the first entry (type, length, value)."""
     userdata = rule.get(RULE_USERDATA, b"")
     return text_of(userdata[2 : 2 + userdata[1]]) if len(userdata) > 2 and userdata[0] == 0 else ""

@@ -250,11 +250,11 @@ class _Encoder:
         def new_set(members: Members) -> bytes:
             ident = next(self._numbers)
             name = place + text(SET_NAME, NO_NAME)
-            to, elements = members.value_kind, map(element, members.keys)
+            to, elements = members.value_kind, map(_key, members.keys)
             described = _described(members.kind, _ANONYMOUS | (_MAP if to else 0), ident, len(members.keys))
             if to is not None:
                 described += number(6, to.number) + number(7, to.length)
-                elements = map(_mapping, members.keys, members.values)
+                elements = map(bytes.__add__, elements, map(_value, members.values))
             self._new.append(Message(NEWSET, family, name + described))
             the_set = name + number(4, ident)
             self._new += change_elements(NEWSETELEM, family, the_set, elements)
@@ -271,9 +271,14 @@ def _described(kind: Type, flags: int, ident: int, size: int = 0) -> bytes:
     return shape + (nested(9, number(1, size)) if size else b"") + number(SET_ID, ident) + order
 
 
-@lru_cache(4096)  # the maps of published ports have the same keys, and few values
-def _mapping(key: bytes, value: bytes) -> bytes:
-    return element(key) + nested(_VALUE, attribute(1, value))
+@lru_cache(4096)  # the maps of published ports have the same keys
+def _key(key: bytes) -> bytes:
+    return element(key)
+
+
+@lru_cache(256)  # and each has few values
+def _value(value: bytes) -> bytes:
+    return nested(_VALUE, attribute(1, value))
 
 
 def _chain(content: Command) -> bytes:

@@ -2,17 +2,63 @@
 
 import asyncio
 import threading
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv6Address
 
 from tulle.host.firewall import nfnetlink, nft
-from tulle.host.firewall.nfnetlink import DELRULE, DELSETELEM, NEWRULE, NEWSET, NEWSETELEM, Message, NftSocket
+from tulle.host.firewall.nfnetlink import (
+    DELRULE,
+    DELSETELEM,
+    ECHO,
+    NEWRULE,
+    NEWSET,
+    NEWSETELEM,
+    Attributes,
+    Definition,
+    Message,
+    NftSocket,
+)
 from tulle.host.netlink.netlink_socket import attribute
 from tulle.host.netlink.notifications import attributes
 from tulle.host.reconcile.reconciler import Difference
 
 Addresses = Collection[IPv4Address | IPv6Address]
 _RULE_PLACE = nfnetlink.TABLE, nfnetlink.RULE_CHAIN, nfnetlink.RULE_HANDLE
+
+
+class _Listing:
+    """A table as the kernel lists it. ``frame``: the table itself, and the chains that have rules."""
+
+    def __init__(self, rules: Iterable[Attributes]) -> None:
+        self.frame: list[Definition] = []
+        self.chains: dict[bytes, dict[bytes, Attributes]] = {}
+        """The rules of each chain in their order, by their handles."""
+        self.by_comment: dict[str, list[Attributes]] = {}
+        self.add(rules)
+
+    def add(self, rules: Iterable[Attributes]) -> None:
+        for rule in rules:
+            self.chains.setdefault(rule[nfnetlink.RULE_CHAIN], {})[rule[nfnetlink.RULE_HANDLE]] = rule
+            self.by_comment.setdefault(nfnetlink.comment_of(rule), []).append(rule)
+
+    def remove(self, comments: Iterable[str]) -> None:
+        for comment in comments:
+            for rule in self.by_comment.pop(comment, ()):
+                chain = self.chains[rule[nfnetlink.RULE_CHAIN]]
+                del chain[rule[nfnetlink.RULE_HANDLE]]
+                if not chain:
+                    del self.chains[rule[nfnetlink.RULE_CHAIN]]
+
+    def count(self) -> int:
+        return sum(map(len, self.chains.values()))
+
+    def definitions(self) -> tuple[list[Definition], dict[bytes, list[Definition]]]:
+        """Without the handles, which change when somebody saves and loads the ruleset."""
+        return self.frame, {
+            chain: [nfnetlink.definition(NEWRULE, rule) for rule in rules.values()]
+            for chain, rules in self.chains.items()
+        }
 
 
 class OwnedTable:
@@ -30,7 +76,7 @@ class OwnedTable:
         self._rules = 0
         """How many the table should have. With none, it is not compared."""
         self._members: dict[str, set[tuple[int, bool]]] = {}
-        self._shape: nfnetlink.Shape = ()
+        self._listing: _Listing | None = None
         self._compared = b""
         """The generation of the kernel's tables at the last comparison without a difference."""
 
@@ -67,10 +113,18 @@ class OwnedTable:
         with NftSocket() as kernel:
             return kernel.members(self._number, self._name, name)
 
-    def comments(self) -> set[str]:
-        """The comments of the rules in the kernel."""
+    def comments(self) -> Counter[str]:
+        """How many rules in the kernel have each comment."""
         with NftSocket() as kernel:
-            return set(map(nfnetlink.comment_of, kernel.rules(self._number, self._name)))
+            return Counter(map(nfnetlink.comment_of, kernel.rules(self._number, self._name)))
+
+    def adopt(self) -> Counter[str]:
+        """Take the table as it is in the kernel for ``change_rules``. Returns its ``comments``."""
+        with self._lock, NftSocket() as kernel:
+            self._expect(())
+            self._compared, self._listing = kernel.generation(), self._read(kernel)
+            self._rules = self._listing.count()
+            return Counter({comment: len(rules) for comment, rules in self._listing.by_comment.items()})
 
     def change_addresses(self, sets: Mapping[int, str], added: Addresses, removed: Addresses) -> None:
         """Change the sets of addresses, whose names are given by IP version."""
@@ -83,29 +137,38 @@ class OwnedTable:
                 the_set = nfnetlink.named_set(self._name, name)
                 messages += nfnetlink.change_elements(verb, self._number, the_set, some)
         with self._lock, NftSocket() as kernel:
-            before = kernel.generation()
-            was_right = before == self._compared
+            compared = self._compared
             self._expect_members(messages)
             kernel.change(messages)
-            after = kernel.generation()
-            if messages and was_right and int.from_bytes(after) == int.from_bytes(before) + 1:
-                self._compared = after  # nobody else has changed anything, so large sets need not be read
+            if messages:
+                self._skip_comparison(kernel, compared)
 
     def change_rules(self, comments: Collection[str], rules: Iterable[nft.Rule]) -> bool:
         """Remove the rules with these comments, and append others. Returns False instead if the table is not
-        as it was written."""
+        as it was written. It is read only if some table has changed since the last comparison."""
         with self._lock, NftSocket() as kernel:
-            if not self._rules or self._compare(kernel):
+            if not self._rules or self._compare(kernel) or (listing := self._listing) is None:
                 return False
-            old = [
+            removals = [
                 Message(DELRULE, self._number, b"".join(attribute(key, rule[key]) for key in _RULE_PLACE), 0)
-                for rule in kernel.rules(self._number, self._name)
-                if nfnetlink.comment_of(rule) in comments
+                for comment in comments
+                for rule in listing.by_comment.get(comment, ())
             ]
-            new = nft.contents(self._name, (), rules, family=self._family)
-            kernel.change([*old, *nft.encode(new)])
-            self._rules, self._shape, self._compared = self._rules - len(old) + len(new), (), b""
-            return not self._compare(kernel)
+            additions = [
+                message._replace(flags=message.flags | ECHO) if message.kind == NEWRULE else message
+                for message in nft.encode(nft.contents(self._name, (), rules, family=self._family))
+            ]
+            if not removals and not additions:
+                return True
+            compared, self._compared = self._compared, b""
+            added = kernel.change([*removals, *additions])
+            self._rules += sum(message.kind == NEWRULE for message in additions) - len(removals)
+            listing.remove(comments)
+            listing.add(added)
+            listing.frame = kernel.frame(self._number, self._name, listing.chains)
+            if listing.count() == self._rules:  # else the kernel had no memory for an echo
+                self._skip_comparison(kernel, compared)
+            return True
 
     def difference(self) -> str:
         """What is wrong with the table, as a clause after its name; "" if nothing is."""
@@ -118,7 +181,8 @@ class OwnedTable:
         return [Difference("firewall", str(self), wrong, restore)] if wrong else []
 
     def _expect(self, messages: Sequence[Message]) -> None:
-        self._rules, self._shape, self._members = sum(message.kind == NEWRULE for message in messages), (), {}
+        self._rules = sum(message.kind == NEWRULE for message in messages)
+        self._listing, self._members = None, {}
         self._expect_members(messages)
 
     def _expect_members(self, messages: Iterable[Message]) -> None:
@@ -132,15 +196,29 @@ class OwnedTable:
                 change = members.difference_update if message.kind == DELSETELEM else members.update
                 change(map(nft.limit_of, nfnetlink.members_in(message) if message.kind != NEWSET else ()))
 
+    def _read(self, kernel: NftSocket) -> _Listing:
+        listing = _Listing(kernel.rules(self._number, self._name))
+        listing.frame = kernel.frame(self._number, self._name, listing.chains)
+        return listing
+
+    def _skip_comparison(self, kernel: NftSocket, compared: bytes) -> None:
+        """The table need not be read if our transaction is the only one since it was ``compared``."""
+        generation = kernel.generation()
+        if compared and int.from_bytes(generation) == int.from_bytes(compared) + 1:
+            self._compared = generation
+
     def _compare(self, kernel: NftSocket) -> str:
         generation = kernel.generation()
         if generation == self._compared:
             return ""
-        shape = kernel.shape(self._number, self._name)
-        if not self._shape and sum(kind == NEWRULE for kind, _ in shape) == self._rules:
-            self._shape = shape
-        if not shape or shape != self._shape:
-            return "had other rules" if shape else "was removed"
+        listing = self._read(kernel)
+        if not listing.frame:
+            return "was removed"
+        if listing.count() != self._rules or (
+            self._listing is not None and listing.definitions() != self._listing.definitions()
+        ):
+            return "had other rules"
+        self._listing = listing
         for name, members in self._members.items():
             if set(map(nft.limit_of, kernel.members(self._number, self._name, name))) != members:
                 return f"had other elements in the set {name}"

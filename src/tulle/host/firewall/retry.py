@@ -12,8 +12,9 @@ from tulle.host.firewall.expressions import ACCEPT, DROP, field, match, meta
 REFUSED = "refused"
 """The set of the client ports that were refused a moment ago."""
 SET = nft.Set(REFUSED, "inet_service", (), {"flags": ["timeout", "dynamic"], "timeout": 5, "size": 65535})
-_HOOK, _PORTS, _RETRY = "forward", "refusals", "retry"
-CHAINS = nft.Chain(_RETRY), nft.Chain(_PORTS), nft.Chain(_HOOK, "forward", "filter", -10)
+_HOOK, _PORTS, _RETRY = "replies", "refusals", "retry"
+CHAINS = nft.Chain(_RETRY), nft.Chain(_PORTS), nft.Chain(_HOOK, "prerouting", "filter", -10)
+"""Before routing, so also for clients on this host, such as a reverse proxy."""
 _RST_ACK = 0x14
 
 

@@ -13,6 +13,7 @@ from tulle.host.netlink.notifications import NETFILTER, attributes
 _GET, _DELETE = 1 << 8 | 1, 1 << 8 | 2
 _HEADER = struct.Struct("!BBH")
 _ORIGINAL, _REPLY, _MARK, _ID, _ZONE, _MASK, _FILTER = 1, 2, 8, 12, 18, 21, 25
+_STATUS, _STATUS_MASK, _SEEN_REPLY = 3, 26, 1 << 1
 _ADDRESSES, _PORTS = 1, 2
 _PROTOCOL, _SOURCE_PORT, _DESTINATION_PORT = 1, 2, 3
 _SOURCE, _DESTINATION = (1, 3), (2, 4)
@@ -20,6 +21,8 @@ _SOURCE, _DESTINATION = (1, 3), (2, 4)
 _ONLY_UDP = attribute(
     _ORIGINAL | NESTED, attribute(_PORTS | NESTED, attribute(_PROTOCOL, bytes([socket.IPPROTO_UDP])))
 ) + attribute(_FILTER | NESTED, attribute(1, struct.pack("=I", 1 << 3)))
+_ONLY_UNANSWERED = attribute(_STATUS, bytes(4)) + attribute(_STATUS_MASK, struct.pack("!I", _SEEN_REPLY))
+"""Linux before 5.15 ignores this filter."""
 
 
 class Place(NamedTuple):
@@ -38,6 +41,7 @@ class Connection(NamedTuple):
     mark: int
     source: Place
     seen_as: Place
+    is_answered: bool
 
 
 def forget_connections(to: Collection[IPv4Address | IPv6Address], mark: int, mask: int) -> None:
@@ -54,6 +58,11 @@ def forget_udp(is_wrong: Callable[[Connection], bool]) -> None:
     _forget(_ONLY_UDP, is_wrong)
 
 
+def forget_unanswered(is_wrong: Callable[[Connection], bool]) -> None:
+    """Delete some of the entries that have seen no reply. Blocking. Raises OSError."""
+    _forget(_ONLY_UNANSWERED, lambda connection: not connection.is_answered and is_wrong(connection))
+
+
 def _forget(selection: bytes, is_wrong: Callable[[Connection], bool]) -> None:
     with NetlinkSocket(NETFILTER) as kernel:
         for family in (socket.AF_INET, socket.AF_INET6):
@@ -65,7 +74,8 @@ def _forget(selection: bytes, is_wrong: Callable[[Connection], bool]) -> None:
                 source = _place(found[_ORIGINAL], _SOURCE, _SOURCE_PORT)
                 seen_as = _place(found[_REPLY], _DESTINATION, _DESTINATION_PORT)
                 mark = int.from_bytes(found.get(_MARK, b""))
-                if not is_wrong(Connection(asked, answering, mark, source, seen_as)):
+                is_answered = bool(int.from_bytes(found[_STATUS]) & _SEEN_REPLY)
+                if not is_wrong(Connection(asked, answering, mark, source, seen_as, is_answered)):
                     continue
                 same = b"".join(
                     attribute(kind | (NESTED if kind == _ORIGINAL else 0), found[kind])

@@ -1,0 +1,108 @@
+"""Keeps the backends of all published ports up to date, at a cost that follows the change.
+
+``resources.ingress`` computes the backends of some ports. This module knows which ports depend on which DNS
+names, so it asks only for those. After ``refresh``, the result equals a computation from scratch.
+"""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+
+from tulle.mesh.peername import PeerName
+from tulle.names.directory import Directory
+from tulle.names.visible import UNHEALTHY
+from tulle.resources.channel import PublishedPort
+from tulle.resources.ingress import (
+    Port,
+    Service,
+    Target,
+    claim_of_name,
+    name_of,
+    port_of,
+    running_backends,
+    services,
+)
+
+
+class BackendIndex:
+    """The consumer of a directory's ``changed_names``."""
+
+    def __init__(self, directory: Directory, domain: str) -> None:
+        self.directory, self._domain = directory, domain.lower().rstrip(".")
+        self._changed_names = directory.changed_names = set(directory.services)
+        self.services: dict[Port, Service] = {}
+        """The backends that get new connections."""
+        self.running: dict[Port, set[Target]] = {}
+        """The backends that may have open connections."""
+        self._labels: dict[Port, set[str]] = {}
+        self._all_settings: Sequence[PublishedPort] = ()
+        self._settings: dict[Port, list[PublishedPort]] = {}
+        self._ports_of_name: dict[str, set[Port]] = {}
+        """The ports that settings forward to each full DNS name."""
+        self._context: object = None
+        self._taking_part: dict[PeerName, bool] = {}
+
+    def refresh(
+        self,
+        zones: Mapping[str, bool],
+        settings: Sequence[PublishedPort],
+        takes_part: Callable[[PeerName], bool],
+    ) -> set[Port]:
+        """Returns the ports whose backends have changed. For the arguments, see ``ingress.services``."""
+        stale = self._follow_settings(settings) | self._follow_names()
+        context = zones, self.directory.failed, self.directory.drained
+        hosts_differ = any(takes_part(host) != before for host, before in self._taking_part.items())
+        if context != self._context or hosts_differ:
+            self._context, self._taking_part = context, {}
+            stale.update(self._labels, self._settings)
+
+        def remembered(host: PeerName) -> bool:
+            if host not in self._taking_part:
+                self._taking_part[host] = takes_part(host)
+            return self._taking_part[host]
+
+        labels = [name for port in stale for name in self._labels.get(port, ())]
+        chosen = [setting for port in stale for setting in self._settings.get(port, ())]
+        ready = services(self.directory, self._domain, zones, labels, chosen, remembered)
+        running = running_backends(self.directory, self._domain, zones, labels, chosen)
+        changed = {
+            port
+            for port in stale
+            if (ready.get(port), running.get(port)) != (self.services.get(port), self.running.get(port))
+        }
+        for port in changed:
+            self.services.pop(port, None)
+            self.running.pop(port, None)
+        self.services.update((port, ready[port]) for port in changed & ready.keys())
+        self.running.update((port, running[port]) for port in changed & running.keys())
+        return changed
+
+    def _follow_settings(self, settings: Sequence[PublishedPort]) -> set[Port]:
+        if settings == self._all_settings:
+            return set()
+        before, self._all_settings = self._settings, settings
+        self._settings, self._ports_of_name = {}, {}
+        for setting in settings:
+            port = port_of(setting)
+            self._settings.setdefault(port, []).append(setting)
+            self._ports_of_name.setdefault(f"{name_of(setting)}.{self._domain}", set()).add(port)
+        return {port for port in {*before, *self._settings} if before.get(port) != self._settings.get(port)}
+
+    def _follow_names(self) -> set[Port]:
+        stale: set[Port] = set()
+        for name in self._changed_names:
+            stale.update(self._ports_depending_on(name))
+        self._changed_names.clear()
+        return stale
+
+    def _ports_depending_on(self, name: str) -> Iterable[Port]:
+        """Also records whether the name is still a label's claim."""
+        when_ready = name.removeprefix(f"{UNHEALTHY}.")
+        yield from self._ports_of_name.get(when_ready, ())
+        if (claim := claim_of_name(when_ready, self._domain)) is not None:
+            labels = self._labels.setdefault(claim.port, set())
+            if name in self.directory.services:
+                labels.add(name)
+            else:
+                labels.discard(name)
+            if not labels:
+                del self._labels[claim.port]
+            yield claim.port
