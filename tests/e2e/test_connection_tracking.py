@@ -166,6 +166,15 @@ def test_fragments_follow_their_flow(site: Site, ipv6: bool) -> None:
                 assert len(end.recv(9000)) == size
 
 
+@pytest.mark.parametrize("ipv6", [False, True], ids=["IPv4", "IPv6"])
+def test_a_client_learns_the_mtu_of_the_container_network(site: Site, ipv6: bool) -> None:
+    """Its datagram fits its own link, and routers may not fragment it."""
+    with Echo(site.web, 4000):
+        for host in (site.own, site.others[0]):
+            address = f"fd99::{host.number}" if ipv6 else host.address
+            assert is_let_in(site.client, address, 4000, udp=True, size=1440)
+
+
 def test_icmp_errors_follow_their_flow(site: Site) -> None:
     """Nothing listens. The second flow has the port of the first, so the container sees another one."""
     with ExitStack() as stack:

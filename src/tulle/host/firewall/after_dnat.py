@@ -65,7 +65,8 @@ def rules(
         *_clients_in_container_networks(gateway),
         ("translated", "published ports", [begun, published, forwarded]),
         ("input", "published ports never reach local processes", [begun, published, DROP]),
-        ("answers", "published ports", [published, forwarded]),
+        # Not in the reply direction: the host's ICMP errors, such as "packet too big", go to the client.
+        ("answers", "published ports", [begun, published, forwarded]),
         ("forward", "external clients", [external, begun, is_forwarded, ACCEPT]),
         ("forward", "published ports", [is_forwarded, away, ACCEPT]),
         *(
