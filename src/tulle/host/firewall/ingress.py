@@ -233,15 +233,17 @@ class IngressTable:
 
     async def differences(self, complete: bool) -> list[Difference]:
         """See ``reconciler.Part``."""
-        if self.ports and (
-            interfaces.index_of(self._bridge) != self._index or (complete and self._lost_neighbours())
-        ):
+        if self.ports and interfaces.index_of(self._bridge) != self._index:
             return [Difference("firewall", "the ports that all hosts publish", "were removed", self._restore)]
         found = await self._table.differences(complete, self._restore) if self.ports else []
+        if complete and not found and self._lost_neighbours():
+            what = "the neighbour entries of backends"
+            found.append(Difference("firewall", what, "were removed", self._restore, expected=True))
         return found + await self._source_routing.differences(complete)
 
     def _lost_neighbours(self) -> bool:
-        """The kernel deletes all neighbours of a link that goes down or changes its MAC address."""
+        """The kernel deletes all neighbours of a link that goes down, so one is asked for. An announcement of
+        a local container also makes its entry an ordinary one."""
         address = next(iter(self.neighbours), None)
         if address is None or self.is_changing:
             return False
