@@ -1,25 +1,36 @@
-"""All replicas of nginx are replaced, one after the other and under load, and no request fails."""
+"""All replicas of nginx are replaced, one after the other and under load, and no request fails.
+
+Meanwhile a connection to another service stays idle, and it survives 200,000 other connections.
+"""
 
 import http.client
 import socket
+import struct
 import subprocess
 import threading
+from collections import Counter
 from pathlib import Path
 
-from e2e.test_connection_tracking import outside_client, passes
-from lab import Lab, wait_until
+import pytest
+
+from e2e.test_connection_tracking import backend, listening, outside_client, passes, publish
+from lab import Container, Host, Lab, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
 
 CONFIG = """user root; pid /nginx.pid; daemon off; events {}
 http { access_log off; server { listen 80; return 200 %s; }
   client_body_temp_path /; proxy_temp_path /; fastcgi_temp_path /; uwsgi_temp_path /; scgi_temp_path /; }"""
-SERVE = """echo "$0" >/nginx.conf; /nginx -e stderr -c /nginx.conf & trap : TERM; wait
+PLAIN = 'echo "$0" >/nginx.conf; exec /nginx -e stderr -c /nginx.conf'
+"""As in the official image, whose stop signal is SIGQUIT."""
+DELAYED = """echo "$0" >/nginx.conf; /nginx -e stderr -c /nginx.conf & trap : TERM; wait
 until [ -e /drained ]; do sleep 0.1; done; kill -QUIT $!; wait"""
 """As with a pre-stop delay, nginx gets its signal when the hosts have reacted to that of the container. The
 kernel resets the connections that wait in the queue of a socket that closes, whatever the network does."""
+PER_ENTRANCE = 50_000
+RESET_AT_CLOSE = struct.pack("ii", 1, 0)
 
 
-def start_replica(engine: Engine, name: str, nginx: str) -> None:
+def start_replica(engine: Engine, name: str, nginx: str, script: str) -> None:
     mounts = [
         f"{nginx}:/nginx",
         *(f"{path}:{path}" for path in ("/lib", "/lib64", "/etc/passwd", "/etc/group")),
@@ -27,11 +38,32 @@ def start_replica(engine: Engine, name: str, nginx: str) -> None:
     options = [word for mount in mounts for word in ("--volume", f"{mount}:ro")]
     options += ["--label", "tulle.publish=8080:80", "--label", "com.docker.compose.service=web"]
     options += ["--health-cmd", "wget -qO- 127.0.0.1", "--health-interval", "2s", "--health-retries", "10"]
+    options += ["--stop-signal", "SIGQUIT"] if script == PLAIN else []
     engine.docker(
-        "run", "-d", "--name", name, "--network", "tulle", *options, IMAGE, "sh", "-c", SERVE, CONFIG % name
+        "run", "-d", "--name", name, "--network", "tulle", *options, IMAGE, "sh", "-c", script, CONFIG % name
     )
 
 
+def connect_many(client: Container, entrances: list[Host], port: int, server: socket.socket) -> None:
+    """Open and reset ``PER_ENTRANCE`` connections through each host, each from another address and port."""
+    sources = [f"10.99.0.{100 + number}" for number in range(len(entrances))]
+    client.ip(*(f"address add {source}/24 dev eth0" for source in sources))
+
+    def connect() -> None:
+        for source, entrance in zip(sources, entrances, strict=True):
+            published = str(entrance.address), port
+            for source_port in range(2000, 2000 + PER_ENTRANCE):
+                with socket.socket() as other:
+                    other.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_AT_CLOSE)
+                    other.bind((source, source_port))
+                    other.connect(published)
+                    accepted, _ = server.accept()
+                accepted.close()
+
+    client.inside(connect)
+
+
+@pytest.mark.timeout(1200)
 def test_no_request_fails(lab: Lab) -> None:
     script = Path(__file__).parents[2] / "scripts" / "unpack-nginx"
     nginx = subprocess.run([script], stdout=subprocess.PIPE, text=True, check=True).stdout.strip()
@@ -39,6 +71,7 @@ def test_no_request_fails(lab: Lab) -> None:
     hosts = [engine.host for engine in engines]
     replies: list[tuple[int, str]] = []
     failures: list[Exception] = []
+    finished: Counter[int] = Counter()
     is_done = threading.Event()
 
     def request(number: int) -> None:
@@ -50,6 +83,7 @@ def test_no_request_fails(lab: Lab) -> None:
             failures.append(error)
         finally:
             connection.close()
+            finished[number] += 1
 
     def load(number: int) -> None:
         while not is_done.wait(0.01):
@@ -61,28 +95,49 @@ def test_no_request_fails(lab: Lab) -> None:
         )
         return [any(f"{address}{end}" in table for end in ", :") for table in tables]
 
-    def start(engine: Engine, name: str) -> str:
-        start_replica(engine, name, nginx)
-        address: str = engine.inspect(name)["NetworkSettings"]["Networks"]["tulle"]["IPAddress"]
-        wait_until(lambda: all(is_backend(address)), 120, f"all hosts use {name}", interval=0.5)
-        return address
+    def start(engine: Engine, name: str, script: str) -> str:
+        start_replica(engine, name, nginx, script)
+        return str(engine.inspect(name)["NetworkSettings"]["Networks"]["tulle"]["IPAddress"])
 
-    options = ["--network", "tulle", "--label", "tulle.publish=8081:80"]
-    engines[0].run("chat", "nc", "-ll", "-p", "80", "-e", "cat", options=options)
-    old = [start(engine, f"old{number}") for number, engine in enumerate(engines)]
-    with client.socket(kind=socket.SOCK_STREAM) as idle:
-        wait_until(lambda: idle.connect_ex((str(hosts[1].address), 8081)) == 0)
+    def wait_until_used(address: str) -> None:
+        wait_until(lambda: all(is_backend(address)), 120, f"all hosts use {address}", interval=0.5)
+
+    def replace_by_stop_signal(engine: Engine, number: int) -> None:
+        wait_until_used(start(engine, f"new{number}", PLAIN))
+        stop = threading.Thread(target=engine.docker, args=["stop", "-t", "120", f"old{number}"])
+        stop.start()
+        wait_until(lambda: not any(is_backend(old[number])), interval=0.5)
+        engine.docker("exec", "-d", f"old{number}", "touch", "/drained")
+        stop.join()
+
+    def replace_on_drained_host(engine: Engine, number: int) -> None:
+        """The manual's recipe, with the steps of `docker compose up`."""
+        wait_until(lambda: not engine.host.json("drain")["unconfirmed"], 120)
+        assert not any(is_backend(old[number]))
+        before = finished.copy()
+        wait_until(lambda: len(finished - before) == len(hosts), 120, "the requests from before are answered")
+        engine.docker("stop", f"old{number}")
+        address = start(engine, f"new{number}", PLAIN)
+        engine.host.tulle("drain", "--undo")
+        wait_until_used(address)
+
+    scripts = DELAYED, PLAIN, PLAIN
+    old = [start(engine, f"old{number}", scripts[number]) for number, engine in enumerate(engines)]
+    chat, entrance = backend(hosts[0], "chat"), hosts[1]
+    publish(hosts, "8081", "chat")
+    for address in old:
+        wait_until_used(address)
+    with listening(chat, 8081) as server, client.socket(kind=socket.SOCK_STREAM) as idle:
+        idle.settimeout(60)
+        idle.connect((str(entrance.address), 8081))
+        inside, _ = server.accept()
         threads = [threading.Thread(target=client.inside, args=[lambda n=n: load(n)]) for n in range(3)]
         for thread in threads:
             thread.start()
         try:
             for number, engine in enumerate(engines):
-                start(engine, f"new{number}")
-                stop = threading.Thread(target=engine.docker, args=["stop", "-t", "120", f"old{number}"])
-                stop.start()
-                wait_until(lambda address=old[number]: not any(is_backend(address)), interval=0.5)
-                engine.docker("exec", "-d", f"old{number}", "touch", "/drained")
-                stop.join()
+                replace = replace_by_stop_signal if scripts[number] == DELAYED else replace_on_drained_host
+                replace(engine, number)
             replies.clear()
             expected = {(number, f"new{replica}") for number in range(3) for replica in range(3)}
             wait_until(lambda: expected <= set(replies.copy()), what="each host uses each new replica")
@@ -91,4 +146,11 @@ def test_no_request_fails(lab: Lab) -> None:
             for thread in threads:
                 thread.join()
         assert failures == []
-        assert passes(idle, idle)
+
+        for host in hosts:  # all hosts share one conntrack table with other tests
+            host.run("sysctl", "-qw", "net.netfilter.nf_conntrack_tcp_timeout_close=1")
+        # All take an entry in the table of the backend's host. Those that enter there cost less CPU.
+        connect_many(client, [entrance, hosts[0], hosts[0], hosts[0]], 8081, server)
+        with inside:
+            assert passes(inside, idle)  # first, because a packet of the client would be tracked anew
+            assert passes(idle, inside)
