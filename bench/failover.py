@@ -1,7 +1,8 @@
 """How long clients of a published port, a DNS name and an egress gateway fail after an event on one host.
 
 Run as root on an idle machine: ``python -m bench.failover [ROUNDS [EVENT...]]``. Of three hosts, h2 has one
-of two backends and is the first gateway. Each kind of client begins 20 attempts a second. The exit status is
+of two backends and is the first gateway. Each kind of client begins 20 attempts a second. By default,
+each failure happens five times and each harmless event once, in about three minutes. The exit status is
 1 if a failover took longer than promised, or a harmless event caused one.
 """
 
@@ -26,6 +27,7 @@ from lab.reach import Echo
 LIMIT = 2.5
 """Seconds that a failover may take."""
 FAILURES, HARMLESS = ("power", "udp"), ("daemon", "cut", "loss", "stall")
+PLAN = (*FAILURES * 5, *HARMLESS)
 WATCH, PACE, PATIENCE = 6.0, 0.05, 0.9
 """Seconds: of watching after an event, between attempts, and for the result of one."""
 FAR, RESOLVER = "198.51.100.1", "169.254.53.53"
@@ -197,24 +199,25 @@ def _serve_name(site: Container, name: str, cleanup: ExitStack) -> None:
     cleanup.callback(stopped.set)
 
 
-def run(
-    rounds: int = 5, events: tuple[str, ...] = (*FAILURES, *HARMLESS)
-) -> dict[str, dict[str, list[float]]]:
+def run(events: tuple[str, ...] = PLAN) -> dict[str, dict[str, list[float]]]:
     """The seconds of each round, by event and client: see ``Cluster.measure``."""
     found: dict[str, dict[str, list[float]]] = {}
     with Lab() as lab, ExitStack() as cleanup:
         cluster = Cluster(lab, cleanup)
-        for event in events * rounds:
-            for client, seconds in cluster.measure(event).items():
+        for event in events:
+            began = time.monotonic()
+            results = cluster.measure(event)
+            print(f"{event}: measured in {time.monotonic() - began:.0f} s", file=sys.stderr)
+            for client, seconds in results.items():
                 found.setdefault(event, {}).setdefault(client, []).append(round(seconds, 2))
     return found
 
 
 def main() -> int:
-    rounds, *events = sys.argv[1:] or ["5"]
-    if not rounds.isdecimal() or not set(events) <= {*FAILURES, *HARMLESS}:
+    rounds, *events = sys.argv[1:] or ["1", *PLAN]
+    if not rounds.isdecimal() or not int(rounds) or not set(events) <= {*FAILURES, *HARMLESS}:
         sys.exit(f"usage: python -m bench.failover [ROUNDS [{'|'.join((*FAILURES, *HARMLESS))}...]]")
-    found = run(int(rounds), tuple(events) or (*FAILURES, *HARMLESS))
+    found = run((tuple(events) or (*FAILURES, *HARMLESS)) * int(rounds))
     print(json.dumps(found))
     worst = {event: max(map(max, clients.values())) for event, clients in found.items()}
     return int(any(seconds > (LIMIT if event in FAILURES else 0) for event, seconds in worst.items()))
