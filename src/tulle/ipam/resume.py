@@ -4,7 +4,7 @@ from tulle.ipam.config import IpamConfig, Seed
 from tulle.ipam.journal import Journal
 from tulle.ipam.owned_ranges import OwnedRanges
 from tulle.ipam.stored_addresses import RING, RING_KEY, Restored
-from tulle.mesh.peername import format_name
+from tulle.mesh.peername import UNKNOWN_PEER, format_name
 
 
 def resume(previous: Restored, config: IpamConfig, owned: OwnedRanges, journal: Journal) -> None:
@@ -36,7 +36,7 @@ def resume(previous: Restored, config: IpamConfig, owned: OwnedRanges, journal: 
             owned.startup_grace.require()
     elif isinstance(config.bootstrap, Seed) and not previous.ring_unreadable:
         owned.divide(config.bootstrap.peers)
-    if stored is not None and previous.peer not in (None, config.peer):
+    if stored is not None and previous.peer not in (None, UNKNOWN_PEER, config.peer):
         before = format_name(previous.peer)
         journal.log(
             "warning",

@@ -180,8 +180,14 @@ class NodeAddress(_Fields, frozen=True):
     address: str
 
 
+class NodeCondition(_Fields, frozen=True):
+    type: str
+    status: str
+
+
 class NodeStatus(_Fields, frozen=True):
     addresses: tuple[NodeAddress, ...] = ()
+    conditions: tuple[NodeCondition, ...] = ()
 
 
 class Node(Object, frozen=True):

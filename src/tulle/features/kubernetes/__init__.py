@@ -4,6 +4,7 @@
 ``password`` the Secret. ``pods`` connects pods, and ``policies`` enforces NetworkPolicy objects.
 
 The feature writes the Secret and the ConfigMap ``tulle``, its records in the state file (``stored``), the
-nftables tables ``tulle-pods``, and missing CNI plugins. Pods that run need neither the API server nor this
-daemon. Nothing here is imported unless the flag is set.
+nftables tables ``tulle-pods``, and missing CNI plugins. It removes Weave Net's CNI network, and the state of
+a former Node. Running pods need neither the API server nor, on the kernel paths, this daemon. Nothing here is
+imported unless the flag is set.
 """

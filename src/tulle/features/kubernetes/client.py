@@ -11,7 +11,7 @@ import logging
 import os
 import random
 import ssl
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping, Set
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Generic, TypeVar
@@ -28,7 +28,8 @@ T = TypeVar("T", bound=Object)
 
 ACCOUNT = Path("/run/secrets/kubernetes.io/serviceaccount")
 NODES = "/api/v1/nodes"
-PAGE_SIZE = 250
+PAGE_SIZE = 100
+"""The event loop unpacks and decodes a page in one step."""
 WATCH_SECONDS = 300
 """The server ends a watch after one to two times as long."""
 FIRST_PAUSE, MAX_PAUSE = 0.25, 8.0
@@ -117,9 +118,10 @@ class Client:
             return False
         return True
 
-    async def list(self, path: str, kind: type[T], query: Mapping[str, str]) -> tuple[dict[str, T], str]:
-        """All objects by key, and the version of the list."""
-        objects: dict[str, T] = {}
+    async def pages(
+        self, path: str, kind: type[T], query: Mapping[str, str]
+    ) -> AsyncIterator[tuple[list[T], str]]:
+        """The objects of each page of a list, and the version of the list."""
         paging = {"limit": str(PAGE_SIZE)}
         while True:
             try:
@@ -127,13 +129,13 @@ class Client:
                     page = msgspec.json.decode(await response.read(), type=_Envelope)
                     items = [msgspec.json.decode(item, type=kind) for item in page.items or ()]
             except ApiError as error:
-                if error.code != THROTTLED or not objects:
+                if error.code != THROTTLED or "continue" not in paging:
                     raise
                 await asyncio.sleep(error.retry_after or FIRST_PAUSE)  # starting again would only add load
                 continue
-            objects |= {item.key: item for item in items}
+            yield items, page.metadata.resource_version
             if not page.metadata.next_page:
-                return objects, page.metadata.resource_version
+                return
             paging["continue"] = page.metadata.next_page
 
     async def watch(
@@ -195,11 +197,11 @@ async def _refusal(response: aiohttp.ClientResponse) -> ApiError:
 class Watch(Generic[T]):
     """A copy of all objects of a kind, or of the one with this ``name``. It stays while the server is away.
 
-    ``changed`` is called with the key of each changed object, and with "" when ``is_current`` becomes true.
+    ``changed`` is called with the keys of changed objects, and without keys when ``is_current`` becomes true.
     """
 
     def __init__(
-        self, client: Client, path: str, kind: type[T], changed: Callable[[str], None], name: str = ""
+        self, client: Client, path: str, kind: type[T], changed: Callable[[Set[str]], None], name: str = ""
     ) -> None:
         self._client, self._path, self._kind, self._changed = client, path, kind, changed
         self._query = {"fieldSelector": f"metadata.name={name}"} if name else {}
@@ -240,10 +242,20 @@ class Watch(Generic[T]):
             await asyncio.sleep(max(retry_after, random.uniform(pause / 2, pause)))
 
     async def _list(self) -> None:
-        listed, self._version = await self._client.list(self._path, self._kind, self._query)
-        for key in listed.keys() | self.objects.keys():
-            self._store(key, listed.get(key))
-        self.is_complete = True
+        """Compares page by page, so that the last step, which replaces all objects together, is short."""
+        listed: dict[str, T] = {}
+        changed, version = set(), ""
+        async for page, version in self._client.pages(self._path, self._kind, self._query):  # noqa: B007
+            for found in page:
+                key = found.key
+                if self.objects.get(key) == found:
+                    listed[key] = self.objects[key]  # others share it, so the copy would only cost memory
+                else:
+                    listed[key] = found
+                    changed.add(key)
+        changed |= self.objects.keys() - listed.keys()
+        self.objects, self._version, self.is_complete = listed, version, True
+        self._changed(changed)
 
     async def _follow(self) -> None:
         async for kind, raw, version in self._client.watch(
@@ -259,7 +271,7 @@ class Watch(Generic[T]):
 
     def _connected(self) -> None:
         self.is_current, self.problem = True, ""
-        self._changed("")
+        self._changed(set())
 
     def _store(self, key: str, found: T | None) -> None:
         if self.objects.get(key) == found:
@@ -268,4 +280,4 @@ class Watch(Generic[T]):
             del self.objects[key]
         else:
             self.objects[key] = found
-        self._changed(key)
+        self._changed({key})

@@ -47,7 +47,7 @@ class Kubernetes(Feature):
         if not core.kernel.path.in_kernel:
             raise UserError(f"a Kubernetes node needs eBPF: {core.kernel.path.reason}")
         self._core, self._client = core, Client.in_cluster()
-        self._nodes = Nodes(core, self._client)
+        self._nodes = Nodes(core, self._client, restart)
         self._secret = PasswordSecret(core, self._client, restart)
         self._watches: list[Watch[Any]] = [*self._nodes.watches, self._secret.watch]
         self._policies = None

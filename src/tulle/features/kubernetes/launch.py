@@ -1,12 +1,14 @@
 """Completes the options and the stored state of a node before its daemon starts.
 
 The first start waits for the API server. Later starts ask it briefly, and otherwise use the stored state.
+State that belongs to a former Node is discarded: `kubeadm reset` leaves it on the disk.
 """
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
+from pathlib import Path
 
 from tulle.config.options import LaunchOptions
 from tulle.errors import UserError
@@ -14,6 +16,7 @@ from tulle.events import Save
 from tulle.features.kubernetes import cni_files, password, registry, stored
 from tulle.features.kubernetes.client import FIRST_PAUSE, MAX_PAUSE, NODES, ApiError, Client
 from tulle.features.kubernetes.nodes import peer_addresses
+from tulle.host.host_key_file import FILE as HOST_KEY_FILE
 from tulle.host.netlink import interfaces
 from tulle.host.store import Record, Store
 from tulle.ipam.stored_addresses import RING, RING_KEY, ring_record
@@ -26,12 +29,19 @@ PATIENCE = 2.0
 """Seconds that a node with stored state waits for the API server."""
 
 
-async def prepare_launch(options: LaunchOptions, store: Store) -> LaunchOptions:
+async def prepare_launch(
+    options: LaunchOptions, store: Store, remove_from_kernel: Callable[[LaunchOptions], Awaitable[None]]
+) -> LaunchOptions:
     """The options with the peers and the password of the cluster. Raises UserError and StorageError."""
     if options.bridge != "weave" and interfaces.index_of("weave") is not None:
         raise UserError("the bridge of Weave Net still exists on this node; drain the node and reboot it")
     client = Client.in_cluster()
     try:
+        if await _is_of_former_node(client, options.nickname, store.load()):
+            log.warning("the state in %s belongs to a former Node; joining as a new host", options.state_dir)
+            await remove_from_kernel(options)
+            await asyncio.to_thread(Path(options.state_dir, HOST_KEY_FILE).unlink, missing_ok=True)
+            store.commit([Save(kind, key, None) for kind, key, _ in store.load()])
         store.commit(await _ask_cluster(client, options.nickname, store.load()))
     finally:
         await client.close()
@@ -43,9 +53,24 @@ async def prepare_launch(options: LaunchOptions, store: Store) -> LaunchOptions:
         peers=tuple(dict.fromkeys([*options.peers, *peers])),
         password=stored.read(records, stored.PASSWORD, str) or None,
         cni=True,
+        no_host_access=True,  # the node has an address among the pods, which have no DNS names
         docker_api="",
         published_ports=(),
     )
+
+
+async def _is_of_former_node(client: Client, name: str, records: Sequence[Record]) -> bool:
+    """False without the API server. The daemon then asks later, and starts again if necessary."""
+    registration = stored.read(records, stored.REGISTRATION, registry.Registration)
+    if registration is None:
+        return False
+    try:
+        async with asyncio.timeout(PATIENCE):
+            node = await client.get(f"{NODES}/{name}", Node)
+            found = await client.get(f"{client.own('configmaps')}/{registry.NAME}", KeyValues)
+    except (ApiError, TimeoutError):  # ``_ask_cluster`` logs the reason
+        return False
+    return node is not None and found is not None and registration.has_ended(node, found)
 
 
 async def _ask_cluster(client: Client, node: str, records: Sequence[Record]) -> list[Save]:
@@ -70,7 +95,7 @@ async def _read_cluster(
 ) -> list[Save]:
     changes = [stored.record(stored.PASSWORD, await password.read_or_create(client, known_password))]
     if stored.read(records, stored.PEERS, list[str]) is None:
-        nodes, _ = await client.list(NODES, Node, {})
+        nodes = {found.key: found async for page, _ in client.pages(NODES, Node, {}) for found in page}
         if node not in nodes:
             raise ApiError(f"there is no Node {node}; TULLE_NICKNAME must be the name of this node")
         changes.append(stored.record(stored.PEERS, peer_addresses(nodes.values(), node)[0]))

@@ -6,7 +6,7 @@ choose the same recipient.
 """
 
 import logging
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Callable, Iterable, Mapping, Set
 
 from tulle.api.validation import check_target
 from tulle.core.core import Core
@@ -18,13 +18,16 @@ from tulle.host.checks import Check
 from tulle.ipam.merge import RingMismatch, repairing_merge
 from tulle.ipam.ring import Ring
 from tulle.mesh.peername import PeerName, format_name
-from tulle.resources.kubernetes import KeyValues, Node
+from tulle.resources.kubernetes import KeyValues, Node, NodeCondition
 
 log = logging.getLogger(__name__)
 
 GRACE = 30.0
 """Seconds. kubelet registers a Node again that was deleted by mistake."""
 _INTERVAL = 3.0
+_UNAVAILABLE = NodeCondition("NetworkUnavailable", "True")
+"""Left by another pod network or a cloud provider. tulle has no right to change Nodes."""
+_AVAILABLE = '{"status":{"conditions":[{"type":"NetworkUnavailable","status":"False"}]}}'
 
 
 def peer_addresses(nodes: Iterable[Node], own_name: str) -> tuple[list[str], list[str]]:
@@ -48,9 +51,11 @@ def departed_peers(
 
 
 class Nodes:
-    """The host name is the name of its Node."""
+    """The host name is the name of its Node. ``restart`` starts the daemon again."""
 
-    def __init__(self, core: Core, client: Client) -> None:
+    def __init__(self, core: Core, client: Client, restart: Callable[[], None]) -> None:
+        self._restart = restart
+        self._registration = stored.read(core.records, stored.REGISTRATION, registry.Registration)
         self._runner, self._addresses, self._client = core.runner, core.addresses, client
         self._mesh, self._name = core.runner.node.mesh, core.options.nickname
         self._path = f"{client.own('configmaps')}/{registry.NAME}"
@@ -85,6 +90,12 @@ class Nodes:
         place = f"the ConfigMap {self._client.namespace}/{registry.NAME}"
         if self._registry.is_complete and self._registry.only is None:
             found.append(f"{place} is missing; apply tulle's manifest again")
+        own = self._nodes.objects.get(self._name)
+        if own is not None and _UNAVAILABLE in own.status.conditions:
+            found.append(
+                "no pod is scheduled here, because the Node has the condition NetworkUnavailable; run"
+                f" `kubectl patch node {self._name} --subresource=status -p '{_AVAILABLE}'`"
+            )
         if self._mismatch:
             found.append(f"{place} has an IPAM ring that does not fit that of this node: {self._mismatch}")
         return found
@@ -103,15 +114,28 @@ class Nodes:
             self._runner.pump()
 
     async def _reconcile(self) -> None:
-        found = self._registry.only
-        if found is None or not all(watch.is_current for watch in self.watches):
+        found, own = self._registry.only, self._nodes.objects.get(self._name)
+        if found is None or own is None or not all(watch.is_current for watch in self.watches):
             self._departed_since.clear()
             return
+        if self._registration is not None and self._registration.has_ended(own, found):
+            log.info("the state of this daemon belongs to a former Node; starting again")
+            self._restart()
+            return
+        await self._register(own)
         if not self.is_announced:
             await self._client.update(self._path, {registry.peer_entry(self._mesh.self_name): self._name})
             return
         await self._publish_ring(found)
         await self._reclaim(found)
+
+    async def _register(self, own: Node) -> None:
+        registration = registry.Registration(self._mesh.self_name, own.metadata.uid)
+        if registration != self._registration:
+            self._runner.node.keep(stored.record(stored.REGISTRATION, registration))
+            self._runner.pump()
+            await self._runner.saved()
+            self._registration = registration
 
     async def _publish_ring(self, found: KeyValues) -> None:
         """Counts of free addresses change often, and are no reason to write."""

@@ -5,7 +5,7 @@ at all while they lack the API server or their daemon. Their policies must not t
 """
 
 import asyncio
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from dataclasses import replace
 from ipaddress import IPv4Address
@@ -52,13 +52,13 @@ def restore_names(core: Core) -> None:
 
 
 def next_address(
-    first_free: Callable[[Range], int | None], subnet: Range, last: int, avoided: Container[str]
+    first_free: Callable[[Range], int | None], subnet: Range, last: int, is_avoided: Callable[[int], bool]
 ) -> IPv4Address | None:
     """The first free address after ``last``, or else from the beginning of the subnet."""
     middle = min(max(last + 1, subnet.start), subnet.end)
     for start, end in ((middle, subnet.end), (subnet.start, middle)):
         while start < end and (found := first_free(Range(start, end))) is not None:
-            if str(IPv4Address(found)) not in avoided:
+            if not is_avoided(found):
                 return IPv4Address(found)
             start = found + 1
     return None
@@ -70,7 +70,7 @@ class Pods:
     def __init__(self, core: Core, policies: Policies | None, is_announced: Callable[[], bool]) -> None:
         self._core, self._policies, self._is_announced = core, policies, is_announced
         self._last_address = stored.read(core.records, stored.LAST_ADDRESS, int) or 0
-        self._reserved: set[str] = set()
+        self._reserved: set[int] = set()
         self.node_has_address = False
 
     async def expose_node(self) -> float | None:
@@ -107,14 +107,14 @@ class Pods:
         request = replace(
             request, addresses=(str(address),), names=(request.pod,), without_dns=True, publishes=False
         )
-        self._reserved.add(str(address))
+        self._reserved.add(int(address))
         try:
             async with self._policies.protecting(request.pod, address) if self._policies else nullcontext():
                 return await attach(request)
         except OSError as error:  # the runtime cleans up with DEL
             raise UserError(f"{request.pod} cannot be connected: {error.strerror}", 503) from error
         finally:
-            self._reserved.discard(str(address))
+            self._reserved.discard(int(address))
 
     def _obstacle(self, request: ConnectRequest) -> str:
         if not self.node_has_address:
@@ -123,13 +123,17 @@ class Pods:
             return f"the API server has not sent the pod {request.pod} and its network policies yet"
         return ""
 
+    def _is_avoided(self, address: int) -> bool:
+        return address in self._reserved or (self._policies is not None and self._policies.is_listed(address))
+
     async def _choose_address(self) -> IPv4Address:
         addresses = self._core.addresses
         allocator = addresses.allocator
         subnet = allocator.config.default_subnet
         while True:
-            avoided = self._reserved | (self._policies.listed_addresses() if self._policies else set())
-            found = next_address(allocator.first_free, host_range(subnet), self._last_address, avoided)
+            found = next_address(
+                allocator.first_free, host_range(subnet), self._last_address, self._is_avoided
+            )
             if found is not None:
                 self._last_address = int(found)
                 self._core.runner.node.keep(stored.record(stored.LAST_ADDRESS, self._last_address))

@@ -6,7 +6,9 @@ previous daemon stay as they are.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping
+import sys
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable, Mapping, Set
 from contextlib import asynccontextmanager
 from functools import partial
 from ipaddress import IPv4Address
@@ -15,6 +17,7 @@ from typing import Any
 from tulle.features.kubernetes.client import Client, Watch
 from tulle.host.checks import Check
 from tulle.host.firewall.pods_policy import PolicyTables
+from tulle.host.netlink import interfaces
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.tasks import uncancelled
 from tulle.resources.kubernetes import NetworkPolicy, Object, Pod
@@ -23,8 +26,13 @@ from tulle.resources.network_policy.pod_index import Sandbox
 from tulle.resources.network_policy.ruleset import Ruleset
 
 _POLICIES = "/apis/networking.k8s.io/v1/networkpolicies"
+_IPVS_LINK = "kube-ipvs0"
+"""IPVS replaces the address of a Service after the input hook, and sends packets past the forward hook."""
 _PACE = 0.05
 """Seconds between two transactions, so that a rollout is written in batches."""
+_SWITCH_INTERVAL = 0.0005
+"""Seconds for which the thread keeps the interpreter when the event loop needs it. The loop waits that long
+after each system call, and Python's default of 5 ms would stall the traffic of the sleeve."""
 
 Setter = Callable[[str, Any], None]
 
@@ -35,7 +43,7 @@ class Policies:
     def __init__(self, client: Client, node: str, sandboxes: Callable[[], Mapping[int, Sandbox]]) -> None:
         self._node, self._sandboxes = node, sandboxes
         self._compiler, self._tables, self._lock = PolicyCompiler(node), PolicyTables(), asyncio.Lock()
-        self._pending: dict[tuple[Setter, str], None] = {}
+        self._pending: defaultdict[Setter, set[str]] = defaultdict(set)
         self._starting: dict[int, Sandbox] = {}
         self._problems: list[str] = []
         self._write_error = ""
@@ -49,15 +57,15 @@ class Policies:
         self.watches = tuple(self._watch_of.values())
 
     def _watch(self, client: Client, path: str, kind: type[Object], setter: Setter) -> Watch[Any]:
-        def changed(key: str) -> None:
-            if key:
-                self._pending[setter, key] = None
+        def changed(keys: Set[str]) -> None:
+            self._pending[setter] |= keys
             self.check.request()
 
         self._watch_of[setter] = Watch(client, path, kind, changed)
         return self._watch_of[setter]
 
     async def run(self) -> None:
+        sys.setswitchinterval(_SWITCH_INTERVAL)
         try:
             await self.check.run()
         finally:
@@ -65,15 +73,22 @@ class Policies:
                 await asyncio.to_thread(self._tables.close)
 
     def problems(self) -> list[str]:
-        return [*self._problems, *filter(None, [self._write_error])]
+        found = [*self._problems, *filter(None, [self._write_error])]
+        isolates = self.ruleset is not None and any(self.ruleset.isolated.values())
+        if isolates and interfaces.index_of(_IPVS_LINK) is not None:
+            found.append(
+                "kube-proxy uses IPVS, with which network policies are not enforced correctly for Services;"
+                " switch it to iptables or nftables, and reboot this node"
+            )
+        return found
 
     @property
     def is_in_force(self) -> bool:
         return self.ruleset is not None and not self._write_error
 
-    def listed_addresses(self) -> set[str]:
-        """The addresses that other nodes attribute to a pod."""
-        return {address for pod in self._pods.objects.values() for address in pod.addresses}
+    def is_listed(self, address: int) -> bool:
+        """Whether other nodes attribute this address to a pod."""
+        return self._compiler.is_listed(address)
 
     def knows(self, key: str, uid: str) -> bool:
         """Whether the policies of a pod are known. A new pod may have policies that are as new, so it needs
@@ -102,10 +117,11 @@ class Policies:
         async with self._lock:
             if not all(watch.is_complete for watch in self.watches):
                 return
-            changes = [
-                (setter, key, self._watch_of[setter].objects.get(key)) for setter, key in self._pending
-            ]
-            self._pending = {}
+            changes = {
+                setter: dict(zip(keys, map(self._watch_of[setter].objects.get, keys), strict=True))
+                for setter, keys in self._pending.items()
+            }
+            self._pending.clear()
             sandboxes = {**self._starting, **self._sandboxes()}
             try:
                 await uncancelled(asyncio.to_thread(self._apply, changes, sandboxes, from_scratch))
@@ -119,12 +135,13 @@ class Policies:
 
     def _apply(
         self,
-        changes: list[tuple[Setter, str, Object | None]],
+        changes: Mapping[Setter, Mapping[str, Object | None]],
         sandboxes: Mapping[int, Sandbox],
         from_scratch: bool,
     ) -> None:
-        for setter, key, value in changes:
-            setter(key, value)
+        for setter, objects in changes.items():
+            for key, value in objects.items():
+                setter(key, value)
         self._compiler.set_sandboxes(sandboxes)
         ruleset = self._compiler.ruleset()
         self._problems = self._compiler.problems()

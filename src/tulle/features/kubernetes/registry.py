@@ -13,7 +13,7 @@ import msgspec
 from tulle.ipam.ring import Ring
 from tulle.ipam.stored_addresses import RING, RING_KEY, restore, ring_record
 from tulle.mesh.peername import UNKNOWN_PEER, PeerName, format_name, parse_name
-from tulle.resources.kubernetes import KeyValues
+from tulle.resources.kubernetes import KeyValues, Node
 
 NAME, WEAVE_NAME = "tulle", "weave-net"
 RING_ENTRY = "ring"
@@ -27,6 +27,22 @@ class _WeavePeer(msgspec.Struct, rename="pascal"):
 
 class _WeavePeers(msgspec.Struct, rename="pascal"):
     peers: list[_WeavePeer] = []
+
+
+class Registration(msgspec.Struct, frozen=True):
+    """A peer, and the UID of the Node for which it has announced itself."""
+
+    peer: PeerName
+    node_uid: str
+
+    def has_ended(self, node: Node, registry: KeyValues) -> bool:
+        """Whether the peer's state is that of a former Node: its addresses were reclaimed, it was in another
+        cluster, or the disk was copied.
+
+        One sign alone is not enough. A Node that was deleted by mistake gets a new UID, and a manifest that
+        is applied again has an empty ConfigMap.
+        """
+        return node.metadata.uid != self.node_uid and registry.data.get(peer_entry(self.peer)) != node.key
 
 
 def peer_entry(peer: PeerName) -> str:

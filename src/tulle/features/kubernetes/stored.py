@@ -20,6 +20,8 @@ KNOWN_PASSWORDS = "known-passwords"
 """Digests of the passwords that were in force on this host, oldest first."""
 LAST_ADDRESS = "last-address"
 """The address of the newest pod, as a number."""
+REGISTRATION = "registration"
+"""The Node to which the state belongs: a ``registry.Registration``."""
 
 
 def record(key: str, value: object) -> Save:

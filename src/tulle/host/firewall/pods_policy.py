@@ -11,6 +11,7 @@ Each change is one transaction with only the differences. Without isolated pods 
 import logging
 import struct
 from collections.abc import Iterable, Iterator, Mapping, Set
+from functools import cache
 from typing import Any, NamedTuple
 
 from tulle.host.firewall import nfnetlink, nft
@@ -56,6 +57,8 @@ _LINK_CONTROL = (
     [_IS_ICMPV6, match(transport(0, 8), 143)],  # MLDv2
     [match(meta("l4proto"), "igmp")],
 )
+_BUCKETS = "0123456789abcdef"
+"""The policies of a direction are spread over these chains, because removing a policy rewrites its chain."""
 _NOT_ROUTED = match(field("ip6", "hoplimit"), 255)
 """With br_netfilter, the forward hook also sees bridged frames."""
 _HOOKS: tuple[tuple[nft.Chain, Direction], ...] = (
@@ -105,11 +108,12 @@ class _Set(NamedTuple):
 
 
 class _Chains(NamedTuple):
-    """The requests that create the chains of a policy, and those that add its rules to the chain of its
-    direction. In ``names``, a chain comes before those to which it jumps."""
+    """The chains of a policy, the number of their rules, and the requests that add the policy to its
+    ``bucket``. In ``names``, a chain comes before those to which it jumps."""
 
-    names: list[str]
-    creation: list[Message]
+    names: tuple[str, ...]
+    rule_count: int
+    bucket: str
     dispatch: list[Message]
 
 
@@ -157,17 +161,13 @@ class PolicyTables:
         generation = self._kernel.generation()
         if generation == self._intact_at:
             return ""
-        requests = [
-            *_skeleton(),
-            *self._dispatch(self._written, "Egress"),
-            *self._dispatch(self._written, "Ingress"),
-        ]
-        requests += [message for chains in self._chains.values() for message in chains.creation]
+        expected = sum(message.kind == nfnetlink.NEWRULE for message in _skeleton())
+        expected += sum(chains.rule_count + len(chains.dispatch) for chains in self._chains.values())
         found = sum(
             len(self._kernel.dump(nfnetlink.GETRULE, nfnetlink.FAMILIES[family], _PLACE))
             for family in POLICY_FAMILIES
         )
-        if found != sum(message.kind == nfnetlink.NEWRULE for message in requests):
+        if found != expected:
             return "had other rules" if found else "was removed"
         self._intact_at = generation
         return ""
@@ -179,8 +179,9 @@ class PolicyTables:
             for family in POLICY_FAMILIES
             for command in nft.whole_table(POLICY_TABLE, (), (), family=family)
         ]
-        directions = nft.contents(POLICY_TABLE, map(nft.Chain, DIRECTIONS), ())
-        self._kernel.change([*nft.encode([*tables, *directions]), *self._changes(None, wanted), *_skeleton()])
+        buckets = [f"{direction}-{digit}" for direction in DIRECTIONS for digit in _BUCKETS]
+        chains = nft.contents(POLICY_TABLE, map(nft.Chain, [*DIRECTIONS, *buckets]), ())
+        self._kernel.change([*nft.encode([*tables, *chains]), *self._changes(None, wanted), *_skeleton()])
 
     def _changes(self, before: Ruleset | None, wanted: Ruleset) -> list[Message]:
         """Objects are added before the rules that use them, and removed after these."""
@@ -193,15 +194,15 @@ class PolicyTables:
         ]
         added, removed = wanted.policies.keys() - old_policies, old_policies.keys() - wanted.policies
         for name in added:
-            self._chains[name] = _chains_of(name, wanted.policies[name])
-            messages += self._chains[name].creation
-        for direction in DIRECTIONS:
-            if before is None or any(old_policies[name].direction == direction for name in removed):
-                messages += [_flush(direction), *self._dispatch(wanted, direction)]
-            else:
-                new = (name for name in added if wanted.policies[name].direction == direction)
-                messages += [message for name in new for message in self._chains[name].dispatch]
-        for chain in (chain for name in removed for chain in self._chains.pop(name).names):
+            self._chains[name], creation = _chains_of(name, wanted.policies[name])
+            messages += creation
+        obsolete = [self._chains.pop(name) for name in removed]
+        rewritten = {chains.bucket for chains in obsolete}
+        messages += map(_flush, rewritten)
+        for name, chains in self._chains.items():
+            if name in added or chains.bucket in rewritten:
+                messages += chains.dispatch
+        for chain in (chain for chains in obsolete for chain in chains.names):
             messages += [
                 _flush(chain),
                 Message(_DELCHAIN, _INET, _PLACE + text(nfnetlink.CHAIN_NAME, chain), 0),
@@ -211,10 +212,6 @@ class PolicyTables:
                 Message(_DELSET, old_sets[name].family, nfnetlink.named_set(POLICY_TABLE, name), 0)
             )
         return messages
-
-    def _dispatch(self, ruleset: Ruleset, direction: Direction) -> list[Message]:
-        names = (name for name, policy in ruleset.policies.items() if policy.direction == direction)
-        return [message for name in names for message in self._chains[name].dispatch]
 
 
 def _isolates(ruleset: Ruleset) -> bool:
@@ -264,9 +261,12 @@ def _in_set(end: str, name: str) -> list[Expression]:
     return [match(field(protocol, end), f"@{name}-v{version}") for version, protocol in _PROTOCOLS.items()]
 
 
+@cache
 def _skeleton() -> list[Message]:
-    """The base chains, which never change."""
-    rules: list[nft.Rule] = []
+    """The base chains and the jumps to the buckets, which never change."""
+    rules: list[nft.Rule] = [
+        (direction, "", [_jump(f"{direction}-{digit}")]) for direction in DIRECTIONS for digit in _BUCKETS
+    ]
     for chain, direction in _HOOKS:
         rules.append(
             (chain.name, "", [match(bits(connection("state"), _ESTABLISHED_OR_RELATED), 0, "!="), ACCEPT])
@@ -297,7 +297,8 @@ def _skeleton() -> list[Message]:
     )
 
 
-def _chains_of(name: str, policy: CompiledPolicy) -> _Chains:
+def _chains_of(name: str, policy: CompiledPolicy) -> tuple[_Chains, list[Message]]:
+    """Also the requests that create them."""
     names, rules = [name], []
     for position, rule in enumerate(policy.rules):
         peers_chain = name
@@ -309,14 +310,10 @@ def _chains_of(name: str, policy: CompiledPolicy) -> _Chains:
         peers = (condition for peer in rule.peers for condition in _peer_conditions(peer, policy.direction))
         rules += [(peers_chain, "", [condition, ACCEPT]) for condition in peers]
     subjects = _in_set(_SUBJECT[policy.direction], policy.subjects)
-    dispatch: list[nft.Rule] = [
-        (policy.direction, policy.key, [subject, _jump(name)]) for subject in subjects
-    ]
-    return _Chains(
-        names,
-        nft.encode(nft.contents(POLICY_TABLE, map(nft.Chain, names), rules)),
-        nft.encode(nft.contents(POLICY_TABLE, (), dispatch)),
-    )
+    bucket = f"{policy.direction}-{name[-1]}"  # names end with a digest
+    dispatch: list[nft.Rule] = [(bucket, policy.key, [subject, _jump(name)]) for subject in subjects]
+    chains = _Chains(tuple(names), len(rules), bucket, nft.encode(nft.contents(POLICY_TABLE, (), dispatch)))
+    return chains, nft.encode(nft.contents(POLICY_TABLE, map(nft.Chain, names), rules))
 
 
 def _peer_conditions(peer: AddressRange | str, direction: Direction) -> list[Expression]:

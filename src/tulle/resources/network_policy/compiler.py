@@ -40,6 +40,10 @@ class PolicyCompiler:
         else:
             self._translations[key] = Translation(policy)
 
+    def is_listed(self, address: int) -> bool:
+        """Whether a Pod object has this address. Another thread may ask while changes are made."""
+        return address in self._index.listed_by
+
     def problems(self) -> list[str]:
         found = [problem for translation in self._translations.values() for problem in translation.problems]
         return found + [

@@ -31,9 +31,10 @@ class PodIndex:
         self._node = node
         self.holders: dict[int, Pod] = {}
         self.sandboxes: Mapping[int, Sandbox] = {}
+        self.listed_by: dict[int, tuple[str, ...]] = {}
+        """The keys of the Pod objects with each address. Unlike sets, tuples burden no garbage collection."""
         self._pods: dict[str, Pod] = {}
         self._namespace_labels: dict[str, Mapping[str, str]] = {}
-        self._listed_by: defaultdict[int, set[str]] = defaultdict(set)
         self._in_namespace: defaultdict[str, set[int]] = defaultdict(set)
         self._with_label: defaultdict[tuple[str, str], set[int]] = defaultdict(set)
 
@@ -42,10 +43,13 @@ class PodIndex:
         former, current = _ipv4_addresses(before), _ipv4_addresses(pod)
         if pod is not None:
             self._pods[key] = pod
-        for address in former:
-            _discard(self._listed_by, address, key)
-        for address in current:
-            self._listed_by[address].add(key)
+        for address in former - current:
+            if others := tuple(other for other in self.listed_by[address] if other != key):
+                self.listed_by[address] = others
+            else:
+                del self.listed_by[address]
+        for address in current - former:
+            self.listed_by[address] = (*self.listed_by.get(address, ()), key)
         affected = former | current
         if pod is not None and pod.spec.node_name == self._node:
             affected |= {address for address, sandbox in self.sandboxes.items() if sandbox.pod_key == key}
@@ -104,7 +108,7 @@ class PodIndex:
 
     def _holder_of(self, address: int) -> Pod | None:
         if (sandbox := self.sandboxes.get(address)) is None:
-            pods = [self._pods[key] for key in self._listed_by.get(address, ())]
+            pods = [self._pods[key] for key in self.listed_by.get(address, ())]
             return pods[0] if len(pods) == 1 and pods[0].spec.node_name != self._node else None
         # A sandbox keeps its pod, even if that is deleted or another pod gets its name.
         known, pod = self.holders.get(address), self._pods.get(sandbox.pod_key)

@@ -1,8 +1,13 @@
-"""The compiled policies of one node: values that ``host/firewall/pods_policy.py`` writes to nftables."""
+"""The compiled policies of one node: values that ``host/firewall/pods_policy.py`` writes to nftables.
+
+There are thousands, and a garbage collection stops all threads, so the parts of policies are exempt from it.
+"""
 
 from collections.abc import Mapping
 from ipaddress import IPv4Address, IPv6Address
 from typing import NamedTuple
+
+from msgspec import Struct
 
 from tulle.networks.ipv6 import without_prefix
 from tulle.resources.kubernetes import Direction
@@ -13,12 +18,12 @@ DIRECTIONS: tuple[Direction, ...] = ("Egress", "Ingress")
 Address = IPv4Address | IPv6Address
 
 
-class AddressRange(NamedTuple):
+class AddressRange(Struct, frozen=True, gc=False):
     first: Address
     last: Address
 
 
-class PortRange(NamedTuple):
+class PortRange(Struct, frozen=True, gc=False):
     """``protocol`` is "tcp", "udp" or "sctp"."""
 
     protocol: str
@@ -26,14 +31,14 @@ class PortRange(NamedTuple):
     last: int
 
 
-class NamedPort(NamedTuple):
+class NamedPort(Struct, frozen=True, gc=False):
     """``destinations`` names a set whose members are made by ``port_member``."""
 
     protocol: str
     destinations: str
 
 
-class AllowRule(NamedTuple):
+class AllowRule(Struct, frozen=True, gc=False):
     """Allows connections with any of the peers, to any of the ports. A peer is a range, or the name of a set
     of pods. Without ``ports``, all protocols are allowed."""
 
@@ -41,7 +46,7 @@ class AllowRule(NamedTuple):
     ports: tuple[PortRange | NamedPort, ...]
 
 
-class CompiledPolicy(NamedTuple):
+class CompiledPolicy(Struct, frozen=True, gc=False):
     """One direction of the policy ``key``. ``subjects`` names the set of this node's pods that it selects."""
 
     key: str

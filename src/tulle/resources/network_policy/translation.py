@@ -5,7 +5,6 @@ What cannot be understood allows nothing, and is reported.
 
 from hashlib import blake2b
 from ipaddress import ip_address, ip_network
-from typing import NamedTuple
 
 import msgspec
 
@@ -32,7 +31,7 @@ _PROTOCOLS = ("TCP", "UDP", "SCTP")
 _MAX_PORT = 65535
 
 
-class Selection(NamedTuple):
+class Selection(msgspec.Struct, frozen=True, gc=False):
     """The pods in one namespace, or in the selected namespaces. ``is_local``: only the pods on this node."""
 
     namespaces: str | LabelSelector
@@ -40,7 +39,7 @@ class Selection(NamedTuple):
     is_local: bool = False
 
 
-class PortName(NamedTuple):
+class PortName(msgspec.Struct, frozen=True, gc=False):
     """The ports of all pods that have this name."""
 
     name: str

@@ -9,8 +9,10 @@ import pytest
 from tulle.config.options import FlagError, parse_options
 from tulle.features.kubernetes.nodes import departed_peers, peer_addresses
 from tulle.features.kubernetes.pods import next_address
+from tulle.features.kubernetes.registry import Registration, peer_entry
 from tulle.ipam.ring import Range
-from tulle.resources.kubernetes import Node
+from tulle.mesh.peername import PeerName
+from tulle.resources.kubernetes import KeyValues, Node
 
 
 def test_only_silent_peers_of_deleted_or_replaced_nodes_have_departed() -> None:
@@ -23,6 +25,24 @@ def test_only_silent_peers_of_deleted_or_replaced_nodes_have_departed() -> None:
         6: "deleted but running",
     }
     assert departed_peers(announced, {1, 5, 6, 7}, {"up", "unreachable", "replaced"}) == {3, 4}
+
+
+@pytest.mark.parametrize(
+    ("uid", "announced_as", "has_ended"),
+    [
+        pytest.param("first", "n1", False, id="unchanged"),
+        pytest.param("first", None, False, id="manifest applied again"),
+        pytest.param("second", "n1", False, id="Node deleted by mistake"),
+        pytest.param("second", None, True, id="reclaimed, or another cluster"),
+        pytest.param("second", "original", True, id="cloned disk"),
+    ],
+)
+def test_state_is_discarded_only_if_it_belongs_to_a_former_node(
+    uid: str, announced_as: str | None, has_ended: bool
+) -> None:
+    peer, node = PeerName(7), msgspec.convert({"metadata": {"name": "n1", "uid": uid}}, Node)
+    registry = KeyValues(data={peer_entry(peer): announced_as} if announced_as else {})
+    assert Registration(peer, "first").has_ended(node, registry) == has_ended
 
 
 def test_the_peers_are_the_other_linux_nodes() -> None:
@@ -54,7 +74,7 @@ def test_addresses_rotate_and_skip_those_of_listed_pods(
     def first_free(within: Range) -> int | None:
         return next((free for free in (2, 5, 8) if within.start <= free < within.end), None)
 
-    found = next_address(first_free, Range(1, 10), last, {f"0.0.0.{number}" for number in avoided})
+    found = next_address(first_free, Range(1, 10), last, avoided.__contains__)
     assert (found and int(found)) == expected
 
 
