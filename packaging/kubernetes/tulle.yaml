@@ -89,9 +89,11 @@ spec:
             - {name: pods, mountPath: /run/netns, mountPropagation: HostToContainer}
             - {name: plugins, mountPath: /opt/cni/bin}
             - {name: networks, mountPath: /etc/cni/net.d}
+            - {name: iptables-lock, mountPath: /run/xtables.lock}
       volumes:
         - {name: state, hostPath: {path: /var/lib/tulle, type: DirectoryOrCreate}}
         - {name: socket, hostPath: {path: /run/tulle, type: DirectoryOrCreate}}
         - {name: pods, hostPath: {path: /run/netns, type: DirectoryOrCreate}}
         - {name: plugins, hostPath: {path: /opt/cni/bin, type: DirectoryOrCreate}}
         - {name: networks, hostPath: {path: /etc/cni/net.d, type: DirectoryOrCreate}}
+        - {name: iptables-lock, hostPath: {path: /run/xtables.lock, type: FileOrCreate}}

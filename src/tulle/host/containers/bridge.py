@@ -194,8 +194,9 @@ def _routing_rules(bridge: str, resolver: IPv4Address | IPv6Address, has_pods: b
 
     Over IPv6, containers can have a default route although their network has no egress. They are told so.
     """
-    refuses = resolver.version == 6 and not has_pods
-    refused = [Rule(RESOLVER_TABLE, incoming=bridge, refused=True)] if refuses else []
+    if has_pods:  # they have no marks, and each of their packets would pass the rules twice
+        return RoutingRules((Rule(RESOLVER_TABLE, source=resolver),), RESOLVER_TABLE, resolver.version)
+    refused = [Rule(RESOLVER_TABLE, incoming=bridge, refused=True)] if resolver.version == 6 else []
     rules = (*marks.rules(bridge, RESOLVER_TABLE), *refused, Rule(RESOLVER_TABLE, source=resolver))
     return RoutingRules(rules, RESOLVER_TABLE, resolver.version)
 

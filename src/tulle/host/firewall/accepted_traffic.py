@@ -15,6 +15,8 @@ MARK = "tulle: "
 USER_CHAIN = "DOCKER-USER"
 LAST = f"{MARK}published to "
 """The beginning of the comment of the rule that comes last."""
+PODS = f"{MARK}pods: "
+"""The same for the rules of a Kubernetes node. kube-proxy and policy controllers must see packets first."""
 UFW_DEFAULT_CHAINS = ("ufw-after-", "ufw6-after-")
 """The beginnings of the chains with which ufw logs what its rules have not accepted."""
 

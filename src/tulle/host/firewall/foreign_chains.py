@@ -14,7 +14,14 @@ from ipaddress import IPv4Network
 from typing import Any
 
 from tulle.host.firewall import default_verdict, nft
-from tulle.host.firewall.accepted_traffic import LAST, MARK, UFW_DEFAULT_CHAINS, USER_CHAIN, AcceptedTraffic
+from tulle.host.firewall.accepted_traffic import (
+    LAST,
+    MARK,
+    PODS,
+    UFW_DEFAULT_CHAINS,
+    USER_CHAIN,
+    AcceptedTraffic,
+)
 from tulle.host.firewall.default_verdict import Bridged, Step, drops_the_rest
 from tulle.host.firewall.expressions import ACCEPT, field, match, meta, prefix
 from tulle.host.firewall.marks import BRIDGED, FOR_HOST, OTHER_BRIDGE, PACKET, PUBLISHED, ROUTED, has
@@ -174,7 +181,7 @@ class Chain:
         ours = [rule for rule in self.rules if rule.comment.startswith(MARK) or rule.accepts_all_on(bridge)]
         others = [rule for rule in self.rules if rule not in ours]
         handles = [rule.handle for rule in others]
-        last = [comment for comment in wanted if comment.startswith(LAST)]
+        last = [comment for comment in wanted if comment.startswith((LAST, PODS))]
         first = [comment for comment in wanted if comment not in last]
         start = _start(others)
         end = max(start, self._end(others))
@@ -288,7 +295,7 @@ def _forward(accepted: AcceptedTraffic) -> dict[str, list[nft.Command]]:
     bridge = accepted.bridge
     coming, going = (match(meta(key), bridge) for key in ("iifname", "oifname"))
     if accepted.has_pods:
-        return {f"{MARK}from pods": [coming, *_END], f"{MARK}to pods": [going, *_END]}
+        return {f"{PODS}out": [coming, *_END], f"{PODS}in": [going, *_END]}
     accepts = {f"{MARK}within {bridge}": [coming, going, *_END]}
     if accepted.exposed:
         accepts |= _marked(f"out of {bridge}", OTHER_BRIDGE, coming, operator="!=")

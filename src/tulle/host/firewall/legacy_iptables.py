@@ -16,7 +16,14 @@ from functools import lru_cache
 from ipaddress import IPv4Network
 from pathlib import Path
 
-from tulle.host.firewall.accepted_traffic import LAST, MARK, UFW_DEFAULT_CHAINS, USER_CHAIN, AcceptedTraffic
+from tulle.host.firewall.accepted_traffic import (
+    LAST,
+    MARK,
+    PODS,
+    UFW_DEFAULT_CHAINS,
+    USER_CHAIN,
+    AcceptedTraffic,
+)
 from tulle.host.firewall.default_verdict import (
     ACCEPT,
     DROP,
@@ -149,7 +156,7 @@ def _all_accepts(accepted: AcceptedTraffic | None, program: str) -> dict[str, li
     if accepted is None:
         return {"FORWARD": [], "INPUT": [], "OUTPUT": [], _EARLY: []}
     if program == _IPV6:
-        accepted = AcceptedTraffic(accepted.bridge, routed=accepted.routed)
+        accepted = AcceptedTraffic(accepted.bridge, routed=accepted.routed, has_pods=accepted.has_pods)
     let_in = (*_marked(FOR_HOST), *_end(f"let in for {accepted.bridge}"))
     let_out = (*_marked(FOR_HOST), *_end(f"let out for {accepted.bridge}"))
     bridged = (*_marked(BRIDGED), *_end(f"bridged by {accepted.bridge}"))
@@ -159,6 +166,9 @@ def _all_accepts(accepted: AcceptedTraffic | None, program: str) -> dict[str, li
 def accepts(accepted: AcceptedTraffic) -> list[Rule]:
     """The rules for the FORWARD chain, in the format of ``iptables -S``."""
     bridge, networks = accepted.bridge, accepted.exposed
+    if accepted.has_pods:
+        purpose = PODS.removeprefix(MARK)
+        return [("-i", bridge, *_end(f"{purpose}out")), ("-o", bridge, *_end(f"{purpose}in"))]
     rules = [("-i", bridge, "-o", bridge, *_end(f"within {bridge}"))]
     if networks:
         rules.append(
@@ -227,7 +237,7 @@ def _place_last(
 
 
 def _is_last(rule: Rule) -> bool:
-    return any(word.startswith(LAST) for word in rule)
+    return any(word.startswith((LAST, PODS)) for word in rule)
 
 
 @lru_cache(maxsize=8)

@@ -131,13 +131,16 @@ def all_rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
     """Every rule, in order: chain, comment, expressions."""
     if config.has_pods and config.gateway is not None:
         return [
+            *pods.early_accepts(config.gateway),
             *_bridged(config),
             *_spoofed(config),
             *wireguard_rules(config.wireguard, config.port),
             *_tunnels(config),
             *_closed(config, wanted.others),
+            *(_let_out(config) if wanted.drops_output else ()),
             *pods.rules(config.gateway),
             ("delivered", "no mark for what a tunnel contains", marks.remove()),
+            *([("leaving", "no mark for tunnels", marks.remove())] if wanted.drops_output else ()),
         ]
     return [
         *_bridged(config),
