@@ -71,12 +71,14 @@ def test_pods_nodes_services_and_host_ports(scene: Scene, version: int) -> None:
 
 
 @core
-def test_pods_of_two_nodes_use_the_same_source_port(scene: Scene) -> None:
+@pytest.mark.parametrize("version", [4, 6])
+def test_pods_of_two_nodes_use_the_same_source_port(scene: Scene, version: int) -> None:
+    service = scene.service("b", version)
     with contextlib.ExitStack() as cleanup:
-        connections = [cleanup.enter_context(pod.socket(kind=TCP)) for pod in (scene.a, scene.c)]
+        connections = [cleanup.enter_context(socket_for(pod, service, TCP)) for pod in (scene.a, scene.c)]
         for connection in connections:
-            connection.bind(("", 20000))
-            connection.connect((scene.service("b"), 80))
+            connection.bind(("", 20000 + version))
+            connection.connect((service, 80))
             connection.recv(200)
         for connection in connections:
             connection.send(b"x")
