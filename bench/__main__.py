@@ -19,7 +19,17 @@ from bench.all_results import speed_table
 from bench.goals import GOALS
 from bench.page import ROOT, load, save, write_pages
 
-ON_REQUEST = {"encrypted", "failover", "install", "plugins", "quorum", "quorum_rate", "scale", "wireguard"}
+ON_REQUEST = {
+    "encrypted",
+    "failover",
+    "install",
+    "kubernetes",
+    "plugins",
+    "quorum",
+    "quorum_rate",
+    "scale",
+    "wireguard",
+}
 """Parts that take long, or need packages that are not installed by default."""
 
 

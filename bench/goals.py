@@ -202,6 +202,7 @@ TOPICS = {
     ),
     "Traffic by `wireguard`": ("wireguard",),
     "Traffic by `sleeve`": ("sleeve",),
+    "Kubernetes": ("kubernetes",),
     "Clusters": ("failover", "mesh_start", "quorum", "scale", "map", "trace"),
 }
 """The parts in the order of the page."""
@@ -223,6 +224,7 @@ GOALS: dict[str, Callable[[Any], list[Line]]] = {
     "wireguard": _wireguard,
     "docker": _lines,
     "docker_partitions": _lines,
+    "kubernetes": _lines,
     "failover": _failover,
     "quorum": _quorum,
     "scale": _scale,

@@ -9,7 +9,7 @@ measured version; ``page`` drops that column when all results are of one version
 
 import json
 import statistics
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -69,6 +69,9 @@ fresh Debian systems. `docker run` starts and removes a container that does noth
 `dnsperf` on loopback; the range covers existing and unknown names, with 100 and with 10,000 names.
 
 {daemon}{failover}
+## Kubernetes
+
+{kubernetes}
 ## Partitions
 
 How many operations succeeded during several partitions, on all sides together. Against Docker's overlay with
@@ -88,7 +91,6 @@ discovery, so this is not a full mesh. The figures do not include the probes of 
 Run `.venv/bin/python -m bench PART...` in a checkout, as root, on an idle machine. The table lists the
 parts behind this page, and the versions of the software that they compare with.
 `bench/results/README.md` has all other figures, the goals that are not met, and the runs of the simulator.
-[Kubernetes](kubernetes.md#speed) has its own figures.
 
 {sources}"""
 
@@ -119,6 +121,21 @@ failure, the figure is the time until they avoid that host. After a harmless eve
 they wrongly avoided it.
 
 """
+_KUBERNETES = """\
+Pod to pod over kernel VXLAN on a real cluster of two nodes, per CPU time. The flannel-style network is on two
+other hosts, with a copy of kube-proxy's rules for 20 Services.
+
+{speed}
+The policy work of one node in a cluster with 5,000 pods and 500 policies, with a scripted API server and the
+real kernel. A duration lasts until the kernel has the change. The delay is the longest time for which the
+daemon's event loop was kept from other work. Lower is better.
+
+{policies}"""
+_POD_MEASURES = {
+    "stream": "TCP throughput",
+    "round_trips": "round trips per second",
+    "connections": "new connections per second",
+}
 _EVENTS = {
     "power": "power loss",
     "udp": "UDP blocked",
@@ -130,7 +147,7 @@ _EVENTS = {
 _CLIENTS = {"port": "published port", "dns": "DNS name", "gateway": "egress gateway"}
 _SHOWN = (
     *("wireguard", "encrypted", "docker", "published", "fast_path"),
-    *("install", "idle", "dns", "failover", "docker_partitions", "quorum", "scale"),
+    *("install", "idle", "dns", "failover", "kubernetes", "docker_partitions", "quorum", "scale"),
 )
 
 
@@ -177,6 +194,7 @@ def page(results: Results) -> str:
         fast_path=_fast_path(results["fast_path"]) if "fast_path" in results else "",
         daemon=figures(("Measure", "Result", "Better", "Version"), _daemon(results)),
         failover=failover,
+        kubernetes=_kubernetes(results, figures),
         partitions=figures(
             ("Measure", "Compared with", "Its result", "tulle", "Better", "Version"), _partitions(results)
         ),
@@ -280,6 +298,22 @@ def _daemon(results: Results) -> Iterator[Cells]:
         ),
     ):
         yield measure, result, better, _version(results[part])
+
+
+def _kubernetes(results: Results, figures: Callable[[Cells, Iterable[Cells]], str]) -> str:
+    if "kubernetes" not in results:
+        return "Not measured yet: run `python -m bench kubernetes`.\n"
+    result, version = results["kubernetes"]["result"], _version(results["kubernetes"])
+    speed = [
+        (_POD_MEASURES[measure], "a flannel-style VXLAN", f"{ratio:.2f}", HIGHER, version)
+        for measure, ratio in result["speed"].items()
+    ]
+    steps = [
+        (step, *(f"{times[name]:,.0f}" for name in ("median", "max", "loop delay")), version)
+        for step, times in result["policies"].items()
+    ]
+    head = ("Step", "Median, ms", "Worst, ms", "Event loop delay, ms", "Version")
+    return _KUBERNETES.format(speed=figures(_COMPARISON, speed), policies=figures(head, steps))
 
 
 def _failover(entry: Results) -> Iterator[Cells]:

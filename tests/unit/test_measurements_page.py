@@ -45,3 +45,13 @@ def test_one_version_is_stated_once() -> None:
     assert "| Version |" not in text
     assert "Each row gives the tulle version" not in text
     assert "| dnsmasq 2.91 |" in text
+
+
+def test_kubernetes_has_a_section_with_and_without_a_result() -> None:
+    results = {part: entry for part, entry in load().items() if part != "kubernetes"}
+    assert "## Kubernetes\n\nNot measured yet" in page(results)
+    steps = {"relist": {"median": 1200.4, "max": 1300, "loop delay": 4.2}}
+    result = {"speed": {"stream": 1.25}, "policies": steps}
+    results["kubernetes"] = {"code": "abc1234", "version": "0.7.0", "machine": "Linux", "result": result}
+    assert "| TCP throughput | a flannel-style VXLAN | 1.25 | higher |" in page(results)
+    assert "| relist | 1,200 | 1,300 | 4 |" in page(results)

@@ -1,0 +1,101 @@
+"""Pod to pod over kernel VXLAN, beside a VXLAN as flannel sets it up.
+
+That network is on two other hosts, which have a copy of kube-proxy's rules and none of tulle's. The load is
+that of ``bench.fast_path``: client and server share one CPU at real-time priority, so each rate is the
+inverse of the CPU time of both nodes.
+"""
+
+import os
+import re
+from functools import partial
+from pathlib import Path
+
+from bench.turns import beside
+from lab import Lab, Namespace, wait_until
+from lab import run as command
+from lab.kubernetes import Cluster, Pod
+from tulle.mtu import DEFAULT_MTU
+
+MEASURES = "stream", "round_trips", "connections"
+ROUNDS, MILLISECONDS, SERVICES = 9, 200, 20
+_FLANNEL_RULES = """*nat
+-A POSTROUTING -s 10.244.0.0/16 -d 10.244.0.0/16 -j RETURN
+-A POSTROUTING -s 10.244.0.0/16 ! -d 224.0.0.0/4 -j MASQUERADE
+COMMIT
+*filter
+-A FORWARD -s 10.244.0.0/16 -j ACCEPT
+-A FORWARD -d 10.244.0.0/16 -j ACCEPT
+COMMIT
+"""
+
+
+def run() -> dict[str, float]:
+    """tulle's rate divided by the other's, by measure."""
+    with Lab() as lab:
+        cluster = Cluster(lab)
+        trusted = '\n            - {name: TULLE_TRUSTED_SUBNETS, value: "10.99.0.0/24"}'
+        manifest = cluster.prepare_tulle().replace("has a variable", "has a variable" + trusted)
+        cluster.kubectl("apply", "-f", "-", text=manifest)
+        pods = [cluster.pod(f"on-{node.short}", node) for node in cluster.nodes]
+        for number in range(SERVICES):
+            cluster.service(f"service{number}", {"name": pods[1].name}, 80)
+        cluster.wait_running(*pods)
+        wait_until(lambda: "fastdp" in cluster.first.view("connections"))
+        for node in cluster.nodes:
+            wait_until(
+                lambda node=node: f"service{SERVICES - 1}:tcp cluster IP" in node.run("iptables-save").stdout
+            )
+        return compare(cluster, *pods)
+
+
+def compare(cluster: Cluster, client: Pod, server: Pod) -> dict[str, float]:
+    program = cluster.directory / "load"
+    command(["clang", "-O2", "-o", program, Path(__file__).parents[1] / "load.c"])
+    load = "taskset", "-c", str(max(os.sched_getaffinity(0))), "chrt", "--fifo", "1", str(program)
+
+    def rate(sender: Namespace, address: str, measure: str) -> float:
+        return float(sender.run(*load, measure, address, str(MILLISECONDS)).stdout)
+
+    plain_client, plain_server = _flannel(cluster)
+    ours, plain = partial(rate, client, server.addresses[4]), partial(rate, plain_client, "10.244.1.2")
+    try:
+        for listener, path in ((server, ours), (plain_server, plain)):
+            listener.start(*load, "serve")
+            wait_until(partial(path, "round_trips"))
+        return {
+            measure: beside(partial(ours, measure), partial(plain, measure), ROUNDS)["ratio"]
+            for measure in MEASURES
+        }
+    finally:
+        server.end()
+
+
+def _flannel(cluster: Cluster) -> list[Namespace]:
+    """A container on each of two hosts: behind a bridge, routed through a VXLAN device, with the same MTU."""
+    hosts, containers = cluster.lab.make_hosts(2), []
+    for own, other in ((0, 1), (1, 0)):
+        node, container = hosts[own], hosts[own].container("flannel")
+        rules = cluster.nodes[own].run("iptables-save").stdout
+        node.run("iptables-restore", text=re.sub(r"-m nfacct --nfacct-name +\S+", "", rules))  # only counters
+        node.run("iptables-restore", "--noflush", text=_FLANNEL_RULES)
+        node.ip(
+            f"link add cni0 mtu {DEFAULT_MTU} up type bridge",
+            f"address add 10.244.{own}.1/24 dev cni0",
+            f"link add flannel.1 address 02:00:00:00:00:0{own + 1} mtu {DEFAULT_MTU} up"
+            f" type vxlan id 1 dstport 8472 local {node.address} dev eth0 nolearning",
+            f"address add 10.244.{own}.0/32 dev flannel.1",
+            f"neighbour add 10.244.{other}.0 lladdr 02:00:00:00:00:0{other + 1} dev flannel.1",
+            f"route add 10.244.{other}.0/24 via 10.244.{other}.0 dev flannel.1 onlink",
+            f"link add flannel-veth mtu {DEFAULT_MTU} master cni0 up"
+            f" type veth peer eth0 mtu {DEFAULT_MTU} netns {container.name}",
+        )
+        remote = str(hosts[other].address)
+        node.run("bridge", "fdb", "add", f"02:00:00:00:00:0{other + 1}", "dev", "flannel.1", "dst", remote)
+        node.run("sysctl", "-qw", "net.ipv4.ip_forward=1", "net.bridge.bridge-nf-call-iptables=1")
+        container.ip(
+            "link set eth0 up",
+            f"address add 10.244.{own}.2/24 dev eth0",
+            f"route add default via 10.244.{own}.1",
+        )
+        containers.append(container)
+    return containers
