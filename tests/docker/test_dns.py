@@ -1,7 +1,9 @@
 """Containers find those of other hosts whatever DNS options they have, from their first query on."""
 
+import json
 import socket
 from collections.abc import Sequence
+from functools import partial
 from ipaddress import IPv4Address
 from pathlib import Path
 
@@ -9,6 +11,8 @@ import pytest
 
 from lab import wait_until
 from lab.engines import Engine
+from tulle.host.containers.bridge import DEFAULT_RESOLVER, RESOLVER_6
+from tulle.networks.ipv6 import with_prefix
 
 FIRST_QUERY = ("sh", "-c", "ping -c 1 -w 1 far >/tmp/first 2>&1; sleep infinity")
 
@@ -131,3 +135,48 @@ def test_a_trace_between_names_of_docker(joined: list[Engine], far: IPv4Address)
     advice = "docker network connect tulle apart"
     wait_until(lambda: advice in two.host.refuses("trace", "far", "apart").stdout, what=advice)
     one.docker("rm", "--force", "beside", "near", "apart")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("first", "then"), [("tulle", "front"), ("rear", "tulle")])
+def test_a_container_on_two_networks_uses_each_address_on_its_own_interface(
+    joined: list[Engine], far: IPv4Address, first: str, then: str
+) -> None:
+    """Otherwise policy drops its DNS replies, and Traefik on another host gets no response."""
+    one, two = joined
+    isolated = then if first == "tulle" else first
+    one.docker("network", "create", "-d", "tulle", isolated)
+    options = "--network", first, "--label", "tulle.allow=outside:80"
+    one.run("guarded", "httpd", "-f", "-h", "/", options=options)
+
+    def connects(address: IPv4Address) -> bool:
+        with two.host.socket(kind=socket.SOCK_STREAM) as client:
+            client.settimeout(1)
+            return client.connect_ex((str(address), 80)) == 0
+
+    def inside(*command: object) -> str:
+        """Run a program of the host in the network namespace of the container."""
+        return one.host.run("nsenter", "-t", one.pid("guarded"), "-n", *command).stdout.strip()
+
+    def finds_far() -> bool:
+        return inside("dig", "+short", "+tries=1", "@127.0.0.11", "far") == str(far)
+
+    def replies_leave_on_own_interface(address: IPv4Address) -> bool:
+        ends = (DEFAULT_RESOLVER, address), (RESOLVER_6, with_prefix(address))
+        routes = [inside("ip", "-json", "route", "get", host, "from", source) for host, source in ends]
+        devices = {json.loads(route)[0]["dev"] for route in routes}
+        return all(f"inet {address}/" in inside("ip", "address", "show", device) for device in devices)
+
+    try:
+        for change in (("network", "connect", then), ("restart",)):
+            one.docker(*change, "guarded")
+            places = one.inspect("guarded")["NetworkSettings"]["Networks"]
+            addresses = {name: IPv4Address(place["IPAddress"]) for name, place in places.items()}
+            for address in addresses.values():
+                wait_until(partial(replies_leave_on_own_interface, address), what=f"the routes of {address}")
+            wait_until(partial(connects, addresses["tulle"]), what="the other host reaches it")
+            assert inside("sysctl", "-n", "net.ipv4.conf.all.arp_ignore") == "1"
+            wait_until(finds_far, what="far is found")
+    finally:
+        one.docker("rm", "--force", "guarded")
+    one.docker("network", "rm", isolated)

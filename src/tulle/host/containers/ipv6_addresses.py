@@ -70,8 +70,11 @@ def added(
     requests = [request for address in there for request in netlink.add_second_choice(index, address)]
     if gateway_mac is None:
         return requests
-    back = netlink.answer_through(index, RESOLVER_6, [address.ip for address in there]) if answers else []
-    return [*requests, *_gateway(index, gateway_mac), *back]
+    sources = [address.ip for address in there]
+    requests += [*_gateway(index, gateway_mac), *netlink.reach_host_through(index, RESOLVER_6, sources)]
+    if answers:
+        requests += netlink.answer_through(index, RESOLVER_6, sources)
+    return requests
 
 
 def default_gateway(

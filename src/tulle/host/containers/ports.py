@@ -289,6 +289,9 @@ class Ports:
     async def _connect(
         self, container: Container, addresses: Sequence[IPv4Interface], wiring: Wiring, known: Endpoint | None
     ) -> Endpoint:
+        own_port = wiring.port if known is None else known.port
+        if any(sibling.port != own_port for sibling in self.endpoints.beside(container)):
+            wiring = replace(wiring, has_siblings=True)
         try:
             made = await veth.attach(container, addresses, self._config, wiring, known)
         except BaseException:
@@ -386,6 +389,7 @@ class Ports:
         the interface as soon as the engine has set it up."""
         try:
             await self._find_namespace(port)
+            await self._limit_arp(port)
             for _ in range(_SETUP_CHECKS):
                 index, endpoint = await veth.index_inside(port), self.endpoints.at(port)
                 if index is None or endpoint is None or not endpoint.container.reference:
@@ -402,6 +406,19 @@ class Ports:
                 await asyncio.sleep(_SETUP_PAUSE)
         except (OSError, UserError) as error:  # mostly because the container has exited
             log.info("the interface of the container at %s was not completed: %s", port, error)
+
+    async def _limit_arp(self, port: str) -> None:
+        """Apply ``veth.OWN_ADDRESSES`` if the container has several interfaces. Raises OSError, UserError.
+
+        The engine does not wait for this, so the host may have learned a wrong MAC address already.
+        """
+        endpoint = self.endpoints.at(port)
+        if endpoint is None or len(self.endpoints.beside(endpoint.container)) < 2:
+            return
+        await veth.limit_arp(endpoint.container)
+        for sibling in self.endpoints.beside(endpoint.container):
+            if self._announcer is not None and sibling.index:
+                self._announcer.announce(sibling.ips, sibling.mac, sibling.index)
 
     async def _find_namespace(self, port: str) -> None:
         """Find the id of a container's namespace, which engines and earlier versions do not tell."""
