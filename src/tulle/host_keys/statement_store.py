@@ -61,6 +61,8 @@ class StatementStore:
         self.seniority = Seniority(own.public, joins, saved)
         self._early: dict[Slot, Statement] = {}
         self._sets: MemberSets | None = None
+        self._admitted: Set[bytes] = frozenset()
+        """A subset of ``sets.known`` that further admissions leave valid."""
         self._view: View | None = None
         self._encoded: list[bytes] | None = None
         if self._statements.all:
@@ -75,6 +77,7 @@ class StatementStore:
         """The members."""
         if self._sets is None:
             self._sets = compute_members(self.own.public, self._statements, self.seniority)
+            self._admitted = self._sets.known
         return self._sets
 
     @property
@@ -114,8 +117,11 @@ class StatementStore:
         """Store received statements. Returns the keys of the statements that are new and must be
         forwarded."""
         fresh: set[Slot] = set()
-        known = {self.seniority.owner, *self.sets.known}
         waiting = [*self._early.values(), *statements]
+        signers = {statement.signer for statement in waiting}
+        # A large state arrives in many messages. Computing all members for each would take quadratic time.
+        admitted = self._admitted if signers <= self._admitted else self.sets.known
+        known = {self.seniority.owner, *signers & admitted}
         early: list[Statement] = []
         while len(early) != len(waiting):
             early, waiting = waiting, []
@@ -159,6 +165,8 @@ class StatementStore:
 
     def put(self, statement: Statement) -> None:
         """Store a statement that is new and has a valid signature."""
+        if statement.kind == ADMISSION and statement.place in self._statements.all:
+            self._admitted = frozenset()
         self._statements.put(statement)
         self.events.append(statement_record(statement.place, statement))
         if statement.kind in (REVOCATION, REMOVAL):
@@ -257,6 +265,7 @@ class StatementStore:
 
     def _drop(self, place: Slot) -> None:
         self._statements.drop(place)
+        self._admitted = frozenset()
         self.events.append(statement_record(place, None))
         self.changed(sets=place.kind in (ADMISSION, REVOCATION))
 
