@@ -315,9 +315,10 @@ def test_what_runs_keeps_its_name_and_address_when_the_state_was_lost(joined: li
 
     def named() -> bool:
         entries = one.host.report()["DNS"]["Entries"]
-        return any(entry["Origin"] == name and entry["Address"] == str(there) for entry in entries)
+        ours = (entry for entry in entries if entry["Origin"] == name and entry["Address"] == str(there))
+        return {entry["Hostname"] for entry in ours} == {"db.kept.tulle.internal."}
 
-    wait_until(named, 90, "its name is announced again")
+    wait_until(named, 90, "its name is announced again, on its network only")
     one.host.tulle("rmpeer", "--force", former)
     wait_until(lambda: not two.host.report()["IPAM"]["PendingClaims"], what="its address is held")
     wait_resolved(one, "asker", "db", there)

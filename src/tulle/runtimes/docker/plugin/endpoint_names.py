@@ -16,6 +16,8 @@ from tulle.core.requests import NameRequest
 from tulle.errors import UserError
 from tulle.names.hostname import complete, is_internal, is_under
 from tulle.networks.container_reference import DOCKER_HOLDER
+from tulle.networks.network import SHARED, Network
+from tulle.networks.zones import zone_of
 from tulle.runtimes.docker.client import DockerClient, EngineUnreachable
 from tulle.runtimes.docker.plugin.ipam_driver import Ipam
 from tulle.runtimes.docker.rechecks import Rechecks
@@ -32,14 +34,12 @@ class EndpointNames:
         containers: Containers,
         ipam: Ipam,
         refresh: Callable[[str], None],
-        zone_of: Callable[[str], str] = lambda _: "",
     ) -> None:
-        """``refresh`` has a container written to the inventory again. ``zone_of`` returns the subdomain for
-        the names of a network, by its id; empty: none."""
+        """``refresh`` has a container written to the inventory again."""
         self._containers, self._ports, self._names = containers, containers.ports, containers.names
         self._inventory = containers.inventory
         self._engine, self._ipam = engine, ipam
-        self._refresh, self._zone_of = refresh, zone_of
+        self._refresh = refresh
         self._rechecks = Rechecks("the MAC address of")
         self._inventory.listeners.append(self._container_changed)
 
@@ -85,8 +85,12 @@ class EndpointNames:
         ident = self._ipam.holder(address)
         if ident is None or not self._ipam.is_used(address, ident):
             return
+        endpoint = self._ports.endpoints.at(interface.port)
+        if endpoint is not None and endpoint.lacks_network:  # its names must not appear on the shared network
+            return
+        network = SHARED if endpoint is None else endpoint.network  # other drivers can use our IPAM driver
         wanted = set[str]()
-        for name in self._names_in_zone(container, interface):
+        for name in self._names_in_zone(container, interface, network):
             try:
                 wanted.add(complete(name, self._names.domain).lower())
                 self._names.put(ident, name, [address])
@@ -99,12 +103,14 @@ class EndpointNames:
         ]
         self._names.keep_only(ident, kept)
 
-    def _names_in_zone(self, container: ContainerInfo, interface: Interface) -> Sequence[str]:
+    def _names_in_zone(
+        self, container: ContainerInfo, interface: Interface, network: Network
+    ) -> Sequence[str]:
         """The names of a container on one network, in the subdomain of that network."""
-        domain, zone = self._names.domain, self._zone_of(interface.network_id)
-        if not zone:
+        domain = self._names.domain
+        if not network.isolated:
             return names_of(container, interface, domain)
-        inside = f"{zone}.{domain}"
+        inside = f"{zone_of(network.name)}.{domain}"
         names = names_of(container, interface, inside)
         return [name if "." in name else f"{name}.{inside}" for name in names]
 

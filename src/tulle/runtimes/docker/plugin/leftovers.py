@@ -29,13 +29,13 @@ class Leftovers:
         """Find out what has happened without a daemon. Call this before Docker can ask for addresses."""
         running, held = await self._driver.running(), self._ipam.held()
         self._unclaimed = {endpoint.port for endpoint in running if endpoint.addresses[0].ip not in held}
-        self._claim(running)
+        self.claim(running)
         await self._ipam.set_idle(self._needed(running))
 
     async def remove(self) -> float:
         """Check once. Returns the seconds until the next check. Raises OSError and UserError."""
         running = await self._driver.running()
-        self._claim(running)
+        self.claim(running)
         ports, needed = {endpoint.port for endpoint in running}, self._needed(running) | self._ipam.idle
         endpoints = [endpoint for endpoint in self._driver.endpoints() if endpoint.port not in ports]
         addresses = {ident: address for address, ident in self._ipam.held().items() if address not in needed}
@@ -55,7 +55,7 @@ class Leftovers:
     def _needed(self, endpoints: list[Endpoint]) -> set[IPv4Address]:
         return {endpoint.addresses[0].ip for endpoint in endpoints} | self._driver.networks.reserved()
 
-    def _claim(self, running: list[Endpoint]) -> None:
+    def claim(self, running: list[Endpoint]) -> None:
         """Allocate the addresses of these containers again, as soon as their networks are known."""
         for endpoint in running:
             if endpoint.port in self._unclaimed and not endpoint.lacks_network:

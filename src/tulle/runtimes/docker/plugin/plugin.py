@@ -25,7 +25,6 @@ from tulle.errors import UserError
 from tulle.host.checks import SOON
 from tulle.host.store import Record
 from tulle.networks.endpoints import DOCKER_NETWORK, Change, Endpoint
-from tulle.networks.zones import zone_of
 from tulle.resources.unapplied import Unapplied
 from tulle.runtimes.docker.client import DockerClient, EngineRefused, Event, Summary
 from tulle.runtimes.docker.plugin import fail_fast_file, unapplied_options
@@ -96,7 +95,7 @@ class Plugin:
             self._networks, self._ipam, options.wire, containers, routed=routed, isolated=self._isolated
         )
         self._server = DriverServer(self._driver)
-        self._names = EndpointNames(engine, containers, self._ipam, refresh, self._zone_of)
+        self._names = EndpointNames(engine, containers, self._ipam, refresh)
         self.release_if_unused = self._ipam.release_if_unused
         self._repair = ContainerRepair(engine, options.name, containers.endpoints)
         self._leftovers = Leftovers(self._driver)
@@ -197,14 +196,6 @@ class Plugin:
         if self._lease is not None:
             self._rechecks.request(self._reconcile)
 
-    def _zone_of(self, engine_network: str) -> str:
-        """The subdomain for names on one of the engine's networks; empty for the shared network."""
-        record = self._networks.find(engine_network)
-        if self._isolated is None or record is None or not record.isolated:
-            return ""
-        network = self._isolated.networks.channel.live.get(record.isolated)
-        return zone_of(network.name) if network is not None else ""
-
     async def _reconcile(self) -> float | None:
         """Compare the engine's networks and containers with what they should be. See ``Rechecks.request``."""
         await self._listen()
@@ -252,13 +243,23 @@ class Plugin:
     async def _remove_leftovers(self) -> float:
         """A container that starts meanwhile may lose its names, and gets them again."""
         pause = await self._leftovers.remove()
-        await self._names.repair([endpoint.addresses[0].ip for endpoint in await self._driver.running()])
+        await self._adopt_running()
         return pause
 
+    async def _adopt_running(self) -> None:
+        """Give running containers the allocations and names that they lack, as after our state was lost."""
+        running = await self._driver.running()
+        self._leftovers.claim(running)
+        await self._names.repair([endpoint.addresses[0].ip for endpoint in running])
+
     def _endpoint_changed(self, change: Change) -> None:
-        """Docker does not notice that an interface was removed."""
-        if change.after is not None and change.after.engine == DOCKER_NETWORK and not change.after.index:
+        before, after = change.before, change.after
+        if after is None or after.engine != DOCKER_NETWORK:
+            return
+        if not after.index:  # Docker does not notice that an interface was removed
             self._rechecks.request(self._reconcile)
+        elif before is not None and before.lacks_network and not after.lacks_network:
+            self._rechecks.request(self._adopt_running)
 
     def problems(self) -> list[str]:
         """What keeps Docker containers from joining networks."""
@@ -266,7 +267,10 @@ class Plugin:
 
     def unapplied(self) -> list[Unapplied]:
         """The options of networks and containers that have no effect."""
-        of_networks = (item for network in self._listed for item in unapplied_options.of_network(network))
+        of_networks: list[Unapplied] = []
+        for network in self._listed:
+            if (record := self._networks.find(network.id)) is not None:
+                of_networks += unapplied_options.of_network(network, is_isolated=record.isolated is not None)
         return [*sorted(of_networks), *unapplied_options.of_containers(self._containers.inventory)]
 
     async def how_to_join(self, container: str, network: str) -> str:

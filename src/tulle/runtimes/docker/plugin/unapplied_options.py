@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping
 from tulle.core.containers.inventory import Inventory
 from tulle.errors import UserError
 from tulle.networks import options as network_options
+from tulle.resources.labels import KNOWN, is_for_tulle
 from tulle.resources.unapplied import Unapplied
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork
 from tulle.runtimes.docker.plugin.network_records import SWARM
@@ -17,10 +18,11 @@ _DOCKER_PREFIX = "com.docker."
 """The prefix of options that Docker itself sets or handles."""
 _DOCKER_IPAM = ("", "default")
 _MULTICAST, _WEAVE_MULTICAST = network_options.MULTICAST
+_DOCKER_IPV6 = network_options.IPV6[1]
 _RECREATE = "create the network again without it"
 
 
-def of_network(network: ListedNetwork) -> Iterator[Unapplied]:
+def of_network(network: ListedNetwork, is_isolated: bool = True) -> Iterator[Unapplied]:
     """The options and labels of a tulle network that have no effect, outside of swarms."""
     owner, given = f"the network {network.name}", network.options or {}
     if network.ipam.driver in (network.driver, *_DOCKER_IPAM):  # other IPAM drivers have their own options
@@ -28,8 +30,12 @@ def of_network(network: ListedNetwork) -> Iterator[Unapplied]:
             if not name.startswith(_DOCKER_PREFIX):
                 yield _no_effect(_subject("IPAM option", name, owner), name, _RECREATE)
     for name in network.labels or {}:
-        if name.startswith("tulle.") and name in network_options.ALL:  # `--label` in place of `--opt`
-            yield _no_effect(_subject("label", name, owner), name, _RECREATE)
+        if is_for_tulle(name) or name in network_options.ALL:
+            yield _misplaced_label(_subject("label", name, owner), name)
+    if not is_isolated and _turns_ipv6_off(given):
+        reason = "has no effect, because the network is a part of the shared network"
+        remedy = "create the network again without --ipam-driver, or without this option"
+        yield Unapplied(_subject("option", _DOCKER_IPV6, owner), reason, remedy)
     if _is_multicast_overridden(given):
         yield Unapplied(
             _subject("option", _WEAVE_MULTICAST, owner), f"is overridden by {_MULTICAST}", _RECREATE
@@ -54,6 +60,24 @@ def _no_effect(subject: str, name: str, remedy: str) -> Unapplied:
         advice = f"{remedy}, and set it with `docker network create --opt`"
         return Unapplied(subject, "has no effect, because it is a network option", advice)
     return Unapplied(subject, "has no effect, because tulle has no such option", remedy)
+
+
+def _misplaced_label(subject: str, name: str) -> Unapplied:
+    """tulle reads no label of a network."""
+    if name in network_options.ALL:
+        return _no_effect(subject, name, _RECREATE)
+    if name in KNOWN:
+        return Unapplied(subject, "has no effect, because it is a container label", "give it to containers")
+    advice = f"{_RECREATE}, and use `docker network create --opt`: {network_options.suggestion(name)}"
+    return Unapplied(subject, "has no effect, because tulle reads only the options of networks", advice)
+
+
+def _turns_ipv6_off(given: Mapping[str, str]) -> bool:
+    """Whether Docker's name of the option asks for anything but IPv6. tulle's own name is refused."""
+    try:
+        return not network_options.ipv6({_DOCKER_IPV6: given.get(_DOCKER_IPV6, "true")})
+    except UserError:
+        return True
 
 
 def _is_multicast_overridden(given: Mapping[str, str]) -> bool:

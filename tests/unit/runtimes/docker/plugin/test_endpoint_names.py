@@ -4,7 +4,8 @@ answers."""
 import asyncio
 import json
 from collections.abc import Callable, Collection, Sequence
-from ipaddress import IPv4Address
+from dataclasses import replace
+from ipaddress import IPv4Address, IPv4Interface
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 from unittest.mock import AsyncMock
@@ -15,7 +16,9 @@ from tulle.core.containers.inventory import Inventory
 from tulle.core.requests import NameRequest
 from tulle.host import checks
 from tulle.names.hostname import complete
-from tulle.networks.endpoints import Endpoints
+from tulle.networks.endpoints import DOCKER_NETWORK, Endpoint, Endpoints
+from tulle.networks.mac_address import isolated_mac
+from tulle.networks.network import SHARED, Network
 from tulle.resources.labels import Labels
 from tulle.runtimes.docker.client import (
     Actor,
@@ -34,8 +37,10 @@ from tulle.runtimes.docker.client import (
 from tulle.runtimes.docker.inventory import DockerInventory, describe
 from tulle.runtimes.docker.plugin import endpoint_names as names
 from tulle.runtimes.docker.plugin.endpoint_names import EndpointNames
+from tulle.runtimes.docker.plugin.network_driver import NOBODY, port_of
 
 ADDRESSES = {"first": "10.32.0.1", "second": "10.32.0.2"}
+ENDPOINT_IDS = {"first": "1" * 64, "second": "2" * 64}
 
 
 class FakeEngine(DockerClient):
@@ -58,7 +63,8 @@ class FakeEngine(DockerClient):
             raise self.errors.pop(0)
         if container in self.gates:
             await self.gates[container].wait()
-        networks = {"tulle": {"IPAddress": ADDRESSES[container], "Aliases": ["a1b2c3d4e5f6", "alias"]}}
+        place = {"IPAddress": ADDRESSES[container], "Aliases": ["a1b2c3d4e5f6", "alias"]}
+        networks = {"tulle": place | {"EndpointID": ENDPOINT_IDS[container]}}
         state = {"Pid": 7, "Health": {"Status": self.health}}
         settings = {"Networks": networks}
         said = {"Id": container, "Name": f"/{called}", "State": state, "NetworkSettings": settings}
@@ -124,15 +130,12 @@ class Watched(NamedTuple):
     names: EndpointNames
 
 
-def watch(engine: Any, daemon: Any, zone: str = "") -> Watched:
-    inventory = Inventory(Endpoints())
-    containers: Any = SimpleNamespace(
-        names=daemon, ports=AsyncMock(endpoints=Endpoints()), inventory=inventory
-    )
+def watch(engine: Any, daemon: Any, endpoints: Endpoints | None = None) -> Watched:
+    inventory, ports = Inventory(Endpoints()), AsyncMock(endpoints=endpoints or Endpoints())
+    networks = SimpleNamespace(outdated_mac=lambda endpoint: None)
+    containers: Any = SimpleNamespace(names=daemon, ports=ports, inventory=inventory, networks=networks)
     writer = DockerInventory(engine, inventory)
-    return Watched(
-        inventory, writer, EndpointNames(engine, containers, daemon, writer.refresh, lambda _: zone)
-    )
+    return Watched(inventory, writer, EndpointNames(engine, containers, daemon, writer.refresh))
 
 
 @pytest.fixture
@@ -315,8 +318,17 @@ def test_a_container_with_a_health_check_is_not_ready_before_it_has_begun() -> N
 
 
 async def test_names_on_an_isolated_network_are_under_its_label(engine: Any, daemon: Any) -> None:
-    watched = watch(engine, daemon, "shop")
+    """Also if Docker describes the container before the network is known again, after the state was lost."""
+    address, endpoints = IPv4Interface(ADDRESSES["first"]), Endpoints()
+    port, mac = port_of(ENDPOINT_IDS["first"]), isolated_mac(7, address.ip)
+    endpoint = Endpoint(NOBODY, SHARED, (address,), mac, "", port, 5, DOCKER_NETWORK)
+    endpoints.put(endpoint)
+    watched = watch(engine, daemon, endpoints)
     look_at(watched, "first")
+    await reconciled(watched)
+    assert daemon.known == {}
+    endpoints.put(replace(endpoint, network=Network(name="shop", subnet="10.32.0.0/24")))
+    await watched.names.repair([address.ip])
     await reconciled(watched)
     assert daemon.known == {"first": {"web.shop.tulle.internal.", "alias.shop.tulle.internal."}}
 
