@@ -92,6 +92,19 @@ def test_options_without_an_effect_are_reported(cluster: tuple[Engine, Host]) ->
     wait_until(lambda: not reported(), what="the reports end")
 
 
+def test_ipv6_cannot_be_turned_off_silently_on_a_part_of_the_shared_network(
+    cluster: tuple[Engine, Host],
+) -> None:
+    engine, _ = cluster
+    off = "--opt", "com.docker.network.enable_ipv6=false"
+    create(engine, "apart", *off)
+    create(engine, "part", *off, "--ipam-driver", "tulle", "--subnet", "10.40.0.0/24")
+    report = "'com.docker.network.enable_ipv6' of the network {} has no effect"
+    wait_until(lambda: report.format("part") in engine.host.view("status"), what="the report")
+    assert report.format("apart") not in engine.host.view("status")
+    engine.docker("network", "rm", "apart", "part")
+
+
 def test_a_container_on_several_networks_uses_the_egress_gateway(cluster: tuple[Engine, Host]) -> None:
     engine, other = cluster
     create(engine, "backend", "--internal")

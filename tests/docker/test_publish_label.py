@@ -177,6 +177,41 @@ def test_one_off_and_stopping_containers_are_clients_but_no_backends(pair: list[
     one.docker("rm", "-f", "task", "shop-app-1", "shop-app-2")
 
 
+@pytest.mark.slow
+def test_replicas_keep_their_port_on_further_networks_and_lose_it_while_paused(pair: list[Engine]) -> None:
+    one, two = pair
+    for engine in pair:
+        options = "--label", f"{LABEL}=8560:8080", *compose_labels("cart"), "--network-alias=cart"
+        serve(engine, f"shop-cart-{engine.host.number}", *options, "--stop-signal=KILL")
+    both = {"shop-cart-1", "shop-cart-2"}
+
+    def served() -> set[str]:
+        return {read(two.host, two.host, 8560) for _ in range(16)}
+
+    wait_until(lambda: served() == both)
+    one.docker("network", "create", "-d", "tulle", "aisle")
+    for change in (("network", "connect", "aisle"), ("restart",)):
+        one.docker(*change, "shop-cart-1")
+        wait_until(lambda: "shop-cart-1.aisle" in two.host.view("dns"), what="its new network is known")
+        wait_until(lambda: served() == both, what="both are backends")
+        assert "_tcp.cart.aisle" not in one.host.view("dns")
+
+    one.docker("pause", "shop-cart-1")
+    wait_until(lambda: backends(two.host, 8560) == 1 and len(two.host.knows("cart")) == 1)
+    wait_until(lambda: served() == {"shop-cart-2"})
+    one.docker("unpause", "shop-cart-1")
+    wait_until(lambda: served() == both)
+
+    one.docker("rm", "-f", "shop-cart-1")
+    options = "--network=aisle", "--label", f"{LABEL}=8560:8080", *compose_labels("cart")
+    one.docker("run", "-d", "--name", "shop-cart-1", *options, IMAGE, *page("shop-cart-1"))
+    wait_until(lambda: "_tcp.cart.aisle" in one.host.view("dns"), what="it waits for the port")
+    one.docker("network", "connect", "tulle", "shop-cart-1")
+    wait_until(lambda: served() == both, what="it joins the other replica")
+    for engine in pair:
+        engine.docker("rm", "-f", f"shop-cart-{engine.host.number}")
+
+
 def test_what_is_not_in_effect_is_reported(pair: list[Engine]) -> None:
     one, two = pair
     serve(one, "slip", "--label", "tulle.alow=web", "--label", f"{LABEL}=22")

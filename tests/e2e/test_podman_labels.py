@@ -2,6 +2,7 @@
 
 import sqlite3
 from contextlib import closing
+from ipaddress import IPv4Address
 
 import pytest
 
@@ -23,9 +24,9 @@ Exec=nc -ll -p 80 -e echo answer
 """
 
 
-def answers(host: Host, port: int) -> bool:
-    """Whether ``SERVER`` answers at a port of a host."""
-    ask = ("timeout", "5", "bash", "-c", f"exec 3<>/dev/tcp/{host.address}/{port}; cat <&3")
+def answers(host: Host, port: int, address: IPv4Address | None = None) -> bool:
+    """Whether ``SERVER`` answers a host at a port of this address; by default, the host's own."""
+    ask = ("timeout", "5", "bash", "-c", f"exec 3<>/dev/tcp/{address or host.address}/{port}; cat <&3")
     return "answer" in host.run(*ask, check=False).stdout
 
 
@@ -54,7 +55,12 @@ def test_a_label_opens_a_port_on_all_hosts(lab: Lab, kind: type[PodmanHost]) -> 
 
     two.tulle("network", "create", "shop")
     wait_until(lambda: "shop" in one.podman("network", "ls").stdout, what="the network is there")
+    (shared,) = two.knows("web")
     one.podman("network", "connect", "shop", "web")
+    wait_until(lambda: "web.shop" in two.view("dns"), what="its new network is known")
+    assert names(one) == {"443/tcp": "web"}
+    assert one.in_container("web", "cat", "/proc/sys/net/ipv4/conf/all/arp_ignore").strip() == "1"
+    wait_until(lambda: answers(two, 80, shared), what="another host reaches it on the shared network")
     one.podman("network", "disconnect", "tulle", "web")
     wait_until(lambda: names(two) == {"443/tcp": "web.shop"}, what="the port follows to the other network")
     wait_until(lambda: answers(two, 443), what="it answers there")
@@ -100,6 +106,9 @@ def test_labels_health_and_stop_are_read_from_the_files_of_podman(lab: Lab, kind
         host.in_container("web", change, "/ill")
         host.podman("healthcheck", "run", "web", check=False)
         wait_until(lambda expected=expected: backends().get("web", 0) == expected, what=change)
+    for command, expected in (("pause", 0), ("unpause", 1)):
+        host.podman(command, "web")
+        wait_until(lambda expected=expected: backends().get("web", 0) == expected, what=command)
     host.start("podman", "stop", "--time", "600", "web", env=host.environment())  # `sleep` ignores SIGTERM
     wait_until(lambda: not backends().get("web"), what="the stopping container is no backend")
     assert host.knows("web")

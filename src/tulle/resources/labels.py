@@ -110,6 +110,11 @@ def is_for_tulle(key: str) -> bool:
     return word.startswith(_PREFIX) or any(_similarity(word, known) >= _TYPO for known in KNOWN)
 
 
+def is_declaration(key: str) -> bool:
+    """Whether tulle applies or reports this label."""
+    return is_for_tulle(key) or key.startswith(TRAEFIK)
+
+
 def nearest(key: str) -> str:
     """The known label that is most like this key."""
     return max(KNOWN, key=lambda known: _similarity(_last_part(key), _last_part(known)))
@@ -124,7 +129,7 @@ def resembles_allow(key: str) -> bool:
 
 
 def _declarations(labels: Mapping[str, str]) -> dict[str, str]:
-    return {key: value for key, value in labels.items() if is_for_tulle(key) or key.startswith(TRAEFIK)}
+    return {key: value for key, value in labels.items() if is_declaration(key)}
 
 
 def _first_word(key: str) -> str:

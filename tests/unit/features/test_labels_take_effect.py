@@ -131,6 +131,7 @@ def test_each_label_is_in_effect_or_reported(
 
 @settings(max_examples=300, derandomize=True)
 @example(chosen=dict(zip(options.MULTICAST, ["1", "0"], strict=True)), ipam_options={}, ipam_driver="tulle")
+@example(chosen={options.IPV6[1]: "false"}, ipam_options={}, ipam_driver="tulle")
 @given(
     chosen=OPTIONS,
     ipam_options=st.dictionaries(OPTION_NAMES, st.just("1"), max_size=1),
@@ -153,7 +154,7 @@ def test_each_network_option_is_in_effect_refused_or_reported(
         main_names = [names[0] for names in synonyms if chosen.keys() & names]
         assert any(repr(name)[1:-1] in refusal for name in (*chosen, *main_names))
         return
-    reported = list(unapplied_options.of_network(listed))
+    reported = list(unapplied_options.of_network(listed, is_isolated=record.isolated is not None))
     assert all(item.reason and item.remedy and "\n" not in str(item) for item in reported)
     subjects = {item.subject for item in reported}
     for name in ipam_options:
@@ -162,13 +163,13 @@ def test_each_network_option_is_in_effect_refused_or_reported(
     network = SHARED if record.isolated is None else definition(listed, record, "h1", in_shared_range=True)
     switches = {
         **dict.fromkeys(options.MULTICAST, record.multicast),
-        options.IPV6[0]: network.ipv6,
+        **dict.fromkeys(options.IPV6, network.ipv6),
         options.CLOSED: network.closed,
         ICC: True,
     }
     for name, value in chosen.items():
-        if name == options.IPV6[1] or (name in options.MTU[1:] and len(chosen.keys() & options.MTU) > 1):
-            continue  # Docker may set these itself, so they give no cause for a report
+        if any(name in names[1:] and len(chosen.keys() & names) > 1 for names in (options.MTU, options.IPV6)):
+            continue  # Docker may set these itself, so one that is overridden gives no cause for a report
         if (name, value) == ("com.docker.network.driver.mtu", "1500"):  # stands for the default
             is_in_effect = record.mtu is None
         elif name in options.MTU:
@@ -219,6 +220,13 @@ def test_traefik_needs_a_rule_for_hosts(rules: str, reachable: bool) -> None:
     container = running(Labels.of({RULE: "Host(`shop`)"}, ()))
     site = desired_site(container, [endpoint_on(SHARED)], lambda endpoint: parse_rules(rules))
     assert (site.unreachable is None) == reachable
+
+
+def test_a_container_in_the_network_of_another_is_not_told_to_connect() -> None:
+    container = msgspec.structs.replace(running(Labels.of({RULE: "Host(`shop`)"}, ())), shares_network=True)
+    reported = desired_site(container, [], lambda endpoint: None).unreachable
+    assert reported is not None
+    assert reported.remedy == "give the labels to that container, or to the pod"
 
 
 @pytest.mark.parametrize(

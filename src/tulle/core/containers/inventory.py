@@ -34,6 +34,8 @@ class RunState(StrEnum):
     """The runtime has not described the container since the daemon started."""
     STOPPED = "stopped"
     RUNNING = "running"
+    PAUSED = "paused"
+    """Its processes are frozen. Its kernel still accepts connections, which get no response."""
     STOPPING = "stopping"
     """It has got its stop signal, and has not exited yet."""
 
@@ -86,14 +88,14 @@ class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 
     @property
     def runs(self) -> bool:
-        return self.state in (RunState.RUNNING, RunState.STOPPING)
+        return self.state in (RunState.RUNNING, RunState.PAUSED, RunState.STOPPING)
 
     @property
     def ready(self) -> bool:
         """Whether new clients may be sent to it. A one-off container gets none of its service's clients."""
         if self.labels.one_off and self.has_service_name:
             return False
-        return self.healthy and self.state is not RunState.STOPPING
+        return self.healthy and self.state not in (RunState.PAUSED, RunState.STOPPING)
 
 
 Listener = Callable[[ContainerInfo | None, ContainerInfo | None], None]
@@ -176,7 +178,7 @@ class Inventory:
         return container is None or container.ready
 
     def endpoints_of(self, container: ContainerInfo) -> list[Endpoint]:
-        """The endpoints of a container, in an order that is the same for its replicas on all hosts."""
+        """The endpoints of a container: the Docker network that it was created with, then by network name."""
         by_docker = filter(None, (self._endpoints.at(interface.port) for interface in container.interfaces))
         attached = self._endpoints.of(container.attachment_id)
         return [*by_docker, *sorted(attached, key=lambda endpoint: endpoint.network.name)]

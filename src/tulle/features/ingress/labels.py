@@ -2,6 +2,9 @@
 
 It writes only this host's names (see ``resources.ingress``). They follow the container's readiness like all
 its names, and are removed with its address.
+
+The names include the network, so replicas share a port only if they publish it on the same network. A
+container on several networks therefore uses the network on which it, or a replica, has the port already.
 """
 
 import logging
@@ -18,7 +21,15 @@ from tulle.names.short_names import some_of
 from tulle.names.visible import UNHEALTHY
 from tulle.networks.endpoints import Endpoint
 from tulle.resources.channel import PublishedPort
-from tulle.resources.ingress import LABEL, name_of, names_for, parse_ports, parts_outside, port_of
+from tulle.resources.ingress import (
+    LABEL,
+    name_of,
+    names_for,
+    parse_ports,
+    parts_outside,
+    place_in_queue,
+    port_of,
+)
 from tulle.resources.unapplied import RECREATE, Unapplied, label_of
 
 log = logging.getLogger(__name__)
@@ -35,7 +46,7 @@ class Backend(NamedTuple):
 def desired_backend(
     container: ContainerInfo, endpoints: Sequence[Endpoint], open_ports: OpenPorts
 ) -> Backend:
-    """What the label of a container asks for. Its first network that is not internal gets the clients."""
+    """What the label of a container asks for. The first endpoint that is not internal gets the clients."""
     labels, subject = container.labels, label_of(LABEL, container.shown)
     if labels.one_off or not endpoints:  # `compose run` gives a container no ports, either
         return Backend()
@@ -88,14 +99,17 @@ class PublishLabels:
         self._containers, self._inventory, self._names = containers, containers.inventory, containers.names
         self._open_ports = open_ports
         self._logged: dict[str, Sequence[Unapplied]] = {}
+        self._chosen: dict[str, Endpoint] = {}
+        """The endpoint that gets the clients, for each container that has several."""
 
     def reconcile(self, container: ContainerInfo) -> None:
         """A container or one of its endpoints has changed. While its label is not known, its names stay."""
         labels = container.labels
+        self._chosen.pop(container.id, None)
         if not container.runs or not self._names.domain or LABEL not in {*labels.own, *labels.inherited}:
             return
         endpoints = self._inventory.endpoints_of(container)
-        backend = desired_backend(container, endpoints, self._open_ports)
+        backend = self._backend(container, endpoints)
         if self._logged.get(container.id, ()) != backend.unapplied:
             self._logged[container.id] = backend.unapplied
             for item in backend.unapplied:
@@ -109,10 +123,32 @@ class PublishLabels:
                 self._names.publish(chosen, names, [address.ip for address in backend.endpoint.addresses])
             except UserError as error:
                 log.warning("the container %s publishes no port: %s", container.shown, error)
+        if backend.endpoint is not None and len(endpoints) > 1:
+            self._chosen[container.id] = backend.endpoint
+
+    def follow_replicas(self) -> None:
+        """Names have changed. Replicas that started at the same time may have chosen different networks."""
+        for container in filter(None, map(self._inventory.get, list(self._chosen))):
+            wanted = self._backend(container, self._inventory.endpoints_of(container)).endpoint
+            if wanted != self._chosen.get(container.id, wanted):
+                self.reconcile(container)
+
+    def _backend(self, container: ContainerInfo, endpoints: Sequence[Endpoint]) -> Backend:
+        backend = desired_backend(container, endpoints, self._open_ports)
+        if not backend.names or len(endpoints) == 1:
+            return backend
+        published: dict[tuple[int, str], Endpoint] = {}
+        for endpoint in endpoints:
+            name = self._names.queued(self._containers.full_name(backend.names[0], endpoint)).lower()
+            exists = is_hostname(name) and self._names.nameserver.directory.named(wire_form(name))
+            if exists and not endpoint.network.internal and self._containers.name_holder(endpoint):
+                published.setdefault((place_in_queue(name, self._names.domain), name), endpoint)
+        return backend._replace(endpoint=published[min(published)]) if published else backend
 
     def forget(self, container_id: str) -> None:
         """A container was removed."""
         self._logged.pop(container_id, None)
+        self._chosen.pop(container_id, None)
 
     def unapplied(self) -> list[Unapplied]:
         found: list[Unapplied] = []

@@ -7,8 +7,6 @@ from tulle.resources.ingress import LABEL as PUBLISH
 from tulle.resources.labels import KNOWN, is_for_tulle, nearest
 from tulle.resources.unapplied import RECREATE, Unapplied, label_of
 
-_NETWORK_OPTIONS = (*options.MTU, *options.MULTICAST, options.CLOSED)
-
 
 class LabelCheck(Feature):
     def __init__(self, inventory: Inventory) -> None:
@@ -33,7 +31,7 @@ def check_labels(container: ContainerInfo, is_connected: bool) -> list[Unapplied
         subject = label_of(key, name)
         if not is_for_tulle(key):
             continue
-        if key in _NETWORK_OPTIONS:
+        if key in options.ALL:
             found.append(Unapplied(subject, "is a network option", "set it in the network's driver options"))
         elif key not in KNOWN:
             found.append(Unapplied(subject, "is unknown", f"write {nearest(key)}, and {RECREATE}"))

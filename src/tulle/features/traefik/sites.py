@@ -43,6 +43,10 @@ def desired_site(container: ContainerInfo, endpoints: Sequence[Endpoint], rules_
         if shared:
             reason = f"gets none of the labels of {name}: {error}"
             return Site(invalid=Unapplied("Traefik", reason, f"correct that, and {RECREATE}"))
+    if not shared and container.shares_network:
+        reason = f"gets none of the labels of {name}, which uses the network of another container"
+        remedy = "give the labels to that container, or to the pod"
+        return Site(unreachable=Unapplied("Traefik", reason, remedy))
     if not shared:
         networks = ", ".join(endpoint.network.name for endpoint in endpoints)
         where = f"only on the isolated network {networks}" if networks else "on no tulle network"

@@ -54,6 +54,7 @@ class State(msgspec.Struct, frozen=True, rename="pascal"):
 
     running: bool = False
     restarting: bool = False
+    paused: bool = False
     pid: int = 0
     started_at: str = ""
     health: Health | None = None

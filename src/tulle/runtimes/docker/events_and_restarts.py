@@ -20,7 +20,10 @@ from tulle.runtimes.docker.client import DockerClient, EngineRefused, EngineUnre
 
 log = logging.getLogger(__name__)
 
-ACTIONS = ("start", "kill", "die", "create", "destroy", "prune", "rename", "connect", "health_status")
+ACTIONS = (
+    *("start", "kill", "die", "pause", "unpause", "health_status"),
+    *("create", "destroy", "prune", "rename", "connect"),
+)
 """The actions on containers and networks that are requested from the engine."""
 
 FIRST_PAUSE, LONGEST_PAUSE = 0.1, 2.0

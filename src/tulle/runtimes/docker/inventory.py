@@ -8,7 +8,7 @@ pending until its image has been read. The image is read only once.
 import asyncio
 import signal
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from urllib.parse import quote
 
 from msgspec import structs
@@ -24,6 +24,7 @@ from tulle.runtimes.docker.client import (
     Event,
     Image,
     Inspected,
+    State,
     Summary,
 )
 from tulle.runtimes.docker.plugin.network_driver import port_of
@@ -157,7 +158,7 @@ class DockerInventory:
 def describe(found: Inspected, labels: Labels) -> ContainerInfo:
     """The inventory's value for a container that is not stopping."""
     config = found.config
-    interfaces = _interfaces((found.network_settings.networks or {}).values())
+    interfaces = _interfaces(found.network_settings.networks or {}, found.host_config.network_mode)
     hostname = ""
     if config.hostname and not is_short_id(config.hostname):
         hostname = ".".join(filter(None, [config.hostname, config.domainname]))
@@ -168,7 +169,7 @@ def describe(found: Inspected, labels: Labels) -> ContainerInfo:
         name=found.name.lstrip("/"),
         image=config.image,
         labels=labels,
-        state=RunState.RUNNING if found.state.pid else RunState.STOPPED,
+        state=_run_state(found.state),
         healthy=found.ready,
         interfaces=interfaces,
         hostname=hostname,
@@ -192,11 +193,19 @@ def _from_summary(summary: Summary) -> ContainerInfo:
         name=summary.name,
         image=summary.image,
         labels=Labels.unread(merged),
-        interfaces=_interfaces(summary.networks.values()),
+        interfaces=_interfaces(summary.networks, summary.host_config.network_mode),
     )
 
 
-def _interfaces(networks: Iterable[EndpointSettings]) -> tuple[Interface, ...]:
+def _run_state(state: State) -> RunState:
+    if not state.pid:
+        return RunState.STOPPED
+    return RunState.PAUSED if state.paused else RunState.RUNNING
+
+
+def _interfaces(networks: Mapping[str, EndpointSettings], created_with: str) -> tuple[Interface, ...]:
+    """``created_with`` is the name or id of the network that comes first."""
+    names = sorted(networks, key=lambda name: (created_with not in (name, networks[name].network_id), name))
     return tuple(
         Interface(
             port=port_of(settings.endpoint) if settings.endpoint else "",
@@ -206,7 +215,7 @@ def _interfaces(networks: Iterable[EndpointSettings]) -> tuple[Interface, ...]:
             aliases=tuple(alias for alias in settings.aliases or () if not is_short_id(alias)),
             driver_options=tuple(settings.driver_opts or ()),
         )
-        for settings in networks
+        for settings in (networks[name] for name in names)
         if settings.endpoint or settings.address
     )
 

@@ -16,7 +16,7 @@ from tulle.runtimes.podman import bolt
 from tulle.runtimes.podman.storage import Storage
 
 READ_ERRORS = (OSError, ValueError, RecursionError, sqlite3.Error, msgspec.MsgspecError)
-RUNNING, STOPPING = 3, 8
+RUNNING, PAUSED, STOPPING = 3, 5, 8
 """Values of ``State.state``."""
 _TIMEOUT = 5.0
 """Seconds to wait while Podman writes."""
@@ -87,7 +87,7 @@ class Database:
         return msgspec.json.decode(text, type=_Pod).labels or {}
 
     def running(self) -> list[tuple[Config, State]]:
-        """All containers that run or are stopping."""
+        """All containers that run, are paused or are stopping."""
         query = (
             "SELECT ContainerConfig.JSON, ContainerState.JSON FROM ContainerConfig"
             " JOIN ContainerState USING (ID)"
@@ -99,7 +99,7 @@ class Database:
         return [
             (msgspec.json.decode(config, type=Config), state)
             for config, state in states
-            if state.state in (RUNNING, STOPPING)
+            if state.state in (RUNNING, PAUSED, STOPPING)
         ]
 
     def image_labels(self, image_id: str) -> list[tuple[str, str]]:

@@ -20,9 +20,17 @@ from tulle.core.containers.inventory import ContainerInfo, RunState, Runtime
 from tulle.host.checks import Check
 from tulle.networks.container_reference import is_engine_id
 from tulle.networks.endpoints import PODMAN, Change, Engine
-from tulle.resources.labels import Labels, is_for_tulle
+from tulle.resources.labels import Labels, is_declaration
 from tulle.runtimes.podman import storage
-from tulle.runtimes.podman.database import READ_ERRORS, STOPPING, Config, Database, State, health_status
+from tulle.runtimes.podman.database import (
+    PAUSED,
+    READ_ERRORS,
+    STOPPING,
+    Config,
+    Database,
+    State,
+    health_status,
+)
 
 POLL, IDLE_POLL, ABSENT_POLL = 0.5, 5.0, 60.0
 """Seconds between two looks at Podman's files: with containers on tulle networks, without, and without
@@ -127,7 +135,7 @@ class PodmanInventory:
             self._inventory.remove(container_id)
 
     async def _poll(self) -> float:
-        """Follow health and `podman stop`, and list the labelled containers that tulle has not connected."""
+        """Follow health and run state, and list the labelled containers that tulle has not connected."""
         storages = {database.storage for database in self._databases.values()}
         storages.add(storage.configured(self._root))
         before = {container.id: container for container in self._inventory}
@@ -170,17 +178,16 @@ class PodmanInventory:
                 in_pod.setdefault(config.pod, []).append((config, state))
             for config, state in running:
                 container = known.get(config.id)
-                if container is None and any(map(is_for_tulle, config.labels or {})):
+                if container is None and any(map(is_declaration, config.labels or {})):
                     container = _describe(database, config)
                 if container is None:
                     continue
                 if container.labels.error:  # try again
                     container = structs.replace(container, labels=_describe(database, config).labels)
                 members = in_pod[config.pod] if config.is_infra else [(config, state)]
-                is_stopping = any(member_state.state == STOPPING for _, member_state in members)
                 found[config.id] = structs.replace(
                     container,
-                    state=RunState.STOPPING if is_stopping else RunState.RUNNING,
+                    state=_run_state(members),
                     healthy=all(_is_healthy(*member) for member in members),
                 )
         return found
@@ -232,6 +239,14 @@ def read_labels(database: Database, config: Config) -> Labels:
     if labels.service and _ONE_OFF.search(config.name):
         return structs.replace(labels, one_off=True)
     return labels
+
+
+def _run_state(members: Running) -> RunState:
+    """Of a container, or of a pod with these containers."""
+    states = {state.state for _, state in members}
+    if STOPPING in states:
+        return RunState.STOPPING
+    return RunState.PAUSED if PAUSED in states else RunState.RUNNING
 
 
 def _is_healthy(config: Config, state: State) -> bool:
