@@ -48,7 +48,7 @@ async def take_over(
     published = {port: record.published for port, record in records.items() if record and record.published}
     await containers.published.take_over(published)
     await compare_addresses(containers)
-    await renumber(containers, containers.endpoints)
+    await networks_changed(containers)  # gossip may have brought networks before their endpoints were listed
 
 
 async def compare_again(containers: AttachmentReconciler) -> None:
@@ -56,7 +56,7 @@ async def compare_again(containers: AttachmentReconciler) -> None:
     containers.ports.check()
     await containers.ports.check_ipv6()
     await compare_addresses(containers)
-    await renumber(containers, containers.endpoints)  # in case the kernel refused it before
+    await networks_changed(containers)  # in case the kernel refused a MAC address before
 
 
 def _compare(
