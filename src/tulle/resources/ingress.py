@@ -200,12 +200,6 @@ def queued(name: str, directory: Directory, domain: str, settings: Iterable[Publ
     return name.replace(protocol, f"-{place}{protocol}", 1) if place else name
 
 
-def place_in_queue(name: str, domain: str) -> int:
-    """The place of a name that ``queued`` has returned; the lowest place has the port."""
-    claim = _claim(name, domain)
-    return claim.place if claim is not None else 0
-
-
 @lru_cache(8192)  # all names are read again after each change
 def claim_of_name(full: str, domain: str) -> Claim | None:
     """None if the name publishes no port, or an invalid port."""

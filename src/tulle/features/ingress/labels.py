@@ -23,11 +23,11 @@ from tulle.networks.endpoints import Endpoint
 from tulle.resources.channel import PublishedPort
 from tulle.resources.ingress import (
     LABEL,
+    claim_of_name,
     name_of,
     names_for,
     parse_ports,
     parts_outside,
-    place_in_queue,
     port_of,
 )
 from tulle.resources.unapplied import RECREATE, Unapplied, label_of
@@ -141,8 +141,9 @@ class PublishLabels:
         for endpoint in endpoints:
             name = self._names.queued(self._containers.full_name(backend.names[0], endpoint)).lower()
             exists = is_hostname(name) and self._names.nameserver.directory.named(wire_form(name))
-            if exists and not endpoint.network.internal and self._containers.name_holder(endpoint):
-                published.setdefault((place_in_queue(name, self._names.domain), name), endpoint)
+            claim = claim_of_name(name, self._names.domain) if exists else None
+            if claim is not None and not endpoint.network.internal and self._containers.name_holder(endpoint):
+                published.setdefault((claim.place, claim.name), endpoint)  # the order of the port's queue
         return backend._replace(endpoint=published[min(published)]) if published else backend
 
     def forget(self, container_id: str) -> None:
