@@ -312,11 +312,11 @@ async def test_a_start_without_state_adopts_the_addresses_on_all_networks(rig: R
 async def test_a_start_without_state_waits_until_other_hosts_tell_of_a_network(rig: Rig) -> None:
     shared = rig.ports.add(BOX, "10.40.0.9/16")
     forgotten = rig.ports.add(BOX, "10.9.0.130/24", port="tlshop", wiring=Wiring(mac="76:6e:00:05:00:82"))
+    networks, shop = cast(Any, rig.containers.networks), Network(name="shop", subnet="10.9.0.0/24")
+    networks.network_behind.return_value = SHARED  # the network is not known yet
     await takeover.take_over(rig.containers)
     assert rig.addresses.claimed == [(BOX, *shared.addresses)]
-    networks, shop = cast(Any, rig.containers.networks), Network(name="shop", subnet="10.9.0.0/24")
-    networks.network_behind.return_value = SHARED  # others told only of another network
-    await takeover.networks_changed(rig.containers)
+    await takeover.networks_changed(rig.containers)  # others told only of another network
     networks.network_behind.return_value = shop
     for _ in range(2):
         await takeover.networks_changed(rig.containers)
