@@ -30,9 +30,6 @@ BURST, PER_SECOND = 32, 8
 FIRST_VERSION = (0, 5)
 """Earlier versions do not respond."""
 
-SILENT = "has not answered"
-"""Part of the error message if a host should have responded, but timed out."""
-
 _FORMAT = 1
 _REQUEST, _RESPONSE, _REFUSAL = range(3)
 _MAX_TEXT = 500
@@ -137,8 +134,10 @@ class RpcChannel(OnlyUnicasts):
         for ticket, request in [*self._requests.items()]:
             if now.mono >= request.due:
                 del self._requests[ticket]
-                reason = self._why_unable(request.peer) or f"{SILENT} within {request.timeout:g} s"
-                self._fail(ticket, request, reason)
+                if reason := self._why_unable(request.peer):
+                    self._fail(ticket, request, reason)
+                else:
+                    self._fail(ticket, request, f"has not answered within {request.timeout:g} s", Kind.SILENT)
 
     def next_deadline(self) -> float:
         """When to call ``tick`` next, on the monotonic clock."""

@@ -78,7 +78,7 @@ class ExternalTracer:
         found, error = await self._rpc.try_call(
             peer, "entrance", [client, port.protocol, port.number], IngressState, SECONDS
         )
-        return found or error
+        return found or str(error)
 
     async def _served(self, search: Search, client: str, target: Target, udp: bool) -> list[tuple[End, int]]:
         locations = (await search.find(str(target.address))).locations

@@ -24,9 +24,9 @@ class TraceRpc:
 
     async def try_call(
         self, peer: str, subject: str, body: object, kind: type[T], seconds: float = SOON
-    ) -> tuple[T | None, str]:
-        """The response, or None and the reason why there is none."""
+    ) -> tuple[T | None, UserError | None]:
+        """The response, or None and the error."""
         try:
-            return await self.call(peer, subject, body, kind, seconds), ""
+            return await self.call(peer, subject, body, kind, seconds), None
         except UserError as error:
-            return None, str(error)
+            return None, error

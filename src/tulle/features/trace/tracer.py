@@ -14,7 +14,7 @@ import msgspec
 
 from tulle.core.containers.lookup import begins_name
 from tulle.core.node.rpc import Rpc
-from tulle.errors import UserError
+from tulle.errors import Kind, UserError
 from tulle.features.gateways.vpn import ClientReport
 from tulle.features.ingress.controller import PortStatus
 from tulle.features.trace.external_tracer import ExternalTracer
@@ -24,7 +24,6 @@ from tulle.features.trace.search import Search, parse_end
 from tulle.mesh.peer_addresses import parse_ip_address
 from tulle.names.hostname import is_under
 from tulle.networks.address_arguments import is_ip
-from tulle.node.rpc_channel import SILENT
 from tulle.report.schema import Report, nicknames
 from tulle.trace.ambiguity import not_on_network, other_meanings, share_network
 from tulle.trace.diagnosis import diagnose
@@ -238,13 +237,15 @@ class Tracer:
         )
         return (await self._rpc.try_call(pod.peer, "policy", query, PolicyVerdict))[0]
 
-    async def _why_silent(self, me: str, location: Location, error: str) -> Silence | None:
+    async def _why_silent(self, me: str, location: Location, error: UserError | None) -> Silence | None:
         """Why the host of an end did not respond, after this error; None without an error."""
-        if SILENT in error:
+        if error is None:
+            return None
+        if error.kind is Kind.SILENT:
             hop, _ = await self._rpc.try_call(me, "host", location.peer, Hop, MORE)
             if hop is not None and hop.problem:
                 return Silence(hop.problem, hop.advice, hop.is_silent)
-        return Silence(error.replace(location.peer, location.host)) if error else None
+        return Silence(str(error).replace(location.peer, location.host))
 
     async def _send(self, path: TracedPath, there: Probe, back: Probe) -> TracedPath:
         """Send packets from the start, or from the end if only its host can be asked."""
