@@ -137,6 +137,7 @@ CORE_KINDS = (
     RecordKind(
         "attachment", lambda record: list(Attachments([record])), "a running container stays connected"
     ),
+    RecordKind("docker-container", lambda record: list(Attachments([record])), "attach the container again"),
     RecordKind(inventory.KIND, json_of(inventory.ContainerInfo), "its runtime is asked again"),
     RecordKind(port_mappings.FORMER, json_of(list[Published]), "restart the container to publish its ports"),
     RecordKind("applied-settings", is_text),
