@@ -1,0 +1,64 @@
+"""Finds ports that are published on one address, which no reachable host has or opens: usually a typo.
+
+While such a port exists, the address's last known owner is asked every few seconds. All hosts are asked only
+if it has none. Nothing is stored.
+"""
+
+import asyncio
+from collections.abc import Callable
+from ipaddress import ip_address
+
+from tulle.core.node.rpc import Rpc
+from tulle.host.checks import Check
+from tulle.host.netlink.host_addresses import all_addresses
+from tulle.mesh.mesh import Mesh
+from tulle.mesh.peername import PeerName
+from tulle.resources.ingress import Port
+from tulle.resources.unapplied import Unapplied
+
+SUBJECT = "ingress-has-address"
+INTERVAL = 5.0
+
+
+def _is_of_one_host(address: str) -> bool:
+    return bool(address) and not ip_address(address).is_loopback and not ip_address(address).is_unspecified
+
+
+class UnownedAddresses:
+    """``ports`` returns the published ports. ``opens``: whether this host may open ports on an address."""
+
+    def __init__(
+        self, rpc: Rpc, mesh: Mesh, ports: Callable[[], list[Port]], opens: Callable[[str], bool]
+    ) -> None:
+        self._rpc, self._mesh, self._ports, self._opens = rpc, mesh, ports, opens
+        self._owners: dict[str, PeerName | None] = {}
+        self.check = Check("the addresses of published ports", self._ask, INTERVAL)
+        rpc.serve(SUBJECT, self._has_address)
+
+    async def _has_address(self, address: object) -> bool:
+        own = await asyncio.to_thread(all_addresses)
+        return address in [*map(str, own)] and self._opens(str(address))
+
+    async def _ask(self) -> None:
+        addresses = {port.address for port in self._ports() if _is_of_one_host(port.address)}
+        self._owners = {address: await self._owner(address) for address in addresses}
+
+    async def _owner(self, address: str) -> PeerName | None:
+        likely = self._owners.get(address) or self._mesh.self_name
+        everybody = {self._mesh.self_name, *self._mesh.routes.unicast_all}
+        for hosts in (everybody & {likely}, everybody - {likely}):
+            for host, response in (await self._rpc.call_each(hosts, SUBJECT, address, bool)).items():
+                if response is True:  # an error means an older version or a silent host, which are reported
+                    return host
+        return None
+
+    def unapplied(self) -> list[Unapplied]:
+        return [
+            Unapplied(
+                f"port {port}",
+                f"is not open, because no reachable host publishes ports on {port.address}",
+                "correct the address, or give it to a host",
+            )
+            for port in self._ports()
+            if port.address in self._owners and self._owners[port.address] is None
+        ]
