@@ -137,7 +137,6 @@ def test_a_trace_between_names_of_docker(joined: list[Engine], far: IPv4Address)
     one.docker("rm", "--force", "beside", "near", "apart")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("first", "then"), [("tulle", "front"), ("rear", "tulle")])
 def test_a_container_on_two_networks_uses_each_address_on_its_own_interface(
     joined: list[Engine], far: IPv4Address, first: str, then: str

@@ -177,7 +177,6 @@ def test_one_off_and_stopping_containers_are_clients_but_no_backends(pair: list[
     one.docker("rm", "-f", "task", "shop-app-1", "shop-app-2")
 
 
-@pytest.mark.slow
 def test_replicas_keep_their_port_on_further_networks_and_lose_it_while_paused(pair: list[Engine]) -> None:
     one, two = pair
     for engine in pair:

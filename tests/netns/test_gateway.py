@@ -30,6 +30,8 @@ from tulle.host.firewall.table import Firewall
 from tulle.host.reconcile.reconciler import Reconciler
 from tulle.resources.ingress import Port, Target
 
+pytestmark = pytest.mark.slow
+
 RANGE, FRONT, BACK, INNER = map(IPv4Network, ("10.32.0.0/12", "10.32.0.0/16", "10.40.1.0/24", "10.40.2.0/24"))
 ROUTED = Routed.of([FRONT, BACK], [INNER])
 CONFIG = FirewallConfig(

@@ -7,12 +7,16 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address
 
+import pytest
+
 from lab import Container, Lab
 from lab.wait import wait_until
 from netns.vxlan_lab import BRIDGE, Node, Postman, connect, full_mesh, make_nodes, wait_forwarding
 from tulle.host.bpf.layout import Counter
 from tulle.networks.host_advertisements import AddressBlock
 from tulle.networks.mac_address import SHARED, NetworkNumber, isolated_mac, shared_mac
+
+pytestmark = pytest.mark.slow
 
 SUBNET = IPv4Network("10.9.0.0/24")
 SHOP, BLOG = NetworkNumber(7), NetworkNumber(0x1234)

@@ -31,6 +31,7 @@ def sends_by(box: Container) -> str:
     return box.run("ip", "route", "get", ELSEWHERE).stdout.split()[2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bypass", [True, False])
 def test_redirects_are_not_passed_on(lab: Lab, bypass: bool) -> None:
     nodes = make_nodes(lab, 2)

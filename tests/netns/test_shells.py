@@ -86,6 +86,7 @@ class Shell:
         return text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SHELLS)
 def test_the_tab_key_completes_commands_options_and_containers(
     name: str, namespace: str, tmp_path: Path

@@ -236,6 +236,7 @@ def test_multicast_comes_exactly_once_to_every_host(lab: Lab, links: list[tuple[
     assert sum(count(node, Counter.DROP_HOPS) for node in nodes) == 0
 
 
+@pytest.mark.slow
 def test_an_arp_request_comes_once(lab: Lab) -> None:
     nodes = make_nodes(lab, 4)
     connect(nodes, [(1, 2), (2, 3), (3, 4), (1, 4), (2, 4)])

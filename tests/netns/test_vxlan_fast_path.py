@@ -32,6 +32,7 @@ from tulle.host.vxlan.programs import BpfObject
 from tulle.host.wireguard.device import is_available as has_wireguard
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.skipif(not tcx.is_available(), reason=f"{probe.KERNEL_LACKS} TCX"),
     pytest.mark.skipif(not FAST_PATH, reason="LAB_FAST_PATH=off"),
 ]

@@ -11,6 +11,7 @@ from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from random import Random
 from typing import Any, ClassVar
 
+import pytest
 from announcements import describe
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -40,6 +41,8 @@ from tulle.networks.network import Network
 from tulle.node.keys import PublicKeys
 from tulle.node.versions import PeerVersions
 from tulle.resources.channel import ID_SIZE, PublishedPort, SettingsChannel
+
+pytestmark = pytest.mark.slow
 
 NOW = Instant(1000.0, 1_700_000_000.0)
 READER = PeerName(9)

@@ -6,6 +6,7 @@ hold once everything is connected again: one ring, no lost addresses, no link ev
 
 import os
 
+import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -13,6 +14,8 @@ from ipam_cluster import Cluster
 
 from tulle.ipam.config import Consensus, Observer, Seed
 from tulle.mesh.peername import PeerName
+
+pytestmark = pytest.mark.slow
 
 # More of chance than the suite has time for: TULLE_CHAOS=3000 pytest tests/sim/ipam/test_ipam_chaos.py
 EXAMPLES = int(os.environ.get("TULLE_CHAOS", "50"))

@@ -6,6 +6,7 @@ from itertools import product
 from types import ModuleType
 from unittest.mock import patch
 
+import pytest
 from nacl.bindings import crypto_scalarmult, crypto_scalarmult_base
 
 from tulle.datapath.sleeve import transport
@@ -30,6 +31,7 @@ def reachable(start: object) -> Iterator[object]:
                 waiting.append(one)
 
 
+@pytest.mark.slow
 def test_hosts_forget_the_secrets_from_which_the_first_epoch_follows() -> None:
     path_secrets: set[bytes] = set()
     private_keys: set[bytes] = set()

@@ -11,6 +11,8 @@ from tulle.mesh.peername import PeerName
 from tulle.mesh.views import LinkState, TargetState
 from tulle.mesh.wire_protocol.weave.session import WeaveSession
 
+pytestmark = pytest.mark.slow
+
 
 def _line(count: int, **config: object) -> Cluster:
     cluster = Cluster()

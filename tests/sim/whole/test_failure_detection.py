@@ -17,6 +17,8 @@ from tulle.sim.paths import Quality
 from tulle.sim.settings import DOMAIN, Settings, name_of
 from tulle.sim.world import World
 
+pytestmark = pytest.mark.slow
+
 FAILOVER = 2.4
 """Seconds. The promise is 2.5, and the daemon needs the rest to tell the kernel."""
 STEP = 0.05

@@ -17,6 +17,8 @@ from tulle.sim.scenarios import SCENARIOS
 from tulle.sim.settings import Settings
 from tulle.sim.world import World
 
+pytestmark = pytest.mark.slow
+
 
 def failure_of(write: Callable[[Plan], None], seed: int = 0) -> str:
     return run(Scenario(write.__name__, "", (), write, 90.0), seed).failure
@@ -76,7 +78,6 @@ def test_addresses_of_containers_on_a_host_with_an_empty_disk_are_not_allocated_
     assert run(SCENARIOS["chaos-of-disks"], 592).failure == ""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", [57, 58, 1000])
 def test_two_hosts_that_leave_at_once_keep_no_addresses(seed: int) -> None:
     """They handed what they had to each other, and it was nobody's (``disaster``, 5022); or one gave it

@@ -130,6 +130,7 @@ def test_wrong(parse: Callable[[str], Any], text: str) -> None:
     assert caught.value.status == 400
 
 
+@pytest.mark.slow
 @given(st.text(max_size=30), st.sampled_from(["", "ip:", "net:", "pid:", "netns:", ":", "/", "10.0.0."]))
 def test_nothing_fails_in_any_other_way(text: str, prefix: str) -> None:
     for parse in dict.fromkeys(row[0] for row in WRONG):

@@ -82,6 +82,7 @@ def _touches(network: Network, group: set[int], dead: int) -> bool:
     return any(frozenset((number, dead)) in network.links for number in group)
 
 
+@pytest.mark.slow
 @given(connected(), st.data())
 def test_many_dead_daemons_cause_neither_loops_nor_duplicates(
     links: list[tuple[int, int]], data: st.DataObject

@@ -140,6 +140,7 @@ def test_no_order_of_messages_leads_to_two_decisions(count: int, quorum: int, pr
     assert choices
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("count", "quorum"), [(3, 2), (4, 3), (5, 3)])
 def test_many_proposals_in_random_order_lead_to_one_decision(count: int, quorum: int) -> None:
     """Schedules too many to go through: 60 by chance, with competing proposals and late messages."""

@@ -98,6 +98,7 @@ def test_subtracting_nothing_leaves_everything() -> None:
     assert subtract([Range(0, 10)], [Range(2, 3), Range(9, 20)]) == [(0, 2), (3, 9)]
 
 
+@pytest.mark.slow
 def test_the_work_per_allocation_does_not_grow_with_the_addresses_in_use() -> None:
     """Counted in looked-at runs: a full /15 in front costs one step, not 100,000."""
     space = Space()

@@ -17,6 +17,8 @@ from tulle.mesh.topology.topology import placeholder
 from tulle.mesh.wire_protocol import GossipMessage
 from tulle.mesh.wire_protocol.weave.topology import decode_topology, encode_topology
 
+pytestmark = pytest.mark.slow
+
 PORTS = st.integers(0, 65535)
 ADDRESSES = st.one_of(
     st.builds("{}:{}".format, st.ip_addresses(v=4), PORTS),
