@@ -119,6 +119,8 @@ def test_a_container_on_several_networks_uses_the_egress_gateway(cluster: tuple[
     engine.docker("network", "disconnect", "second", "web")
     assert "default" not in engine.inside("web", "ip", "route")
     assert "fd74:" in engine.inside("web", "nslookup", "-type=aaaa", "web.backend.tulle.internal.")
+    engine.docker("network", "connect", "frontend", "web")
+    assert answer(engine, "web", FAR, 80) == other.short, "the internal network has taken the default route"
 
 
 @pytest.mark.parametrize("attached", [False, True])

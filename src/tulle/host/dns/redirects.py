@@ -221,12 +221,23 @@ class Redirects:
             for found in rtnl.dump(netlink.list_addresses(0)):
                 member = self._by_address.get(netlink.address_of(found).ip)
                 if member is not None:
-                    route = netlink.on_link_route(found["index"], IPv4Network(self._resolver), yielding=True)
-                    rtnl.send([route])
+                    self._route_to_resolver(rtnl, found["index"])
                     self._redirect(self._interface(member))
                     return
         redirect_setup.remove()
         redirect_setup.allow()
+
+    def _route_to_resolver(self, rtnl: Rtnl, index: int) -> None:
+        """Give an interface a route to the resolver, unless it has one.
+
+        Docker puts the default route on the interface with the best such route. A better one on an internal
+        network would end the container's egress.
+        """
+        for route in rtnl.dump(netlink.list_routes(netlink.MAIN_TABLE, index)):
+            length = route["dst_len"]
+            if length and self._resolver in IPv4Network((route.get_attr("RTA_DST"), length)):
+                return
+        rtnl.send([netlink.on_link_route(index, IPv4Network(self._resolver), yielding=True)])
 
     async def _renew(self, lease: Lease) -> None:
         """After an error, the next attempt comes before the lease ends."""
