@@ -17,6 +17,12 @@ from tulle.mesh.peername import PeerName
 from tulle.runtimes.installed_files import InstalledFiles
 
 
+@pytest.fixture(autouse=True)
+def _no_plugins(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Enabling the service would install them on this machine."""
+    monkeypatch.setattr(InstalledFiles, "install_plugins", lambda _: None)
+
+
 @pytest.fixture
 def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The files of a machine without systemd, where everybody may do what root may."""
@@ -152,7 +158,6 @@ def test_the_service_of_an_installation_that_is_disabled_is_taken_over(
     cat = f"[Service]\nExecStart={other} launch\n"
     monkeypatch.setattr(service, "_systemctl", answering(cat, failing=("is-enabled", "is-active")))
     monkeypatch.setattr(kernel_features, "_missing", list)
-    monkeypatch.setattr(InstalledFiles, "install_plugins", lambda _: None)
     assert run(TULLE, ["enable", "192.0.2.1", "--cni"]) == 0, capsys.readouterr().err
     assert f"ExecStart={service._own_program()} launch" in (machine / "tulle.service").read_text()
     assert (machine / "default").read_text() == 'TULLE_PEERS="192.0.2.1"\nTULLE_CNI="1"\n'
@@ -245,7 +250,6 @@ def systemd(machine: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(service, "SYSTEMD", machine)
     monkeypatch.setattr(service, "_systemctl", answering(""))
     monkeypatch.setattr(kernel_features, "_missing", list)
-    monkeypatch.setattr(InstalledFiles, "install_plugins", lambda _: None)
     return machine / "default"
 
 
