@@ -25,6 +25,11 @@ def learned_mtu(box: Container, address: str) -> int | None:
     return int(found[1]) if found else None
 
 
+def insist(box: Container, address: str) -> None:
+    """Send full-size packets until the sender has learned better. The fast path may pass the first ones."""
+    wait_until(lambda: not box.pings(address, size=1376 - HEADERS, whole=True) and learned_mtu(box, address))
+
+
 def test_a_relay_with_a_narrow_interface_says_so(lab: Lab) -> None:
     nodes = make_nodes(lab, 3)
     connect(nodes, [(1, 2), (2, 3)])
@@ -32,9 +37,7 @@ def test_a_relay_with_a_narrow_interface_says_so(lab: Lab) -> None:
     wait_until(lambda: first.pings("fd00:1::3"))
     assert first.pings("fd00:1::3", size=1376 - HEADERS, whole=True)
     nodes[1].host.ip(f"route add {nodes[2].ip}/32 dev eth0 mtu lock {NARROW}")
-    wait_until(
-        lambda: first.pings("fd00:1::3", size=1376 - HEADERS, whole=True) or learned_mtu(first, "fd00:1::3")
-    )
+    insist(first, "fd00:1::3")
     assert learned_mtu(first, "fd00:1::3") == NARROW - OVERHEAD
     assert nodes[1].path.counters()[Counter.ICMP_RETURNED] >= 1
     assert first.pings("fd00:1::3", size=NARROW - OVERHEAD - HEADERS, whole=True)
@@ -47,8 +50,6 @@ def test_a_narrow_interface_of_one_s_own_host_says_so(lab: Lab) -> None:
     first, _ = (container(node) for node in nodes)
     wait_until(lambda: first.pings("fd00:1::2"))
     nodes[0].host.ip(f"route add {nodes[1].ip}/32 dev eth0 mtu lock {NARROW}")
-    wait_until(
-        lambda: first.pings("fd00:1::2", size=1376 - HEADERS, whole=True) or learned_mtu(first, "fd00:1::2")
-    )
+    insist(first, "fd00:1::2")
     assert learned_mtu(first, "fd00:1::2") == NARROW - OVERHEAD
     assert nodes[0].path.counters()[Counter.ICMP_DELIVERED] >= 1

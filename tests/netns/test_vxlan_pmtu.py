@@ -27,8 +27,8 @@ def insist(container: Container, number: int, size: int, prefix: str = "10.1.0."
     """Send packets of that size which may not be fragmented, until the sender has learned better."""
     wait_until(
         lambda: (
-            container.pings(f"{prefix}{number}", size=size - 48, whole=True)
-            or learned_mtu(container, number, prefix)
+            not container.pings(f"{prefix}{number}", size=size - 48, whole=True)
+            and learned_mtu(container, number, prefix)
         )
     )
 
