@@ -36,7 +36,7 @@ class Registration(msgspec.Struct, frozen=True):
     node_uid: str
 
     def has_ended(self, node: Node, registry: KeyValues) -> bool:
-        """Whether the peer's state is that of a former Node: its addresses were reclaimed, it was in another
+        """Whether the peer's state belongs to a former Node: its addresses were reclaimed, it was in another
         cluster, or the disk was copied.
 
         One sign alone is not enough. A Node that was deleted by mistake gets a new UID, and a manifest that
