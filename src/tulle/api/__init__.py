@@ -1,5 +1,4 @@
-"""The transport of the HTTP API, for both server and client. The routes are in ``tulle.daemon`` and the
-features.
+"""The HTTP server and client of the API. The routes are in ``tulle.daemon`` and the features.
 
 ``server`` serves the routes on the control socket and any other configured addresses, with the timeouts and
 client limits of ``http_listener``. ``browser_guard`` rejects requests from web pages. Errors are one line of

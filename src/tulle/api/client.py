@@ -1,4 +1,4 @@
-"""The client of the control socket. It imports little, because every command waits for it."""
+"""The client of the control socket. It has few imports, because every command loads it."""
 
 import json
 import os

@@ -29,7 +29,7 @@ IDLE_TIMEOUT = 75.0
 response."""
 
 LINGERING = 1.0
-"""Seconds for which the rest of a refused body is read, so that the client can read the response."""
+"""Seconds for which the rest of a rejected body is read, so that the client can read the response."""
 
 MAX_CLIENTS = 512
 

@@ -1,7 +1,7 @@
 """Prevents a second daemon on one host, and finds the running daemon.
 
 The lock is an abstract unix socket. Its name is unique per network namespace, and the kernel releases it when
-the process ends.
+the process exits.
 """
 
 import contextlib

@@ -1,4 +1,4 @@
-"""One HTTP request over a unix socket. It imports little, because every command waits for it."""
+"""One HTTP request over a unix socket. It has few imports, because every command loads it."""
 
 import socket
 

@@ -1,4 +1,4 @@
-"""Parses and checks all options of ``launch``.
+"""Parses and validates the daemon's options (``tulle daemon run``).
 
 Flags are text from the command line, the environment, or the process that starts a daemon in the background.
 The result is one immutable value. Nothing here accesses the system.

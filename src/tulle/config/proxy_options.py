@@ -1,4 +1,4 @@
-"""The proxy's options of ``launch``."""
+"""The daemon options of the Docker API proxy."""
 
 import re
 from dataclasses import dataclass
@@ -14,9 +14,8 @@ _GROUP = re.compile(r"\$(?:(\w+)|\{(\w+)\}|(\$))")
 class ProxyOptions:
     """How the proxy listens, and how it attaches containers.
 
-    ``proxy_listen`` empty: the default socket. ``without_dns`` does not change the DNS server and host name
-    of containers. ``tls``: clients on TCP must use TLS; ``tlsverify``: with a certificate signed by
-    ``tlscacert``.
+    ``proxy_listen`` empty: the default socket. ``without_dns``: containers keep their DNS server and host
+    name. ``tls``: clients on TCP must use TLS; ``tlsverify``: with a certificate signed by ``tlscacert``.
     """
 
     no_proxy: bool = False

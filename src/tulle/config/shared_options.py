@@ -1,4 +1,4 @@
-"""The options of ``launch`` that have the same value on all hosts of a cluster."""
+"""The daemon options that have the same value on all hosts of a cluster."""
 
 from collections.abc import Mapping
 
@@ -6,7 +6,7 @@ SHARED = ("port", "mtu", "ipalloc_range", "dns_domain", "trusted_subnets")
 
 
 def as_settings(options: Mapping[str, str]) -> dict[str, str | None]:
-    """The settings of a new host's service for these options, by their names on the command line."""
+    """The environment variables that give a new host's service these options, which are keyed by flag."""
     settings: dict[str, str | None] = {}
     for option, value in options.items():
         if value:

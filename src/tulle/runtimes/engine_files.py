@@ -1,4 +1,7 @@
-"""Files of container engines: reads and writes them below a root directory."""
+"""Reads and writes the files of container engines, and chooses the names of tulle networks in them.
+
+A file is replaced atomically, and only if its content differs. A failed write is logged, not raised.
+"""
 
 import json
 import logging
@@ -76,7 +79,7 @@ def _has(path: Path, content: bytes | Path) -> bool:
 
 
 def second_name(network: str, shared: str) -> str:
-    """The name of an isolated network in an engine that has a network of its own with its name.
+    """The name of an isolated network in an engine where a local network has its name.
 
     ``shared`` is the name of the shared network.
     """
@@ -86,9 +89,10 @@ def second_name(network: str, shared: str) -> str:
 def names_here(
     networks: Iterable[Network], shared: str, others: Container[str], ours: Container[str]
 ) -> dict[str, Network]:
-    """The isolated networks by their names in an engine, which has ``others``.
+    """The isolated networks by their names in an engine. ``others``: the names of the engine's local
+    networks.
 
-    A network keeps its second name among ``ours``, because stopped containers know it.
+    A network keeps its ``second_name`` if that is among ``ours``, because stopped containers refer to it.
     """
     found = {}
     for network in networks:

@@ -1,7 +1,8 @@
-"""Installs the plugins, and files that describe all networks, where the container engines of this host look.
+"""Installs the CNI and netavark plugins, and the network configurations, where container engines look.
 
-Only where an engine has left its directory, and only for the daemon with the usual control socket, which the
-plugins use. Files are compared with what they should be every minute: an engine may be installed later.
+Files are written only for engines that are installed, or for CNI if a user asks for it. ``plugins`` does this
+only in the daemon with the default control socket, which the plugins use. It reconciles the files every
+minute, because an engine may be installed later.
 """
 
 import re
@@ -39,7 +40,7 @@ class InstalledFiles:
 
     @property
     def installed(self) -> list[str]:
-        """The protocols whose plugin is installed, for people."""
+        """The protocols whose plugin is installed, for the status."""
         found = {_PODMAN: self._podman.has_plugin, _CNI: self._cni.has_networks}
         return [name for name, is_installed in found.items() if is_installed]
 
@@ -78,7 +79,9 @@ class InstalledFiles:
         ]
 
     def install_plugins(self) -> None:
-        """Install the plugins of the engines that are there. A service may not make all the directories."""
+        """Install the plugins of the engines that are there. The service may be unable to create some
+        directories.
+        """
         if self._program is not None:
             self._cni.install(self._program)
             self._podman.install(self._program)
@@ -97,6 +100,6 @@ class InstalledFiles:
         self._podman.remove()
 
     def changes(self) -> list[int]:
-        """Times that change when a network is added or removed."""
+        """Modification times that change when a network is added or removed."""
         places = [podman_files.NETWORKS, *cni_files.NETWORKS]
         return [path.stat().st_mtime_ns for path in self._files.directories(places)]

@@ -1,6 +1,6 @@
-"""The part of the daemon behind the plugins for CNI and Podman.
+"""The daemon's side of the CNI and netavark (Podman) plugins.
 
-It handles their calls, and keeps the plugins and the descriptions of all networks installed where the
+It handles their calls, and keeps the plugins and the configurations of all networks installed where the
 runtimes of this host look for them (``installed_files``).
 """
 
@@ -22,13 +22,15 @@ from tulle.runtimes.podman.killed_containers import KilledContainers
 from tulle.runtimes.podman.names import PodmanNames
 
 _INTERVAL, _NEW_ENGINES = 2.0, 60.0
-"""Seconds between two looks at the engines' networks, and for engines that were installed."""
+"""Seconds between polls of the engines' networks, and between checks for newly installed engines."""
 
 log = logging.getLogger(__name__)
 
 
 def installed_files(name: str, socket: str, cni: bool | None = None) -> InstalledFiles | None:
-    """The files of the daemon with this control socket; None: the plugins use another one."""
+    """The files of the daemon with this control socket; None unless it is the default socket, which the
+    plugins use.
+    """
     return InstalledFiles(name, cni) if socket == DEFAULT_SOCKET else None
 
 
@@ -49,11 +51,11 @@ class Plugins(Feature):
         self.podman = connecting.podman
         self._handled: object = None
         self._seen: object = None
-        """The state of the engines' files at the last ``update``, and at the last look."""
+        """The state of the engines' files at the last ``update``, and at the last poll."""
 
     @property
     def installed(self) -> list[str]:
-        """The protocols whose plugin is installed, for people."""
+        """The protocols whose plugin is installed, for the status."""
         return self._files.installed if self._files is not None else []
 
     @property
@@ -94,7 +96,7 @@ class Plugins(Feature):
         spawn(Check("the plugin of engines", self.update, _NEW_ENGINES).run(at_once=False))
 
     async def _look(self, files: InstalledFiles) -> None:
-        """Changes of networks apply once users have finished them."""
+        """Poll the engines' files. A change of networks is applied once it is stable for two polls."""
         await self.connecting.rename(self._podman_names.read())
         before, self._seen = self._seen, files.changes()
         if before == self._seen != self._handled:
@@ -104,7 +106,7 @@ class Plugins(Feature):
     def update(self) -> None:
         """Install what is missing: an engine may be new, or a network.
 
-        Podman does not tell plugins that a user removes a network. It is removed on all hosts, unless one
+        Podman does not tell plugins that a user removes a network. It is removed on all hosts, unless a host
         needs it.
         """
         if self._files is None:

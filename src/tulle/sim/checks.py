@@ -134,7 +134,7 @@ class MergeLaws(Operation):
 
 @dataclass(frozen=True, slots=True)
 class Removed(Operation):
-    """No other host counts this host's old peer ID as an owner of addresses."""
+    """No other host lists this host's old peer ID as an owner of addresses."""
 
     is_check: ClassVar[bool] = True
     host: int = 1
@@ -253,7 +253,7 @@ class Meet(Operation):
 
 @dataclass(frozen=True, slots=True)
 class NoVotes(Operation):
-    """No message of the election was sent since the last check with ``reset``."""
+    """No message of the IPAM bootstrap election was sent since the last check with ``reset``."""
 
     is_check: ClassVar[bool] = True
     reset: bool = False

@@ -1,4 +1,6 @@
-"""Checks whether all hosts that can reach each other agree."""
+"""Checks convergence: hosts that can reach each other must have the same topology, IPAM ring, DNS names,
+networks and members, and routes to each other.
+"""
 
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -1,4 +1,8 @@
-"""One run of a simulated daemon: a node, and the parts of ``tulle.daemon`` that it needs."""
+"""One run of a simulated daemon: a node, and the parts of ``tulle.daemon`` that it needs.
+
+It runs the real ``Node``, and executes the node's events on the simulated underlay, kernel and disk. A
+restart creates a new ``Daemon``; what must survive belongs to the ``Machine``.
+"""
 
 import math
 from collections.abc import Callable
@@ -152,7 +156,7 @@ class Daemon:
         return self.node.networks
 
     def stop(self) -> None:
-        """End the daemon."""
+        """Stop the daemon."""
         self._alive = False
         for ip in self.addresses:
             self._network.internet.listen(ip, None)

@@ -1,7 +1,7 @@
 """Datagrams between hosts, some of them behind NAT.
 
 Hosts without NAT are reached by their own addresses, and so are hosts of the same site. Other hosts are only
-reached by datagrams that their router lets in, not by connections or the kernel's tunnels.
+reached by datagrams that their NAT router forwards, not by connections or the kernel's tunnels.
 """
 
 from dataclasses import dataclass

@@ -1,4 +1,9 @@
-"""Checks the invariants that must hold after every step of every run."""
+"""Checks the invariants that must hold after every step of every run.
+
+No address has two containers, no range has two owners, and IPAM is bootstrapped once, unless a user forced it
+or a disk was lost. What a daemon acknowledged survives its restart. No daemon spins in a loop. Memory limits
+and the isolation of DNS answers are checked at intervals.
+"""
 
 from collections import Counter, defaultdict
 from ipaddress import IPv4Address, IPv4Interface
@@ -139,7 +144,7 @@ class Invariants:
         return (1 + number % self._turns) * CHECK_INTERVAL
 
     def check_daemon(self, machine: Machine) -> None:
-        """Check a daemon's memory usage, and that its DNS answers are reachable."""
+        """Check a daemon's memory usage, and that its DNS answers do not cross networks."""
         assert machine.daemon is not None
         self._next_check[machine.number] = machine.now + self._turns * CHECK_INTERVAL
         limit = memory_limit(machine.daemon, self._hosts + self.disks_lost, len(machine.waiting))
@@ -184,7 +189,7 @@ class Invariants:
                 raise Violation(f"both h{first} and h{two} own {shared} according to their own state")
 
     def voted(self, machine: Machine) -> None:
-        """A message of the election is sent."""
+        """A message of the IPAM bootstrap election is sent."""
         self.votes.append(f"by h{machine.number}")
 
     def disk_lost(self, machine: Machine) -> None:

@@ -1,4 +1,8 @@
-"""One simulated host: kernel, disk, containers and usually a daemon."""
+"""One simulated host: kernel, disk, containers and usually a daemon.
+
+The kernel's tables, the disk and the containers survive a crash of the daemon. Of these, only the disk
+survives a power failure.
+"""
 
 import itertools
 import math

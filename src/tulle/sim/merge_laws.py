@@ -1,4 +1,4 @@
-"""Checks that the order and number of merges do not matter."""
+"""Checks the CRDT laws: the result of merging gossip depends neither on order nor on repetition."""
 
 from collections.abc import Sequence
 from random import Random

@@ -19,7 +19,7 @@ class Kind(Enum):
 
 
 OPEN = frozenset({Kind.FULL_CONE, Kind.RESTRICTED})
-"""Types that let in datagrams from any port of a known host."""
+"""Types that accept datagrams from any port of a known host."""
 
 
 def can_meet(kind: Kind, other: Kind) -> bool:

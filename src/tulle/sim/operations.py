@@ -1,4 +1,4 @@
-"""Events in a cluster. They are values, so that a schedule can be printed, repeated and shortened."""
+"""Events in a cluster. They are values, so that a schedule can be printed, replayed and shrunk."""
 
 from dataclasses import dataclass
 from ipaddress import IPv4Interface
@@ -93,7 +93,7 @@ class Clock(Operation):
         world.machines[self.host].clock_offset = self.offset
 
 
-# -- the network
+# -- the underlay
 
 
 @dataclass(frozen=True, slots=True)
@@ -295,7 +295,7 @@ class Forget(Operation):
         world.machines[self.host].forget(map(world.settings.target, self.targets))
 
 
-# -- members of a network with a password
+# -- members of an encrypted cluster
 
 
 @dataclass(frozen=True, slots=True)

@@ -30,12 +30,13 @@ class Settings:
 
     ``targets``: to how many of the first hosts all others connect (None: to all). ``links``: instead, each
     host connects to this many random hosts, and all are connected. ``seeds``: these hosts share the range
-    from the start, without an election. ``observers`` take no part in the election. ``start_spread``: all
-    hosts start within this time. ``frames``: simulate every frame of the daemons instead of only their
-    results; slow with many hosts. ``audit``: count messages of the election. ``sleeve``: hosts also have the
-    second transport, with all its datagrams. ``sites``: hosts behind NAT. With a ``password`` hosts have
-    keys, except the ``keyless`` hosts, which have only the password. ``weave_net`` hosts run Weave Net. Hosts
-    have IPv4; hosts in ``ipv6`` have only IPv6, and hosts in ``both`` are dual-stack.
+    from the start, without the IPAM bootstrap election. ``observers`` take no part in the election.
+    ``start_spread``: all hosts start within this time. ``frames``: simulate every frame of the daemons
+    instead of only their results; slow with many hosts. ``audit``: count messages of the election.
+    ``sleeve``: hosts also have the userspace UDP transport, with all its datagrams. ``sites``: hosts behind
+    NAT. With a ``password`` hosts have keys, except the ``keyless`` hosts, which have only the password.
+    ``weave_net`` hosts run Weave Net. Hosts have IPv4; hosts in ``ipv6`` have only IPv6, and hosts in
+    ``both`` are dual-stack.
     """
 
     hosts: int = 3

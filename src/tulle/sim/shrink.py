@@ -1,4 +1,6 @@
-"""Shortens a failing schedule."""
+"""Shrinks a failing schedule: finds its shortest failing prefix, then removes steps while it still fails in
+the same way.
+"""
 
 import re
 from collections.abc import Callable, Sequence

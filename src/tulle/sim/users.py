@@ -53,7 +53,7 @@ class Watcher(Protocol[M]):
         """The daemon has handled an event."""
 
     def voted(self, machine: M) -> None:
-        """The daemon sends a message of the election."""
+        """The daemon sends a message of the IPAM bootstrap election."""
 
     def disk_lost(self, machine: M) -> None:
         """The disk is lost, or will be: its ranges are ignored from now on."""

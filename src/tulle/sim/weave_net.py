@@ -1,7 +1,7 @@
 """Weave Net routers as the others see them: their features, and how they bootstrap IPAM.
 
 They propose a ring as soon as they need one, and count every vote. The number of votes follows from the peers
-that they were launched with. A router without peers divides the range alone.
+that they were launched with. A router without peers bootstraps IPAM alone.
 """
 
 from collections.abc import Mapping, Set

@@ -1,4 +1,8 @@
-"""A simulated cluster: hosts, underlay and invariants."""
+"""A simulated cluster: hosts, underlay and invariants.
+
+``operations`` change it, and ``checks`` read it. Each host and the underlay have their own random generator,
+derived from the seed.
+"""
 
 from random import Random
 
@@ -71,7 +75,7 @@ class World:
         self.paths_changed()
 
     def crash(self, number: int, power: bool) -> None:
-        """End a daemon, or a whole machine."""
+        """Kill a daemon, or power off its machine."""
         self.machines[number].crash(power)
         self.paths_changed()
 

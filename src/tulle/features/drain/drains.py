@@ -1,4 +1,9 @@
-"""Adds, removes and lists the drains of the cluster."""
+"""Adds, removes and lists the drains of the cluster.
+
+A command first stores its change in the cluster settings. Then it asks every host by RPC to confirm that the
+change is applied, and reports the hosts that do not. A drain for a shutdown ends when the host has restarted,
+or is detected as failed.
+"""
 
 import asyncio
 import secrets
@@ -15,9 +20,9 @@ from tulle.resources.channel import ID_SIZE, Drain
 
 SUBJECT = "drained"
 GOSSIP_WAIT = 2.0
-"""Seconds that a host waits for a change which it is asked to confirm."""
+"""Seconds that a host waits for the gossip of a change that it is asked to confirm."""
 CONFIRM_WAIT = 5.0
-"""Seconds for that, and for the update of its published ports."""
+"""Timeout in seconds for a confirmation: ``GOSSIP_WAIT``, and the update of the host's published ports."""
 _LONGEST_NICKNAME = 64
 
 
@@ -86,7 +91,7 @@ class Drains:
         return self._node.settings.of_kind(Drain)
 
     def _find(self, name: str) -> PeerName:
-        """A drained host has its name even while it is off."""
+        """Find a host by name. The name of a drained host is known even while it is down."""
         if not name:
             return self._node.mesh.self_name
         try:
@@ -109,7 +114,9 @@ class Drains:
         self._changed.set()
 
     async def _unconfirmed(self, host: PeerName, drained: bool) -> dict[str, str]:
-        """Hosts before 0.7 never honour a drain, so they need not hear of its end."""
+        """The hosts that have not confirmed a change, each with the reason. Hosts before 0.7 ignore drains,
+        so they need not confirm an undo.
+        """
         node = self._node
         hosts = sorted({*node.mesh.peers(), *node.reachable, *node.failed, node.mesh.self_name})
 
@@ -135,7 +142,7 @@ class Drains:
                     await self._changed.wait()
         return (host in self._node.drained) if await self._apply() else not expected
 
-    # -- for people
+    # -- status
 
     def reports(self) -> list[DrainReport]:
         """Each drained host once. A user's drain outlasts a shutdown's drain."""

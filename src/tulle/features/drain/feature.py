@@ -19,7 +19,7 @@ class Draining(Feature):
         return DrainRoutes(self._drains).routes()
 
     def runtimes_started(self) -> None:
-        """Only now does the drain of the last shutdown end: this host can serve again."""
+        """End the drain for this host's last shutdown only now, when the host can serve again."""
         self._runner.spawn(self._cleanup.run())
 
     def shared_state_changed(self) -> None:

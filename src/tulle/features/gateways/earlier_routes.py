@@ -1,8 +1,8 @@
-"""The egress routes that a previous daemon left in the kernel, until this daemon knows better.
+"""The egress routes that a previous daemon left in the kernel, until this daemon can replace them.
 
 A new daemon knows no other host yet, and no gateway if its database is damaged. Without a route, packets
 would leave through this host. So each route stays until a setting and its host are known, or until the
-settings of the cluster have arrived without it.
+cluster settings have arrived without it.
 """
 
 from collections.abc import Collection, Mapping
@@ -28,16 +28,16 @@ class EarlierRoutes:
         return {to: host for to, host in self._unclaimed.items() if host != self._own_id}
 
     def local(self, attached: Collection[Subnet]) -> list[Destination]:
-        """The exceptions from those routes that are still right: this host is attached to their subnets."""
+        """The routes that bypass a gateway and are still valid: their subnets are directly connected."""
         return [to for to, host in self._unclaimed.items() if host == self._own_id and to.prefix in attached]
 
     def remove(self, subnet: Subnet) -> bool:
-        """Give up the routes to this subnet. Returns whether there were any."""
+        """Drop the routes to this subnet. Returns whether there were any."""
         found = [destination for destination in self.remote() if destination.prefix == subnet]
         for destination in found:
             del self._unclaimed[destination]
         return bool(found)
 
     def clear(self) -> None:
-        """Give up all routes that no setting covers."""
+        """Drop all routes that no setting covers."""
         self._unclaimed.clear()

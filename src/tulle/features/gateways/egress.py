@@ -1,8 +1,9 @@
-"""Routes containers of this host to external subnets through gateway hosts: ``tulle gateway``.
+"""Egress gateways (``tulle gateway``): routes container traffic to external subnets through other hosts.
 
-Gateways are settings of the cluster (``SettingsChannel``). Each host chooses the active host of each gateway
-(``failover``), and writes it to the kernel (``host/maps/egress.py``). That host masquerades the packets like
-its own containers' packets. A subnet with a gateway always has a route there, even if that route only drops.
+Gateways are cluster settings (``SettingsChannel``). Each host chooses the active host of each gateway
+(``failover``), and writes it to its eBPF maps (``host/maps/egress.py``). The active host masquerades the
+packets like its own containers' packets. A subnet with a gateway always has a route in the maps, so it fails
+closed: without a usable host, its packets are dropped.
 """
 
 import asyncio
@@ -70,19 +71,19 @@ class EgressGateways:
         self._reports = reports
         self._networks = networks
         self._attached: Collection[Subnet] = ()
-        """The subnets that this host reaches directly."""
+        """The subnets that are directly connected to this host."""
         self._failover = Failover()
         self._earlier = earlier
         self._inherited: dict[Gateway, ShortId] = {}
         """The active hosts of a previous daemon that this daemon has not reached yet."""
         self._reconnect_until = now().mono + RECONNECT
 
-    # -- settings of all hosts
+    # -- cluster settings
 
     async def set(self, subnet: str, hosts: Sequence[str], network: str = "", machine: str = "") -> None:
         """Route the containers of a network to a subnet through the first of these hosts that works.
 
-        ``machine``: the address that shows whether a host works. Raises UserError and StorageError.
+        ``machine``: the address that the health check pings. Raises UserError and StorageError.
         """
         outside = parse_outside(subnet)
         found = self._networks.get(network) if network else SHARED
@@ -154,7 +155,7 @@ class EgressGateways:
         return [network for gateway in self.own() for network in self._networks_of(gateway)]
 
     def own_subnets(self) -> list[IPv4Network]:
-        """The addresses of these containers."""
+        """The subnets of ``own_networks``."""
         return list(filter(None, (subnet_of(self._node, own_network) for own_network in self.own_networks())))
 
     @property
@@ -163,7 +164,7 @@ class EgressGateways:
         return bool(self.all() or self._earlier.remote())
 
     async def update(self, path: KernelPath) -> None:
-        """Tell the kernel the active host for each subnet. Raises OSError."""
+        """Write the active host of each subnet to the eBPF maps. Raises OSError."""
         self._attached = await asyncio.to_thread(_attached) if self.are_used else ()
         self._hosts.update()  # after the wait, in which hosts may have connected
         here = NOBODY if path.tables.self_id is None else path.tables.self_id
@@ -207,14 +208,14 @@ class EgressGateways:
         return NOBODY if found is None else found
 
     def _is_awaited(self, short_id: ShortId) -> bool:
-        """Whether this daemon cannot judge a host yet, although it may work."""
+        """Whether the health of a host is not known yet, so that the previous daemon's choice stays."""
         owner = self._node.mesh.short_ids.get(short_id)
         if owner is not None and (self._hosts.is_reachable(owner) or self._hosts.is_able(owner) is False):
             return False
         return self._node.forwards_to(short_id) or now().mono < self._reconnect_until
 
     def _active_host(self, gateway: Gateway) -> PeerName | None:
-        """A host that is attached to the subnet comes first for its own containers."""
+        """Choose the active host. This host takes precedence if the subnet is directly connected to it."""
         own = [self._hosts.me] if gateway.subnet in self._attached else []
         health = {host: self._health(gateway, host) for host in (*own, *map(PeerName, gateway.hosts))}
         return self._failover.choose(gateway, health, now().mono)
@@ -232,13 +233,15 @@ class EgressGateways:
         return report.problem if report is not None else ""
 
     def _networks_of(self, gateway: Gateway) -> list[Network]:
-        """Several networks can have its name after a partition, and none after `docker compose down`."""
+        """The networks with the gateway's network name: several after a partition, none after
+        `docker compose down`.
+        """
         if not gateway.network:
             return [SHARED]
         live = self._node.networks.live.values() if self._node.networks is not None else ()
         return [network for network in live if network.name == gateway.network and network.routed]
 
-    # -- for people
+    # -- status
 
     def reports(self) -> list[GatewayReport]:
         """All gateways, for the HTTP API."""
@@ -322,6 +325,9 @@ def _arguments(subnet: Subnet) -> str:
 
 
 def _attached() -> set[Subnet]:
-    """A link that is down keeps its addresses, but the default route gets its packets. Blocking."""
+    """The directly connected subnets and local addresses. Blocking.
+
+    Subnets of links that are down are left out, because their packets take the default route.
+    """
     connected = {subnet for subnet, link in attached_subnets().items() if interfaces.is_up(link)}
     return connected | local_addresses()

@@ -1,4 +1,7 @@
-"""Finds containers of this host that should use a gateway, but whose routes bypass tulle."""
+"""Finds local containers that should use an egress gateway, but whose routes bypass tulle.
+
+It looks up routes in each container's network namespace, and changes nothing: ``status`` reports the result.
+"""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,9 @@
-"""Checks the uplinks for which this host is a gateway, and tells the other hosts."""
+"""Health checks of the uplinks for which this host is an egress gateway.
+
+A check pings the gateway's check address or, without one, probes the next hop (``host/probes/uplinks.py``).
+The result is gossiped to all hosts (``gateway_reports``), but only after ``AGREEING`` equal results in a row,
+so that one lost packet causes no failover.
+"""
 
 import asyncio
 from collections import deque
@@ -14,7 +19,7 @@ from tulle.resources.gateway_reports import GatewayReports
 PATIENCE = 1.0
 """Seconds for the reply to a ping."""
 AGREEING = 3
-"""Results in a row that change the report. A failover ends the connections through this host."""
+"""Consecutive equal results that change the report. A failover ends the connections through this host."""
 
 
 class EgressHealth:

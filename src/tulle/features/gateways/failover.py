@@ -1,7 +1,8 @@
 """Chooses the active host of each egress gateway. No I/O: times are monotonic seconds.
 
-The first of the healthiest hosts is active. Failover is immediate. Failback to a host that was unreachable
-waits, because a host that has just returned may fail again, and each change moves all UDP flows.
+Among the healthiest hosts, the first in the user's order is active. Failover is immediate. Failback to a host
+that was unreachable waits, because a host that has just returned may fail again, and each change moves all
+UDP flows.
 """
 
 import math

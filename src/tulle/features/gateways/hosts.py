@@ -1,4 +1,7 @@
-"""What this host knows of the hosts that are gateways, even while they have no daemon."""
+"""Tracks which hosts can be gateways, with their short ids and host names.
+
+These are remembered while a host's daemon is down, because its kernel keeps forwarding.
+"""
 
 import math
 from collections.abc import Mapping
@@ -29,7 +32,7 @@ def subnet_of(node: Node, network: Network) -> IPv4Network | None:
 
 
 class GatewayHosts:
-    """Names, short ids and abilities of hosts. ``update`` reads them from the mesh."""
+    """Host names, short ids and gateway support of hosts. ``update`` reads them from the mesh."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -65,7 +68,7 @@ class GatewayHosts:
         return now().mono >= self._synced_at
 
     def id_of(self, host: PeerName) -> ShortId | None:
-        """The short id of a host that can be a gateway; None if it cannot, or was not heard of yet."""
+        """The short id of a host that can be a gateway; None if it cannot, or is not known yet."""
         return self._ids.get(host)
 
     def is_reachable(self, host: PeerName) -> bool:

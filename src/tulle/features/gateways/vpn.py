@@ -1,7 +1,8 @@
 """Adds and removes VPN clients: ``tulle client``.
 
-A VPN client is a cluster setting. It belongs to the host that added it, which holds its address, and is
-removed when that host is no longer a member. ``vpn_presence`` admits it.
+A VPN client is a cluster setting. It is signed by the host that added it, which also holds its address in
+IPAM. It loses access and is removed when that host is no longer a member. ``vpn_presence`` configures its
+WireGuard peer on its VPN endpoints.
 """
 
 import asyncio
@@ -37,10 +38,10 @@ MIN_IPV6_MTU = 1280
 _SHOWN = 5
 """Clients with a line of their own in the status."""
 ADDRESS_WAIT = 10.0
-"""Seconds for other hosts to give this host addresses."""
+"""Timeout in seconds for the allocation of a client's address."""
 CERTAIN = 60.0
-"""Seconds until the clients of a former member, which are revoked immediately, are removed for good.
-Statements about members arrive in any order, so a host can briefly seem not to be a member.
+"""Seconds until the clients of a former member, which are revoked immediately, are deleted. Statements about
+members arrive in any order, so a host can briefly seem not to be a member.
 """
 OPEN = (
     "VPN clients need an encrypted cluster, as only that knows its members: encrypt it with `tulle"
@@ -188,13 +189,13 @@ class VpnClients:
         return list(filter(self._is_inside, added))
 
     def _is_inside(self, client: Client) -> bool:
-        """With an address outside of its network, it would get the packets for another machine."""
+        """Whether a client's address is in its network; otherwise it could hijack other traffic."""
         network = self.network_of(client)
         whole = None if network is None else subnet_of(self._node, network)
         return whole is None or client.interface.network.subnet_of(whole)
 
     def network_of(self, client: Client) -> Network | None:
-        """None if it was removed."""
+        """The network of a client; None if it was removed."""
         if not client.network:
             return SHARED
         return self._node.networks.live.get(client.network) if self._node.networks is not None else None
@@ -217,7 +218,7 @@ class VpnClients:
         self._release_unused()
 
     def _claim(self, client: Client) -> None:
-        """The address is free if this host has lost its state, and heard of the client from others."""
+        """Allocate a client's address again, if this host has lost its state and got the client by gossip."""
         network = self.network_of(client)
         if network is not None and self._node.ipam is not None and client.holder not in self._claimed:
             self._claimed.add(client.holder)

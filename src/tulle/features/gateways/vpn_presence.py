@@ -1,7 +1,9 @@
-"""Admits VPN clients on their gateways, and tells the kernel of each host at which gateway a client is.
+"""Admits VPN clients on their VPN endpoints (gateways), and routes to them from every host.
 
-A client has one address, whichever gateway it uses. The gateway that hears from it reports that
-(``gateway_reports``). Kernels also learn it from its packets, which needs no daemon.
+A VPN endpoint configures a WireGuard peer and registers a DNS name for each of its clients. A client has one
+address, whichever endpoint it uses. The endpoint that receives its packets gossips that
+(``gateway_reports``), and every host writes it to its eBPF map. The eBPF programs also learn it from the
+client's packets, which needs no daemon.
 """
 
 import asyncio
@@ -29,13 +31,13 @@ from tulle.resources.gateway_reports import GatewayReports, Report
 from tulle.resources.vpn import Client
 
 SILENCE = 60.0
-"""Seconds without a packet after which a client is not connected. Otherwise it sends more often."""
+"""Seconds without a packet after which a client is disconnected. A connected client sends more often."""
 REMOVAL_WAIT = 2.0
 """Seconds for the gossip about a removal to arrive here and to take effect, if a host asks about it."""
 
 
 class _Heard(NamedTuple):
-    """What the kernel knew of a client, and since when."""
+    """The WireGuard state of a client, and when it last changed."""
 
     peer: Peer
     since: float
@@ -52,7 +54,7 @@ class VpnPresence:
         self._reports = reports
         self._tunnels = tunnels
         self._heard: Mapping[bytes, _Heard] | None = None
-        """None before the first check, which shows only what has happened at some time."""
+        """None before the first check, whose counters are only a baseline."""
         self._applied: Mapping[ClientAddress, Report | None] = {}
         self._admitted: set[str] | None = None
         """The holders of the clients that WireGuard has; None while it has the previous daemon's clients."""
@@ -70,7 +72,7 @@ class VpnPresence:
         return False
 
     async def admit(self, clients: Mapping[Client, Network]) -> None:
-        """Be the gateway of exactly these clients. Raises OSError and UserError."""
+        """Make this host a VPN endpoint for exactly these clients. Raises OSError and UserError."""
         await self._tunnels.use(
             [
                 Tunnel(client.key, client.interface.ip, self._segment(client, on))
@@ -97,7 +99,7 @@ class VpnPresence:
         return Segment(number_of(self._node, network), subnet, tuple(sorted(others)))
 
     def _name(self, clients: Mapping[Client, Network]) -> None:
-        """Each gateway registers the name, so it exists as long as one of them does."""
+        """Register the clients' DNS names. Each endpoint does, so a name outlasts any single endpoint."""
         names = self._node.names
         if names is None:
             return
@@ -129,7 +131,7 @@ class VpnPresence:
         return before
 
     def route_to(self, clients: Mapping[Client, Network], path: KernelPath) -> None:
-        """Tell the kernel the gateway of each of these clients. Raises OSError."""
+        """Write the current endpoint of each of these clients to the eBPF map. Raises OSError."""
         known = {
             ClientAddress(number_of(self._node, on), client.interface.ip): client
             for client, on in clients.items()

@@ -1,4 +1,8 @@
-"""Chooses the gateways for a new client, and asks each of them what the client must know."""
+"""Chooses the VPN endpoints (gateways) for a new VPN client, and asks them by RPC for their addresses.
+
+An endpoint's WireGuard key always comes from its signed membership statement, never from the response.
+Nothing is stored here.
+"""
 
 import asyncio
 from base64 import b64encode
@@ -77,9 +81,9 @@ class VpnServers:
         return self._kernel.client_tunnels.has_ipv6()
 
     async def carry_ipv6(self, gateways: Collection[PeerName]) -> bool:
-        """Whether these gateways forward IPv6, and no host is too old to answer clients over it.
+        """Whether these gateways forward IPv6, and no host is too old to reply to clients over IPv6.
 
-        Applications prefer IPv6, so a client is better off without it than with some silent containers.
+        Applications prefer IPv6, so a client is better off without it than with some unreachable containers.
         """
 
         async def allows(host: PeerName) -> bool:
@@ -151,7 +155,7 @@ class VpnServers:
 
 
 def _at(gateway: VpnServer, address: str) -> VpnServer:
-    """The same at an address or name that a user knows better. Raises UserError."""
+    """The same VPN endpoint, at the address or DNS name that a user specified. Raises UserError."""
     target = parse_target(address)
     port = target.port or int(gateway.endpoint.rpartition(":")[2])
     return msgspec.structs.replace(gateway, endpoint=format_address((target.host, port)), is_public=True)

@@ -1,4 +1,5 @@
-"""Finds out how containers are connected: sends packets from inside, watches for them, reads settings.
+"""Probes for diagnostics and health checks: send test packets, capture packets, and read the state of
+interfaces, sockets and processes.
 
-All functions block, and work in the network namespace of the calling thread.
+They change no configuration. Most functions block, and work in the network namespace of the calling thread.
 """

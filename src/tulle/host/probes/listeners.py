@@ -1,4 +1,4 @@
-"""Finds the sockets in this network namespace that wait for clients on a port."""
+"""Finds the listening sockets in this network namespace, with netlink ``sock_diag``."""
 
 import errno
 import socket
@@ -14,7 +14,7 @@ _SOCK_DIAG = 4
 _BY_FAMILY = 20
 _REQUEST = struct.Struct("=BBBxI48x")
 _SOCKET = struct.Struct("=B3xH2x16s32xII8x")
-"""Family, port, address, connections that wait, and how many may wait."""
+"""Family, port, address, length of the accept queue, and backlog."""
 _INODE = struct.Struct("=68xI")
 _ONLY_IPV6 = 11
 _LISTEN, _CLOSE = 10, 7

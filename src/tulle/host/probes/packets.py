@@ -1,4 +1,4 @@
-"""Sends packets as an application in this network namespace would, and waits for replies."""
+"""Sends ICMP, TCP, UDP and DNS probes from this network namespace, and waits for replies."""
 
 import errno
 import os
@@ -20,7 +20,7 @@ from tulle.names.question import LARGEST_UDP
 from tulle.trace.facts import PortAnswer
 
 REPEAT = 0.2
-"""Seconds without an answer after which a packet is sent again."""
+"""Seconds without a reply after which a packet is sent again."""
 BURST = 10
 """Small packets that show whether some are lost."""
 _AFTER_BURST = 0.6
@@ -28,7 +28,7 @@ _TRIES = 4
 """For a packet of full size."""
 
 DISCARD = 9
-"""A port that is closed nearly everywhere, so that an answer only shows that packets arrive."""
+"""A port that is closed nearly everywhere, so that a reply only shows that packets arrive."""
 
 _HEADERS = 20 + 8
 """Bytes of the IP and ICMP headers."""
@@ -37,7 +37,7 @@ _ECHO = struct.Struct("!BBHHH")
 _REQUEST, _REPLY = 8, 0
 _ICMPV6, _REQUEST_6, _REPLY_6 = 58, 128, 129
 _OTHER_MESSAGES = 20
-"""ICMPv6 messages to read until the answer, as a raw socket receives all."""
+"""ICMPv6 messages to read until the reply, as a raw socket receives all."""
 _IP_MTU_DISCOVER, _NEVER_FRAGMENT, _IP_MTU = 10, 2, 14
 
 
@@ -52,7 +52,7 @@ class Pinged(NamedTuple):
 
 
 def ping_host(target: IPv4Address | IPv6Address, seconds: float) -> bool:
-    """Whether another host answers a ping."""
+    """Whether another host replies to a ping."""
     if isinstance(target, IPv4Address):
         return ping(target, 0, seconds).answered
     with socket.socket(socket.AF_INET6, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _ICMPV6) as raw:
@@ -71,9 +71,9 @@ def _is_answer_6(message: bytes, request: bytes) -> bool:
 
 
 def ping(target: IPv4Address, mtu: int, seconds: float) -> Pinged:
-    """Ping until there is an answer, then with some small packets, and with one of ``mtu`` bytes (0: not).
+    """Ping until there is a reply, then with some small packets, and with one of ``mtu`` bytes (0: not).
 
-    If the path has a smaller MTU and says so, the largest size that passes is found, as applications do.
+    If the path has a smaller MTU, path MTU discovery finds the largest size that passes.
     """
     with socket.socket(socket.AF_INET, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.IPPROTO_ICMP) as raw:
         raw.setsockopt(socket.IPPROTO_IP, _IP_MTU_DISCOVER, _NEVER_FRAGMENT)
@@ -99,11 +99,11 @@ def _largest(raw: socket.socket, echo: "_Echo", mtu: int) -> int:
 
 
 class _Echo:
-    """Sends ICMP echo requests through a connected raw socket, and counts the answers."""
+    """Sends ICMP echo requests through a connected raw socket, and counts the replies."""
 
     def __init__(self, raw: socket.socket) -> None:
         self.error = ""
-        """Why the last request could not be sent, or what a router or firewall answered."""
+        """Why the last request could not be sent, or the error from a router or firewall."""
         self._raw = raw
         self._ident = secrets.randbits(16)
         self._number = 0
@@ -123,7 +123,7 @@ class _Echo:
         return self._number
 
     def repeat(self, size: int, seconds: float) -> bool:
-        """Send until there is an answer, or this time has passed."""
+        """Send until there is a reply, or this time has passed."""
         until = time.monotonic() + seconds
         numbers = set()
         while (now := time.monotonic()) < until:
@@ -133,7 +133,7 @@ class _Echo:
         return False
 
     def answers(self, numbers: set[int], seconds: float, enough: int = 0) -> set[int]:
-        """The requests that are answered within this time; returns early if they are ``enough`` (0: all)."""
+        """The requests that get a reply within this time; returns early if they are ``enough`` (0: all)."""
         until = time.monotonic() + seconds
         answered: set[int] = set()
         while len(answered) < (enough or len(numbers)):
@@ -160,7 +160,7 @@ class _Echo:
 def connect(target: IPv4Address | IPv6Address, port: int, udp: bool, seconds: float) -> PortAnswer:
     """Open a TCP connection and close it, or send an empty UDP datagram.
 
-    Packets are sent again until there is an answer. Most applications do not answer such a datagram, so
+    Packets are sent again until there is a reply. Most applications do not reply to such a datagram, so
     "silent" says nothing then.
     """
     kind = (socket.SOCK_DGRAM if udp else socket.SOCK_STREAM) | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK

@@ -1,6 +1,6 @@
 """Finds out whether the processes in this network namespace are paused.
 
-The kernel goes on answering pings and accepting connections for them.
+Probes cannot show that: the kernel still replies to pings and accepts connections for them.
 """
 
 import os

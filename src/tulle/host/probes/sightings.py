@@ -1,4 +1,4 @@
-"""Watches for packets between two addresses on all interfaces of this network namespace."""
+"""Captures packets between two addresses on all interfaces of this network namespace."""
 
 import select
 import socket
@@ -15,7 +15,7 @@ _PROTOCOL = 0xFFFFF000
 _ADDRESSES = {_IP: (12, 16), _ARP: (14, 24)}
 """The places of source and destination."""
 _ENOUGH = 300
-"""Packets after which a busy connection has shown everything."""
+"""Limit for captured packets; more of a busy connection would show nothing new."""
 
 
 class Sighting(NamedTuple):
@@ -47,7 +47,7 @@ def watch(address: IPv4Address, other: IPv4Address, seconds: float) -> set[Sight
 
 
 def _filter(address: IPv4Address, other: IPv4Address) -> list[Instruction]:
-    """A program for the classic packet filter: IPv4 and ARP packets whose addresses are both among these."""
+    """A classic BPF program that accepts IPv4 and ARP packets whose addresses are both among these."""
     code: list[Instruction] = []
     for protocol, (source, destination) in _ADDRESSES.items():
         code += [

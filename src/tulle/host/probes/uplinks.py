@@ -1,4 +1,7 @@
-"""Finds out how packets leave the calling thread's network namespace, and whether that path works."""
+"""Finds the egress route of the calling thread's network namespace, and checks whether it works.
+
+``NextHops`` checks the route, the link state and the neighbour table; ``Ping`` checks one address.
+"""
 
 import errno
 import secrets
@@ -16,11 +19,11 @@ from tulle.resources.egress import INTERNET, Address, Subnet, examples
 _WORKING = 0x10001
 """The flags of a link that is up and has a carrier."""
 _REACHABLE, _SILENT, _FIXED = 0x02, 0x01 | 0x20, 0x40 | 0x80
-"""States of neighbours: has just answered; incomplete or failed; never asked."""
+"""Neighbour states (NUD): reachable; incomplete or failed; no ARP or permanent."""
 _USE = 0x01
-"""Lets the kernel ask a neighbour as if a packet was sent to it."""
+"""``NTF_USE``: the kernel probes a neighbour as if a packet was sent to it."""
 _WITNESSES = 4
-"""Machines on a LAN that are asked."""
+"""Limit for the neighbours that are probed in a directly connected subnet."""
 _NO_ROUTE = frozenset({errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES, errno.EINVAL})
 _ECHO = struct.Struct("!BBHI")
 _ICMP = {4: (socket.IPPROTO_ICMP, 8, 0), 6: (socket.IPPROTO_ICMPV6, 128, 129)}
@@ -60,7 +63,7 @@ def _route(rtnl: Rtnl, subnet: Subnet) -> Any:
 
 
 class NextHops:
-    """Watches the router to a subnet or, if this host is attached to it, machines there that it has met.
+    """Probes the next hop to a subnet or, if the subnet is directly connected, known neighbours in it.
 
     They need to answer only ARP or neighbour discovery, which no firewall drops.
     """
@@ -70,7 +73,7 @@ class NextHops:
         self._witnesses: list[str] = []
 
     def problem(self, attached: dict[Subnet, int]) -> str:
-        """Why the path does not work; "" if it may. Asks again for the next call. Blocking. Raises
+        """Why the path does not work; "" if it may. Starts the probes for the next call. Blocking. Raises
         OSError.
         """
         with Rtnl() as rtnl:
@@ -96,7 +99,7 @@ class NextHops:
         return ""
 
     def _met(self, states: dict[str, int]) -> list[str]:
-        """Machines in the subnet that have answered. Silent ones stay until another one does."""
+        """Neighbours in the subnet that have replied. Unreachable neighbours stay until replaced."""
         if self._subnet == INTERNET:
             return []
         met = [neighbour for neighbour, state in states.items() if state and not state & (_SILENT | _FIXED)]
@@ -122,7 +125,7 @@ class Ping:
         kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
         self._socket = socket.socket(netlink.FAMILY[address.version], kind, protocol)
         summed = checksum(_ECHO.pack(request, 0, 0, self._number))  # the kernel replaces the IPv6 checksum
-        with suppress(OSError):  # without a route, there is no answer either
+        with suppress(OSError):  # without a route, there is no reply either
             self._socket.connect((str(address), 0))
             self._socket.send(_ECHO.pack(request, 0, summed, self._number))
 

@@ -1,4 +1,4 @@
-"""Encrypts and decrypts units, and renews their keys.
+"""Encrypts and decrypts units, and rotates their keys.
 
 Each direction of a path starts with its own secret. From the secret of an epoch, HKDF derives one key for
 each cipher and the secret of the next epoch. The ends exchange no messages for this, because every header

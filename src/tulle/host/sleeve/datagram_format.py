@@ -53,7 +53,7 @@ def headers(first: bytes, count: int) -> bytearray:
 def continues(some: memoryview, position: int) -> bool:
     """Whether these headers belong to consecutive datagrams of one unit, beginning at ``position``.
 
-    They are compared at once, because a loop would take longer than decryption.
+    They are compared in one operation, because a loop would take longer than decryption.
     """
     count = len(some) // HEADER.size
     wanted = bytearray(bytes(some[: HEADER.size]) * count)

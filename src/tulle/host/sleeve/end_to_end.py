@@ -10,8 +10,8 @@ chooses its random number, which takes the place of a path's index. The secret i
 the secret that both ends share, so no message is needed before the first frame.
 
 A session can return after it has ended, because its keys stay valid for as long as both daemons run. So the
-receiver remembers how far it was, and frames cannot be replayed. The sender continues its session if a peer
-returns with the same key, so there are few to remember.
+receiver remembers the session's highest datagram number, and frames cannot be replayed. The sender continues
+its session if a peer returns with the same key, so there are few to remember.
 """
 
 import secrets
@@ -241,7 +241,7 @@ class EndToEndEncryption:
         if ended.proven:
             _remember(self._ended_receivers.setdefault(ended.peer, {}), session, ended.inward.next)
 
-    # Who
+    # Peers
 
     @property
     def _me(self) -> PeerName | None:

@@ -25,7 +25,7 @@ _AT_ONCE = 8
 """Descriptors handled per call; further ones follow in the next call."""
 
 _EARLIER = 0.1
-"""Seconds by which something may be done earlier."""
+"""Seconds by which a coalesced timer may fire early."""
 
 Serve = Callable[[], bool]
 """Reads what is ready, up to a limit. True if this may have created work or a timer for the loop."""
@@ -96,7 +96,7 @@ class DirectLoop(asyncio.SelectorEventLoop):
         *args: *_Arguments,
         context: Context | None = None,
     ) -> asyncio.TimerHandle:
-        """See ``asyncio.loop``. A pause of a second or more ends at a full second.
+        """See ``asyncio.loop``. Timers of a second or more are coalesced to full seconds.
 
         So an idle process wakes up once for everything. Periodic work keeps its period, because it may be
         done a little earlier. ``call_at`` and ``asyncio.timeout`` are exact.

@@ -1,4 +1,4 @@
-"""Collects the datagrams of units until they are complete.
+"""Reassembles units from their datagrams.
 
 The number and size of incomplete units are limited, because an attacker who sees a path's index could start
 units without end. The oldest unit is dropped first.

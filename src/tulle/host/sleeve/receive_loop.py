@@ -46,7 +46,7 @@ class ReceiveLoop:
     def receive(self) -> bool:
         """Read what waits, up to a limit. Returns True after one tiny datagram that arrived after a pause.
 
-        In this case the socket was not read again, so that an answer to it in the TAP device is transported
+        In this case the socket was not read again, so that a reply to it in the TAP device is transported
         first.
         """
         now = time.monotonic()

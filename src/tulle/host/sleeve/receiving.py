@@ -1,4 +1,8 @@
-"""The inbound direction of a path: from datagrams to frames."""
+"""The inbound direction of a path: from datagrams to frames.
+
+Units are reassembled, checked against the replay window, and decrypted if the path has keys. On such a path,
+only an authenticated unit advances the window.
+"""
 
 import time
 from collections.abc import Callable

@@ -1,4 +1,9 @@
-"""The user-space data path: one UDP socket and one TAP device for all neighbours."""
+"""The sleeve's packet loop: one UDP socket and one TAP device for all neighbours.
+
+It executes the commands of ``datapath.sleeve``. A frame from the TAP device is sent on the path to the next
+hop in its TAP header. A datagram belongs to the path that its first bytes identify, not its source address;
+datagrams of unknown paths are dropped and counted.
+"""
 
 import struct
 import time
@@ -255,7 +260,7 @@ class Sleeve:
         if tap is not None:
             if not single:
                 tap.mark_busy()
-            elif tap.read_one():  # an answer may be there already
+            elif tap.read_one():  # a reply may be there already
                 self._reported = True
         if single and self._single_frame and self._pm_qos is not None and self._pm_qos.frame_received():
             self._reported = True

@@ -1,9 +1,8 @@
 """Drops unknown datagrams in the kernel (socket filter on the mesh's UDP port).
 
 Every datagram begins with bytes that identify its path: the index chosen by its receiver, or the name of a
-Weave Net peer. The source address does not matter, so peers may move. The filter is a program for the classic
-packet filter, which every kernel has: a binary search for the first four bytes, then a comparison of the
-rest.
+Weave Net peer. The source address does not matter, so peers may move. The filter is a classic BPF program,
+which every kernel has: a binary search for the first four bytes, then a comparison of the rest.
 """
 
 import ctypes
@@ -65,7 +64,7 @@ def accept_only(udp: socket.socket, prefixes: Collection[bytes]) -> bool:
 
 
 def attach(udp: socket.socket, code: Sequence[Instruction]) -> bool:
-    """Let a socket receive only what a program for the classic packet filter accepts; False if refused."""
+    """Let a socket receive only what a classic BPF program accepts; False if refused."""
     instructions = ctypes.create_string_buffer(
         b"".join(_INSTRUCTION.pack(*instruction) for instruction in code)
     )

@@ -1,11 +1,11 @@
-"""The TAP device through which the daemon exchanges frames with the kernel programs.
+"""The TAP device through which the daemon exchanges frames with the eBPF programs.
 
-It is not a port of the bridge. The kernel programs send what the daemon writes there to a peer. From the
-device the daemon reads control frames, and data frames for neighbours that are reached by the sleeve. The
-device is removed when the daemon stops.
+It is not a port of the bridge. The eBPF programs send what the daemon writes there to a peer. From the device
+the daemon reads control frames, and data frames for neighbours that are reached by the sleeve. The device is
+removed when the daemon stops.
 
-Every frame has a header of ten bytes (``virtio_net_hdr``) for incomplete checksums and for frames that are
-larger than a packet. It is empty for control frames.
+Every frame has a header of ten bytes (``virtio_net_hdr``) for checksum offload and GSO. It is empty for
+control frames.
 """
 
 import contextlib
@@ -145,7 +145,7 @@ class Tap:
         return True
 
     def drain(self, take: Callable[[bytes], None]) -> None:
-        """Pass all waiting control frames to ``take``, before missing answers are evaluated."""
+        """Pass all waiting control frames to ``take``, before missing replies are evaluated."""
         self._drain(take)
 
     def close(self) -> None:

@@ -1,6 +1,7 @@
 """The data path in user space, for machines without eBPF.
 
-All frames pass through the daemon (sleeve). This is slower, and works only while the daemon runs.
+It removes any kernel data path, and adds a TAP device to the bridge. All frames between hosts pass through
+the daemon (sleeve). This is slower, and works only while the daemon runs.
 """
 
 import asyncio

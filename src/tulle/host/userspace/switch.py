@@ -1,7 +1,7 @@
-"""Forwards frames between bridge and hosts in user space.
+"""A learning switch in user space: forwards frames between the bridge and other hosts.
 
 It follows the same rules as the eBPF program (``host/bpf/tulle.bpf.c``) and uses its headers, so it works
-with the sleeve and with other hosts. It sends all multicast to all hosts.
+with the sleeve and with other hosts. It floods all multicast to all hosts.
 
 Frames begin with the vnet header and the tap header (see ``sleeve.vnet_header``).
 """

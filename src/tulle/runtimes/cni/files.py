@@ -1,8 +1,8 @@
-"""Installs the plugin for CNI, and describes the networks for it.
+"""Installs the CNI plugin, and writes a network configuration (``.conflist``) for each tulle network.
 
 The plugin alone affects no runtime. Network configurations do, so a user must opt in: Podman 4 uses CNI for
-all its networks if it finds one at its first start, containerd connects containers to the first one, and
-Kubernetes takes it for the network of the cluster.
+all its networks if it finds a configuration at its first start, containerd connects containers to the first
+configuration, and Kubernetes uses it as the pod network.
 """
 
 import json
@@ -29,7 +29,7 @@ PROGRAMS = (
 OF_PACKAGE = PROGRAMS[-1]
 """Where the package puts the plugin."""
 VERSION = "0.4.0"
-"""The plugin ``portmap`` of Debian 11 and Ubuntu 22.04 knows no later one."""
+"""The plugin ``portmap`` of Debian 11 and Ubuntu 22.04 supports no later CNI version."""
 
 _ENGINES = ("containerd", "nerdctl", "nomad", "crio")
 _BINARIES = ("usr/bin", "usr/local/bin")
@@ -55,7 +55,7 @@ class CniFiles:
 
     @property
     def is_used(self) -> bool:
-        """Whether an engine has left its directory."""
+        """Whether a directory for CNI network configurations exists."""
         return any(self._files.directories(NETWORKS))
 
     @property
@@ -77,12 +77,12 @@ class CniFiles:
 
     @property
     def has_networks(self) -> bool:
-        """Whether the networks are there."""
+        """Whether tulle's network configurations are installed."""
         return any((path / _SHARED).exists() for path in self._files.directories(NETWORKS))
 
     @property
     def is_wanted(self) -> bool:
-        """Whether the networks should be there."""
+        """Whether tulle's network configurations should be installed."""
         return self.has_networks if self._wanted is None else self._wanted
 
     def install(self, program: bytes) -> None:

@@ -50,7 +50,7 @@ class Attachment(msgspec.Struct):
 
 class Configuration(msgspec.Struct):
     """The configuration of the plugin. ``network``: the name of an isolated network; None: the shared
-    network. ``allow``: the rules of its containers.
+    network. ``allow``: the network policy of its containers.
     """
 
     version: str = msgspec.field(name="cniVersion", default="1.0.0")

@@ -104,7 +104,7 @@ class DockerInventory:
         self._inventory.unlisted.discard(Runtime.DOCKER)
 
     async def _check(self, container_id: str) -> float | None:
-        """Returns the seconds until a stopping container counts as running again."""
+        """Returns the seconds until a stopping container is considered running again."""
         async with self._limit:
             try:
                 found = await self._engine.inspect(container_id)

@@ -1,8 +1,9 @@
-"""Delays containers of the proxy until they are attached.
+"""Delays the command of containers that were created through the API proxy, until they are attached.
 
-Their first process is the wait helper. It connects to a socket that is mounted into the container, waits
-until the container is attached, and executes the container's command. The connection is closed by a
-successful ``exec``; otherwise the helper sends two bytes that say why the command could not be started.
+Their first process is the wait helper (``host/programs/wait.c``), which this module installs with its socket
+in the state directory. It connects to a socket that is mounted into the container, waits until the container
+is attached, and executes the container's command. The connection is closed by a successful ``exec``;
+otherwise the helper sends two bytes that say why the command could not be started.
 """
 
 import asyncio
@@ -204,7 +205,7 @@ class StartGate:
         return task
 
     def _report(self, container_id: str, outcome: Outcome) -> bool:
-        """Report the result of a start; False if nobody waits for it."""
+        """Report the result of a start; False if no request waits for it."""
         waiting = [waiter for waiter in self._expected.get(container_id, ()) if not waiter.done()]
         for future in waiting:
             future.set_result(outcome)
@@ -212,7 +213,7 @@ class StartGate:
 
 
 def explained(error: int, failure: int, command: str) -> tuple[bool, str]:
-    """Whether the engine counts a command as started, and the engine's message for why it could not run.
+    """Whether the engine considers a command started, and the engine's message for why it could not run.
 
     Only an error before the container begins is a failure to start. The Docker command line derives the exit
     status of ``docker run`` from these messages.

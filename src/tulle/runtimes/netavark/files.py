@@ -1,4 +1,8 @@
-"""Installs the plugin for Podman with netavark, and describes the networks for it."""
+"""Installs the netavark plugin for Podman, and writes a Podman network definition for each tulle network.
+
+Definitions with another driver are never changed. If one has the name of an isolated network, the isolated
+network gets a ``second_name`` on this host.
+"""
 
 import hashlib
 import json
@@ -123,7 +127,7 @@ class PodmanFiles:
 
 
 def _version(netavark: Path) -> tuple[int, ...]:
-    """The version of netavark; empty if it does not tell."""
+    """The version of netavark; empty if it reports none."""
     try:
         said = subprocess.run([netavark, "--version"], capture_output=True, text=True, timeout=5, check=False)
     except (OSError, subprocess.SubprocessError) as error:

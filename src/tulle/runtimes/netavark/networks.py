@@ -1,4 +1,4 @@
-"""Translates the networks that users create in Podman. What has no effect here is refused."""
+"""Translates the networks that users create in Podman. Options that tulle does not support are rejected."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -41,7 +41,7 @@ class CreatedNetwork(msgspec.Struct):
 
 
 def network_request(asked: CreatedNetwork) -> NetworkRequest:
-    """The same network on all hosts. Raises UserError."""
+    """The request that creates this network on all hosts. Raises UserError."""
     for option, advice in _without_effect(asked):
         raise UserError(f"a tulle network cannot have the option {option}: {advice}")
     subnets = asked.subnets or []

@@ -36,7 +36,7 @@ class Volume(msgspec.Struct, frozen=True):
 
 
 class Config(msgspec.Struct, frozen=True):
-    """What never changes of a container. The infra container of a ``pod`` has the pod's network."""
+    """The immutable configuration of a container. The infra container of a ``pod`` has the pod's network."""
 
     id: str = ""
     name: str = ""

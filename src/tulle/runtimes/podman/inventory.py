@@ -1,8 +1,9 @@
 """Writes Podman's containers into the inventory.
 
-A container is read before it is connected, so it is never open without its policy. Podman reports nothing
-afterwards, so its database and its health logs are polled while it has containers. A pod is one entry, under
-the id of its infra container: it has the pod's labels, and is ready if all its containers are.
+A container is read before it is connected, so it is never reachable without its network policy. Podman
+reports nothing afterwards, so its database and its health logs are polled while it has containers. A pod is
+one entry, under the id of its infra container: it has the pod's labels, and is ready if all its containers
+are.
 """
 
 import asyncio
@@ -33,8 +34,7 @@ from tulle.runtimes.podman.database import (
 )
 
 POLL, IDLE_POLL, ABSENT_POLL = 0.5, 5.0, 60.0
-"""Seconds between two looks at Podman's files: with containers on tulle networks, without, and without
-files."""
+"""Seconds between polls of Podman's files: with containers on tulle networks, without, and without files."""
 _ONE_OFF = re.compile(r"_tmp\d+\Z")
 """podman-compose marks the containers of `run` only by their name."""
 _SYSTEMD = "/run/systemd/system"
@@ -53,7 +53,7 @@ class PodmanInventory:
         """The last read of each database, with its version."""
         self._connecting: list[str] = []
         self._errors: list[str] = []
-        """The errors of the last two polls. A single one may have met a file that was being written."""
+        """The errors of the last two polls. A single error may come from a file that was being written."""
         self.check = Check(
             "the state of Podman's containers", self._poll, debounce=POLL, expected=READ_ERRORS
         )
@@ -242,7 +242,7 @@ def read_labels(database: Database, config: Config) -> Labels:
 
 
 def _run_state(members: Running) -> RunState:
-    """Of a container, or of a pod with these containers."""
+    """The run state of a container, or of a pod with these containers."""
     states = {state.state for _, state in members}
     if STOPPING in states:
         return RunState.STOPPING

@@ -1,7 +1,7 @@
 """Notices containers that were killed together with everything that would report their exit.
 
 Podman keeps the network namespace of such a container until a user starts or removes it. So the container has
-ended if no process is in its namespace.
+exited if no process is in its namespace.
 """
 
 import asyncio
@@ -19,12 +19,12 @@ from tulle.host.containers import naming
 from tulle.networks.endpoints import PODMAN
 
 INTERVAL = 10.0
-"""Seconds between two checks. One that is starting may have no processes yet."""
+"""Seconds between two checks. A container that is starting may have no processes yet."""
 
 
 class KilledContainers:
-    """Removes the names of containers without processes in two checks, until they run again. Meanwhile the
-    names are the ``aliases`` of their record.
+    """Removes the DNS names of containers that have no processes in two consecutive checks, until they run
+    again. Meanwhile the names are the ``aliases`` of their record.
 
     They keep their interface, because Podman uses it again.
     """

@@ -27,8 +27,9 @@ def _launches(plan: Plan, hosts: tuple[int, ...], times: int) -> None:
 
 
 def _empty(plan: Plan, victim: int) -> None:
-    """Kill a daemon and end its containers, so that its addresses are free, as ``Rmpeer(force=True)``
-    requires."""
+    """Kill a daemon and stop its containers, so that its addresses are free, as ``Rmpeer(force=True)``
+    requires.
+    """
     plan.do(Crash(victim))
     for ident in plan.containers_on(victim):
         plan.do(End(victim, ident))

@@ -39,7 +39,7 @@ _KEPT = ("IPAMConfig", "Links", "Aliases", "DriverOpts", "GwPriority")
 
 
 class ContainerRepair:
-    """Repairs them for the networks of one driver."""
+    """Reconnects and starts such containers through the Docker API, for the networks of one driver."""
 
     def __init__(self, engine: DockerClient, driver: str, endpoints: Endpoints) -> None:
         self._engine = engine
@@ -112,7 +112,7 @@ class ContainerRepair:
     ) -> None:
         """Connect a container to the network that has this name now, with the same settings.
 
-        ``leave``: disconnect it first, because Docker counts it as connected. ``same_address``: also with the
+        ``leave``: disconnect it first, because Docker considers it connected. ``same_address``: also with the
         address that a user chose.
         """
         kept = _KEPT if same_address else _KEPT[1:]

@@ -1,7 +1,10 @@
-"""Docker's IPAM driver.
+"""Docker's remote IPAM driver: allocates the addresses of containers from tulle's IPAM.
 
-Docker does not say for which container an address is, so each address has an ident of its own. Only the
-allocator stores them, so nothing is lost when the daemon stops.
+Docker does not say for which container an address is, so each address has a holder id of its own (its
+*ident*). Only the allocator stores them, so nothing is lost when the daemon stops. A *chosen* address was not
+picked by tulle: it is static (``--ip``), or from Docker's own IPAM driver. When Docker releases it, it
+becomes *idle*: it stays allocated until its container is removed, or another container on this host asks for
+it.
 """
 
 import asyncio
@@ -162,7 +165,9 @@ class Ipam:
         await self._claim(claim, address)
 
     async def _claim(self, claim: Coroutine[Any, Any, object], address: IPv4Address, zone: str = "") -> None:
-        """Wait for a claim. If a container has the address, the error names it. ``zone``: of its DNS name."""
+        """Wait for a claim. If a container has the address, the error reports its DNS name, which is in
+        ``zone``.
+        """
         try:
             await in_time(claim)
         except UserError as error:

@@ -1,6 +1,6 @@
 """Creates isolated networks in the Docker engines of all hosts.
 
-When a user creates a network in one engine, its name is read from the engine and the network is published to
+When a user creates a network in one engine, its name is read from the engine and the network is gossiped to
 all hosts, which create it in theirs. In the first engine, Docker's own IPAM driver allocates the lower half
 of the subnet; in the others, tulle allocates addresses.
 
@@ -16,8 +16,8 @@ the network returns immediately, so that the next `up` does not have to create i
 A network that a user creates with the name of an existing network is that network, if its settings agree. If
 a Compose file has changed, it becomes the next generation of the network; other differences are refused.
 
-An engine can have a network of its own with the name of a cluster-wide network. There the cluster-wide
-network has another name (``name_here``), so containers can join either.
+An engine can have a local network with the name of a cluster-wide network. There the cluster-wide network has
+another name (``name_here``), so containers can join either.
 """
 
 import asyncio
@@ -69,7 +69,7 @@ class IsolatedNetworkSync:
         self._driver = driver
         self._suffix = f".{driver}"
         self._taken: set[str] = set()
-        """The names of the engine's own networks."""
+        """The names of the engine's local networks."""
         self._gone: set[str] = set()
         """Networks of the engine that were removed on all hosts when it was last synchronized."""
         self._published: dict[str, asyncio.Task[Network]] = {}
@@ -379,7 +379,7 @@ class IsolatedNetworkSync:
         for record in self._known.all():
             listed = there.get(record.ident)
             if listed is not None and record.isolated == "":
-                try:  # if nobody publishes it, the daemon stopped before it had done so
+                try:  # the daemon may have stopped before it published the network
                     await self.publish(record.ident)
                 except UserError as error:
                     self._refuse(listed.name, error)
@@ -398,7 +398,8 @@ class IsolatedNetworkSync:
     def _remove_replaced(self) -> None:
         """Remove networks that were created here at the same time as others of the same name elsewhere.
 
-        This engine has the other network now. Without this, ours would return when a user removes that.
+        This engine has the other network now. Without this, our network would return when a user removes the
+        other network.
         """
         here = {record.isolated for record in self._known.all()}
         channel = self.networks.channel
@@ -481,7 +482,7 @@ class IsolatedNetworkSync:
         except EngineRefused as error:
             if await inspect_network(self._engine, here) is None:
                 self._refuse(name, error)
-            # Otherwise somebody has created that just now, which causes the next call of ``synchronize``.
+            # Otherwise it was created concurrently, which causes the next call of ``synchronize``.
         else:
             if name not in self._unpublished():
                 self._refused.pop(name, None)

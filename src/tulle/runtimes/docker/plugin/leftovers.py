@@ -1,6 +1,6 @@
-"""Compares the driver's endpoints and addresses with those that containers have, according to the kernel.
+"""Garbage-collects the driver's endpoints and addresses that no container has, according to the kernel.
 
-After a crash of Docker or of the daemon, nobody removes the others. This needs no engine.
+They remain after a crash of Docker or of the daemon. This needs no engine.
 """
 
 from ipaddress import IPv4Address
@@ -14,8 +14,8 @@ SECOND_LOOK = 20.0
 
 
 class Leftovers:
-    """What no container has loses its names immediately. It is removed at the second check, because Docker
-    may be starting the container.
+    """An unused address loses its DNS names immediately. Unused endpoints and addresses are removed only if
+    the next check finds them too, because Docker may be starting the container.
     """
 
     def __init__(self, driver: Driver) -> None:

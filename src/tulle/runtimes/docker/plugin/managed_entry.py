@@ -16,7 +16,7 @@ from pathlib import Path
 from tulle.api.sockets import listen_unix
 
 SOCKET = "/run/docker/plugins/tulle.sock"
-"""Inside of the plugin; config.json names it to Docker."""
+"""The path inside the plugin; config.json declares it to Docker."""
 
 ENGINE, NAMESPACES = "/var/run/docker.sock", "/run/docker/netns"
 

@@ -59,7 +59,8 @@ def is_redefinition(wanted: Network, existing: Network) -> bool:
 def differences(wanted: Network, existing: Network, subnet_is_chosen: bool) -> list[str]:
     """The settings of ``wanted`` that ``existing`` lacks.
 
-    A command without options stands for the existing network. In a Compose file, defaults count as well.
+    A command without options stands for the existing network. In a Compose file, defaults are compared as
+    well.
     """
     is_complete = is_redefinition(wanted, existing)
     defaults, theirs = _settings(Network(name=wanted.name, subnet=wanted.subnet)), _settings(existing)

@@ -1,7 +1,8 @@
-"""Docker's network driver.
+"""Docker's remote network driver (libnetwork).
 
-Translates Docker's requests into the requests of ``core.containers``. Docker moves the interface of an
-endpoint into the container, names it, and gives it the address.
+Translates Docker's requests into the requests of ``core.containers``. ``CreateNetwork`` stores a
+``NetworkRecord``, ``CreateEndpoint`` creates a veth pair, and ``Join`` returns the default gateway and the
+routes. Docker then moves the interface into the container, names it, and gives it the address.
 """
 
 import asyncio
@@ -122,7 +123,7 @@ class Driver:
         await self.route()
 
     async def _note_gateway(self, port: str) -> None:
-        """Write down whether the host is the gateway of an endpoint, before its interface is completed."""
+        """Record whether the host is an endpoint's default gateway, before its interface is completed."""
         async with self.containers.ports.locked(port) as endpoint:
             if endpoint is not None:
                 network = self.networks.find(endpoint.engine_network)
@@ -130,7 +131,7 @@ class Driver:
                 self.containers.ports.put(replace(endpoint, has_egress=has_egress))
 
     async def route(self) -> None:
-        """Make the host the gateway of all networks that need one."""
+        """Make the host the default gateway of all networks that need one."""
         if self._routed is None:
             return
         try:
@@ -296,11 +297,11 @@ class Driver:
     def _gateway(
         self, network: NetworkRecord, sandbox: docker_routes.Sandbox, request: EndpointReference
     ) -> str:
-        """The host's address, if it is the gateway; empty if Docker is to connect the container to its own
-        bridge, which bypasses egress gateways.
+        """The host's address, if it is the default gateway; empty if Docker is to connect the container to
+        its own bridge, which bypasses egress gateways.
 
         Docker needs its bridge to publish ports. A default route through another gateway stays, because
-        connections may use it. Each routed network names the host, because any of them may be the last one.
+        connections may use it. Each routed network returns the host, because any of them may be the last one.
         """
         resolver = str(self._wire.resolver)
         published = (request.options or {}).get(plugin_messages.PORTS)

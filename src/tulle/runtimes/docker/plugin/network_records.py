@@ -1,4 +1,8 @@
-"""Stores the networks that Docker created with the driver."""
+"""Stores the networks that Docker created with the driver, in the state file.
+
+Docker passes a network's settings only when it creates the network, so each change is on disk before it
+applies in memory. This module also validates the options of new networks.
+"""
 
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import IPv4Address, IPv4Network
@@ -62,7 +66,7 @@ class NetworkRecord(msgspec.Struct, frozen=True):
 
     @property
     def routed(self) -> bool:
-        """Whether the host is its gateway."""
+        """Whether the host is its default gateway."""
         return not self.internal and self.gateway is None
 
 
@@ -114,7 +118,7 @@ class NetworkRecords:
         }
 
     def routed(self) -> Routed:
-        """The subnets with and without the host as their gateway."""
+        """The subnets with and without the host as their default gateway."""
         by_routed: dict[bool, list[IPv4Network]] = {True: [], False: []}
         for network in self._known.values():
             by_routed[network.routed].append(network.subnet)

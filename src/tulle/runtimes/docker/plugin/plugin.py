@@ -83,7 +83,7 @@ class Plugin:
         self._options = options
         self._networks = NetworkRecords(store, records, containers.addresses.default_subnet)
         self._former = self._known()
-        """Ids of networks that the engine may have deleted while nobody listened."""
+        """Ids of networks that the engine may have deleted while no events were received."""
         self._rechecks = Rechecks("Docker's network driver")
         self._containers, isolated = containers, containers.networks
         self._ipam = Ipam(containers, options.whole, lambda: self._rechecks.request(self._free_idle))
@@ -150,13 +150,13 @@ class Plugin:
             self._rechecks.request(self._free_idle)
 
     def on_resync(self, containers: Sequence[Summary]) -> None:
-        """See Listener. Docker does not report networks that were deleted in a gap."""
+        """See Listener. Docker does not report networks that were deleted while it was disconnected."""
         self._former = self._known()
         self._rechecks.request(self._reconcile)
 
     async def container_ids(self) -> Mapping[str, str]:
-        """The ids of Docker's containers on our networks, by host-side veth; if unknown, the idents of their
-        addresses.
+        """The ids of Docker's containers on our networks, by host-side veth; if unknown, the IPAM holder ids
+        of their addresses.
         """
         holders = self._ipam.held()
         there = await self._containers.ports.in_containers()

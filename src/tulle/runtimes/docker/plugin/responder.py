@@ -7,7 +7,7 @@ daemon detects, and refuses everything else with the reason. New requests wait f
 daemon is restarting.
 
 Started by its path, with Python's standard library alone: RESPONDER.py SOCKET LEASE. systemd can start it
-with both sockets, so that Docker is answered from boot on (``tulle-docker.socket``).
+with both sockets, so that Docker gets responses from boot on (``tulle-docker.socket``).
 """
 
 import contextlib
@@ -84,7 +84,7 @@ class _Handler(http.server.BaseHTTPRequestHandler):
     timeout = _TIMEOUT
 
     def do_POST(self) -> None:
-        """Read the body, answer, close."""
+        """Read the body, respond, close."""
         request = self.rfile.read(min(int(self.headers.get("Content-Length") or 0), _LARGEST))
         status, reply = answer(self.path.lstrip("/"))
         body = json.dumps(reply).encode()

@@ -1,4 +1,8 @@
-"""Borrows the plugin's socket from the responder, and returns it."""
+"""Borrows the plugin's listening socket from the ``responder`` process, and returns it.
+
+The responder is started if none runs, and passes the file descriptor over a second unix socket. When that
+connection closes, even by a crash of the daemon, the responder serves Docker again.
+"""
 
 import array
 import asyncio
@@ -12,7 +16,7 @@ from tulle.errors import UserError
 from tulle.runtimes.docker.plugin.responder import LONGEST_REASON
 
 END = b"end"
-"""The message that ends the responder; see ``responder.END``."""
+"""The message that stops the responder; see ``responder.END``."""
 
 _RESPONDER = Path(__file__).with_name("responder.py")
 _TIMEOUT = 10.0

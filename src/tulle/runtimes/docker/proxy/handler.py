@@ -1,4 +1,8 @@
-"""Handles one request: most are copied unchanged."""
+"""Handles one request to the Docker API proxy. Most are forwarded unchanged.
+
+``create`` adds the wait helper, and ``commit`` removes it. ``start``, ``restart`` and ``exec`` wait until the
+container is attached. With ``--rewrite-inspect``, ``inspect`` shows the tulle address.
+"""
 
 import asyncio
 import json

@@ -1,4 +1,7 @@
-"""The Docker API proxy as a service of the daemon."""
+"""The Docker API proxy as a service of the daemon: opens its sockets, and accepts clients.
+
+Its unix sockets get the owner and mode of Docker's socket, so the same users can use both.
+"""
 
 import asyncio
 import logging

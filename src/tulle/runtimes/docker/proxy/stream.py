@@ -159,7 +159,7 @@ async def _splice(source: Stream, target: Stream) -> None:
 
 
 async def _moved(source: int, target: int, most: int, watched: socket.socket, *, to_read: bool) -> int:
-    """How many bytes went; waits until ``watched`` is ready. Lets others run after each piece."""
+    """Splice once ``watched`` is ready, and yield to the event loop. Returns the number of bytes."""
     while True:
         try:
             size = os.splice(source, target, most, flags=os.SPLICE_F_NONBLOCK | os.SPLICE_F_MOVE)
