@@ -40,7 +40,7 @@ def test_from_init_to_a_published_port(hosts: list[Host]) -> None:
     assert (there["state"], there["address"]) == ("connected", str(second.address))
     assert table(first, "hosts list")[0] == "NAME ADDRESS STATE TRANSPORT RTT VERSION CONTAINERS"
     assert first.json("container", "ls") == {"containers": []}
-    assert address in table(first, "container ls --all-hosts")[1]
+    assert address in wait_until(lambda: table(first, "container ls --all-hosts")[1:])[0]
     wait_until(lambda: any(row.startswith(f"web {address} ") for row in table(first, "dns ls")))
 
     first.tulle("port", "add", "8443", "web:80")
@@ -50,7 +50,7 @@ def test_from_init_to_a_published_port(hosts: list[Host]) -> None:
     assert first.json("publish")["ports"]
     assert first.json("gateway", "ls")["gateways"][0]["subnet"] == "192.168.8.0/24"
     assert '"subnet": "192.168.8.0/24"' in first.tulle("gateway", "--json", "ls")
-    assert first.json("policy", "ls")["containers"][0]["allow"] == ["outside:80"]
+    assert wait_until(lambda: first.json("policy", "ls")["containers"])[0]["allow"] == ["outside:80"]
     first.tulle("port", "rm", "8443")
     first.tulle("gateway", "remove", "192.168.8.0/24")
     second.tulle("policy", "reset", web.reference)

@@ -125,15 +125,22 @@ def test_local_clients_of_different_hosts_use_the_same_port(site: Site) -> None:
 
 
 def test_one_udp_socket_gets_its_replies_from_all_hosts(site: Site) -> None:
-    with bound(site.web, socket.SOCK_DGRAM, 4000) as server, bound(site.client, socket.SOCK_DGRAM, 0) as end:
-        places = [(str(host.address), 4000) for host in site.others]
-        for _ in range(2):
-            for place in places:
-                end.sendto(place[0].encode(), place)
-            for request, sender in [server.recvfrom(100) for _ in places]:
-                server.sendto(request, sender)
-            replies = {end.recvfrom(100) for _ in places}
-            assert replies == {(place[0].encode(), place) for place in places}
+    places = [(str(host.address), 4000) for host in site.others]
+
+    def has_two_flows(server: socket.socket) -> bool:
+        with bound(site.client, socket.SOCK_DGRAM, 0) as end:
+            for _ in range(2):
+                for place in places:
+                    end.sendto(place[0].encode(), place)
+                for request, sender in [server.recvfrom(100) for _ in places]:
+                    server.sendto(request, sender)
+                replies = {end.recvfrom(100) for _ in places}
+                assert replies == {(place[0].encode(), place) for place in places}
+        return True
+
+    with bound(site.web, socket.SOCK_DGRAM, 4000) as server:
+        # With a stall of a second between them, the first two datagrams are one flow that has moved.
+        wait_until(lambda: has_two_flows(server), what="each reply comes from the host that was asked")
 
 
 def test_a_floating_address_moves_with_its_udp_flows(site: Site) -> None:
@@ -262,9 +269,14 @@ def test_an_idle_connection_survives_others_and_a_full_table(lab: Lab) -> None:
             fill(numbers)
             return attempt(client, entrance.address, 4001) == SILENT
 
-        flood(client, entrance, 4002, 70_000)
-        others = dict(tracked.raw_items(connections.KEY.size, connections.VALUE.size))
-        assert len(others) > 65_536, "more than version 0.6 could track"
+        def flooded() -> dict[bytes, bytes]:
+            """A busy kernel drops some of the datagrams."""
+            flood(client, entrance, 4002, 70_000)
+            entries = dict(tracked.raw_items(connections.KEY.size, connections.VALUE.size))
+            assert len(entries) > 65_536, "more than version 0.6 could track"
+            return entries
+
+        others = wait_until(flooded)
         assert passes(inside, idle)
 
         numbers = count()

@@ -28,6 +28,11 @@ def drained(host: Host) -> list[str]:
     return [drain["host"] for drain in json.loads(host.http("GET", "/drains")[1])["drains"]]
 
 
+def internet_gateway(host: Host) -> str:
+    """The active host; "" also while this host has not heard of the gateway."""
+    return str(gateways(host).get("internet", {}).get("through", ""))
+
+
 def echoes(connection: socket.socket) -> bool:
     connection.settimeout(60)
     connection.sendall(b"?")
@@ -75,7 +80,8 @@ def test_drained_and_failed_hosts_get_no_new_connections(lab: Lab) -> None:
         inbound.connect((str(observer.address), 8081))
         outbound.connect((FAR, 8081))
 
-        assert first.json("drain") == {"host": "h2", "drained": True, "unconfirmed": {}}
+        confirmed = {"host": "h2", "drained": True, "unconfirmed": {}}
+        wait_until(lambda: first.json("drain") == confirmed, what="all hosts confirm the drain in time")
         assert all("h2 is drained" in host.view("status") for host in hosts)
         served_by(second)
         leaves(client, FAR, second)
@@ -132,7 +138,7 @@ def test_a_drain_names_the_hosts_that_ignore_it(lab: Lab) -> None:
     assert "there is no peer h9" in new.refuses("drain", "h9").stderr
     wait_until(lambda: "does not support drains" in new.json("drain")["unconfirmed"]["h2"], 60)
     new.tulle("gateway", "--internet", "h1")
-    wait_until(lambda: gateways(old)["internet"]["through"] == "h1", 60, "it still understands the settings")
+    wait_until(lambda: internet_gateway(old) == "h1", 60, "it still understands the settings")
     assert gateways(new)["internet"]["through"] == "h1", "the last gateway stays"
 
 
@@ -153,7 +159,7 @@ def test_egress_keeps_its_gateway_through_a_restart_and_a_damaged_database(lab: 
         stack.callback(pinging.kill)
         own.stop()
         own.relaunch()
-        wait_until(lambda: gateways(own)["internet"]["through"] == "h2", 60)
+        wait_until(lambda: internet_gateway(own) == "h2", 60)
 
         for host in (own, gateway):
             host.kill()
@@ -162,9 +168,9 @@ def test_egress_keeps_its_gateway_through_a_restart_and_a_damaged_database(lab: 
         own.relaunch()
         wait_until(lambda: "use a gateway that this host's database lacks" in warnings(own), 60)
         gateway.relaunch()
-        wait_until(lambda: gateways(own)["internet"]["through"] == "h2", 60)
+        wait_until(lambda: internet_gateway(own) == "h2", 60)
         leaves(box, FAR, gateway)
-        assert "database lacks" not in warnings(own)
+        wait_until(lambda: "database lacks" not in warnings(own), what="the setting covers the route")
         assert "counter packets 0 " in own_site.run("nft", "list", "ruleset").stdout
 
     own.tulle("network", "create", "shop")

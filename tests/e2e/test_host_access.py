@@ -169,7 +169,7 @@ def test_a_container_with_the_address_of_a_machine_is_reported() -> None:
         servers = Answering(machine, "machine", 80), Answering(box, "twin", 80)
         seen_as(host, "10.32.0.7", "machine")
         host.attach(host.container("harmless"), "10.32.0.8/12")
-        assert "no problems" in host.view("status")
+        wait_until(lambda: "no problems" in host.view("status"), 60)  # an overload is reported for a minute
         host.attach(box, "10.32.0.7/12")
         problem = "no longer reaches the machine at 10.32.0.7,"
         wait_until(lambda: problem in host.view("status"))
@@ -179,7 +179,7 @@ def test_a_container_with_the_address_of_a_machine_is_reported() -> None:
         host.stop()
         host.launch("--no-host-access")
         assert seen_as(host, "10.32.0.7", "machine") == str(host.address)
-        assert "no problems" in host.view("status")
+        wait_until(lambda: "no problems" in host.view("status"), 60)  # an overload is reported for a minute
         assert "OnThisHost: off" in host.view("status")
         for server in servers:
             server.close()

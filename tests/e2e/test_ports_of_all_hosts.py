@@ -133,8 +133,9 @@ def test_programs_of_a_host_keep_their_ports(hosts: list[Host]) -> None:
     wait_until(lambda: ask(client, hosts[2].address, 8080).startswith("shop"))
     wait_until(lambda: ask(client, hosts[0].address, 8080).startswith("a program"))
     taken = f"in use by {Path('/proc/self/comm').read_text().strip()}"
+    problem = f"8080/tcp forwards to shop on other hosts, but not here: {taken}"
+    wait_until(lambda: problem in hosts[0].view("status"), what=problem)
     assert taken in hosts[0].tulle("publish")
-    assert f"8080/tcp forwards to shop on other hosts, but not here: {taken}" in hosts[0].view("status")
     own.close()
     wait_until(lambda: ask(client, hosts[0].address, 8080).startswith("shop"))
     for host in hosts:  # also for programs of the hosts

@@ -90,7 +90,7 @@ def test_only_who_is_named_may_connect(hosts: list[Host]) -> None:
     assert {("other", "5432/tcp"), ("other", "5432/udp"), ("other", "ping"), ("web", "22/tcp")} == refused
     metric = f'tulle_container_refused_packets_total{{container="{db.reference}",name="db.{place.network}"}} '
     assert float(one.http("GET", "/metrics")[1].partition(metric)[2].split()[0]) >= 10
-    assert "no problems" in one.view("status")
+    wait_until(lambda: "no problems" in one.view("status"), 60)  # an overload is reported for a minute
 
 
 def test_a_closed_network_is_opened_step_by_step(hosts: list[Host]) -> None:
@@ -312,7 +312,7 @@ def test_programs_of_other_tools_do_not_skip_the_policy(hosts: list[Host]) -> No
         for direction in Direction:
             attach_passing_program(one, veth, direction)
         check(*Direction)
-    assert "no problems" in one.view("status")
+    wait_until(lambda: "no problems" in one.view("status"), 60)  # an overload is reported for a minute
 
 
 def port_of(host: Host, box: Container) -> str:

@@ -329,7 +329,9 @@ def test_two_projects_with_the_same_service_names(lab: Lab) -> None:
         return str(host.attach(box, "--network", project, "--hostname", service).ip)
 
     def traced() -> dict[str, Any]:
-        return json.loads(one.http("GET", "/trace?from=web&to=db")[1])
+        status, text = one.http("GET", "/trace?from=web&to=db")
+        assert status == 200, text
+        return json.loads(text)
 
     for project in ("shop", "blog"):
         one.tulle("network", "create", project)
@@ -339,6 +341,8 @@ def test_two_projects_with_the_same_service_names(lab: Lab) -> None:
     start(one, "web", "blog")
     says(one, "no running container has this name on the network blog", "web", "db")
     blog_db = start(two, "db", "blog")
-    assert wait_until(lambda: (trace := traced())["reached"] and trace)["end"]["address"] == blog_db
+    reached = wait_until(lambda: (trace := traced())["reached"] and trace, interval=1)
+    assert reached["end"]["address"] == blog_db
     start(one, "web", "shop")
-    assert "here means web on the network shop, not web on the network blog" in str(traced()["steps"])
+    note = "here means web on the network shop, not web on the network blog"
+    wait_until(lambda: note in str(traced()["steps"]), what=note, interval=1)

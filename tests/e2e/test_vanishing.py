@@ -156,6 +156,7 @@ def test_hosts_that_vanish_leave_addresses_for_others_and_are_removed_together(l
     late.launch(first)
     wait_until(lambda: owned_of_reserve(first, late), what="the new host has joined")
     for name in networks:
+        wait_until(lambda name=name: late.http("GET", f"/networks/{name}")[0] == 200, what=f"{name} is known")
         late.attach(late.container(name), "--network", name)
 
     def remove(*words: str) -> list[str]:
