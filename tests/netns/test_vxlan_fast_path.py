@@ -7,6 +7,7 @@ import asyncio
 import os
 import re
 import secrets
+import select
 import socket
 import struct
 from collections.abc import Sequence
@@ -59,12 +60,20 @@ class Conversation:
         self.near.connect(self.far.getsockname())
         self.far.connect(self.near.getsockname())
 
-    def talk(self, size: int = 100) -> None:
+    def talk(self, size: int = 100, marker: bytes = b"") -> None:
         for _ in range(ROUND_TRIPS):
-            payload = os.urandom(size)
+            payload = marker + os.urandom(size)
             self.near.send(payload)
             self.far.send(self.far.recv(1 << 16))
             assert self.near.recv(1 << 16) == payload
+
+    def discard_late_datagrams(self) -> None:
+        """A datagram that arrives after its burst would put all later round trips out of step."""
+        for end in (self.near, self.far):
+            poll = select.poll()
+            poll.register(end, select.POLLIN)
+            while poll.poll(0):
+                end.recv(1 << 16)
 
     def arrives(self, sender: socket.socket, receiver: socket.socket, marker: bytes = b"") -> bool:
         """Whether any datagram of a burst arrives."""
@@ -97,6 +106,7 @@ def watch_stacks(nodes: Sequence[Node]) -> None:
 
 
 def shares_of_stacks(nodes: Sequence[Node], conversation: Conversation, size: int = 100) -> list[float]:
+    conversation.discard_late_datagrams()
     before = seen_by_stacks(nodes)
     conversation.talk(size)
     total = ROUND_TRIPS * (size + FRAME + 36)  # at least: IPv6 headers are longer
@@ -142,7 +152,8 @@ def recorded_packet(nodes: Sequence[Node], conversation: Conversation) -> bytes:
     """A tunnel packet of the first host, with its link header and complete checksums."""
     nodes[0].host.run("ethtool", "-K", "eth0", "tx", "off")
     with Wiretap(nodes[1].host, "eth0") as wire:
-        assert conversation.arrives(conversation.near, conversation.far, b"recorded")
+        conversation.near.send(b"recorded")
+        assert conversation.far.recv(100) == b"recorded"
     return next(frame for frame in wire.frames if frame.endswith(b"recorded"))
 
 
@@ -170,7 +181,12 @@ def test_packets_skip_both_stacks_and_are_counted(lab: Lab) -> None:
 
     wait_until(counted_exactly)
     send_both_ways(near, far)
-    assert nodes[0].path.traffic(nodes[1].id).tx_packets == nodes[1].path.traffic(nodes[0].id).rx_packets
+    wait_until(
+        lambda: (
+            nodes[0].path.traffic(nodes[1].id).tx_packets == nodes[1].path.traffic(nodes[0].id).rx_packets
+        ),
+        what="all sent packets are counted as received",
+    )
     speak_ipv6([near, far])
     assert near.pings("fd00::2")
     wait_fast(nodes, Conversation(lab, *nodes, prefix="fd00::"))
@@ -365,8 +381,7 @@ def test_nothing_is_readable_between_hosts_with_esp(lab: Lab, mode: str) -> None
     wait_until(lambda: min(shares_of_stacks(nodes, conversation)) >= 1, what="the regular path")
     marker = secrets.token_bytes(16)
     with Wiretap(lab.switch, nodes[0].host.port) as wire:
-        wait_until(lambda: conversation.arrives(conversation.near, conversation.far, marker))
-        wait_until(lambda: conversation.arrives(conversation.far, conversation.near, marker))
+        conversation.talk(marker=marker)
     assert len(wire.frames) >= 40
     assert not wire.heard(marker)
     with nodes[0].host.socket(socket.AF_PACKET, socket.SOCK_RAW) as sender:
@@ -427,8 +442,13 @@ def test_a_smaller_path_mtu_is_learned_and_used(lab: Lab) -> None:
     near, far = (node.containers[0] for node in nodes)
     wait_fast(nodes, conversation, MTU - 28)
     route_between(lab, *nodes, NARROW)
-    send_both_ways(near, far)
-    assert learned_mtu(near, 2) == NARROW - OVERHEAD
+
+    def learned_by_transfers() -> int | None:
+        """The first ones may still take the former route, until its proof expires."""
+        send_both_ways(near, far)
+        return learned_mtu(near, 2)
+
+    assert wait_until(learned_by_transfers) == NARROW - OVERHEAD
     wait_fast(nodes, conversation, NARROW - OVERHEAD - 28)
 
 
@@ -509,7 +529,7 @@ def test_through_wireguard(lab: Lab) -> None:
     near, far = (node.containers[0] for node in nodes)
     conversation, marker = begin(lab, nodes), secrets.token_bytes(16)
     with Wiretap(lab.switch, nodes[0].host.port) as wire:
-        wait_until(lambda: conversation.arrives(conversation.near, conversation.far, marker))
+        conversation.talk(marker=marker)
         wait_fast(nodes, conversation, MTU - 28)
         nodes[0].host.ip(f"link delete {nodes[0].device.name}")
         assert not conversation.arrives(conversation.near, conversation.far, marker)
