@@ -75,6 +75,8 @@ def test_down_and_up_on_one_host(program: str, joined: list[Engine]) -> None:
     first, second = joined
     shop = Project(program, "shop", "ipam: {config: [{subnet: 172.28.0.0/24}]}")
     shop.start(first, second)
+    # A host that does not know the other's container would remove the network on all hosts.
+    wait_until(lambda: len(second.host.json("network", "inspect", shop.network)["hosts"]) == 2)
     for _ in range(2):
         shop.compose(second, "down")
         second.wait_network(shop.network)

@@ -56,6 +56,7 @@ def test_the_gateway_address_is_the_host_of_each_container(cluster: tuple[Engine
     engine.run("app", options=["--network", "shop"])
     assert answer(engine, "app", "172.28.0.1", 7777) == engine.host.short
     box = other.container("box")
+    wait_until(lambda: other.json("network", "inspect", "shop"), what="the other host knows the network")
     assert (
         "the gateway address"
         in other.refuses("attach", "--network", "shop", "172.28.0.1/24", f"netns:{box.name}").stderr
@@ -118,7 +119,9 @@ def test_a_container_on_several_networks_uses_the_egress_gateway(cluster: tuple[
         assert answer(engine, "web", FAR, 80) == other.short, change
     engine.docker("network", "disconnect", "second", "web")
     assert "default" not in engine.inside("web", "ip", "route")
-    assert "fd74:" in engine.inside("web", "nslookup", "-type=aaaa", "web.backend.tulle.internal.")
+    wait_until(
+        lambda: "fd74:" in engine.inside("web", "nslookup", "-type=aaaa", "web.backend.tulle.internal.")
+    )
     engine.docker("network", "connect", "frontend", "web")
     assert answer(engine, "web", FAR, 80) == other.short, "the internal network has taken the default route"
 

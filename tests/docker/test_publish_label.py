@@ -160,17 +160,17 @@ def test_one_off_and_stopping_containers_are_clients_but_no_backends(pair: list[
     serve(two, "store", "--label", "tulle.allow=app:8080")
     publish = "--label", f"{LABEL}=8550:8080"
     serve(one, "task", *publish, *compose_labels("app", one_off=True))
-    for name, timeout in (("shop-app-1", 600), ("shop-app-2", 5)):  # as the first process, it ignores signals
+    for name, timeout in (("shop-app-1", 600), ("shop-app-2", 15)):  # as process 1, it ignores signals
         serve(one, name, *publish, *compose_labels("app"), "--network-alias=app", f"--stop-timeout={timeout}")
     wait_until(lambda: reaches(one, "task", "store"), what="the one-off container counts as its service")
     wait_until(lambda: backends(two.host, 8550) == 2)
-    assert len(two.host.knows("app")) == 2
+    wait_until(lambda: len(two.host.knows("app")) == 2)
 
     one.docker("kill", "--signal", "HUP", "shop-app-2")
     one.docker("kill", "--signal", "TERM", "shop-app-1")
     wait_until(lambda: {read(two.host, two.host, 8550) for _ in range(12)} == {"shop-app-2"})
     wait_until(lambda: len(two.host.knows("app")) == 1)
-    assert reaches(one, "shop-app-1", "store")
+    wait_until(lambda: reaches(one, "shop-app-1", "store"), what="the stopping container is still a client")
     one.docker("kill", "--signal", "TERM", "shop-app-2")
     wait_until(lambda: not read(two.host, two.host, 8550), what="both are stopping")
     wait_until(lambda: read(two.host, two.host, 8550) == "shop-app-2", what="it has survived")

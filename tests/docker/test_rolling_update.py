@@ -38,7 +38,8 @@ def start_replica(engine: Engine, name: str, nginx: str, script: str) -> None:
     options = [word for mount in mounts for word in ("--volume", f"{mount}:ro")]
     options += ["--label", "tulle.publish=8080:80", "--label", "com.docker.compose.service=web"]
     options += ["--health-cmd", "wget -qO- 127.0.0.1", "--health-interval", "2s", "--health-retries", "10"]
-    options += ["--stop-signal", "SIGQUIT"] if script == PLAIN else []
+    # tulle does not see the timeout of `docker stop -t`, and uses a container again that outlives its own.
+    options += ["--stop-signal", "SIGQUIT"] if script == PLAIN else ["--stop-timeout", "120"]
     engine.docker(
         "run", "-d", "--name", name, "--network", "tulle", *options, IMAGE, "sh", "-c", script, CONFIG % name
     )
@@ -102,11 +103,16 @@ def test_no_request_fails(lab: Lab) -> None:
     def wait_until_used(address: str) -> None:
         wait_until(lambda: all(is_backend(address)), 120, f"all hosts use {address}", interval=0.5)
 
+    def wait_for_open_requests() -> None:
+        before = finished.copy()
+        wait_until(lambda: len(finished - before) == len(hosts), 120, "the requests from before are answered")
+
     def replace_by_stop_signal(engine: Engine, number: int) -> None:
         wait_until_used(start(engine, f"new{number}", PLAIN))
-        stop = threading.Thread(target=engine.docker, args=["stop", "-t", "120", f"old{number}"])
+        stop = threading.Thread(target=engine.docker, args=["stop", f"old{number}"])
         stop.start()
         wait_until(lambda: not any(is_backend(old[number])), interval=0.5)
+        wait_for_open_requests()
         engine.docker("exec", "-d", f"old{number}", "touch", "/drained")
         stop.join()
 
@@ -114,8 +120,7 @@ def test_no_request_fails(lab: Lab) -> None:
         """The manual's recipe, with the steps of `docker compose up`."""
         wait_until(lambda: not engine.host.json("drain")["unconfirmed"], 120)
         assert not any(is_backend(old[number]))
-        before = finished.copy()
-        wait_until(lambda: len(finished - before) == len(hosts), 120, "the requests from before are answered")
+        wait_for_open_requests()
         engine.docker("stop", f"old{number}")
         address = start(engine, f"new{number}", PLAIN)
         engine.host.tulle("drain", "--undo")
