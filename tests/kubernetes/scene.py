@@ -61,9 +61,23 @@ class Scene:
         finally:
             self.cluster.api("DELETE", f"{path}/{name}")
 
+    def wait_enforced(self, policy: str, node: Node) -> None:
+        """An unanswered connection does not show this: a process may only have been slow."""
+        listing = "nft", "list", "table", "inet", "tulle-pods"
+        wait_until(
+            lambda: f"default/{policy}" in node.run(*listing).stdout,
+            what=f"the kernel has the policy {policy}",
+        )
+
+    def use_kernel_path(self) -> None:
+        """Without WireGuard in the kernel, only trusted subnets take it."""
+        self.cluster.configure_tulle("TULLE_TRUSTED_SUBNETS=10.99.0.0/24,fd99::/64")
+        wait_until(lambda: all("fastdp" in pod.node.view("connections") for pod in (self.a, self.c)))
+
     @contextlib.contextmanager
     def only_a_reaches_c(self) -> Iterator[None]:
         with self.policy("only-a", "c", ingress=[{"from": [named("a")]}]):
+            self.wait_enforced("only-a", self.c.node)
             wait_until(self.policy_holds, what="the policy is in force")
             yield
         wait_until(lambda: is_open(self.b, self.c.addresses[4], PORT), what="the policy has ended")

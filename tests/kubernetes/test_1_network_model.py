@@ -5,14 +5,15 @@ import contextlib
 import json
 import socket
 import ssl
+from functools import partial
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 from scene import HOST_PORT, NODE_PORT, PORT, Scene
 
 from lab import Namespace, wait_until
-from lab.echo import TCP, UDP, ask, background, listen, socket_for
-from lab.kubernetes import DNS, Pod
+from lab.echo import TCP, UDP, ask, background, is_open, listen, socket_for
+from lab.kubernetes import DNS, Node, Pod
 
 core = pytest.mark.core
 ANY_SOURCE = ""
@@ -58,10 +59,14 @@ def check_connections(scene: Scene, version: int) -> None:
 def test_nodes_are_ready_and_encrypted_without_any_setting(scene: Scene) -> None:
     scene.cluster.kubectl("wait", "--for=condition=Ready", "nodes", "--all", "--timeout=90s")
     assert scene.cluster.api("GET", "/api/v1/namespaces/kube-system/secrets/tulle")["data"]["password"]
+
+    def has_no_warnings(node: Node) -> bool:
+        assert node.report()["Warnings"] == []
+        return True
+
     for node in scene.cluster.nodes:
-        report = node.report()
-        assert report["Router"]["Encryption"]
-        assert report["Warnings"] == []
+        assert node.report()["Router"]["Encryption"]
+        wait_until(partial(has_no_warnings, node))
 
 
 @core
@@ -74,6 +79,7 @@ def test_pods_nodes_services_and_host_ports(scene: Scene, version: int) -> None:
 @pytest.mark.parametrize("version", [4, 6])
 def test_pods_of_two_nodes_use_the_same_source_port(scene: Scene, version: int) -> None:
     service = scene.service("b", version)
+    wait_until(lambda: is_open(scene.a, service, 80) and is_open(scene.c, service, 80))
     with contextlib.ExitStack() as cleanup:
         connections = [cleanup.enter_context(socket_for(pod, service, TCP)) for pod in (scene.a, scene.c)]
         for connection in connections:
@@ -185,9 +191,8 @@ def test_prometheus_in_a_pod_scrapes_all_nodes(scene: Scene) -> None:
 @core
 def test_commands_show_pods_or_say_that_they_do_not_apply(scene: Scene) -> None:
     node = scene.a.node
-    assert "default/a" in scene.cluster.kubectl(
-        "-n", "kube-system", "exec", "daemonset/tulle", "--", "tulle", "trace", "default/a", "default/c"
-    )
+    trace = "-n", "kube-system", "exec", "daemonset/tulle", "--", "tulle", "trace", "default/a", "default/c"
+    assert "default/a" in wait_until(lambda: scene.cluster.kubectl(*trace))
     assert "default/b" in node.tulle("ps")
     wait_until(lambda: '"default/c"' in node.http("GET", "/map/data")[1])
     assert "write a NetworkPolicy" in node.refuses("allow", "default/a", "default/b").stderr
@@ -204,9 +209,8 @@ def test_kube_proxy_with_nftables(scene: Scene) -> None:
 
 @core
 def test_the_same_on_the_kernel_path(scene: Scene) -> None:
-    """Without WireGuard in the kernel, only trusted subnets take it. The following tests do, too."""
-    scene.cluster.configure_tulle("TULLE_TRUSTED_SUBNETS=10.99.0.0/24,fd99::/64")
-    wait_until(lambda: "fastdp" in scene.a.node.view("connections"))
+    """The following tests take it, too."""
+    scene.use_kernel_path()
     assert scene.long_name.name in scene.a.node.http("GET", "/ps")[1]
     assert wait_until(lambda: ask(scene.long_name, scene.c.addresses[4], PORT))
     for version in (4, 6):

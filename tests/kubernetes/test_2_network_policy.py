@@ -75,7 +75,7 @@ def test_generated_policies_do_what_the_model_says(scene: Scene, pods: list[Pod]
         return True
 
     try:
-        wait_until(agrees, 10)
+        wait_until(agrees)
     finally:
         for path, policy in zip(paths, policies, strict=True):
             api("DELETE", f"{path}/{policy['metadata']['name']}")
@@ -95,6 +95,12 @@ def test_policies_see_through_services_and_let_the_node_in(scene: Scene) -> None
         "b to the Service c": (b, scene.service("c", 6), 80, TCP),
         "b to a": (b, a.addresses[4], PORT, TCP),
     }
+
+    def is_blocked(client: str, server: str, reason: str) -> bool:
+        trace = a.node.refuses("trace", f"default/{client}", f"default/{server}:{PORT}").stdout
+        assert f"the NetworkPolicy {reason}" in " ".join(trace.split())
+        return True
+
     serve(scene.cleanup, a.node, NODE_PORT, str(a.node.address))
     wait_until(lambda: answered(attempts) == attempts.keys())
     sources = [named("a"), {"ipBlock": {"cidr": f"{outside.address}/32"}}]
@@ -105,11 +111,9 @@ def test_policies_see_through_services_and_let_the_node_in(scene: Scene) -> None
         wait_until(
             lambda: answered(attempts) == {"own node", "external client", "a to the Service c", "b to a"}
         )
-        blocked = a.node.refuses("trace", "default/a", f"default/b:{PORT}").stdout
-        assert f"the NetworkPolicy default/out blocks port {PORT} to default/b" in " ".join(blocked.split())
-        blocked = a.node.refuses("trace", "default/b", f"default/c:{PORT}").stdout
-        assert f"the NetworkPolicy default/in blocks port {PORT} from default/b" in " ".join(blocked.split())
-        assert "default/in allows" in a.node.tulle("trace", "default/a", f"default/c:{PORT}")
+        wait_until(lambda: is_blocked("a", "b", f"default/out blocks port {PORT} to default/b"))
+        wait_until(lambda: is_blocked("b", "c", f"default/in blocks port {PORT} from default/b"))
+        wait_until(lambda: "default/in allows" in a.node.tulle("trace", "default/a", f"default/c:{PORT}"))
     wait_until(lambda: answered(attempts) == attempts.keys())
 
 
@@ -188,7 +192,8 @@ def test_sctp_ports(scene: Scene) -> None:
         c.socket(kind=socket.SOCK_RAW, protocol=socket.IPPROTO_SCTP) as receiver,
         scene.policy("sctp", "c", ingress=[{"ports": [{"protocol": "SCTP", "port": 5000}]}]),
     ):
-        wait_until(lambda: not is_open(a, c.addresses[4], PORT))
+        scene.wait_enforced("sctp", c.node)
+        assert not is_open(a, c.addresses[4], PORT)
         for port in (5001, 5000):
             sender.sendto(sctp_init(port), (c.addresses[4], 0))
         assert int.from_bytes(receiver.recv(100)[22:24]) == 5000
@@ -197,8 +202,8 @@ def test_sctp_ports(scene: Scene) -> None:
 @core
 def test_a_removed_table_returns(scene: Scene) -> None:
     with scene.only_a_reaches_c():
-        assert "default/only-a" in scene.c.node.run("nft", "list", "table", "inet", "tulle-pods").stdout
         scene.c.node.nft("delete table inet tulle-pods")
+        scene.wait_enforced("only-a", scene.c.node)
         wait_until(scene.policy_holds)
 
 

@@ -57,8 +57,7 @@ def outside_host(scene: Scene, short: str) -> Host:
 
 @core
 def test_a_rolling_update_loses_no_packet_and_opens_no_gap(scene: Scene) -> None:
-    scene.cluster.configure_tulle("TULLE_TRUSTED_SUBNETS=10.99.0.0/24,fd99::/64")
-    wait_until(lambda: "fastdp" in scene.a.node.view("connections"))
+    scene.use_kernel_path()
     done, sent = threading.Event(), 0
     with (
         scene.only_a_reaches_c(),
@@ -94,14 +93,16 @@ def test_a_rolling_update_loses_no_packet_and_opens_no_gap(scene: Scene) -> None
 @core
 def test_a_policy_holds_without_the_daemon_and_does_not_follow_an_address(scene: Scene) -> None:
     cluster, c = scene.cluster, scene.c
+    scene.use_kernel_path()
     with scene.policy("friends", "c", ingress=[{"from": [named("friend")]}]):
         friend = cluster.pod("friend", scene.a.node)
         cluster.wait_running(friend)
+        scene.wait_enforced("friends", c.node)
         wait_until(
             lambda: is_open(friend, c.addresses[4], PORT) and not is_open(scene.b, c.addresses[4], PORT)
         )
         with frozen(cluster.tulle_pod(c.node)):
-            assert is_open(friend, c.addresses[4], PORT)
+            wait_until(lambda: is_open(friend, c.addresses[4], PORT))
             cluster.delete(friend)
             wait_until(lambda: "default/friend" not in scene.a.node.http("GET", "/ps")[1], interval=0.5)
             successor = cluster.pod("successor", scene.a.node)
@@ -129,7 +130,8 @@ def test_a_daemon_starts_without_the_api_server(scene: Scene) -> None:
         finally:
             cluster.start_api_server()
         wait_until(lambda: status(node, "/ready")[0] == 200, 60, interval=0.5)
-        assert scene.policy_holds()
+        assert not is_open(scene.b, scene.service("c"), 80)
+        wait_until(scene.policy_holds)
     wait_until(lambda: node.report()["Warnings"] == [], 60, interval=0.5)
 
 
@@ -150,7 +152,9 @@ def test_a_host_outside_joins_with_the_rotated_password(scene: Scene) -> None:
     scene.a.node.tulle("revoke", "docker", "--force")
     wait_until(lambda: password(scene) != before, interval=0.5)
     host.kill()
-    scene.a.node.tulle("rmpeer", "docker", "--force")
+    wait_until(
+        lambda: scene.a.node.tulle("rmpeer", "docker", "--force") is not None
+    )  # once it is unreachable
 
 
 def test_only_the_addresses_of_deleted_nodes_are_reclaimed(scene: Scene) -> None:
