@@ -50,7 +50,8 @@ class Machine:
         self.docker, self.chance = Docker(monkeypatch), chance
         self.running: dict[str, str] = {}
         self.commands: list[asyncio.Task[None]] = []
-        self.requests: set[asyncio.Task[dict[str, Any]]] = set()
+        self.requests: list[asyncio.Task[dict[str, Any]]] = []
+        """In a set, their order would differ between runs with the same seed."""
         self.starting: set[str] = set()
         """The chosen addresses of containers that are starting."""
         self.chosen: dict[str, str] = {}
@@ -93,8 +94,8 @@ class Machine:
         """A request that takes a while to arrive. UserError if its connection is closed."""
         await self.pause()
         request = asyncio.create_task(self.docker.call(name, **body))
-        self.requests.add(request)
-        request.add_done_callback(self.requests.discard)
+        self.requests.append(request)
+        request.add_done_callback(self.requests.remove)
         try:
             await asyncio.wait({request})
         finally:
