@@ -1,5 +1,6 @@
 """Published ports with ranges, affinity and addresses, and what hosts with version 0.6 make of them."""
 
+import re
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
@@ -99,6 +100,7 @@ def test_many_ports_of_one_name_keep_their_own_ports_inside(site: Site) -> None:
 def test_a_client_that_a_stopping_backend_refuses_reaches_another(site: Site) -> None:
     host, _, replicas, client = site
     host.tulle("publish", "8090", "web")
+    assert re.search(r"\b8090\b", host.run("nft", "list", "ruleset").stdout), "open when the command returns"
     with Echo(replicas[0], 8090), ExitStack() as stack:
         wait_until(
             lambda: attempt(client, host.address, 8090, wait=20) == RESET, what="a closed port is refused"

@@ -26,6 +26,7 @@ from tulle.host.netlink.connections import forget_connections
 from tulle.host.netlink.requests import answers_of_server
 from tulle.host.probes.listeners import taken_ports
 from tulle.host.probes.processes import programs_with
+from tulle.host.tasks import uncancelled
 from tulle.mesh.peername import PeerName
 from tulle.names.hostname import is_under
 from tulle.names.short_names import some_of
@@ -166,7 +167,8 @@ class IngressController:
     async def add(self, wanted: PublishedPort) -> str:
         """Publish a port on all hosts, even if it forwarded to another port of these containers.
 
-        Returns why this host does not open it; "" if it does. Raises UserError and StorageError.
+        This host's kernel has the port when this returns. Returns why this host does not open it; "" if it
+        does. Raises UserError and StorageError.
         """
         if self._node.names is None:
             raise UserError(
@@ -181,6 +183,7 @@ class IngressController:
             if port_of(published_port).overlaps(port) and published_port != wanted:
                 self._node.settings.remove(published_port)
         await self._runner.saved()
+        await self.catch_up()
         if not self._open.has_address(port.address):
             return _OTHER_ADDRESS
         return "" if parts_outside(port, self._open.closed()) else _CLOSED
@@ -201,6 +204,7 @@ class IngressController:
         for published_port in found:
             self._node.settings.remove(published_port)
         await self._runner.saved()
+        await self.catch_up()
 
     def _check_reachable(self, name: str, domain: str) -> None:
         if is_under(name, domain):
@@ -352,7 +356,7 @@ class IngressController:
         if not self._has_started:
             return False
         try:
-            await self.update()
+            await uncancelled(self.update())
         except (OSError, UserError):  # the regular check logs it, and tries again
             return False
         return not self._waits()
