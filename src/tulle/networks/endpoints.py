@@ -4,6 +4,7 @@
 to other hosts handle by itself. So the cost of a change does not grow with the list.
 """
 
+from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Interface
@@ -159,8 +160,8 @@ class Endpoints:
 
     def __init__(self) -> None:
         self._by_port: dict[str, Endpoint] = {}
-        self._ports: dict[tuple[str, object], dict[str, None]] = {}
-        """The host-side veths with a property, by its kind and value, oldest first."""
+        self._ports: defaultdict[str, dict[object, dict[str, None]]] = defaultdict(dict)
+        """The host-side veths with a property, by its kind and then its value, oldest first."""
 
     def __iter__(self) -> Iterator[Endpoint]:
         return iter(list(self._by_port.values()))
@@ -174,8 +175,8 @@ class Endpoints:
         if before is not None:
             self._forget(before)
         self._by_port[endpoint.port] = endpoint
-        for key in _keys(endpoint):
-            self._ports.setdefault(key, {})[endpoint.port] = None
+        for kind, value in _keys(endpoint):
+            self._ports[kind].setdefault(value, {})[endpoint.port] = None
         return Change(before, endpoint)
 
     def remove(self, port: str) -> Change:
@@ -218,22 +219,22 @@ class Endpoints:
 
     def is_used(self, network_id: str) -> bool:
         """Whether a container is on the network with this id."""
-        return ("network", network_id) in self._ports
+        return network_id in self._ports["network"]
 
     def networks(self) -> list[Network]:
         """The isolated networks with containers."""
-        used = [next(iter(ports)) for (kind, _), ports in self._ports.items() if kind == "network"]
+        used = [next(iter(ports)) for ports in self._ports["network"].values()]
         return [network for port in used if (network := self._by_port[port].network) != SHARED]
 
     def _with(self, kind: str, value: object) -> Iterator[Endpoint]:
-        return (self._by_port[port] for port in list(self._ports.get((kind, value), ())))
+        return (self._by_port[port] for port in list(self._ports[kind].get(value, ())))
 
     def _forget(self, endpoint: Endpoint) -> None:
-        for key in _keys(endpoint):
-            ports = self._ports[key]
+        for kind, value in _keys(endpoint):
+            ports = self._ports[kind][value]
             del ports[endpoint.port]
             if not ports:
-                del self._ports[key]
+                del self._ports[kind][value]
 
 
 def _keys(endpoint: Endpoint) -> set[tuple[str, object]]:
