@@ -19,8 +19,6 @@ _LINK_HEADERS = {
     (_NO_HEADER, "wireguard"): 0,
 }
 """The supported uplinks, by hardware type and kind. Network cards have no kind."""
-_WHOLE_ROUTE = 0x2000
-"""``RTM_F_FIB_MATCH``: the route with all its next hops."""
 _NO_ROUTE = frozenset({errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES, errno.EINVAL})
 _GET_FILTER, _INGRESS_FILTERS = 46, 0xFFFFFFF2
 _FILTER_REQUEST = struct.Struct("=4xi4xI4x")
@@ -44,7 +42,7 @@ def link_to(rtnl: Rtnl, hop: Hop, port: int) -> int:
     fields = {
         "family": netlink.FAMILY[remote.version],
         "dst_len": remote.max_prefixlen,
-        "flags": _WHOLE_ROUTE,
+        "flags": netlink.FIB_MATCH,
     }
     packet = [("RTA_DST", hop.remote_ip), ("RTA_IP_PROTO", socket.IPPROTO_UDP), ("RTA_DPORT", port)]
     if hop.local_ip != BY_ROUTE:

@@ -52,10 +52,10 @@ def mac_towards(subnet: Subnet) -> str:
     return "" if link is None else link.get_attr("IFLA_ADDRESS") or "none"
 
 
-def _route(rtnl: Rtnl, subnet: Subnet) -> Any:
+def _route(rtnl: Rtnl, subnet: Subnet, flags: int = 0) -> Any:
     """The route to a subnet; None without one. Sends no packet."""
     for address in examples(subnet):
-        fields = {"family": netlink.FAMILY[address.version], "dst_len": address.max_prefixlen}
+        fields = {"family": netlink.FAMILY[address.version], "dst_len": address.max_prefixlen, "flags": flags}
         route = rtnl.get(Request(netlink.GETROUTE, 0, fields, [("RTA_DST", str(address))], _NO_ROUTE))
         if route is not None:
             return route
@@ -65,12 +65,14 @@ def _route(rtnl: Rtnl, subnet: Subnet) -> Any:
 class NextHops:
     """Probes the next hop to a subnet or, if the subnet is directly connected, known neighbours in it.
 
-    They need to answer only ARP or neighbour discovery, which no firewall drops.
+    They need to answer only ARP or neighbour discovery, which no firewall drops. A default route does not
+    replace a more specific route that the host has had, and an IPv6 route does not replace an IPv4 route.
     """
 
     def __init__(self, subnet: Subnet) -> None:
         self._subnet = subnet
         self._witnesses: list[str] = []
+        self._best_rank = False, False
 
     def problem(self, attached: dict[Subnet, int]) -> str:
         """Why the path does not work; "" if it may. Starts the probes for the next call. Blocking. Raises
@@ -78,13 +80,18 @@ class NextHops:
         """
         with Rtnl() as rtnl:
             route = _route(rtnl, self._subnet)
-            if route is None:
+            entry = _route(rtnl, self._subnet, netlink.FIB_MATCH)
+            if route is None or entry is None:
                 return "it has no route there"
             # If the link to a LAN is down, the default route takes its place, but does not reach the LAN.
             own = attached.get(self._subnet) or route.get_attr("RTA_OIF")
             link = rtnl.get(netlink.get_link_by_index(own))
             if link is None or link["flags"] & _WORKING != _WORKING:
                 return "its link there is down"
+            rank = entry["family"] == socket.AF_INET, entry["dst_len"] > 0
+            if rank < self._best_rank:
+                return "it has lost its route there"
+            self._best_rank = rank
             return self._silence(rtnl, route)
 
     def _silence(self, rtnl: Rtnl, route: Any) -> str:
