@@ -57,6 +57,7 @@ spec:
       priorityClassName: system-node-critical
       hostNetwork: true
       dnsPolicy: Default
+      enableServiceLinks: false # a Service called tulle would set TULLE_PORT
       nodeSelector: {kubernetes.io/os: linux}
       tolerations: [{operator: Exists}]
       containers:

@@ -198,6 +198,8 @@ def test_commands_show_pods_or_say_that_they_do_not_apply(scene: Scene) -> None:
     assert "write a NetworkPolicy" in node.refuses("allow", "default/a", "default/b").stderr
     assert "NodePort" in node.refuses("publish", "8000", "web").stderr
     assert "does not apply" in node.refuses("detach", "default/a").stderr
+    assert "kubectl drain" in node.refuses("drain").stderr
+    assert "kubectl delete node" in node.refuses("cluster", "leave", "--force").stderr
     assert "create a pod" in node.refuses("attach", "netns:web").stderr
 
 

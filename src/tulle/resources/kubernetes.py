@@ -194,9 +194,13 @@ class Node(Object, frozen=True):
     status: NodeStatus = NodeStatus()
 
     @property
+    def runs_linux(self) -> bool:
+        return self.metadata.labels.get("kubernetes.io/os", "linux") == "linux"
+
+    @property
     def peer_address(self) -> str:
         """Where other nodes connect to it; "" if it has no address yet, or cannot run tulle."""
-        if self.metadata.labels.get("kubernetes.io/os", "linux") != "linux":
+        if not self.runs_linux:
             return ""
         if self.metadata.annotations.peer_address:
             return self.metadata.annotations.peer_address

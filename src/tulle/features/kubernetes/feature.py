@@ -26,6 +26,7 @@ from tulle.networks.endpoints import Change, Endpoint
 from tulle.resources.channel import Gateway
 from tulle.trace.facts import PolicyQuery, PolicyVerdict
 
+_LEAVING = "a Kubernetes node leaves the cluster with `kubectl drain` and `kubectl delete node`"
 _NOT_FOR_PODS = {
     "POST /rules": "`tulle policy add` does not apply to pods; write a NetworkPolicy",
     "POST /published-ports": "published ports do not apply to pods; use a NodePort Service or a hostPort",
@@ -35,6 +36,9 @@ _NOT_FOR_PODS = {
     "POST /attach": "on a Kubernetes node, only kubelet connects containers; create a pod",
     "POST /detach": "on a Kubernetes node, only kubelet disconnects containers; delete the pod",
     "POST /join": "a Kubernetes node cannot move to another cluster; let the other host join this one",
+    "POST /reset": _LEAVING,
+    "DELETE /peer": _LEAVING,
+    "POST /drains": "draining does not apply to pods; use `kubectl drain`, or run this on another host",
     "POST /hide": "a Kubernetes node needs its address on the pod network",
 }
 

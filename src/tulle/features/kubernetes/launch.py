@@ -15,7 +15,7 @@ from tulle.errors import UserError
 from tulle.events import Save
 from tulle.features.kubernetes import cni_files, password, registry, stored
 from tulle.features.kubernetes.client import FIRST_PAUSE, MAX_PAUSE, NODES, ApiError, Client
-from tulle.features.kubernetes.nodes import peer_addresses
+from tulle.features.kubernetes.nodes import may_bootstrap, peer_addresses
 from tulle.host.host_key_file import FILE as HOST_KEY_FILE
 from tulle.host.netlink import interfaces
 from tulle.host.store import Record, Store
@@ -94,6 +94,7 @@ async def _read_cluster(
     client: Client, node: str, records: Sequence[Record], known_password: str | None
 ) -> list[Save]:
     changes = [stored.record(stored.PASSWORD, await password.read_or_create(client, known_password))]
+    nodes: dict[str, Node] = {}
     if stored.read(records, stored.PEERS, list[str]) is None:
         nodes = {found.key: found async for page, _ in client.pages(NODES, Node, {}) for found in page}
         if node not in nodes:
@@ -103,4 +104,6 @@ async def _read_cluster(
         found = await client.get(f"{client.own('configmaps')}/{registry.NAME}", KeyValues)
         if found is not None and (ring := registry.ring_in(found)) is not None:
             changes.append(Save(RING, RING_KEY, ring_record(ring, UNKNOWN_PEER)))
+        elif not may_bootstrap(nodes.values(), node):
+            raise ApiError("no other Node has an address yet, and the cluster has no IPAM ring")
     return changes

@@ -1,12 +1,12 @@
 """Follows the Node objects: connects to new nodes, and reclaims the addresses of deleted ones.
 
 A peer loses its addresses only if it has announced that it is a node (``registry``), has been unreachable for
-``GRACE``, and its Node is deleted or has another peer now. Any node may reclaim them: concurrent takeovers
-choose the same recipient.
+``GRACE``, and its Node is deleted or has another peer now. The first node that claims the peer in the
+ConfigMap reclaims them: nodes on both sides of a partition would choose different recipients.
 """
 
 import logging
-from collections.abc import Callable, Iterable, Mapping, Set
+from collections.abc import Callable, Collection, Iterable, Mapping, Set
 
 from tulle.api.validation import check_target
 from tulle.core.core import Core
@@ -40,6 +40,16 @@ def peer_addresses(nodes: Iterable[Node], own_name: str) -> tuple[list[str], lis
             except UserError as error:
                 problems.append(f"correct the annotation tulle/peer-address of the Node {node.key}: {error}")
     return sorted(addresses), problems
+
+
+def may_bootstrap(nodes: Collection[Node], own_name: str) -> bool:
+    """Whether this node may take part in creating the first IPAM ring.
+
+    Nodes have no address until a cloud controller gives them one. Only one of them may start without peers,
+    or each would create a ring of its own.
+    """
+    first = min((node.key for node in nodes if node.runs_linux), default=own_name)
+    return own_name == first or bool(peer_addresses(nodes, own_name)[0])
 
 
 def departed_peers(
@@ -97,7 +107,7 @@ class Nodes:
                 f" `kubectl patch node {self._name} --subresource=status -p '{_AVAILABLE}'`"
             )
         if self._mismatch:
-            found.append(f"{place} has an IPAM ring that does not fit that of this node: {self._mismatch}")
+            found.append(f"{place} has an IPAM ring that does not fit this node's ring: {self._mismatch}")
         return found
 
     def _connect(self) -> None:
@@ -174,7 +184,13 @@ class Nodes:
         an owner that is unreachable now."""
         owners = self._addresses.allocator.ring.owners
         members, copy = self._runner.node.members, registry.ring_in(found)
-        if peer in owners or (members is not None and peer in members.view.keys):
+        claim, announcement = registry.claim_entry(peer), registry.peer_entry(peer)
+        if peer in owners and found.data.get(claim) != self._name:
+            if found.data.get(claim) not in self._nodes.objects:
+                # A peer of Weave Net gets an announcement too, with which the claim is removed.
+                entries = {claim: self._name, announcement: node}
+                await self._client.update(self._path, entries, found.metadata.resource_version)
+        elif peer in owners or (members is not None and peer in members.view.keys):
             taken = await self._addresses.takeover(format_name(peer), force=True)
             log.info(
                 "%s (%s) has left Kubernetes; reclaimed %d addresses",
@@ -183,7 +199,7 @@ class Nodes:
                 taken.addresses,
             )
         elif owners <= self._reachable() and (copy is None or peer not in copy.owners):
-            await self._client.update(self._path, {registry.peer_entry(peer): None})
+            await self._client.update(self._path, {announcement: None, claim: None})
 
     def _reachable(self) -> set[PeerName]:
         return {self._mesh.self_name, *self._mesh.routes.unicast_all}

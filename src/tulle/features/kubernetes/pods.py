@@ -27,6 +27,7 @@ from tulle.resources.network_policy.pod_index import Sandbox
 
 MAX_WAIT, _POLL = 20.0, 0.05
 """Seconds that a new pod waits for this node. After that, kubelet tries again."""
+_LIST_PAUSE = 1.0
 _SPARE = "kubernetes:spare"
 
 
@@ -96,13 +97,17 @@ class Pods:
             raise UserError(
                 "pods cannot have chosen addresses or `allow` rules; use a Service or a NetworkPolicy"
             )
+        awaited = "the API server has not sent the newest network policies yet"
         try:
             async with asyncio.timeout(MAX_WAIT):
                 while self._obstacle(request):  # noqa: ASYNC110 - it depends on four sources
                     await asyncio.sleep(_POLL)
+                while self._policies and await self._policies.is_behind(request.pod):  # noqa: ASYNC110
+                    await asyncio.sleep(_LIST_PAUSE)
+                awaited = "no address could be allocated in time"
                 address = await self._choose_address()
         except TimeoutError:
-            obstacle = self._obstacle(request) or "no address could be allocated in time"
+            obstacle = self._obstacle(request) or awaited
             raise UserError(f"{obstacle}; `tulle status` on this node says why", 503) from None
         request = replace(
             request, addresses=(str(address),), names=(request.pod,), without_dns=True, publishes=False

@@ -25,7 +25,7 @@ from tulle.resources.network_policy.compiler import PolicyCompiler
 from tulle.resources.network_policy.pod_index import Sandbox
 from tulle.resources.network_policy.ruleset import Ruleset
 
-_POLICIES = "/apis/networking.k8s.io/v1/networkpolicies"
+_GROUP = "/apis/networking.k8s.io/v1"
 _IPVS_LINK = "kube-ipvs0"
 """IPVS replaces the address of a Service after the input hook, and sends packets past the forward hook."""
 _PACE = 0.05
@@ -41,7 +41,7 @@ class Policies:
     """``sandboxes`` returns the sandboxes of the connected pods."""
 
     def __init__(self, client: Client, node: str, sandboxes: Callable[[], Mapping[int, Sandbox]]) -> None:
-        self._node, self._sandboxes = node, sandboxes
+        self._client, self._node, self._sandboxes = client, node, sandboxes
         self._compiler, self._tables, self._lock = PolicyCompiler(node), PolicyTables(), asyncio.Lock()
         self._pending: defaultdict[Setter, set[str]] = defaultdict(set)
         self._starting: dict[int, Sandbox] = {}
@@ -53,7 +53,8 @@ class Policies:
         self._watch_of: dict[Setter, Watch[Any]] = {}
         self._pods: Watch[Pod] = self._watch(client, "/api/v1/pods", Pod, self._compiler.set_pod)
         self._namespaces = self._watch(client, "/api/v1/namespaces", Object, self._compiler.set_namespace)
-        self._watch(client, _POLICIES, NetworkPolicy, self._compiler.set_policy)
+        path = f"{_GROUP}/networkpolicies"
+        self._policies = self._watch(client, path, NetworkPolicy, self._compiler.set_policy)
         self.watches = tuple(self._watch_of.values())
 
     def _watch(self, client: Client, path: str, kind: type[Object], setter: Setter) -> Watch[Any]:
@@ -99,6 +100,18 @@ class Policies:
         if self.ruleset is None or pod.metadata.namespace not in self._namespaces.objects:
             return False
         return bool(pod.addresses) or all(watch.is_current for watch in self.watches)
+
+    async def is_behind(self, key: str) -> bool:
+        """Whether the API server has a policy for a new pod's namespace that the watch has not sent yet.
+
+        Watches are independent, and a dead one is noticed late. Raises ApiError.
+        """
+        pod = self._pods.objects.get(key)
+        if pod is None or pod.addresses:
+            return False
+        path = f"{_GROUP}/namespaces/{pod.metadata.namespace}/networkpolicies"
+        listed = [policy async for page, _ in self._client.pages(path, NetworkPolicy, {}) for policy in page]
+        return any(self._policies.objects.get(policy.key) != policy for policy in listed)
 
     @asynccontextmanager
     async def protecting(self, key: str, address: IPv4Address) -> AsyncIterator[None]:

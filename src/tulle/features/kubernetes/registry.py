@@ -1,9 +1,10 @@
 """The ConfigMap ``tulle``, which outlives all nodes.
 
 Each daemon announces there that its peer ID belongs to a node: only such peers lose their addresses without
-an operator. The ConfigMap also has a copy of the IPAM ring. A new node starts from that copy, so IPAM is
-bootstrapped only once, even if all nodes are replaced at the same time. The copy may be behind; rings merge
-in any order.
+an operator, and only the node that has claimed such a peer there reclaims them.
+
+The ConfigMap also has a copy of the IPAM ring. A new node starts from that copy, so IPAM is bootstrapped only
+once, even if all nodes are replaced at the same time. The copy may be behind; rings merge in any order.
 """
 
 from contextlib import suppress
@@ -42,12 +43,19 @@ class Registration(msgspec.Struct, frozen=True):
         One sign alone is not enough. A Node that was deleted by mistake gets a new UID, and a manifest that
         is applied again has an empty ConfigMap.
         """
-        return node.metadata.uid != self.node_uid and registry.data.get(peer_entry(self.peer)) != node.key
+        is_announced = registry.data.get(peer_entry(self.peer)) == node.key
+        is_reclaimed = claim_entry(self.peer) in registry.data
+        return node.metadata.uid != self.node_uid and (is_reclaimed or not is_announced)
 
 
 def peer_entry(peer: PeerName) -> str:
     """The key whose value is the name of the peer's node. Keys cannot have colons."""
     return _PEER + format_name(peer).replace(":", "-")
+
+
+def claim_entry(peer: PeerName) -> str:
+    """The key whose value is the name of the node that reclaims the peer's addresses."""
+    return "reclaim." + peer_entry(peer)
 
 
 def announced_nodes(registry: KeyValues) -> dict[PeerName, str]:

@@ -7,9 +7,9 @@ import msgspec
 import pytest
 
 from tulle.config.options import FlagError, parse_options
-from tulle.features.kubernetes.nodes import departed_peers, peer_addresses
+from tulle.features.kubernetes.nodes import departed_peers, may_bootstrap, peer_addresses
 from tulle.features.kubernetes.pods import next_address
-from tulle.features.kubernetes.registry import Registration, peer_entry
+from tulle.features.kubernetes.registry import Registration, claim_entry, peer_entry
 from tulle.ipam.ring import Range
 from tulle.mesh.peername import PeerName
 from tulle.resources.kubernetes import KeyValues, Node
@@ -43,6 +43,20 @@ def test_state_is_discarded_only_if_it_belongs_to_a_former_node(
     peer, node = PeerName(7), msgspec.convert({"metadata": {"name": "n1", "uid": uid}}, Node)
     registry = KeyValues(data={peer_entry(peer): announced_as} if announced_as else {})
     assert Registration(peer, "first").has_ended(node, registry) == has_ended
+
+
+def test_state_is_discarded_once_another_node_reclaims_its_addresses() -> None:
+    peer, node = PeerName(7), msgspec.convert({"metadata": {"name": "n1", "uid": "second"}}, Node)
+    registry = KeyValues(data={peer_entry(peer): "n1", claim_entry(peer): "n2"})
+    assert Registration(peer, "first").has_ended(node, registry)
+
+
+def test_only_one_node_starts_alone_while_nodes_have_no_addresses() -> None:
+    nodes = [msgspec.convert({"metadata": {"name": name}}, Node) for name in ("n2", "n1", "n3")]
+    assert [node.key for node in nodes if may_bootstrap(nodes, node.key)] == ["n1"]
+    status = {"addresses": [{"type": "InternalIP", "address": "192.0.2.4"}]}
+    nodes.append(msgspec.convert({"metadata": {"name": "n4"}, "status": status}, Node))
+    assert may_bootstrap(nodes, "n2")
 
 
 def test_the_peers_are_the_other_linux_nodes() -> None:
