@@ -60,14 +60,20 @@ def rules(
     published = marks.has(marks.CONNECTION, marks.PUBLISHED)
     external = match(meta("iifname"), gateway.bridge, "!=")
     is_forwarded = marks.has(marks.PACKET, marks.PUBLISHED)
+    awaits_routing = marks.give(marks.PACKET, marks.AWAITS_ROUTING)
+    to_outside = match(field("ip", "daddr"), f"@{ROUTED}", "!=")
+    leaving = match(meta("oifname"), gateway.bridge, "!=")
     found: list[Rule] = [
-        ("translated", "answers", [arriving, reply, away]),
+        # Each rule costs every packet time, so both chains first accept the packets of external clients.
+        ("translated", "external clients", [external, begun, published, TRANSLATED, awaits_routing, ACCEPT]),
+        ("translated", "answers", [arriving, reply, away, to_outside, ACCEPT]),
+        ("forward", "external clients", [external, begun, is_forwarded, ACCEPT]),
+        ("forward", "replies to external clients", [arriving, reply, published, leaving, ACCEPT]),
         *_clients_in_container_networks(gateway),
         ("translated", "published ports", [begun, published, forwarded]),
         ("input", "published ports never reach local processes", [begun, published, DROP]),
         # Not in the reply direction: the host's ICMP errors, such as "packet too big", go to the client.
         ("answers", "published ports", [begun, published, forwarded]),
-        ("forward", "external clients", [external, begun, is_forwarded, ACCEPT]),
         ("forward", "published ports", [is_forwarded, away, ACCEPT]),
         *(
             (
@@ -104,7 +110,7 @@ def rules(
             ),
             ("hidden", "clients of UDP ports of others", [*to_bridge, *unknown, {"snat": own}]),
         ]
-    postponed = [external, is_forwarded, TRANSLATED, marks.give(marks.PACKET, marks.AWAITS_ROUTING)]
+    postponed = [external, is_forwarded, TRANSLATED, awaits_routing]
     return [
         *found,
         *([] if routed.networks else [neighbour_rule(gateway)]),  # else it is among the gateway's rules
@@ -126,7 +132,6 @@ def _clients_in_container_networks(gateway: Gateway) -> list[Rule]:
     replies = [match(meta("iifname"), gateway.bridge), match(connection("direction"), "reply"), published]
     seen_as, stand_in = tracked_destination("ip", "reply"), {"snat": {"family": "ip", "addr": str(STAND_IN)}}
     in_range = [*entering, match(source, inside)]
-    leaving = [match(meta("oifname"), gateway.bridge, "!="), match(destination, inside)]
     return [
         (
             "hidden",
@@ -141,7 +146,6 @@ def _clients_in_container_networks(gateway: Gateway) -> list[Rule]:
             "replies to clients in the range",
             [*replies, match(seen_as, inside), match(source, inside, "!="), ACCEPT],
         ),
-        ("forward", "replies to clients in the range", [*replies, *leaving, ACCEPT]),
     ]
 
 

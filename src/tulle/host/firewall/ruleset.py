@@ -37,7 +37,7 @@ REDIRECTED_DNS = 5354
 OWN_TABLE = "tulle"
 PEERS = {4: "peers4", 6: "peers6"}
 """The sets with the addresses of peers, by IP version."""
-_ALL_MULTICAST = IPv4Network("224.0.0.0/4")
+_ALL_MULTICAST, _LOOPBACK = IPv4Network("224.0.0.0/4"), IPv4Network("127.0.0.0/8")
 _FOR_HOST = marks.give(marks.PACKET, marks.FOR_HOST)
 """For the input chains of other processes: see ``tulle.host.firewall.foreign_chains``."""
 
@@ -148,8 +148,8 @@ def all_rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
         *(client_rules(config.wireguard, config.bridge) if config.wireguard and wanted.has_clients else ()),
         *wireguard_rules(config.wireguard, config.port),
         *_tunnels(config),
-        *_closed(config, wanted.others),
         *after_dnat.rules(config.gateway, wanted.routed, _networks_of(wanted.exposed), wanted.publishes),
+        *_closed(config, wanted.others),
         *_services(config, wanted.exposed),
         *_forwarded(config, wanted),
         *(_let_out(config) if wanted.drops_output else ()),
@@ -178,10 +178,9 @@ def _bridged(config: FirewallConfig) -> list[Rule]:
         match(field("ether", "daddr"), config.gateway.mac, "!="),
     ]
     tracked = match(meta("pkttype"), "host")
-    bridged = marks.has(marks.PACKET, marks.BRIDGED)
+    mark, bridged = marks.give(marks.PACKET, marks.BRIDGED), marks.has(marks.PACKET, marks.BRIDGED)
     return [
-        ("spoofed", "bridged packets", [*passing, marks.give(marks.PACKET, marks.BRIDGED)]),
-        ("spoofed", "no tracking of bridged packets", [bridged, tracked, NOTRACK, ACCEPT]),
+        ("spoofed", "bridged packets", [*passing, mark, tracked, NOTRACK, ACCEPT]),
         ("before_routing", "bridged packets leave as they came", [bridged, marks.give(marks.PACKET, 0)]),
     ]
 
@@ -190,12 +189,13 @@ def _spoofed(config: FirewallConfig) -> list[Rule]:
     """Drop packets with loopback addresses from outside, as local services rely on it.
 
     From containers, whatever the port is: for ports that Podman publishes, ``route_localnet`` is on, so the
-    kernel does not drop them.
+    kernel does not drop them. The first rule saves most packets the time for the rest of the chain.
     """
     inside, outside = match(meta("iifname"), config.bridge), match(meta("iifname"), "lo", "!=")
-    rules: list[Rule] = []
+    no_loopback = [match(field("ip", name), prefix(_LOOPBACK), "!=") for name in ("saddr", "daddr")]
+    rules: list[Rule] = [("spoofed", "ordinary TCP", [match(meta("l4proto"), "tcp"), *no_loopback, ACCEPT])]
     for word, name in (("source", "saddr"), ("destination", "daddr")):
-        loopback = match(field("ip", name), prefix(IPv4Network("127.0.0.0/8")))
+        loopback = match(field("ip", name), prefix(_LOOPBACK))
         rules += [
             ("spoofed", f"loopback as {word} from containers", [inside, loopback, DROP]),
             ("spoofed", f"loopback as {word} from outside", [outside, loopback, _ports(config), DROP]),
@@ -232,9 +232,7 @@ def _closed(config: FirewallConfig, others: OtherHosts) -> list[Rule]:
     ]
     outwards = [match(meta("iifname"), config.bridge), match(meta("oifname"), config.bridge, "!=")]
     ports = match(field("th", "dport"), any_of([config.port, config.port + 1]))
-    replies = [marks.has(marks.CONNECTION, marks.PUBLISHED), match(connection("direction"), "reply")]
     rules += [
-        ("forward", "external clients with such source ports", [*outwards, TCP_UDP, ports, *replies, ACCEPT]),
         ("input", "other hosts", [TCP_UDP, ports, _FOR_HOST]),
         ("forward", "no control of others", [*outwards, TCP_UDP, ports, DROP]),
     ]
