@@ -355,3 +355,6 @@ def test_outbound_flows_when_the_gateway_changes(lab: Lab) -> None:
         own.tulle("gateway", "--internet", first.short, second.short)
         wait_until(lambda: leaves_through(first, flow))
         assert passes(tcp, tcp)
+        server.sendto(b"later", (f"192.168.{own.number}.2", 5004))
+        assert flow.recv(100) == b"later"
+        wait_until(lambda: leaves_through(first, flow))

@@ -26,6 +26,7 @@
 #define DATAGRAM_TIMEOUT 180
 #define HALF_CLOSED_TIMEOUT 600
 #define ESTABLISHED_TIMEOUT (5 * 24 * 3600)
+#define MAX_UNANSWERED 4        /* a container gives up retransmitting without sending FIN or RST */
 #define STREAM_AGE 2            /* datagrams that continue for so long are a stream, not one request with its reply */
 
 struct tracked {
@@ -38,6 +39,8 @@ struct tracked {
 	__u8 is_outbound;           /* the container sent the first packet */
 	__u8 awaits_reply;          /* the last packet was for the container */
 	__u8 has_returned;          /* it has moved to another host and back */
+	__u16 first_peer;
+	__u8 unanswered;            /* in how many ticks the container has sent, since the last packet for it */
 };
 
 struct {
@@ -76,7 +79,9 @@ static __always_inline __u32 timeout_of(const struct connection *key, const stru
 		return DATAGRAM_TIMEOUT;
 	if (is_closed(entry))
 		return CLOSED_TIMEOUT;
-	return (entry->flags_in | entry->flags_out) & FIN ? HALF_CLOSED_TIMEOUT : ESTABLISHED_TIMEOUT;
+	if ((entry->flags_in | entry->flags_out) & FIN || entry->unanswered >= MAX_UNANSWERED)
+		return HALF_CLOSED_TIMEOUT;
+	return ESTABLISHED_TIMEOUT;
 }
 
 /* Signed, because another CPU may have written a later tick. */
@@ -133,7 +138,8 @@ static __always_inline struct tracked *find_tracked(const struct connection *key
 static __noinline struct tracked *start_tracking(const struct connection *key, __u32 peer, __u32 now)
 {
 	struct tracked fresh = {
-		.started = now, .seen = now, .peer = peer, .former_peer = NO_HOST, .client_port = key->outside_port,
+		.started = now, .seen = now, .peer = peer, .former_peer = NO_HOST, .first_peer = peer,
+		.client_port = key->outside_port,
 	};
 	struct tracked *entry = bpf_map_lookup_elem(&tracked, key);
 	long error;
@@ -155,6 +161,10 @@ static __noinline struct tracked *start_tracking(const struct connection *key, _
 /* A reset may be a stray one that the receiver ignores. Then the next ordinary packet opens the connection again. */
 static __always_inline void note_packet(struct tracked *entry, const struct packet *packet, bool inward, __u32 now)
 {
+	if (inward)
+		entry->unanswered = 0;
+	else if (now != entry->seen && entry->unanswered < MAX_UNANSWERED)
+		entry->unanswered++;
 	entry->seen = now;
 	entry->awaits_reply = inward;
 	entry->is_reset = packet->flags & RST;

@@ -118,8 +118,14 @@ static __noinline bool is_standby(const struct connection *key, __u32 peer)
 	return bpf_map_lookup_elem(&standby, &to);
 }
 
-/* An outbound flow follows the current egress gateway. A TCP connection would not survive that, so it stays while its gateway
- * works. */
+static __always_inline bool has_lost_host(const struct config *cfg, const struct tracked *entry)
+{
+	return entry->peer != cfg->self && !known_hop(&routes, entry->peer);
+}
+
+/* An outbound flow follows the current egress gateway, and so does an inbound UDP flow whose host is gone. A TCP connection would
+ * not survive that, so it stays while its gateway works.
+ */
 static __always_inline void follow_gateway(const struct config *cfg, const struct connection *key, struct tracked *entry)
 {
 	__u32 current = gateway_to(cfg, key);
@@ -153,7 +159,7 @@ static __always_inline __u32 route_connection(struct __sk_buff *skb, const struc
 		if (!entry)
 			return peer;
 		entry->is_outbound = true;
-	} else if (entry->is_outbound) {
+	} else if (entry->is_outbound || (key->protocol != IPPROTO_TCP && has_lost_host(cfg, entry))) {
 		follow_gateway(cfg, key, entry);
 	}
 	if (packet->role == OF_CONNECTION)
@@ -249,15 +255,16 @@ static __always_inline bool has_moved(const struct config *cfg, const struct pac
 		return false;
 	if (packet->key.protocol == IPPROTO_TCP)
 		return !opens_connection(packet) || entry->is_reset;
-	if (entry->is_outbound || (entry->peer != cfg->self && !known_hop(&routes, entry->peer)))
+	if (entry->is_outbound || has_lost_host(cfg, entry))
 		return true;
 	return !is_of_each_host(&packet->key.outside) && !entry->has_returned && !(entry->awaits_reply && idle_time(entry, now) <= 1);
 }
 
-/* Replies to an outbound connection may still arrive through its former gateway. */
+/* Replies to an outbound connection may still arrive through its first or its former gateway. */
 static __always_inline bool belongs_to(const struct tracked *entry, __be16 client_port, __u32 peer)
 {
-	return entry->client_port == client_port && (entry->peer == peer || (entry->is_outbound && entry->former_peer == peer));
+	return entry->client_port == client_port &&
+	       (entry->peer == peer || (entry->is_outbound && (entry->former_peer == peer || entry->first_peer == peer)));
 }
 
 /* The entry for a packet that has none through this host. `rival` has its addresses and ports, or is NULL. NULL: no room. */

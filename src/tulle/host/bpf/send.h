@@ -57,7 +57,7 @@ static __always_inline long set_tunnel(struct __sk_buff *skb, __u32 src, __u32 d
 static __always_inline int send(struct __sk_buff *skb, const struct config *cfg, __u32 src, __u32 dst,
 				const struct hop *hop, __u32 hops_left)
 {
-	if (hop->carrier == CARRIER_SLEEVE) {
+	if (hop->transport == TRANSPORT_SLEEVE) {
 		struct data_header header = data_header(src, dst, hop, hops_left);
 
 		return send_by_sleeve(skb, cfg, &header);
@@ -84,7 +84,7 @@ static __always_inline const struct hop *known_hop(void *map, __u32 id)
 {
 	const struct hop *hop = bpf_map_lookup_elem(map, &id);
 
-	return hop && hop->remote && (hop->carrier == CARRIER_VXLAN || hop->carrier == CARRIER_SLEEVE) ? hop : NULL;
+	return hop && hop->remote && (hop->transport == TRANSPORT_VXLAN || hop->transport == TRANSPORT_SLEEVE) ? hop : NULL;
 }
 
 /* Whether both identify the same neighbour. Each end may send by another transport, so one can be an address and one a short id.
@@ -107,7 +107,7 @@ struct flood {
 	__u32 src;
 	__u32 hops_left;
 	__u32 from;             /* the neighbour that sent the frame, which gets no copy */
-	__u32 carrier;          /* only children with this transport get a copy now */
+	__u32 transport;          /* only children with this transport get a copy now */
 	__u32 others;           /* whether there are children with another transport */
 	struct receivers receivers;
 };
@@ -161,15 +161,15 @@ __noinline int flood_one(struct __sk_buff *skb, __u32 index)
 	if (!child->hop.remote || child->hop.remote == flood->from)
 		return 0;
 	if (!has_receivers(&flood->receivers, flood->src, child->peer)) {
-		if (flood->carrier == CARRIER_VXLAN)
+		if (flood->transport == TRANSPORT_VXLAN)
 			count(PRUNED);
 		return 0;
 	}
-	if (child->hop.carrier != flood->carrier) {
+	if (child->hop.transport != flood->transport) {
 		flood->others = 1;
 		return 0;
 	}
-	failed = flood->carrier == CARRIER_SLEEVE ? copy_by_sleeve(skb, cfg, flood, child) :
+	failed = flood->transport == TRANSPORT_SLEEVE ? copy_by_sleeve(skb, cfg, flood, child) :
 						    copy_by_tunnel(skb, cfg, flood, child);
 	count(failed ? DROP_SEND : COPIES);
 	if (!failed)
@@ -196,7 +196,7 @@ static __noinline __u32 flood_by_tunnel(struct __sk_buff *skb, const struct tree
 	flood->src = src;
 	flood->hops_left = hops_left;
 	flood->from = from;
-	flood->carrier = CARRIER_VXLAN;
+	flood->transport = TRANSPORT_VXLAN;
 	flood->others = 0;
 	find_receivers(skb, &flood->receivers);
 	skb->tc_index = TUNNEL_SET;
@@ -215,7 +215,7 @@ static __noinline int flood_by_sleeve(struct __sk_buff *skb, const struct tree *
 
 	if (!flood || make_room(skb))
 		return drop(DROP_SEND);
-	flood->carrier = CARRIER_SLEEVE;
+	flood->transport = TRANSPORT_SLEEVE;
 	flood_all(skb, tree);
 	return TC_ACT_SHOT;
 }

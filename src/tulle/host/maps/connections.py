@@ -18,7 +18,7 @@ FORMER = "connections"
 
 KEY = struct.Struct("=16s8s2s2sI")
 """Outside address, MAC address of the container, outside port, container port, protocol."""
-VALUE = struct.Struct("=IIHH2sBB4x")
+VALUE = struct.Struct("=IIHH2sBB8x")
 """Ticks of the first and last packet, host, former host, client port, TCP flags of both directions."""
 _NO_HOST, _ACK = 0xFFFF, 0x10
 
