@@ -18,7 +18,7 @@ from tulle.host.firewall import encoder
 from tulle.host.firewall import ingress as published_ports
 from tulle.host.firewall.nfnetlink import NftSocket
 from tulle.host.firewall.table import Firewall, FirewallConfig
-from tulle.host.netlink.connections import Connection, forget_udp
+from tulle.host.netlink.conntrack import ConntrackEntry, forget_udp
 from tulle.networks.endpoints import PODMAN, Container, Endpoint
 from tulle.networks.network import SHARED
 from tulle.resources.ingress import Port, Target
@@ -134,8 +134,8 @@ def tracked() -> list[int]:
     """The ports of the connections that the kernel knows."""
     found: list[int] = []
 
-    def note(one: Connection) -> bool:
-        found.append(one.asked.port)
+    def note(one: ConntrackEntry) -> bool:
+        found.append(one.original.port)
         return False
 
     forget_udp(note)
@@ -151,7 +151,7 @@ def test_a_client_of_udp_that_came_before_the_container_is_forgotten(host: Names
 
 
 def test_connections_may_end_while_they_are_forgotten(host: Namespace) -> None:
-    def ends_first(one: Connection) -> bool:
+    def ends_first(one: ConntrackEntry) -> bool:
         forget_udp(lambda other: other == one)
         return True
 

@@ -2,7 +2,8 @@
 
 ``update`` reconciles the nftables table with what should be published. It runs after changes of names and
 settings, and every few seconds, because a local process may have taken a port meanwhile. It plans only
-the ports whose backends have changed, and keeps the plans of the others.
+the ports whose backends have changed, and keeps the plans of the others. The kernel picks the backend of each
+connection: see ``shares`` in ``host/firewall/ingress.py``.
 """
 
 import asyncio
@@ -22,7 +23,7 @@ from tulle.host.checks import Check
 from tulle.host.containers.ports import Ports
 from tulle.host.firewall import marks
 from tulle.host.firewall.ingress import IngressTable
-from tulle.host.netlink.connections import forget_connections
+from tulle.host.netlink.conntrack import forget_connections
 from tulle.host.netlink.requests import answers_of_server
 from tulle.host.probes.listeners import taken_ports
 from tulle.host.probes.processes import programs_with

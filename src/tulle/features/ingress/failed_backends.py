@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Address, IPv6Address
 
 from tulle.host.firewall import marks
-from tulle.host.netlink.connections import Connection, forget_udp, forget_unanswered
+from tulle.host.netlink.conntrack import ConntrackEntry, forget_udp, forget_unanswered
 from tulle.names.directory import Directory
 from tulle.networks.ipv6 import with_prefix
 from tulle.resources.ingress import Port, Target
@@ -40,8 +40,8 @@ class FailedBackends:
         if failed and (failed, ports) != self._handled:
             addresses = in_both_families(failed)
 
-            def is_stuck(flow: Connection) -> bool:
-                return flow.mark & marks.MASK == marks.PUBLISHED and flow.answering.address in addresses
+            def is_stuck(flow: ConntrackEntry) -> bool:
+                return flow.mark & marks.MASK == marks.PUBLISHED and flow.translated.address in addresses
 
             await asyncio.to_thread(forget_unanswered, is_stuck)
             if any(port.protocol == "udp" for port in ports):

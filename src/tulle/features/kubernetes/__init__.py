@@ -1,4 +1,4 @@
-"""tulle as the pod network of Kubernetes: ``tulle launch --kubernetes`` in a DaemonSet.
+"""tulle as the pod network of Kubernetes: ``tulle daemon run --kubernetes`` in a DaemonSet.
 
 ``launch`` finds peers and password before the daemon starts. ``nodes`` then follows the Node objects and
 ``password`` the Secret. ``pods`` connects pods, and ``policies`` enforces NetworkPolicy objects.

@@ -156,20 +156,20 @@ function trouble({ host, isUnhealthy }) {
 
 const WORST_FIRST = ["broken", "relayed", "slower", "works"];
 
-function pathState([, carrier, , , , reason, via]) {
-  return carrier === "" ? (via ? "relayed" : "broken") : reason ? "slower" : "works";
+function pathState([, transport, , , , reason, via]) {
+  return transport === "" ? (via ? "relayed" : "broken") : reason ? "slower" : "works";
 }
 
 function path(row, host, other) {
-  const [, carrier, encrypted, rtt, loss, reason, via, traffic = 0] = row;
-  return { ends: [host, other], state: pathState(row), carrier, encrypted, rtt, loss, reason, via, traffic };
+  const [, transport, encrypted, rtt, loss, reason, via, traffic = 0] = row;
+  return { ends: [host, other], state: pathState(row), transport, encrypted, rtt, loss, reason, via, traffic };
 }
 
 function addOtherEnd(path, row) { // both ends see the same path; the worse news count
-  const [, carrier, encrypted, rtt, loss, reason, via, traffic = 0] = row;
+  const [, transport, encrypted, rtt, loss, reason, via, traffic = 0] = row;
   const state = pathState(row);
   if (WORST_FIRST.indexOf(state) < WORST_FIRST.indexOf(path.state)) {
-    Object.assign(path, { state, carrier, encrypted, reason, via });
+    Object.assign(path, { state, transport, encrypted, reason, via });
   }
   path.rtt ??= rtt;
   if ((loss ?? -1) > (path.loss ?? -1)) path.loss = loss;
@@ -192,10 +192,10 @@ function hostState(host) {
   return host.state === "no daemon" ? `daemon unreachable${seen}; containers keep running` : "";
 }
 
-function pathText({ state, carrier, encrypted, rtt, loss, reason, via, traffic }) {
+function pathText({ state, transport, encrypted, rtt, loss, reason, via, traffic }) {
   if (state === "broken") return "no container traffic" + (reason ? `: ${reason}` : "");
   if (state === "relayed") return [`relayed by ${via}`, rate(traffic)].filter(Boolean).join(", ");
-  const words = [carrier || "connected", delay(rtt), lost(loss), encrypted ? "encrypted" : "", rate(traffic)];
+  const words = [transport || "connected", delay(rtt), lost(loss), encrypted ? "encrypted" : "", rate(traffic)];
   return words.filter(Boolean).join(", ");
 }
 
@@ -248,7 +248,7 @@ function showProblems() {
 function pathProblem(path) {
   if (path.state === "broken") return pathText(path);
   if (path.loss >= TOO_MUCH) return "the underlay between them loses many packets";
-  return path.state === "slower" ? `uses ${path.carrier}, which is slower; ${path.reason}` : "";
+  return path.state === "slower" ? `uses ${path.transport}, which is slower; ${path.reason}` : "";
 }
 
 function named(hosts) {
@@ -324,7 +324,7 @@ function label(path, points) {
   const [from, to] = path.ends.map((host) => host.place);
   const at = points.length === 4 && Math.abs(to - from) === 2 ? 0.35 : 0.5; // diagonals cross in the middle
   const way = path.state === "broken" ? "no traffic" : path.state === "relayed" ? `via ${path.via}`
-    : `${path.carrier ?? ""}${path.encrypted ? ", encrypted" : ""}`;
+    : `${path.transport ?? ""}${path.encrypted ? ", encrypted" : ""}`;
   const measured = [delay(path.rtt), path.loss >= MUCH ? lost(path.loss) : "", rate(path.traffic)].filter(Boolean);
   const kind = path.state === "works" && path.loss >= MUCH ? "slower" : path.state;
   if (!way && !measured.length) return [];

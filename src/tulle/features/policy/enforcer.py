@@ -20,7 +20,15 @@ from tulle.core.containers.inventory import ContainerInfo, Runtime, runtime_id
 from tulle.core.node.runner import NodeRunner
 from tulle.core.requests import AttachRequest
 from tulle.errors import UserError
-from tulle.features.policy.decision import NETWORK_DENIES, OPEN, UNDECIDED, Access, Decision, Fault, decide
+from tulle.features.policy.effective_rules import (
+    NETWORK_DENIES,
+    OPEN,
+    UNDECIDED,
+    Access,
+    Decision,
+    Fault,
+    decide,
+)
 from tulle.features.policy.senders import Senders
 from tulle.features.policy.store import NOTHING, PolicyStore, StoredPolicy
 from tulle.host.checks import Check

@@ -33,7 +33,7 @@ def desired_site(container: ContainerInfo, endpoints: Sequence[Endpoint], rules_
     if not own:
         if not any(key.startswith(PREFIX) for key in [*labels.inherited, *labels.undecided]):
             return Site()
-        reason = f"gets none of the labels of {name}, because {labels.error or 'they are those of the image'}"
+        reason = f"gets none of the labels of {name}, because {labels.error or 'they come from the image'}"
         return Site(unreachable=Unapplied("Traefik", reason, f"{RECREATE}, with labels of its own"))
     shared = [endpoint for endpoint in endpoints if not (endpoint.network.isolated or endpoint.lacks_network)]
     try:

@@ -46,7 +46,7 @@ from tulle.host.firewall.source_routing import SourceRouting
 from tulle.host.firewall.table import Firewall
 from tulle.host.netlink import interfaces, sysctl
 from tulle.host.netlink import requests as netlink
-from tulle.host.netlink.connections import Connection, Place, forget_udp
+from tulle.host.netlink.conntrack import ConntrackEntry, Place, forget_udp
 from tulle.host.netlink.host_addresses import all_addresses
 from tulle.host.netlink.requests import LOCAL_TABLE, Rtnl
 from tulle.host.reconcile.objects import KernelObject, Route, Sysctl, restore
@@ -343,10 +343,10 @@ async def move_udp_clients(ports: Mapping[Port, Iterable[Target]], also_others: 
     def work() -> None:
         own = all_addresses()
 
-        def is_wrong(connection: Connection) -> bool:
+        def is_wrong(connection: ConntrackEntry) -> bool:
             mark, verdict = connection.mark & marks.MASK, None
-            if connection.asked.address in own or connection.asked.address.is_loopback:
-                verdict = is_misdirected(connection.asked, connection.answering)
+            if connection.original.address in own or connection.original.address.is_loopback:
+                verdict = is_misdirected(connection.original, connection.translated)
             elif mark == marks.ROUTED:  # a container sent first, and its flow takes the peer's packets
                 verdict = is_misdirected(connection.seen_as, connection.source)
             return (also_others and mark == marks.PUBLISHED) if verdict is None else verdict

@@ -97,7 +97,7 @@ class SourceRouting:
         marks, wanted, actual = await asyncio.to_thread(_read)
         if (marks, wanted) != (self._marks, actual):
             what = "the routing rules for replies of published ports"
-            return [Difference("rule", what, "differed from those of the host", self._reconcile, True)]
+            return [Difference("rule", what, "differed from the host's rules", self._reconcile, True)]
         return await self._table.differences(complete, self._reconcile)
 
     async def _reconcile(self) -> None:

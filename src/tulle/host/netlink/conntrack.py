@@ -32,12 +32,12 @@ class Place(NamedTuple):
     port: int
 
 
-class Connection(NamedTuple):
-    """A conntrack entry. ``asked`` is the destination before DNAT, ``answering`` the destination after it.
+class ConntrackEntry(NamedTuple):
+    """``original`` is the destination before DNAT, ``translated`` the destination after it.
     ``source`` is the sender before SNAT, ``seen_as`` the sender after it."""
 
-    asked: Place
-    answering: Place
+    original: Place
+    translated: Place
     mark: int
     source: Place
     seen_as: Place
@@ -50,32 +50,32 @@ def forget_connections(to: Collection[IPv4Address | IPv6Address], mark: int, mas
     The next packet of a client then goes to another container. Blocking. Raises OSError.
     """
     marked = attribute(_MARK, struct.pack("!I", mark)) + attribute(_MASK, struct.pack("!I", mask))
-    _forget(marked, lambda connection: connection.answering.address in to)
+    _forget(marked, lambda connection: connection.translated.address in to)
 
 
-def forget_udp(is_wrong: Callable[[Connection], bool]) -> None:
+def forget_udp(is_wrong: Callable[[ConntrackEntry], bool]) -> None:
     """Delete some UDP entries. Blocking. Raises OSError."""
     _forget(_ONLY_UDP, is_wrong)
 
 
-def forget_unanswered(is_wrong: Callable[[Connection], bool]) -> None:
+def forget_unanswered(is_wrong: Callable[[ConntrackEntry], bool]) -> None:
     """Delete some of the entries that have seen no reply. Blocking. Raises OSError."""
     _forget(_ONLY_UNANSWERED, lambda connection: not connection.is_answered and is_wrong(connection))
 
 
-def _forget(selection: bytes, is_wrong: Callable[[Connection], bool]) -> None:
+def _forget(selection: bytes, is_wrong: Callable[[ConntrackEntry], bool]) -> None:
     with NetlinkSocket(NETFILTER) as kernel:
         for family in (socket.AF_INET, socket.AF_INET6):
             header = _HEADER.pack(family, 0, 0)
             for _, body in kernel.request(_GET, DUMP, header + selection):
                 found = dict(attributes(body[_HEADER.size :]))
-                asked = _place(found[_ORIGINAL], _DESTINATION, _DESTINATION_PORT)
-                answering = _place(found[_REPLY], _SOURCE, _SOURCE_PORT)
+                original = _place(found[_ORIGINAL], _DESTINATION, _DESTINATION_PORT)
+                translated = _place(found[_REPLY], _SOURCE, _SOURCE_PORT)
                 source = _place(found[_ORIGINAL], _SOURCE, _SOURCE_PORT)
                 seen_as = _place(found[_REPLY], _DESTINATION, _DESTINATION_PORT)
                 mark = int.from_bytes(found.get(_MARK, b""))
                 is_answered = bool(int.from_bytes(found[_STATUS]) & _SEEN_REPLY)
-                if not is_wrong(Connection(asked, answering, mark, source, seen_as, is_answered)):
+                if not is_wrong(ConntrackEntry(original, translated, mark, source, seen_as, is_answered)):
                     continue
                 same = b"".join(
                     attribute(kind | (NESTED if kind == _ORIGINAL else 0), found[kind])

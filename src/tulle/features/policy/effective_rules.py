@@ -2,6 +2,8 @@
 
 a command, the request that connects it, its label, and last its network's default. What cannot be read or
 understood allows nobody.
+
+The kernel checks connections against these rules (``host/bpf/rules.h``). ``commands`` lists the refused ones.
 """
 
 from enum import Enum, auto
@@ -68,7 +70,7 @@ def decide(
     if labels.may_restrict and not stored.of_image:
         if labels.pending:
             return UNDECIDED
-        return _nobody(f"its label {LABEL} may be that of the image, and {labels.error}")
+        return _nobody(f"its label {LABEL} may come from the image, and {labels.error}")
     if labels.unreadable and host_uses_labels:
         return _nobody(f"it may have the label {LABEL}, and {labels.error}")
     if default_deny:
