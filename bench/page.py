@@ -222,7 +222,8 @@ def _wireguard_machine(result: Results) -> str:
         return "in a slow virtual machine that interprets eBPF, so even the ratios are rough"
     if result["emulated"]:
         return (
-            f"in an **emulated** machine with Linux {result['kernel']} and one CPU, so the ratios are rough"
+            f"in an **emulated** machine with Linux {result['kernel']} and one CPU.\nIts clock counts"
+            " instructions, and it encrypts without vector instructions, so real hardware gives other ratios"
         )
     return f"under Linux {result['kernel']}"
 

@@ -1,7 +1,8 @@
 """Encrypted traffic between two containers, beside WireGuard set up by hand. ``paths.py`` has the method.
 
 All paths use the same two hosts, wire and MTU. Where the kernel has no WireGuard, an emulated guest with
-Debian 13's kernel and one CPU runs this (``scripts/kernel``). Elsewhere, WireGuard encrypts on all CPUs.
+Debian 13's kernel and one CPU runs this (``scripts/kernel``). Its clock counts instructions, because the
+speed of emulation varies more than the paths differ. Elsewhere, WireGuard encrypts on all CPUs.
 
 ``python -m bench.wireguard`` prints the results without saving them.
 """
@@ -27,6 +28,7 @@ from tulle.mtu import DEFAULT_MTU as MTU
 
 ROOT = Path(__file__).resolve().parent.parent
 ROUNDS, MILLISECONDS = 21, 400
+IN_GUEST = {"ROUNDS": "7", "MILLISECONDS": "100"}
 BASELINE = "VXLAN with a bridge over WireGuard"
 PASSWORD = ("--password", "a long and rather random secret 4711")
 JIT = Path("/proc/sys/net/core/bpf_jit_enable")
@@ -87,12 +89,12 @@ def _manual_wireguard(hosts: Sequence[Host]) -> None:
 
 
 def _in_guest(program: Path) -> dict[str, Any]:
-    effort = [f"{name}={os.environ[name]}" for name in ("ROUNDS", "MILLISECONDS") if name in os.environ]
+    effort = [f"{name}={os.environ.get(name, default)}" for name, default in IN_GUEST.items()]
     bench = ["env", "LAB_SLOWNESS=10", *effort, sys.executable, "-m", "bench.wireguard", program]
     done = subprocess.run(
         [ROOT / "scripts" / "kernel", "trixie", *bench],
         cwd=ROOT,
-        env=os.environ | {"CPUS": "1", "TIMEOUT": "1500"},
+        env=os.environ | {"CPUS": "1", "CLOCK": "instructions", "TIMEOUT": "1500"},
         stdout=subprocess.PIPE,
         text=True,
         check=False,
