@@ -12,7 +12,7 @@ import pytest
 
 from e2e.test_released_version import released_host
 from lab import Container, Host, Lab, wait_until
-from lab.reach import SILENT, Echo, attempt, is_let_in
+from lab.reach import ANSWERED, SILENT, Echo, attempt, is_let_in
 from tulle.host.bpf.filters import Direction, attached
 from tulle.host.bpf.map import RawMap
 from tulle.host.maps import connections
@@ -292,6 +292,25 @@ def test_an_idle_connection_survives_others_and_a_full_table(lab: Lab) -> None:
         wait_until(lambda: is_refused() and "connection table is full" in own.view("status"), 120)
         assert is_let_in(client, own.address, 4001), "these need no entry"
         assert passes(inside, idle)
+
+
+def test_a_client_learns_a_smaller_mtu_between_the_hosts(lab: Lab) -> None:
+    """No daemon runs that could choose another transport."""
+    entrance, own = hosts = lab.network(2)
+    web, client = backend(own, "web"), outside_client(lab)
+    publish(hosts, "4000", "web")
+    wait_until(lambda: all(" fastdp " in host.view("connections") for host in hosts))
+    with Echo(web, 4000):
+        assert is_let_in(client, entrance.address, 4000)
+        for host in hosts:
+            host.stop()
+        entrance.ip(f"route add {own.address}/32 dev eth0 mtu lock 1300")
+        wait_until(
+            lambda: (
+                attempt(client, entrance.address, 4000, wait=PATIENCE, size=5000) == ANSWERED
+                and " mtu 1250" in client.run("ip", "route", "get", str(entrance.address)).stdout
+            )
+        )
 
 
 def test_connections_through_a_host_with_0_6_survive_its_upgrade(lab: Lab) -> None:

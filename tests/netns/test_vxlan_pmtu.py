@@ -86,10 +86,7 @@ def test_a_narrow_interface_of_the_relay(lab: Lab) -> None:
     assert learned_mtu(containers[0], 3) == NARROW - OVERHEAD
 
 
-@pytest.mark.parametrize("translation", ["masquerade", "snat to 192.0.2.1"])
-def test_a_client_behind_the_host_learns_it(lab: Lab, translation: str) -> None:
-    """The host forwards the client's packets with NAT, as for a published port. With a source outside of the
-    container's subnet, they have the gateway's MAC address."""
+def test_a_client_that_the_host_masquerades_learns_it(lab: Lab) -> None:
     nodes = make_nodes(lab, 2)
     full_mesh(nodes)
     entrance, server, client = nodes[0].host, nodes[1].container(), lab.container("client")
@@ -101,11 +98,10 @@ def test_a_client_behind_the_host_learns_it(lab: Lab, translation: str) -> None:
         f"route add {nodes[1].ip}/32 dev eth0 mtu lock {NARROW}",
     )
     client.ip("address add 10.96.0.2/24 dev eth0", "link set eth0 up", "route add default via 10.96.0.1")
-    server.ip("route add default via 10.1.0.254")
     entrance.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
     entrance.nft(
         "table ip clients { chain out { type nat hook postrouting priority 100;"
-        f" ip saddr 10.96.0.2 {translation}; }}; }}"
+        " ip saddr 10.96.0.2 masquerade; }; }"
     )
     assert transfer(client, server, "10.1.0.2", 300_000) == 300_000
     assert learned_mtu(client, 2) == NARROW - OVERHEAD

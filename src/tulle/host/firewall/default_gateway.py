@@ -86,7 +86,7 @@ def neighbour_rule(gateway: Gateway) -> Rule:
     """Mark the neighbour advertisements of containers, which firewalld would drop: see ``_marking``."""
     arriving = [match(meta("iifname"), gateway.bridge), match(field("ether", "daddr"), gateway.mac)]
     neighbour = match(field("icmpv6", "type"), "nd-neighbor-advert")
-    return "marked", "neighbours", [*arriving, IS_LOCAL, neighbour, marks.give(marks.PACKET, marks.ROUTED)]
+    return "marked", "neighbours", [neighbour, *arriving, IS_LOCAL, marks.give(marks.PACKET, marks.ROUTED)]
 
 
 def _marking(gateway: Gateway) -> list[Rule]:
