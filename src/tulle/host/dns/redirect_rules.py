@@ -128,7 +128,8 @@ def _lease(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
     The redirection needs ``route_localnet``, so packets from outside to loopback addresses are dropped here.
     """
     outside = match(meta("iif"), _LOOPBACK, "!=")
-    yield "lease", "", [outside, match(field("ip", "daddr"), prefix(IPv4Network("127.0.0.0/8"))), DROP]
+    yield "lease", "", [match(field("ip", "daddr"), prefix(IPv4Network("127.0.0.0/8"))), outside, DROP]
+    yield "lease", "", [match(field("tcp", "sport"), REDIRECTED_DNS, "!="), RETURN]  # saves each packet time
     for port, change in ((RENEWED, _timer("update")), (ENDED, _timer("delete"))):
         ports = match(field("udp", "sport"), REDIRECTED_DNS), match(field("udp", "dport"), port)
         yield "lease", "", [outside, protocols[0].is_("saddr"), *ports, change, DROP]

@@ -29,6 +29,15 @@ _CHAINS = (
     nft.Chain("queries", "input", "filter", 1000),
     nft.Chain("replies", "output", "filter", -1000),
 )
+_OTHER_TRAFFIC: tuple[nft.Rule, ...] = (
+    ("queries", "other traffic", [match(field("th", "dport"), _DNS, "!="), RETURN]),
+    (
+        "replies",
+        "other traffic",
+        [match(field("th", "sport"), {"range": [PRIVATE_PORTS[0], PRIVATE_PORTS[-1]]}, "!="), RETURN],
+    ),
+)
+"""Every packet of the host passes these chains, and each rule costs it time."""
 
 
 class ResolverPort:
@@ -68,7 +77,8 @@ class ResolverPort:
             for address, private_port in self._private_ports.items()
             for rule in _rules(address, private_port, checks_socket)
         ]
-        await asyncio.to_thread(self._table.write, nft.whole_table(TABLE, _CHAINS, rules) if rules else [])
+        commands = nft.whole_table(TABLE, _CHAINS, [*_OTHER_TRAFFIC, *rules]) if rules else []
+        await asyncio.to_thread(self._table.write, commands)
 
 
 def _rules(address: str, private_port: int, checks_socket: bool) -> Iterator[nft.Rule]:

@@ -271,6 +271,7 @@ def _services(config: FirewallConfig, exposed: Sequence[Exposed]) -> list[Rule]:
     redirect = match(field("icmp", "type"), "redirect")
     reply = match(connection("direction"), "reply")
     rules: list[Rule] = [
+        ("input", "the rest is about containers", [match(meta("iifname"), config.bridge, "!="), ACCEPT]),
         ("input", "no routers among containers", [inside, routers, DROP]),
         ("input", "no redirects by containers", [inside, redirect, DROP]),
         ("input", "answers to this host", [inside, reply, _FOR_HOST, ACCEPT]),
