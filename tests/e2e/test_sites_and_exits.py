@@ -137,7 +137,7 @@ def test_a_gateway_whose_way_out_is_dead_gives_way(lab: Lab, servers: ExitStack)
 
     two.ip("route delete 192.168.8.0/24", f"route replace default via {ROUTER} dev site onlink")
     leaves(box, ROUTER, three)
-    assert gateways(one)["192.168.8.0/24"]["problems"] == {"h2": "it has lost its route there"}
+    assert gateways(one)["192.168.8.0/24"]["problems"]["h2"].startswith("it has lost its route there")
 
     sites[two].ip("link set eth0 down")
     leaves(box, ROUTER_6, three)

@@ -168,8 +168,8 @@ class IngressController:
     async def add(self, wanted: PublishedPort) -> str:
         """Publish a port on all hosts, even if it forwarded to another port of these containers.
 
-        This host's kernel has the port when this returns. Returns why this host does not open it; "" if it
-        does. Raises UserError and StorageError.
+        This host's kernel has the port when this returns, unless ``status`` says why not. Returns why this
+        host's options keep it closed; "" if they do not. Raises UserError and StorageError.
         """
         if self._node.names is None:
             raise UserError(

@@ -105,5 +105,7 @@ async def _read_cluster(
         if found is not None and (ring := registry.ring_in(found)) is not None:
             changes.append(Save(RING, RING_KEY, ring_record(ring, UNKNOWN_PEER)))
         elif not may_bootstrap(nodes.values(), node):
-            raise ApiError("no other Node has an address yet, and the cluster has no IPAM ring")
+            raise ApiError(
+                "no other Node has an address yet, and the first Node by name has no IPAM ring yet"
+            )
     return changes

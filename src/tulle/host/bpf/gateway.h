@@ -130,8 +130,10 @@ static __always_inline void follow_gateway(const struct config *cfg, const struc
 {
 	__u32 current = gateway_to(cfg, key);
 
-	if (current != entry->peer && !(key->protocol == IPPROTO_TCP && is_standby(key, entry->peer)))
-		move_to(entry, current);
+	if (current == entry->peer || (key->protocol == IPPROTO_TCP && is_standby(key, entry->peer)))
+		return;
+	move_to(entry, current);
+	entry->has_returned = false;    /* the client has not moved it, so it may move it back */
 }
 
 /* Turn the key of a packet into the key shared by all fragments of its datagram. */

@@ -66,7 +66,7 @@ class NextHops:
     """Probes the next hop to a subnet or, if the subnet is directly connected, known neighbours in it.
 
     They need to answer only ARP or neighbour discovery, which no firewall drops. A default route does not
-    replace a more specific route that the host has had, and an IPv6 route does not replace an IPv4 route.
+    replace the host's former route to a site, and an IPv6 route does not replace an IPv4 route.
     """
 
     def __init__(self, subnet: Subnet) -> None:
@@ -88,9 +88,9 @@ class NextHops:
             link = rtnl.get(netlink.get_link_by_index(own))
             if link is None or link["flags"] & _WORKING != _WORKING:
                 return "its link there is down"
-            rank = entry["family"] == socket.AF_INET, entry["dst_len"] > 0
+            rank = entry["family"] == socket.AF_INET, entry["dst_len"] > 0 and self._subnet != INTERNET
             if rank < self._best_rank:
-                return "it has lost its route there"
+                return "it has lost its route there; if that is intended, restart its daemon"
             self._best_rank = rank
             return self._silence(rtnl, route)
 
