@@ -6,7 +6,8 @@
 ``containers``: with offloads, and then on a wire with packets of at most 1,500 bytes, which the receiver
 merges again (GRO), as with a network card. ``docker``: beside Docker's overlay, with real engines. ``hosts``:
 what the programs on the uplink cost the hosts' own traffic. That is far less than the noise between two pairs
-of hosts, so one pair makes many short runs, with and without the programs in turns.
+of hosts, so one pair makes many short runs, with and without the programs in turns. The kernel's TCX hooks
+limit it: programs that return immediately cost nine tenths as much.
 """
 
 import socket

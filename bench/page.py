@@ -110,8 +110,9 @@ hosts have Docker's firewall rules. Routing without a tunnel is what Calico and 
 the last column, the wire carries packets of at most 1,500 bytes, and the kernel segments and merges them.
 
 {paths}
-With the fast path's programs on their uplinks, the hosts themselves made {of_hosts:.3f} times as many round
-trips as without.
+The rows from "host to host" to the VXLAN are measured on hosts that also run tulle. The difference between
+the first two rows is what tulle costs a host's own traffic, mostly with its nftables chains. With only the
+fast path's programs on their uplinks, hosts made {of_hosts:.2f} times as many round trips as without.
 """
 _FAILOVER = """
 ## Failover
