@@ -17,7 +17,7 @@ from lab.kubernetes import Cluster, Pod
 from tulle.mtu import DEFAULT_MTU
 
 MEASURES = "stream", "round_trips", "connections"
-ROUNDS, MILLISECONDS, SERVICES = 9, 200, 20
+ROUNDS, MILLISECONDS, SERVICES = 21, 100, 20
 _FLANNEL_RULES = """*nat
 -A POSTROUTING -s 10.244.0.0/16 -d 10.244.0.0/16 -j RETURN
 -A POSTROUTING -s 10.244.0.0/16 ! -d 224.0.0.0/4 -j MASQUERADE

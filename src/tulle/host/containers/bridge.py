@@ -10,6 +10,7 @@ An existing bridge is taken over and corrected, so that containers stay connecte
 
 import asyncio
 import socket
+from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Interface, ip_interface, ip_network
 from typing import Any
 
@@ -174,28 +175,32 @@ def describe(config: BridgeConfig, index: int = 0) -> list[KernelObject]:
     settings = (Sysctl(*setting) for setting in _settings(config.name).items())
     description: list[KernelObject] = [link, OwnEntry(config.name, config.mac), *settings]
     if config.resolver is not None:
-        for address in _both(config.resolver, has_ipv6(config.mtu)):
-            description += [
-                Address(config.name, ip_interface(address), netlink.SCOPE_LINK),
-                Route(config.name, _EVERYTHING[address.version], RESOLVER_TABLE),
-                _routing_rules(config.name, address, config.has_pods),
-            ]
-        if not config.has_pods:  # the addresses of services need no route
-            description.append(missing_routes.Answers(config.name))
+        addresses = _both(config.resolver, has_ipv6(config.mtu))
+        description += [Address(config.name, ip_interface(own), netlink.SCOPE_LINK) for own in addresses]
+        if not config.has_pods:
+            description += _routing(config.name, addresses)
     return description
+
+
+def _routing(bridge: str, addresses: Iterable[IPv4Address | IPv6Address]) -> Iterator[KernelObject]:
+    """A Kubernetes node has none of these. It has a route to its pods, the addresses of Services need no
+    route, and a single routing rule would slow down every route lookup.
+    """
+    for address in addresses:
+        yield Route(bridge, _EVERYTHING[address.version], RESOLVER_TABLE)
+        yield _routing_rules(bridge, address)
+    yield missing_routes.Answers(bridge)
 
 
 def _both(resolver: IPv4Address, ipv6: bool) -> list[IPv4Address | IPv6Address]:
     return [resolver, RESOLVER_6] if ipv6 else [resolver]
 
 
-def _routing_rules(bridge: str, resolver: IPv4Address | IPv6Address, has_pods: bool = False) -> RoutingRules:
+def _routing_rules(bridge: str, resolver: IPv4Address | IPv6Address) -> RoutingRules:
     """Route packets with marks, and packets from the resolver's address.
 
     Over IPv6, containers can have a default route although their network has no egress. They are told so.
     """
-    if has_pods:  # they have no marks, and each of their packets would pass the rules twice
-        return RoutingRules((Rule(RESOLVER_TABLE, source=resolver),), RESOLVER_TABLE, resolver.version)
     refused = [Rule(RESOLVER_TABLE, incoming=bridge, refused=True)] if resolver.version == 6 else []
     rules = (*marks.rules(bridge, RESOLVER_TABLE), *refused, Rule(RESOLVER_TABLE, source=resolver))
     return RoutingRules(rules, RESOLVER_TABLE, resolver.version)
