@@ -28,6 +28,7 @@ from tulle.resources.network_policy.pod_index import Sandbox
 MAX_WAIT, _POLL = 20.0, 0.05
 """Seconds that a new pod waits for this node. After that, kubelet tries again."""
 _LIST_PAUSE = 1.0
+"""Seconds between two requests for a namespace's policies while the watch lags."""
 _SPARE = "kubernetes:spare"
 
 

@@ -39,7 +39,7 @@ struct tracked {
 	__u8 is_outbound;           /* the container sent the first packet */
 	__u8 awaits_reply;          /* the last packet was for the container */
 	__u8 has_returned;          /* it has moved to another host and back */
-	__u16 first_peer;
+	__u16 first_peer;           /* the host through which the connection began */
 	__u8 unanswered;            /* in how many ticks the container has sent, since the last packet for it */
 };
 

@@ -107,7 +107,7 @@ struct flood {
 	__u32 src;
 	__u32 hops_left;
 	__u32 from;             /* the neighbour that sent the frame, which gets no copy */
-	__u32 transport;          /* only children with this transport get a copy now */
+	__u32 transport;        /* only children with this transport get a copy now */
 	__u32 others;           /* whether there are children with another transport */
 	struct receivers receivers;
 };

@@ -3,7 +3,7 @@
 The bridge has the address of the DNS server and gateway for each IP version, which are the same on every
 host. The host may have no route to the subnets of containers, or a route that goes elsewhere. So replies from
 these addresses use their own routing table, which sends everything to the bridge. That also satisfies strict
-reverse-path filtering.
+reverse-path filtering. A Kubernetes node has a route to its pods instead.
 
 An existing bridge is taken over and corrected, so that containers stay connected while the daemon restarts.
 """

@@ -129,7 +129,7 @@ def _lease(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
     """
     outside = match(meta("iif"), _LOOPBACK, "!=")
     yield "lease", "", [match(field("ip", "daddr"), prefix(IPv4Network("127.0.0.0/8"))), outside, DROP]
-    yield "lease", "", [match(field("tcp", "sport"), REDIRECTED_DNS, "!="), RETURN]  # saves each packet time
+    yield "lease", "", [match(field("tcp", "sport"), REDIRECTED_DNS, "!="), RETURN]  # early, for speed
     for port, change in ((RENEWED, _timer("update")), (ENDED, _timer("delete"))):
         ports = match(field("udp", "sport"), REDIRECTED_DNS), match(field("udp", "dport"), port)
         yield "lease", "", [outside, protocols[0].is_("saddr"), *ports, change, DROP]

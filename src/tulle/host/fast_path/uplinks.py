@@ -1,6 +1,5 @@
 """Finds the uplink to a neighbour, and checks that the fast path may use it. Changes nothing."""
 
-import errno
 import socket
 import struct
 from ipaddress import ip_address
@@ -19,7 +18,6 @@ _LINK_HEADERS = {
     (_NO_HEADER, "wireguard"): 0,
 }
 """The supported uplinks, by hardware type and kind. Network cards have no kind."""
-_NO_ROUTE = frozenset({errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES, errno.EINVAL})
 _GET_FILTER, _INGRESS_FILTERS = 46, 0xFFFFFFF2
 _FILTER_REQUEST = struct.Struct("=4xi4xI4x")
 
@@ -48,7 +46,7 @@ def link_to(rtnl: Rtnl, hop: Hop, port: int) -> int:
     if hop.local_ip != BY_ROUTE:
         fields["src_len"] = remote.max_prefixlen
         packet.append(("RTA_SRC", hop.local_ip))
-    route = rtnl.get(Request(netlink.GETROUTE, 0, fields, packet, _NO_ROUTE))
+    route = rtnl.get(Request(netlink.GETROUTE, 0, fields, packet, netlink.NO_ROUTE))
     if route is None:
         raise Unsuitable("there is no route to the peer")
     index: int | None = route.get_attr("RTA_OIF")

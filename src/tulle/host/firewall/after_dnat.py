@@ -64,7 +64,7 @@ def rules(
     to_outside = match(field("ip", "daddr"), f"@{ROUTED}", "!=")
     leaving = match(meta("oifname"), gateway.bridge, "!=")
     found: list[Rule] = [
-        # Each rule costs every packet time, so both chains first accept the packets of external clients.
+        # For speed, both chains first accept the packets of external clients' connections.
         ("translated", "external clients", [external, begun, published, TRANSLATED, awaits_routing, ACCEPT]),
         ("translated", "answers", [arriving, reply, away, to_outside, ACCEPT]),
         ("forward", "external clients", [external, begun, is_forwarded, ACCEPT]),

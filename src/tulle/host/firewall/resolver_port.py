@@ -37,7 +37,7 @@ _OTHER_TRAFFIC: tuple[nft.Rule, ...] = (
         [match(field("th", "sport"), {"range": [PRIVATE_PORTS[0], PRIVATE_PORTS[-1]]}, "!="), RETURN],
     ),
 )
-"""Every packet of the host passes these chains, and each rule costs it time."""
+"""All of the host's packets pass these chains, so for speed all but DNS leave them at the first rule."""
 
 
 class ResolverPort:

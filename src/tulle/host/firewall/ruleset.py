@@ -169,7 +169,8 @@ def _bridged(config: FirewallConfig) -> list[Rule]:
     """Mark bridged packets, which the IP layer sees if ``bridge-nf-call-iptables`` is on, for the prerouting
     chains of other processes: see ``tulle.host.firewall.foreign_chains``.
 
-    Do not track their connections, which would cost much time.
+    Do not track their connections, which would cost much time. A rule runs from left to right, so packets
+    get the mark even if a later condition fails.
     """
     if config.gateway is None:
         return []
@@ -189,7 +190,7 @@ def _spoofed(config: FirewallConfig) -> list[Rule]:
     """Drop packets with loopback addresses from outside, as local services rely on it.
 
     From containers, whatever the port is: for ports that Podman publishes, ``route_localnet`` is on, so the
-    kernel does not drop them. The first rule saves most packets the time for the rest of the chain.
+    kernel does not drop them. For speed, the first rule accepts TCP packets that no later rule matches.
     """
     inside, outside = match(meta("iifname"), config.bridge), match(meta("iifname"), "lo", "!=")
     no_loopback = [match(field("ip", name), prefix(_LOOPBACK), "!=") for name in ("saddr", "daddr")]

@@ -24,7 +24,6 @@ _USE = 0x01
 """``NTF_USE``: the kernel probes a neighbour as if a packet was sent to it."""
 _WITNESSES = 4
 """Limit for the neighbours that are probed in a directly connected subnet."""
-_NO_ROUTE = frozenset({errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES, errno.EINVAL})
 _ECHO = struct.Struct("!BBHI")
 _ICMP = {4: (socket.IPPROTO_ICMP, 8, 0), 6: (socket.IPPROTO_ICMPV6, 128, 129)}
 """The protocol, and the types of request and reply."""
@@ -56,7 +55,7 @@ def _route(rtnl: Rtnl, subnet: Subnet, flags: int = 0) -> Any:
     """The route to a subnet; None without one. Sends no packet."""
     for address in examples(subnet):
         fields = {"family": netlink.FAMILY[address.version], "dst_len": address.max_prefixlen, "flags": flags}
-        route = rtnl.get(Request(netlink.GETROUTE, 0, fields, [("RTA_DST", str(address))], _NO_ROUTE))
+        route = rtnl.get(Request(netlink.GETROUTE, 0, fields, [("RTA_DST", str(address))], netlink.NO_ROUTE))
         if route is not None:
             return route
     return None
@@ -73,6 +72,7 @@ class NextHops:
         self._subnet = subnet
         self._witnesses: list[str] = []
         self._best_rank = False, False
+        """Of the best route so far: whether it was for IPv4, and whether it was a route to the site."""
 
     def problem(self, attached: dict[Subnet, int]) -> str:
         """Why the path does not work; "" if it may. Starts the probes for the next call. Blocking. Raises
@@ -88,7 +88,9 @@ class NextHops:
             link = rtnl.get(netlink.get_link_by_index(own))
             if link is None or link["flags"] & _WORKING != _WORKING:
                 return "its link there is down"
-            rank = entry["family"] == socket.AF_INET, entry["dst_len"] > 0 and self._subnet != INTERNET
+            is_ipv4 = entry["family"] == socket.AF_INET
+            is_site_route = entry["dst_len"] > 0 and self._subnet != INTERNET
+            rank = is_ipv4, is_site_route
             if rank < self._best_rank:
                 return "it has lost its route there; if that is intended, restart its daemon"
             self._best_rank = rank
