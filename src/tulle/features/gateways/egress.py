@@ -7,8 +7,9 @@ closed: without a usable host, its packets are dropped.
 """
 
 import asyncio
+import logging
 import secrets
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from ipaddress import IPv4Network
 
 import msgspec
@@ -31,10 +32,13 @@ from tulle.resources.channel import ID_SIZE, Gateway, check
 from tulle.resources.egress import INTERNET, Subnet, contains, parse_check, parse_outside, shown
 from tulle.resources.gateway_reports import GatewayReports
 
+log = logging.getLogger(__name__)
+
 MAX_GATEWAYS = 256
 """Subnets with gateways, on all networks together."""
 RECONNECT = 5.0
-"""Seconds that a new daemon has to reach the previous daemon's gateway, if their kernels have no tunnel."""
+"""Seconds that a new daemon has to reach the previous daemon's gateway, if their kernels have no tunnel. They
+begin when it knows the setting, which may arrive by gossip before anything is known of the hosts."""
 _REMEDY = "bring one of its hosts back, or set others with `tulle gateway`"
 _NO_HOST = f"no host is left; {_REMEDY}"
 
@@ -77,6 +81,8 @@ class EgressGateways:
         self._inherited: dict[Gateway, ShortId] = {}
         """The active hosts of a previous daemon that this daemon has not reached yet."""
         self._reconnect_until = now().mono + RECONNECT
+        self._logged: Mapping[Gateway, str] = {}
+        """The active hosts, as the log last named them."""
 
     # -- cluster settings
 
@@ -180,6 +186,7 @@ class EgressGateways:
                 destination = Destination(number, gateway.subnet)
                 if (earlier := self._earlier.claim(destination)) not in (None, NOBODY):
                     self._inherited[gateway] = earlier
+                    self._reconnect_until = now().mono + RECONNECT
                 chosen[destination] = self._active_id(gateway)
                 direct |= {Destination(number, subnet): here for subnet in near}
                 standby |= {Standby(destination, host): True for host in self._working_ids(gateway)}
@@ -189,6 +196,16 @@ class EgressGateways:
             self._earlier.clear()
         direct |= dict.fromkeys(self._earlier.local(self._attached), here)
         path.egress.gateways.apply(self._earlier.remote() | direct | chosen)
+        self._log_changes(gateways)
+
+    def _log_changes(self, gateways: Sequence[Gateway]) -> None:
+        decided = [gateway for gateway in gateways if gateway not in self._inherited]
+        active = {gateway: self._through(gateway) for gateway in decided if self._networks_of(gateway)}
+        for gateway, host in active.items():
+            if host != self._logged.get(gateway):
+                result = f"leave through {host}" if host else "are dropped, as no gateway is left"
+                log.info("packets %s %s", gateway.traffic, result)
+        self._logged = active
 
     def _working_ids(self, gateway: Gateway) -> list[ShortId]:
         """The hosts that keep their open TCP connections, even if they are drained."""

@@ -1,0 +1,55 @@
+"""A new daemon keeps the previous one's gateway while gossip arrives in any order, with a virtual clock."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from tulle.datapath.tables import ShortId
+from tulle.features.gateways import egress, hosts
+from tulle.features.gateways.earlier_routes import EarlierRoutes
+from tulle.host.maps.egress import Destination
+from tulle.mesh.peername import PeerName
+from tulle.resources.channel import Gateway
+from tulle.resources.egress import INTERNET
+from tulle.resources.gateway_reports import GatewayReports
+
+OWN, OTHER = PeerName(1), PeerName(2)
+OWN_ID, OTHER_ID = ShortId(11), ShortId(12)
+EVERYWHERE = Destination(0, INTERNET)
+
+
+@pytest.mark.parametrize(("delay", "expected"), [(1, OTHER_ID), (egress.RECONNECT + 1, OWN_ID)])
+async def test_a_setting_that_arrives_late_waits_for_its_host(
+    delay: float, expected: ShortId, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    clock = Mock(mono=0.0)
+    for module in (egress, hosts):
+        monkeypatch.setattr(module, "now", lambda: clock)
+    monkeypatch.setattr(egress, "_attached", set)
+    caplog.set_level("INFO")
+    node = Mock(reachable=set(), drained=set(), members=None, networks=None)
+    node.mesh = Mock(self_name=OWN, short_ids={OWN_ID: OWN}, nickname="h{}".format)
+    node.mesh.routes.unicast_all = {}
+    node.forwards_to.return_value = False
+    node.versions.shares_gateways.return_value = True
+    node.settings.of_kind.return_value = []
+    path = Mock(**{"tables.self_id": OWN_ID, "egress.standby.written": {}})
+    earlier = EarlierRoutes({EVERYWHERE: OTHER_ID}, OWN_ID)
+    gateways = egress.EgressGateways(
+        Mock(node=node), hosts.GatewayHosts(node), GatewayReports(), Mock(), earlier
+    )
+
+    async def active_after(seconds: float) -> ShortId:
+        clock.mono += seconds
+        await gateways.update(path)
+        return path.egress.gateways.apply.call_args.args[0][EVERYWHERE]
+
+    assert await active_after(60) == OTHER_ID
+    node.settings.of_kind.return_value = [Gateway(str(INTERNET), (OTHER, OWN))]
+    node.mesh.short_ids[OTHER_ID] = OTHER
+    assert await active_after(0) == OTHER_ID
+    assert await active_after(delay) == expected
+    node.reachable = {OTHER}
+    assert await active_after(0) == expected
+    name = "h2" if expected == OTHER_ID else "h1"
+    assert caplog.messages == [f"packets from the shared network to the internet leave through {name}"]
