@@ -138,9 +138,18 @@ def connect(nodes: Sequence[Node], links: Links, sleeves: Links = ()) -> None:
         neighbours[one].append(other)
         neighbours[other].append(one)
     parents = {node.number: _parents(neighbours, node.number) for node in nodes}
+    wanted = []
     for node in nodes:
         direct = {by_number[one].id: node.hop_to(by_number[one]) for one in neighbours[node.number]}
-        node.path.apply(replace(_tables(node, by_number, parents, sleeves), direct=direct))
+        wanted.append((node, replace(_tables(node, by_number, parents, sleeves), direct=direct)))
+    # A new bridge sends IGMP and MLD reports by itself, and a host without tables would count them as drops.
+    # So a new host gets its own tree, with which it floods, only when all can receive.
+    for node, tables in wanted:
+        if node.path.tables.self_id is None:
+            others = {source: tree for source, tree in tables.trees.items() if source != node.id}
+            node.path.apply(replace(tables, trees=others))
+    for node, tables in wanted:
+        node.path.apply(tables)
         node.host.inside(node.path.fast_path.reconcile)
 
 
