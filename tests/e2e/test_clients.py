@@ -107,7 +107,7 @@ def test_a_client_with_the_same_docker_subnet_and_a_gateway_that_is_away(lab: La
     add(one, "carl", "--through", "h2")
     two.reboot()
     wait_until(lambda: "none of its gateways works (h2: it cannot be" in clients(one)["carl"]["problem"], 60)
-    assert "VPN client carl: none of its gateways works" in one.view("status")
+    wait_until(lambda: "VPN client carl: none of its gateways works" in one.view("status"))
 
 
 def test_one_host_is_enough(lab: Lab) -> None:

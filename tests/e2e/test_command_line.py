@@ -31,7 +31,13 @@ def hosts(lab: Lab) -> Iterator[list[Host]]:
 
 def test_from_init_to_a_published_port(hosts: list[Host]) -> None:
     first, second = hosts
-    wait_until(lambda: any(row["encrypted"] for row in first.json("host", "ls")["hosts"]), what="a transport")
+
+    def has_transport() -> bool:
+        """A host counts as connected only when both ends have reported their transport."""
+        rows = first.json("host", "ls")["hosts"]
+        return any(row["encrypted"] and row["state"] == "connected" for row in rows)
+
+    wait_until(has_transport)
     web = second.container("web")
     address = second.tulle("container", "attach", "--hostname", "web", web.reference)
 

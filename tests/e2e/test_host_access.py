@@ -55,6 +55,7 @@ def test_each_host_reaches_a_container(lab: Lab) -> None:
     assert all(ip_address(source) in SOURCES for source in seen[:2])
     for host in lab.hosts:
         seen_as(host, address, "web", udp=True)
+        wait_until(lambda host=host: host.knows("web"), what=f"{host.short} knows the name")
         assert host.run("dig", "+short", "@127.0.53.53", "web.tulle.internal").stdout.strip() == str(address)
     for host in (one, two):
         seen_as(host, with_prefix(address), "web")

@@ -37,7 +37,7 @@ def test_the_first_host_of_a_closed_network(lab: Lab) -> None:
     one, two, stranger = lab.make_hosts(3)
     assert "only hosts that you add or invite can join" in one.tulle("init", "--mtu", "1300")
     assert "is in a cluster already" in str(one.refuses("init"))
-    assert "no problems" in one.view("status")
+    wait_until(lambda: "no problems" in one.view("status"), 60)  # an overload is reported for a minute
     stranger.launch(one)
     wait_until(lambda: "the peer uses a password" in stranger.view("connections"), what="it is refused")
     one.tulle("stop")

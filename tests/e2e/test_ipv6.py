@@ -31,7 +31,8 @@ def established(host: Host) -> str:
 def test_a_zone_is_a_part_of_an_address(lab: Lab) -> None:
     """Hosts on one switch need no addresses but those that their kernels make."""
     one, two = lab.make_hosts(2)
-    local = one.run("ip", "-6", "-o", "address", "show", "dev", "eth0", "scope", "link").stdout.split()[3]
+    show = ("ip", "-6", "-o", "address", "show", "dev", "eth0", "scope", "link")
+    local = wait_until(lambda: one.run(*show).stdout, what="a link-local address").split()[3]
     one.launch()
     two.launch(f"{local.partition('/')[0]}%eth0")
     wait_until(lambda: "%eth0]:6783" in established(two), what="a connection on the link")

@@ -54,7 +54,7 @@ def test_containers_stay_connected(lab: Lab, options: tuple[str, ...]) -> None:
     assert shop.pings("db")
     wait_until(lambda: "shop" in two.tulle("network", "ls"), what="the other host knows the network")
     wait_until(lambda: [port["name"] for port in one.json("publish")["ports"]] == ["other"])
-    wait_until(lambda: "no problems" in one.view("status"), what="no address is used twice")
+    wait_until(lambda: "no problems" in one.view("status"), 60, "no address is used twice")
     one.stop()
     one.launch(*options)  # as before, without a peer
     wait_until(lambda: connected(one, two) and other.pings("web"), what="the host stays in its new network")

@@ -1,6 +1,7 @@
 """``tulle lock`` closes an open network while it runs."""
 
 import json
+from http.client import HTTPException
 
 import pytest
 
@@ -22,7 +23,7 @@ def are_closed(hosts: list[Host]) -> bool:
             encrypted >= len(hosts) - 1
             and len({(host.state / "password").read_text() for host in hosts}) == 1
         )
-    except (OSError, AssertionError):  # a daemon starts again
+    except (OSError, HTTPException, AssertionError):  # a daemon starts again
         return False
 
 
@@ -128,7 +129,10 @@ def test_a_host_that_is_killed_just_after_it_has_joined_follows(lab: Lab) -> Non
 
 
 def are_open(hosts: list[Host]) -> bool:
-    return all(host.view("connections").count(" established fastdp ") == len(hosts) - 1 for host in hosts)
+    try:
+        return all(host.view("connections").count(" established fastdp ") == len(hosts) - 1 for host in hosts)
+    except (OSError, HTTPException):  # a daemon starts again
+        return False
 
 
 def test_a_host_that_cannot_be_a_member_is_named(lab: Lab) -> None:

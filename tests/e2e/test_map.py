@@ -11,6 +11,8 @@ from lab import Host, Lab
 from lab.host import tulle_program
 
 SUMMARY = "document.getElementById('summary').textContent"
+RECOVERY = 180
+"""Seconds until no problem is left: an overload, such as the browser's start, is reported for a minute."""
 
 
 def begin_map(host: Host, **variables: str) -> tuple[str, list[str], "subprocess.Popen[str]"]:
@@ -34,9 +36,9 @@ def test_the_page_follows_the_network(lab: Lab) -> None:
     assert any(f"ssh -p 2222 -N -L {port}:127.0.0.1:{port} root@192.0.2.7" in line for line in others)
     with Browser(["nsenter", f"--net={one.path}"]) as browser:
         browser.open(link)
-        browser.wait(f"{SUMMARY} === '2 hosts connected, 1 container, no problems'")
+        browser.wait(f"{SUMMARY} === '2 hosts connected, 1 container, no problems'", RECOVERY)
         two.attach(two.container("db"))
-        browser.wait(f"{SUMMARY} === '2 hosts connected, 2 containers, no problems'")
+        browser.wait(f"{SUMMARY} === '2 hosts connected, 2 containers, no problems'", RECOVERY)
         browser.wait("document.querySelector('.label').textContent.includes(' ms')")
         for name in ("web", "db"):
             choose = f"[...document.querySelectorAll('.chip')].find(one => one.innerText.includes('{name}'))"
@@ -47,7 +49,7 @@ def test_the_page_follows_the_network(lab: Lab) -> None:
         browser.wait(f"{SUMMARY}.startsWith('1 of 2 hosts connected')")
         browser.wait("document.querySelector('.host.unreachable').textContent.includes('last reached')")
         lab.heal()
-        browser.wait(f"{SUMMARY} === '2 hosts connected, 2 containers, no problems'")
+        browser.wait(f"{SUMMARY} === '2 hosts connected, 2 containers, no problems'", RECOVERY)
         assert browser.console == []
 
 

@@ -47,7 +47,13 @@ def test_a_host_that_is_there_and_then_is_not(lab: Lab, programs: Path) -> None:
     )
     complaints = [line.split()[0] for line in lint.stderr.splitlines()]
     assert complaints == ["weave_ipam_unreachable_count"], lint.stderr  # a name of Weave Net
-    check_alerts(promtool, healthy, set(), lab.directory)
+
+    def fires_no_alert() -> bool:
+        """An overload of this machine is reported for a minute."""
+        check_alerts(promtool, scrape(one), set(), lab.directory)
+        return True
+
+    wait_until(fires_no_alert, 60, interval=2)
 
     lab.partition([one], [two])
     lost = re.compile(r"^tulle_connection_established\{.*\} 0.0$", re.MULTILINE)
