@@ -165,7 +165,9 @@ def test_a_machine_and_a_container_with_the_same_name(lab: Lab) -> None:
 
     own_file = NETNS_CONFIGURATION / db.name / "resolv.conf"
     own_file.write_text(f"search corp.example\nnameserver {db.resolver()}\n")
-    assert db.resolve("db.corp.example") == [machine], "even if that is its first search domain"
+    wait_until(  # the container wins for some seconds if the server of the office answers late
+        lambda: db.resolve("db.corp.example") == [machine], what="even if that is its first search domain"
+    )
     assert db.resolve("web") == [web_address]
 
 

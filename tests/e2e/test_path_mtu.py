@@ -39,8 +39,9 @@ class Pair:
 
     def connection(self) -> Any:
         """What the first host reports of its connection to the second."""
-        (found,) = self.hosts[0].report()["Router"]["Connections"]
-        return found["Attrs"]
+        found = self.hosts[0].report()["Router"]["Connections"]
+        assert len(found) == 1, found  # two while one replaces another
+        return found[0]["Attrs"]
 
 
 @pytest.fixture(scope="module")
@@ -128,7 +129,7 @@ def test_a_path_that_changes_under_way(pair: Pair, flow: Flow, mtu: int, rules: 
 
 def test_the_tunnel_is_used_again_when_the_path_is_wide_enough(pair: Pair, flow: Flow) -> None:
     """Though the kernel was told by ICMP that it is not, and would believe that for ten minutes."""
-    wait_until(lambda: pair.connection()["name"] == "fastdp", 60, "frames go by the tunnel")
+    wait_until(lambda: pair.connection().get("name") == "fastdp", 60, "frames go by the tunnel")
     flow.goes_on()
 
 

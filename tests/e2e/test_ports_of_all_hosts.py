@@ -243,6 +243,12 @@ def test_connections_continue_while_one_daemon_is_down(hosts: list[Host]) -> Non
             assert end.recv(100) == b"me too"
 
 
+def kernel_paths(host: Host) -> int:
+    """The number of its connections whose frames need no daemon."""
+    links = host.report()["Router"]["Connections"]
+    return sum(link["State"] == "established" and link["Attrs"].get("name") != "sleeve" for link in links)
+
+
 def test_ports_work_while_daemons_are_down(hosts: list[Host]) -> None:
     client = hosts[0].client  # type: ignore[attr-defined]
     box = hosts[1].container("api")
@@ -250,6 +256,7 @@ def test_ports_work_while_daemons_are_down(hosts: list[Host]) -> None:
     server = Answering(box, "api", 80)
     hosts[0].tulle("publish", "8082", "api:80")
     wait_until(lambda: all(ask(client, host.address, 8082) for host in hosts))
+    wait_until(lambda: all(kernel_paths(host) == 2 for host in hosts), 60, "no host uses the sleeve")
     for host in hosts:
         host.kill()
     assert all(ask(client, host.address, 8082) == f"api {CLIENT}" for host in hosts)

@@ -1,5 +1,7 @@
 """What must not work, and what is said about it."""
 
+import re
+
 import pytest
 
 from lab import Host, Lab, wait_until
@@ -118,9 +120,14 @@ def test_a_wrong_file_of_dns_servers_is_named(lab: Lab, content: str | None, rea
     assert str(file) not in host.view("status")
 
 
+def links_of(host: Host) -> str:
+    """Without their operational state, which the kernel sets up to a second after a change."""
+    return re.sub(r"NO-CARRIER,|,LOWER_UP| state \w+", "", host.run("ip", "-o", "link").stdout)
+
+
 def test_a_host_has_one_daemon(lab: Lab) -> None:
     (one,) = lab.network(1)
-    links = one.run("ip", "-o", "link").stdout
+    links = links_of(one)
     other = one.directory / "other"
     words = ("--socket", f"{other}.sock", "--state-dir", other)
     for launch in (
@@ -129,7 +136,7 @@ def test_a_host_has_one_daemon(lab: Lab) -> None:
         ("reset", *words),
     ):
         assert str(one.socket_path) in one.refuses(*launch).stderr
-    assert one.run("ip", "-o", "link").stdout == links
+    assert links_of(one) == links
     assert not other.exists()
 
 

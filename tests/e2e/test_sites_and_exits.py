@@ -67,6 +67,11 @@ def gateways(host: Host) -> dict[str, Any]:
     return {one["subnet"]: one for one in host.json("gateway")["gateways"]}
 
 
+def problems(host: Host, subnet: str) -> dict[str, str]:
+    """What is wrong with each host of a gateway."""
+    return gateways(host)[subnet]["problems"]
+
+
 def go_back(host: Host) -> None:
     """Stop the daemon, and run the commands of the documentation for versions before 0.6."""
     page = (ROOT / "CHANGELOG.md").read_text()
@@ -125,24 +130,26 @@ def test_a_gateway_whose_way_out_is_dead_gives_way(lab: Lab, servers: ExitStack)
 
     sites[two].ip(f"address delete {FAR}/32 dev lo")
     leaves(box, FAR, three)
-    assert f"leave through h3 (h2: {FAR} does not answer ping)" in warnings(one)
+    wait_until(lambda: f"leave through h3 (h2: {FAR} does not answer ping)" in warnings(one))
     leaves(box, ROUTER, two)
 
     sites[two].ip(f"address add {FAR}/32 dev lo", f"address delete {ROUTER}/24 dev eth0")
     leaves(box, ROUTER, three)
-    assert gateways(one)["192.168.8.0/24"]["problems"] == {"h2": f"{ROUTER} does not answer"}
+    wait_until(lambda: problems(one, "192.168.8.0/24") == {"h2": f"{ROUTER} does not answer"})
     sites[two].ip(f"address add {ROUTER}/24 dev eth0")
     for address in (ROUTER, FAR):
         leaves(box, address, two)
 
     two.ip("route delete 192.168.8.0/24", f"route replace default via {ROUTER} dev site onlink")
     leaves(box, ROUTER, three)
-    assert gateways(one)["192.168.8.0/24"]["problems"]["h2"].startswith("it has lost its route there")
+    wait_until(
+        lambda: problems(one, "192.168.8.0/24").get("h2", "").startswith("it has lost its route there")
+    )
 
     sites[two].ip("link set eth0 down")
     leaves(box, ROUTER_6, three)
     leaves(beside, ROUTER_6, three)
-    assert gateways(one)["fd08::/64"]["problems"] == {"h2": "its link there is down"}
+    wait_until(lambda: problems(one, "fd08::/64") == {"h2": "its link there is down"})
 
 
 def test_gateways_stay_while_daemons_are_down(lab: Lab, servers: ExitStack) -> None:

@@ -8,7 +8,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from lab import Host, Lab, wait_until
-from lab.host import tulle_program
+from lab.host import READY, tulle_program
 from lab.lab import FAST_PATH
 from lab.machine import AS_NOBODY
 from tulle import __version__
@@ -82,6 +82,20 @@ def test_a_group_may_look_but_change_nothing(lab: Lab) -> None:
     host.tulle("status", "--check")
 
 
+def wait_for_first_link(host: Host) -> None:
+    """Without polling, because the daemon may be ready a moment later."""
+    with host.inside(lambda: socket.socket(socket.AF_NETLINK, socket.SOCK_RAW)) as links:
+        links.bind((0, 1))  # notifications about links
+        links.settimeout(READY)
+        seen = host.run("ip", "-o", "link").stdout.encode()
+        while b"tulle" not in seen:
+            seen = links.recv(1 << 16)
+
+
+def wait_for_database(host: Host) -> None:
+    wait_until((host.state / "tulle.db").exists, what="the daemon begins", interval=0.005)
+
+
 @pytest.mark.parametrize("interruption", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupted_launch_leaves_nothing(lab: Lab, interruption: signal.Signals) -> None:
     host = lab.host()
@@ -89,9 +103,9 @@ def test_an_interrupted_launch_leaves_nothing(lab: Lab, interruption: signal.Sig
     def has_bridge() -> bool:
         return host.run("ip", "link", "show", "tulle", check=False).returncode == 0
 
-    for begun in ((host.state / "tulle.db").exists, has_bridge):
+    for wait_for_step in (wait_for_database, wait_for_first_link):
         launching = host.start_tulle("launch")
-        wait_until(begun, what="the daemon begins")
+        wait_for_step(host)
         launching.send_signal(interruption)
         assert launching.wait(60) == 130
         assert "not running" in host.refuses("status").stderr
@@ -103,13 +117,8 @@ def test_a_service_that_is_stopped_during_its_first_start_leaves_nothing(lab: La
     host = lab.host()
     host.begin_launch()
     assert host.process is not None
-    with host.inside(lambda: socket.socket(socket.AF_NETLINK, socket.SOCK_RAW)) as links:
-        links.bind((0, 1))  # notifications about links
-        links.settimeout(60)
-        seen = host.run("ip", "-o", "link").stdout.encode()
-        while b"tulle" not in seen:
-            seen = links.recv(1 << 16)
-        host.process.send_signal(signal.SIGTERM)
+    wait_for_first_link(host)
+    host.process.send_signal(signal.SIGTERM)
     assert host.process.wait(60) == 0
     if "is ready on port" not in host.log.read_text():  # a daemon that was ready leaves the network running
         assert "tulle" not in host.run("ip", "-o", "link").stdout

@@ -144,7 +144,10 @@ def test_hosts_that_vanish_leave_addresses_for_others_and_are_removed_together(l
     first, lost = lab.network(2)
     first.attach(first.container("seed"))
     lost.attach(lost.container("job"))
-    wait_until(lambda: owned_of_reserve(first, lost) >= 4096, what="it has a fair share")
+    wait_until(
+        lambda: all(owned_of_reserve(first, owner) >= 4096 for owner in (first, lost)),
+        what="both have a fair share",
+    )
     # Small networks each use a random part of the reserve, so some of them depend on the lost host.
     networks = [f"net{number}" for number in range(8)]
     for number, name in enumerate(networks):
