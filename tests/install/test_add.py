@@ -18,7 +18,8 @@ SETTINGS = f'TULLE_PASSWORD="{PASSWORD}"\nTULLE_TRUSTED_SUBNETS="10.99.0.0/16"'
 """With a password, but the kernel carries frames, so an upgrade does not interrupt them."""
 HIDE_DPKG = "mkdir /opt/hidden; mv /usr/bin/dpkg* /opt/hidden"
 """What is left is like a distribution with other packages."""
-ALL_CONNECTED = "tulle status | grep '3 hosts connected'"
+ALL_CONNECTED = "tulle status | grep '^{} hosts connected'"
+"""Does not match "1 of 3 hosts connected"."""
 KEPT = "/var/lib/tulle/tulle_{}_amd64.deb"
 BROKEN = "/run/systemd/system/tulle.service.d"
 
@@ -75,11 +76,12 @@ def test_one_command_adds_and_upgrades_hosts(
         [f"root@{second.address}: connected, as h2", f"alice@{third.address}: connected, as h3"]
     )
     connect_containers(second, third)
-    assert third.sh("grep -c tulle1 /run/seen", check=False).stdout == "0\n"
+    # The brackets keep the pattern from matching the command line of this search, which is recorded too.
+    assert third.sh("grep -c 'tulle[1]' /run/seen", check=False).stdout == "0\n"
     for machine in (second, third):
         assert "TULLE_INVITATION" not in machine.sh("cat /etc/default/tulle; ls /tmp").stdout
         machine.sh("systemctl restart tulle")
-        wait_until(lambda: machine.sh(ALL_CONNECTED), 60, "it finds the others again")  # noqa: B023
+        wait_until(lambda: machine.sh(ALL_CONNECTED.format(3)), 60, "it finds the others again")  # noqa: B023
     again = first.sh(f"tulle add {hosts}").stdout
     assert again.count("connected already\n") == 2
 
@@ -97,7 +99,7 @@ def test_one_command_adds_and_upgrades_hosts(
     second.sh(f"rm -r {BROKEN}; systemctl daemon-reload")
     assert f"`tulle upgrade {KEPT.format(new)}`" in stopped.stderr
     second.sh(f"systemctl start tulle; tulle upgrade {KEPT.format(new)}")
-    third.sh(f"{PING} -c 1 web")
+    wait_until(lambda: third.sh(f"{PING} -c 1 -W 1 web"), 60, "a ping by name")
 
     third.sh("tulle detach netns:client; sh /usr/lib/tulle/package/uninstall --purge")
     assert third.sh(LEFT).stdout == ""
@@ -148,7 +150,7 @@ def test_what_cannot_be_added_stays_as_it_was(
     closed.sh(f"echo '{PASSWORD}' | tulle join --password-file - {first.address}")
     assert "netns:web" in closed.sh("tulle ps").stdout
     closed.sh("systemctl restart tulle")
-    wait_until(lambda: closed.sh(ALL_CONNECTED), 60, "it finds the others again")
+    wait_until(lambda: closed.sh(ALL_CONNECTED.format(4)), 60, "it finds the others again")
 
 
 def test_a_host_to_which_nobody_returns_undoes_everything(

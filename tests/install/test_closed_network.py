@@ -15,7 +15,7 @@ from lab.debian import Debian
 from lab.wiretap import Wiretap
 
 SECRET = b"readable by all!"
-ALL_CONNECTED = "tulle status | grep '4 hosts connected'"
+ALL_CONNECTED = "tulle status | grep '^4 hosts connected'"
 
 
 @pytest.mark.timeout(1800)

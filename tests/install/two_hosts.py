@@ -19,8 +19,9 @@ def connect_containers(one: Debian, two: Debian, tulle: str = "tulle", transport
     one.sh(f"ip netns add web; {tulle} attach netns:web")
     two.sh(f"ip netns add client; {tulle} attach netns:client")
     wait_until(lambda: two.sh(f"{PING} -c 1 -W 1 web", check=False).returncode == 0, 60, "a ping by name")
-    carried = f"{tulle} status connections | grep -qE '{transport}'"
-    wait_until(lambda: two.sh(carried, check=False).returncode == 0, 60, f"frames go by {transport}")
+    # The list also names transports that are pending or have failed.
+    carried = f"{tulle} status connections | grep -qE 'established +((un)?encrypted +)?({transport}) '"
+    wait_until(lambda: one.sh(carried) and two.sh(carried), 60, f"frames go by {transport}")
 
 
 def can_log_in(one: Debian, *others: Debian, user: str = "root") -> None:
