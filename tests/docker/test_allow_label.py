@@ -93,7 +93,7 @@ def test_a_proxy_two_sites_and_a_database(lab: Lab, kind: type[PodmanHost]) -> N
 
     podman.tulle("allow", "shop", "blog:8080")
     podman.podman("restart", "--time", "0", "shop")
-    assert ["proxy:8080", "blog:8080"] in rules(plain, "shop"), "until it is removed"
+    wait_until(lambda: ["proxy:8080", "blog:8080"] in rules(plain, "shop"), what="its rules stay")
     failed = podman.podman(*start, "--label", f"{LABEL}=web:http", IMAGE, "true", check=False)
     assert "'web:http' names no port" in failed.stderr
 
@@ -113,10 +113,12 @@ def test_labels_of_images_and_wrong_ones_open_nothing(engine: Engine) -> None:
     assert is_let_in(guest, address_of(engine, "kind"), 443)
     for name in ("greedy", "odd"):
         wait_until(lambda name=name: attempt(guest, address_of(engine, name), 443) == RESET)
-    status = host.view("status")
-    assert f"the label {LABEL} of greedy is inherited from the image, and is ignored" in status
-    assert f"the rules of odd allow nobody, because its label {LABEL} is wrong: 'guest:https'" in status
-    assert "Docker's -p or another network bypasses the policy of odd (eth" in status
+    for text in (  # a closed network refuses connections before the labels are read
+        f"the label {LABEL} of greedy is inherited from the image, and is ignored",
+        f"the rules of odd allow nobody, because its label {LABEL} is wrong: 'guest:https'",
+        "Docker's -p or another network bypasses the policy of odd (eth",
+    ):
+        wait_until(lambda text=text: text in host.view("status"), what=text)
     engine.run("side", options=["--network", "container:kind", "-l", f"{LABEL}=web"])
     wait_until(lambda: f"the label {LABEL} of side has no effect" in host.view("status"))
     engine.docker("rm", "-f", "side", "greedy", "kind", "odd")

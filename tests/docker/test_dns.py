@@ -174,7 +174,7 @@ def test_a_container_on_two_networks_uses_each_address_on_its_own_interface(
             for address in addresses.values():
                 wait_until(partial(replies_leave_on_own_interface, address), what=f"the routes of {address}")
             wait_until(partial(connects, addresses["tulle"]), what="the other host reaches it")
-            assert inside("sysctl", "-n", "net.ipv4.conf.all.arp_ignore") == "1"
+            wait_until(lambda: inside("sysctl", "-n", "net.ipv4.conf.all.arp_ignore") == "1")
             wait_until(finds_far, what="far is found")
     finally:
         one.docker("rm", "--force", "guarded")

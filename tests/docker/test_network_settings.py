@@ -139,7 +139,7 @@ def test_a_container_that_turns_ipv6_off_has_no_aaaa_record(
     wait_until(lambda: engine.host.knows(name), what="it has its name")
     wait_until(lambda: "inet6" not in engine.inside(name, "ip", "address", "show", "tulle0"))
     lookup = "nslookup", f"{name}.tulle.internal.", "169.254.53.53"
-    (address,) = engine.host.knows(name)
+    (address,) = wait_until(lambda: engine.host.knows(name))
     wait_until(
         lambda: str(address) in (found := engine.inside(name, *lookup, check=False)) and "fd74:" not in found
     )

@@ -81,8 +81,8 @@ def test_the_label_of_an_image_opens_nothing(pair: list[Engine]) -> None:
     serve(one, "greedy", image="greedy")
     serve(one, "modest", "--label", f"{LABEL}=8201:8080")
     wait_until(lambda: read(one.host, one.host, 8201) == "modest")
+    wait_until(lambda: "it is inherited from the image" in one.host.log.read_text())
     assert "8200/tcp" not in one.host.tulle("publish")
-    assert "it is inherited from the image" in one.host.log.read_text()
 
 
 def test_a_label_that_cannot_be_read_is_named(pair: list[Engine]) -> None:

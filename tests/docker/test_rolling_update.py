@@ -105,7 +105,7 @@ def test_no_request_fails(lab: Lab) -> None:
 
     def wait_for_open_requests() -> None:
         before = finished.copy()
-        wait_until(lambda: len(finished - before) == len(hosts), 120, "the requests from before are answered")
+        wait_until(lambda: len(finished.copy() - before) == len(hosts), 120, "earlier requests are answered")
 
     def replace_by_stop_signal(engine: Engine, number: int) -> None:
         wait_until_used(start(engine, f"new{number}", PLAIN))

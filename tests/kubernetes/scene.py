@@ -1,6 +1,7 @@
 """The pods and Services that the tests share."""
 
 import contextlib
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -72,7 +73,8 @@ class Scene:
     def use_kernel_path(self) -> None:
         """Without WireGuard in the kernel, only trusted subnets take it."""
         self.cluster.configure_tulle("TULLE_TRUSTED_SUBNETS=10.99.0.0/24,fd99::/64")
-        wait_until(lambda: all("fastdp" in pod.node.view("connections") for pod in (self.a, self.c)))
+        in_use = re.compile("established +((un)?encrypted +)?fastdp ")  # not pending, and not failed
+        wait_until(lambda: all(in_use.search(pod.node.view("connections")) for pod in (self.a, self.c)))
 
     @contextlib.contextmanager
     def only_a_reaches_c(self) -> Iterator[None]:

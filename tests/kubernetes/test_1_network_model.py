@@ -168,13 +168,17 @@ def test_dns_queries_reach_the_server_of_the_cluster_untouched(scene: Scene) -> 
 def test_a_pod_sends_only_with_its_own_addresses(scene: Scene, version: int, foreign: str) -> None:
     b, target = scene.b, (scene.c.addresses[version], 9998)
     with listen(scene.c, UDP, 9998) as receiver:
-        receiver.settimeout(10)
-        for source in (foreign, scene.a.addresses[version], b.addresses[version]):
-            with socket_for(b, source, UDP) as sender:
-                sender.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
-                sender.bind((source, 0))
-                sender.sendto(source.encode(), target)
-        assert receiver.recv(100).decode() == b.addresses[version]
+        receiver.settimeout(2)
+
+        def first_to_arrive() -> str:
+            for source in (foreign, scene.a.addresses[version], b.addresses[version]):
+                with socket_for(b, source, UDP) as sender:
+                    sender.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
+                    sender.bind((source, 0))
+                    sender.sendto(source.encode(), target)
+            return receiver.recv(100).decode()
+
+        assert wait_until(first_to_arrive) == b.addresses[version]
 
 
 @core

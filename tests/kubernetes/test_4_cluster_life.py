@@ -26,10 +26,18 @@ def password(scene: Scene) -> str:
 
 
 def daemon_of(pod: Pod) -> int:
-    (pid,) = (
-        pid for pid in pod.node.processes_of(pod.uid) if b"tulle" in Path(f"/proc/{pid}/cmdline").read_bytes()
-    )
-    return pid
+    """A child that the daemon has just forked has its command line, too."""
+
+    def only_match() -> int:
+        found = []
+        for pid in pod.node.processes_of(pod.uid):
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has just ended
+                if b"tulle" in Path(f"/proc/{pid}/cmdline").read_bytes():
+                    found.append(pid)
+        assert len(found) == 1, found
+        return found[0]
+
+    return wait_until(only_match, what="the process of the daemon")
 
 
 @contextlib.contextmanager
