@@ -21,7 +21,7 @@ ON = "@"
 RELEASE_TRIES, RELEASE_PAUSE = 10, 0.3
 """How often to check whether another host has released an address, and the seconds between."""
 
-SHARE_TRIES, SHARE_PAUSE = 4, 0.5
+SHARE_TRIES, SHARE_PAUSE = 20, 0.5
 """How often to ask for a share if a network's window belongs to unreachable hosts, and the seconds
 between."""
 
