@@ -456,6 +456,9 @@ class IngressController:
             return
         self._current_index()  # so an address that returns is planned, and served, again
         ended = self._served.difference(names.directory.named_addresses() if names is not None else ())
+        if ended:  # a backend that exited during this update still gets clients, until the next one
+            in_kernel = (*self._published.ports.values(), *self._published.draining.values())
+            ended -= {int(target.address) for targets in in_kernel for target in targets}
         self._served -= ended
         if ended:
             await asyncio.to_thread(forget_connections, in_both_families(ended), marks.PUBLISHED, marks.MASK)
