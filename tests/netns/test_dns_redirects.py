@@ -269,8 +269,11 @@ def test_the_engine_gets_only_names_of_neighbours_from_internal_networks(
 
 
 @pytest.mark.parametrize("options", ["", "options ndots:1\n", "options ndots:0\n"])
-def test_search_domains_hide_no_containers(serve: Serve, container: Space, options: str) -> None:
+def test_search_domains_hide_no_containers(
+    serve: Serve, container: Space, options: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Another server answers all names in both domains, as with wildcard records."""
+    monkeypatch.setattr("tulle.host.dns.search_domains.UPSTREAM_TIMEOUT", 60)  # a late answer counts as none
 
     async def work(ports: Ports, _queries: RedirectedQueries) -> None:
         await ports.connect(await find_container(container.reference), [IPv4Interface("10.32.0.5/12")])

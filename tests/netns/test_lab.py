@@ -44,6 +44,7 @@ def test_a_partition_cuts_both_ways_and_heals(lab: Lab) -> None:
     assert not reaches(lab, 2, 0, wait=BRIEF)
     assert reaches(lab, 1, 2)
     lab.heal()
+    lab.hosts[0].ip("neighbour flush all")  # a lookup that is about to fail would take the datagram with it
     assert reaches(lab, 0, 1)
 
 

@@ -62,7 +62,8 @@ def test_forged_replayed_changed_and_cross_path_datagrams_are_dropped_and_counte
             assert ear.recv(100) == b"once"
             heard = wire.hear_from(1)
             assert b"once" not in heard
-            before, other, sent = sleeves.count(2, 1), sleeves.count(2, 3), sleeves.count(1, 2).sent
+            sent = sleeves.count(1, 2).sent  # first, so that it covers all that is received from now on
+            before, other = sleeves.count(2, 1), sleeves.count(2, 3)
             flipped = [flip(heard, bit) for bit in random.Random(1).sample(range(64, len(heard) * 8), 200)]
             wire.inject([heard, *flipped, heard[:-1], heard[: HEADER.size + 1], heard + b"\0"])
             wire.inject([index(3, 2).to_bytes(8, "big") + heard[8:]])

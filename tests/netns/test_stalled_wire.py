@@ -29,7 +29,7 @@ def test_the_daemon_waits_once_for_an_interface_that_stands_still(space: Namespa
     """Afterwards all is given up at once, until something goes out again."""
     there = UdpAddress(HERE, out.port)
     space.run(
-        "tc", "qdisc", "add", "dev", "lo", "root", "tbf", "rate", "8kbit", "burst", "2kb", "limit", "10mb"
+        "tc", "qdisc", "add", "dev", "lo", "root", "tbf", "rate", "800bit", "burst", "2kb", "limit", "10mb"
     )
     while not out.send((bytes(1400),), there):
         assert not out._sending.flags

@@ -291,10 +291,12 @@ def test_parents_that_circle_end_by_the_hop_limit(lab: Lab) -> None:
         # Copies never go straight back, so the other is known by a second address here.
         node.host.ip(f"address add 10.99.1.{node.number}/16 dev eth0")
         circle = Tree(other.ip, ((other.id, Hop(f"10.99.1.{other.number}", node.ip)),))
-        node.path.apply(Tables(own.self_id, own.direct, own.routes, {**own.trees, source: circle}))
+        # Without a tree of its own, a host makes no copies of its bridge's IGMP and MLD reports.
+        node.path.apply(Tables(own.self_id, own.direct, own.routes, {source: circle}))
+    before = sum(count(node, Counter.COPIES) for node in nodes)
     inject(three, two, two.id, source, bytes.fromhex("ffffffffffff 020000000050 88b6") + bytes(50))
     wait_until(lambda: sum(count(node, Counter.DROP_HOPS) for node in nodes) == 1)
-    assert 63 <= sum(count(node, Counter.COPIES) for node in nodes) < 100
+    assert 63 <= sum(count(node, Counter.COPIES) for node in nodes) - before < 100
 
 
 def route_in_a_circle(nodes: Sequence[Node], far: ShortId) -> None:
@@ -341,7 +343,8 @@ def test_a_spoofed_local_address_is_not_learned(lab: Lab) -> None:
     full_mesh(nodes)
     containers = [node.container() for node in nodes]
     meet(containers)
-    assert pings(containers[0], 2)
+    # An address is protected for a second after it was seen. Unlike a cached flow, each broadcast counts.
+    send_raw(containers[0], bytes.fromhex("ffffffffffff 020000000001 88b6") + bytes(50))
     inject(two, one, one.id, two.id, bytes.fromhex("020000000077 020000000001 88b6") + bytes(50))
     wait_until(lambda: count(one, Counter.DROP_LOOP) == 1)
     assert one.path.macs()[bytes.fromhex("020000000001")] is None

@@ -17,6 +17,7 @@ import pytest
 from lab import Container, Host, Lab, probe, wait_until
 from lab.families import also_over_ipv6
 from lab.lab import FAST_PATH
+from lab.namespace import run
 from lab.wiretap import Wiretap
 from netns.living import Living
 from netns.test_vxlan_pmtu import NARROW, OVERHEAD, learned_mtu, route_between, speak_ipv6
@@ -25,7 +26,7 @@ from netns.vxlan_lab import BRIDGE, MTU, PORT, Node, Postman, connect, full_mesh
 from tulle.datapath.tables import Tables
 from tulle.host.bpf import hook_order
 from tulle.host.bpf.filters import Direction
-from tulle.host.bpf.layout import Counter
+from tulle.host.bpf.layout import Counter, Traffic
 from tulle.host.fast_path import tcx
 from tulle.host.netlink.netlink_socket import NetlinkSocket
 from tulle.host.vxlan.device import remove_device
@@ -169,24 +170,26 @@ def test_packets_skip_both_stacks_and_are_counted(lab: Lab) -> None:
     assert [reconcile(*nodes), reconcile(*nodes[::-1])] == ["", ""]
     wait_fast(nodes, conversation, MTU - 28)
 
-    def counted_exactly() -> bool:
-        """ARP may come between."""
-        before = nodes[0].path.traffic(nodes[1].id), nodes[1].path.traffic(nodes[0].id)
+    def traffic() -> tuple[Traffic, Traffic]:
+        return nodes[0].path.traffic(nodes[1].id), nodes[1].path.traffic(nodes[0].id)
+
+    def counted_exactly() -> tuple[Traffic, Traffic]:
+        """The counts after a conversation without other packets: ARP may come between."""
+        before = traffic()
         conversation.talk()
-        sent, received = nodes[0].path.traffic(nodes[1].id), nodes[1].path.traffic(nodes[0].id)
-        return [
+        sent, received = traffic()
+        assert [
             (sent.tx_packets - before[0].tx_packets, sent.tx_bytes - before[0].tx_bytes),
             (received.rx_packets - before[1].rx_packets, received.rx_bytes - before[1].rx_bytes),
         ] == [(ROUND_TRIPS, ROUND_TRIPS * (100 + FRAME))] * 2
+        return sent, received
 
-    wait_until(counted_exactly)
+    def missing(sent: Traffic, received: Traffic) -> int:
+        return sent.tx_packets - received.rx_packets
+
+    lost_at_start = missing(*wait_until(counted_exactly))  # a bridge may flood before the underlay works
     send_both_ways(near, far)
-    wait_until(
-        lambda: (
-            nodes[0].path.traffic(nodes[1].id).tx_packets == nodes[1].path.traffic(nodes[0].id).rx_packets
-        ),
-        what="all sent packets are counted as received",
-    )
+    wait_until(lambda: missing(*traffic()) == lost_at_start, what="all sent packets are counted as received")
     speak_ipv6([near, far])
     assert near.pings("fd00::2")
     wait_fast(nodes, Conversation(lab, *nodes, prefix="fd00::"))
@@ -505,6 +508,7 @@ def test_kinds_of_uplinks(lab: Lab, kind: str) -> None:
     for node in nodes:
         if node.host.run("ip", *UPLINKS[kind][0].split(), check=False).returncode:
             pytest.skip(f"{probe.KERNEL_LACKS} {kind}")
+        node.host.run("sysctl", "-qw", "net.ipv4.conf.eth0.arp_ignore=1")  # or it answers for a macvlan
         node.host.ip(
             *UPLINKS[kind][1:],
             "address flush dev eth0",
@@ -559,9 +563,17 @@ def test_a_relay_and_a_container_that_routes(lab: Lab, offloads: str) -> None:
     with Postman(nodes):
         begin(lab, nodes[:3])
         sender, router = nodes[0].containers[0], nodes[2].containers[0]
-        send_both_ways(sender, router, 3)
-        sent, relayed = (node.path.traffic(nodes[2].id) for node in nodes[:2])
-        assert relayed.relay_packets == pytest.approx(sent.tx_packets, rel=0.02)
+
+        def counted_alike() -> bool:
+            """With GRO, a veth has a short queue, which overflows if its CPU is busy."""
+            before = [node.path.traffic(nodes[2].id) for node in nodes[:2]]
+            send_both_ways(sender, router, 3)
+            sent, relayed = (node.path.traffic(nodes[2].id) for node in nodes[:2])
+            expected = pytest.approx(sent.tx_packets - before[0].tx_packets, rel=0.02)
+            assert relayed.relay_packets - before[1].relay_packets == expected
+            return True
+
+        wait_until(counted_alike, what="the relay counts what was sent")
         router.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
         for node in (nodes[1], nodes[3]):
             behind, address = node.container(), f"10.2.0.{node.number}"
@@ -579,9 +591,14 @@ def test_changing_between_the_paths_reorders_nothing(lab: Lab) -> None:
     nodes, conversation = pair(lab)
     nodes[1].host.run("ethtool", "-K", "eth0", "gro", "on")
     nodes[0].host.run("tc", "-batch", "-", text="qdisc add dev eth0 root tbf rate 20mbit burst 3kb limit 1mb")
+    # Any CPU that sends a packet may empty that queue, and a veth keeps the order only on one CPU.
+    cpu = min(os.sched_getaffinity(0))
+    steering = f"/sys/class/net/{nodes[0].host.port}/queues/rx-0/rps_cpus"
+    cpu_mask = (1 << cpu).to_bytes(cpu // 8 + 1, "big").hex(",", 4)
+    run(["ip", "netns", "exec", lab.switch.name, "tee", steering], text=cpu_mask)
 
     def bursts() -> None:
-        os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
+        os.sched_setaffinity(0, {cpu})
         for _ in range(20):
             for number in range(40):
                 conversation.near.send(struct.pack("I", number) + bytes(number // 8 * 200))

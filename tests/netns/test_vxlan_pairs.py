@@ -8,7 +8,7 @@ import pytest
 
 from lab import Container, Lab
 from lab.wait import wait_until
-from netns.vxlan_lab import Links, Postman, connect, full_mesh, make_nodes, transfer
+from netns.vxlan_lab import Links, Node, Postman, connect, full_mesh, make_nodes, transfer
 from tulle.host.maps.traffic import ANY_GROUP, Pair, PairTraffic
 
 pytestmark = pytest.mark.slow
@@ -25,6 +25,20 @@ def between(found: dict[Pair, PairTraffic], one: int, other: int) -> PairTraffic
     return found[Pair(mac(one), mac(other))]
 
 
+def new_traffic(node: Node, one: bytes, *others: bytes) -> dict[Pair, PairTraffic]:
+    """With both directions between ``one`` and each other. A flow that is renewed during a reading is only
+    in the next one."""
+    found: dict[Pair, PairTraffic] = {}
+
+    def is_complete() -> bool:
+        for pair, traffic in node.path.new_traffic().items():
+            found[pair] = traffic.plus(found.get(pair))
+        return all(Pair(one, other) in found and Pair(other, one) in found for other in others)
+
+    wait_until(is_complete, what="the pairs are counted")
+    return found
+
+
 @pytest.mark.parametrize("sleeves", [[], [(1, 2)]], ids=["tunnel", "sleeve"])
 def test_both_hosts_count_what_their_containers_exchange(lab: Lab, sleeves: Links) -> None:
     nodes = make_nodes(lab, 2)
@@ -36,7 +50,7 @@ def test_both_hosts_count_what_their_containers_exchange(lab: Lab, sleeves: Link
             node.path.new_traffic()
         assert transfer(*containers, "10.1.0.2", AMOUNT) == AMOUNT
         for node in nodes:
-            found = node.path.new_traffic()
+            found = new_traffic(node, mac(1), mac(2))
             there, back = between(found, 1, 2), between(found, 2, 1)
             assert AMOUNT < there.size < AMOUNT * 1.2
             assert AMOUNT / 1400 < there.packets < AMOUNT / 1000
@@ -56,12 +70,13 @@ def test_containers_of_one_host_and_the_host_itself(lab: Lab) -> None:
     wait_until(lambda: host.run("ping", "-c1", "-W1", "10.1.0.2", check=False).returncode == 0)
     nodes[0].path.new_traffic()
     assert transfer(one, neighbour, "10.1.0.9", AMOUNT) == AMOUNT
-    found = nodes[0].path.new_traffic()
+    found = new_traffic(nodes[0], mac(1), mac(9))
     assert AMOUNT < between(found, 1, 9).size < AMOUNT * 1.2
     assert between(found, 9, 1).size
     host.run("ping", "-c3", "-i0.1", "-s1000", "10.1.0.1")
     host.run("ping", "-c3", "-i0.1", "-s1000", "10.1.0.2")
-    found, bridge = nodes[0].path.new_traffic(), bytes.fromhex("020000000101")
+    bridge = bytes.fromhex("020000000101")
+    found = new_traffic(nodes[0], bridge, mac(1), mac(2))
     for pair in ((bridge, mac(1)), (mac(1), bridge), (bridge, mac(2)), (mac(2), bridge)):
         assert 3 * 1042 <= found[Pair(*pair)].size < 3 * 1042 + 300, pair
 
@@ -132,7 +147,7 @@ def test_the_next_daemon_counts_from_zero(lab: Lab) -> None:
     found = nodes[0].path.new_traffic()
     assert sum(traffic.size for traffic in found.values()) < AMOUNT / 10
     assert containers[0].pings("10.1.0.2")
-    assert between(nodes[0].path.new_traffic(), 1, 2).packets
+    assert between(new_traffic(nodes[0], mac(1), mac(2)), 1, 2).packets
 
 
 def raw_socket(container: Container) -> socket.socket:

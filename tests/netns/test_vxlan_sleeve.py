@@ -201,11 +201,13 @@ def test_a_broadcast_in_a_circle_over_both_transports_ends_by_the_hop_limit(lab:
         own = node.path.tables
         child = (nodes[after].id, node.hop_to(nodes[after], sleeves))
         circle = Tree(node.hop_to(nodes[before], sleeves).id, (child,))
-        node.path.apply(Tables(own.self_id, own.direct, own.routes, {**own.trees, source: circle}))
+        # Without a tree of its own, a host makes no copies of its bridge's IGMP and MLD reports.
+        node.path.apply(Tables(own.self_id, own.direct, own.routes, {source: circle}))
+    earlier = sum(count(node, Counter.COPIES) for node in nodes)
     with Postman(nodes):
         inject(nodes[2], 2, nodes[2].id, source, bytes.fromhex("ffffffffffff 020000000050 88b6") + bytes(50))
         wait_until(lambda: sum(count(node, Counter.DROP_HOPS) for node in nodes) == 1)
-    assert 63 <= sum(count(node, Counter.COPIES) for node in nodes) < 100
+    assert 63 <= sum(count(node, Counter.COPIES) for node in nodes) - earlier < 100
 
 
 # What a neighbour may not do

@@ -4,6 +4,7 @@ Frames that go by the sleeve are carried by a ``Postman`` of the test's own.
 """
 
 import asyncio
+import select
 import selectors
 import socket
 import struct
@@ -68,8 +69,9 @@ class Node:
         number = number or self.number
         made = self.host.container(f"c{number}")
         port = f"tl{number:012x}"
+        port_mac = f"02:00:00:00:02:{number:02x}"  # a random one may have the prefix of isolated networks
         self.host.ip(
-            f"link add {port} type veth peer name tulle0 netns {made.name}",
+            f"link add {port} address {port_mac} type veth peer name tulle0 netns {made.name}",
             f"link set {port} master {BRIDGE} up",
         )
         if bypass:
@@ -257,8 +259,12 @@ def transfer(
         block = bytes(1 << 16)
         out.setblocking(False)
         incoming.settimeout(PATIENCE)
+        writable = select.poll()
+        writable.register(out, select.POLLOUT)
         with incoming:
             while got < amount:
+                if got == sent:  # the send buffer may be full of data that is not yet acknowledged
+                    assert writable.poll(PATIENCE * 1000), "the sender gets no acknowledgement"
                 while sent < amount:
                     try:
                         sent += out.send(block[: amount - sent])
