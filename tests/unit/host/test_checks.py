@@ -1,29 +1,12 @@
 """When checks run. The clock is virtual: it jumps to the next timer."""
 
 import asyncio
-import selectors
 from collections.abc import Callable, Coroutine, Sequence
 
 import pytest
+from virtual_clock import VirtualLoop
 
 from tulle.host.checks import SOON, Check
-
-
-class _Jumping(selectors.DefaultSelector):
-    now = 0.0
-
-    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        self.now += timeout or 0
-        return []
-
-
-class _Loop(asyncio.SelectorEventLoop):
-    def __init__(self) -> None:
-        self.clock = _Jumping()
-        super().__init__(self.clock)
-
-    def time(self) -> float:
-        return self.clock.now
 
 
 class Work:
@@ -55,7 +38,7 @@ def play(
         await asyncio.sleep(until)
         running.cancel()
 
-    with asyncio.Runner(loop_factory=_Loop) as runner:
+    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         runner.run(main())
 
 

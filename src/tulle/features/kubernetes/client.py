@@ -36,8 +36,9 @@ FIRST_PAUSE, MAX_PAUSE = 0.25, 8.0
 """Seconds between attempts, which double."""
 _MAX_RETRY_AFTER = 60.0
 _REQUEST_TIMEOUT = aiohttp.ClientTimeout(total=60, connect=5)
-_WATCH_TIMEOUT = aiohttp.ClientTimeout(connect=5, sock_read=90)
-"""Bookmarks arrive every minute, so a silent connection is probably dead."""
+MAX_SILENCE = 90
+"""Seconds. Bookmarks arrive every minute, so a silent watch is probably dead."""
+_WATCH_TIMEOUT = aiohttp.ClientTimeout(connect=5, sock_read=MAX_SILENCE)
 NOT_FOUND, CONFLICT, EXPIRED, THROTTLED = 404, 409, 410, 429
 
 

@@ -24,6 +24,8 @@ log = logging.getLogger(__name__)
 
 GRACE = 30.0
 """Seconds. kubelet registers a Node again that was deleted by mistake."""
+CLAIM_PATIENCE = 60.0
+"""Seconds for which a node that has claimed a peer may be unreachable before that is reported."""
 _INTERVAL = 3.0
 _UNAVAILABLE = NodeCondition("NetworkUnavailable", "True")
 """Left by another pod network or a cloud provider. tulle has no right to change Nodes."""
@@ -71,6 +73,7 @@ class Nodes:
         self._path = f"{client.own('configmaps')}/{registry.NAME}"
         self._targets = stored.read(core.records, stored.PEERS, list[str]) or []
         self._departed_since: dict[PeerName, float] = {}
+        self._stalled_since: dict[tuple[str, str], float] = {}
         self._compared: tuple[bytes, str] | None = None
         self._invalid_addresses: list[str] = []
         self._mismatch = ""
@@ -108,7 +111,29 @@ class Nodes:
             )
         if self._mismatch:
             found.append(f"{place} has an IPAM ring that does not fit this node's ring: {self._mismatch}")
+        moment = now().mono
+        found += [
+            f"the addresses of the former node {former} are not reclaimed, because {claimant} has claimed"
+            f" them and is unreachable; bring {claimant} back, or run `kubectl delete node {claimant}` if it"
+            " is gone for good"
+            for former, claimant in sorted(self._stalled_claims())
+            if moment - self._stalled_since.get((former, claimant), moment) >= CLAIM_PATIENCE
+        ]
         return found
+
+    def _stalled_claims(self) -> set[tuple[str, str]]:
+        """The node of each departed owner that an unreachable node has claimed, and that claimant."""
+        found = self._registry.only
+        if found is None or not self._departed_since:
+            return set()
+        announced, reachable = registry.announced_nodes(found), self._reachable()
+        down = self._nodes.objects.keys() - {node for peer, node in announced.items() if peer in reachable}
+        owners = self._addresses.allocator.ring.owners
+        return {
+            (announced[peer], claimant)
+            for peer in self._departed_since.keys() & announced.keys() & owners
+            if (claimant := found.data.get(registry.claim_entry(peer), "")) in down
+        }
 
     def _connect(self) -> None:
         """Targets that a user has added stay."""
@@ -127,6 +152,7 @@ class Nodes:
         found, own = self._registry.only, self._nodes.objects.get(self._name)
         if found is None or own is None or not all(watch.is_current for watch in self.watches):
             self._departed_since.clear()
+            self._stalled_since.clear()
             return
         if self._registration is not None and self._registration.has_ended(own, found):
             log.info("the state of this daemon belongs to a former Node; starting again")
@@ -173,6 +199,9 @@ class Nodes:
         moment = now().mono
         departed = departed_peers(announced, self._reachable(), self._nodes.objects.keys())
         self._departed_since = {peer: self._departed_since.get(peer, moment) for peer in departed}
+        self._stalled_since = {
+            claim: self._stalled_since.get(claim, moment) for claim in self._stalled_claims()
+        }
         for peer in sorted(peer for peer, since in self._departed_since.items() if moment - since >= GRACE):
             # A watch can be stale without knowing it, so the API server is asked again.
             node = await self._client.get(f"{NODES}/{announced[peer]}", Node)

@@ -14,6 +14,7 @@ from tulle.core.core import Core
 from tulle.core.requests import Connect, ConnectRequest, ExposeRequest
 from tulle.errors import UserError
 from tulle.features.kubernetes import stored
+from tulle.features.kubernetes.client import MAX_SILENCE
 from tulle.features.kubernetes.policies import Policies
 from tulle.host.netlink import interfaces
 from tulle.host.reconcile.objects import Address, restore
@@ -30,6 +31,11 @@ MAX_WAIT, _POLL = 20.0, 0.05
 _LIST_PAUSE = 1.0
 """Seconds between two requests for a namespace's policies while the watch lags."""
 _SPARE = "kubernetes:spare"
+_SEE_STATUS = "`tulle status` on this node says why"
+_WATCH_LAGS = (
+    f"kubelet tries again, and tulle reconnects a watch that is silent for {MAX_SILENCE} seconds. If the pod"
+    " waits longer, check the API server and this node's connection to it"
+)
 
 
 def sandboxes_of(core: Core) -> Mapping[int, Sandbox]:
@@ -98,18 +104,17 @@ class Pods:
             raise UserError(
                 "pods cannot have chosen addresses or `allow` rules; use a Service or a NetworkPolicy"
             )
-        awaited = "the API server has not sent the newest network policies yet"
+        has_policies = False
         try:
             async with asyncio.timeout(MAX_WAIT):
                 while self._obstacle(request):  # noqa: ASYNC110 - it depends on four sources
                     await asyncio.sleep(_POLL)
                 while self._policies and await self._policies.is_behind(request.pod):  # noqa: ASYNC110
                     await asyncio.sleep(_LIST_PAUSE)
-                awaited = "no address could be allocated in time"
+                has_policies = True
                 address = await self._choose_address()
         except TimeoutError:
-            obstacle = self._obstacle(request) or awaited
-            raise UserError(f"{obstacle}; `tulle status` on this node says why", 503) from None
+            raise UserError(self._timeout_message(request, has_policies), 503) from None
         request = replace(
             request, addresses=(str(address),), names=(request.pod,), without_dns=True, publishes=False
         )
@@ -128,6 +133,13 @@ class Pods:
         if self._policies is not None and not self._policies.knows(request.pod, request.pod_uid):
             return f"the API server has not sent the pod {request.pod} and its network policies yet"
         return ""
+
+    def _timeout_message(self, request: ConnectRequest, has_policies: bool) -> str:
+        if has_policies:
+            return f"no address could be allocated in time; {_SEE_STATUS}"
+        obstacle = self._obstacle(request) or "the API server has not sent the newest network policies yet"
+        is_lag = self.node_has_address and self._policies is not None and not self._policies.has_failure
+        return f"{obstacle}; {_WATCH_LAGS if is_lag else _SEE_STATUS}"
 
     def _is_avoided(self, address: int) -> bool:
         return address in self._reserved or (self._policies is not None and self._policies.is_listed(address))

@@ -87,6 +87,11 @@ class Policies:
     def is_in_force(self) -> bool:
         return self.ruleset is not None and not self._write_error
 
+    @property
+    def has_failure(self) -> bool:
+        """Whether the status has a reason why new pods wait. A watch that only lags has not failed."""
+        return bool(self._write_error) or any(watch.problem for watch in self.watches)
+
     def is_listed(self, address: int) -> bool:
         """Whether other nodes attribute this address to a pod."""
         return self._compiler.is_listed(address)
