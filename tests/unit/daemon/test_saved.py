@@ -1,10 +1,13 @@
 """What the daemon keeps of itself: its name, its machine and its targets."""
 
+from ipaddress import IPv4Network
 from pathlib import Path
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
+from tulle.config.options import LaunchOptions
 from tulle.daemon.state.identity import (
     machine_record,
     made_elsewhere,
@@ -16,7 +19,9 @@ from tulle.daemon.state.identity import (
     this_machine,
 )
 from tulle.daemon.state.password_mark import new_salt, password_mark, salt_record, saved_salt
+from tulle.daemon.state.saved_state import saved_password_mark
 from tulle.daemon.state.saved_targets import restored_targets, targets_record
+from tulle.host.store import Record
 from tulle.mesh.peername import PeerName, bridge_mac
 
 
@@ -94,3 +99,21 @@ def test_the_mark_of_a_password_is_known_again_by_its_salt_only() -> None:
     assert mark == password_mark("secret", salt)
     assert mark not in (password_mark("other", salt), password_mark("secret", new_salt(Random(2))))
     assert saved_salt([]) is saved_salt([("daemon", "salt", b"short")]) is None
+
+
+@pytest.mark.parametrize("kubernetes", [True, False])
+def test_only_a_kubernetes_node_keeps_its_tunnels_when_it_starts_with_another_password(
+    kubernetes: bool,
+) -> None:
+    """After a rotation, its next daemon reads the new password from the Secret."""
+    salt = salt_record(new_salt(Random(1)))
+    records = [Record(salt.kind, salt.key, salt.value or b"")]
+
+    def mark(password: str) -> str:
+        trusted = (IPv4Network("192.0.2.0/24"),)
+        options = LaunchOptions(password=password, trusted_subnets=trusted, kubernetes=kubernetes)
+        return saved_password_mark(options, Mock(), records, Random(2))
+
+    before, after = mark("first"), mark("rotated")
+    assert before
+    assert (after == before) == kubernetes
