@@ -13,6 +13,7 @@ from tulle.mesh.peername import PeerName, parse_name
 from tulle.networks.address_arguments import parse_subnet
 
 _DURATION = re.compile(r"(\d{1,6}(?:\.\d{1,6})?)(ms|s|m)?\Z", re.ASCII)
+_MAX_GROUP_ID = (1 << 32) - 2
 LOG_LEVELS = ("debug", "info", "warning", "error")
 
 
@@ -154,8 +155,10 @@ def docker_socket(text: str) -> str:
 
 def group(text: str) -> int:
     """The id of a group, given by name or number."""
+    if text.isdecimal():
+        return whole_number(text, 0, _MAX_GROUP_ID, "a group id")
     try:
-        return int(text) if text.isdecimal() else grp.getgrnam(text).gr_gid
+        return grp.getgrnam(text).gr_gid
     except (KeyError, ValueError):
         raise UserError(f"there is no group {text[:40]!r}; make it with `groupadd`") from None
 

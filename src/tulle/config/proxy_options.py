@@ -39,8 +39,8 @@ def hostname_match(pattern: str) -> str:
     """Check a regular expression. Raises UserError."""
     try:
         re.compile(pattern)
-    except re.error as error:
-        raise UserError(f"{pattern!r} is not a regular expression: {error}") from None
+    except (re.error, ValueError, OverflowError, RecursionError) as error:
+        raise UserError(f"{pattern[:80]!r} is not a regular expression: {error}") from None
     return pattern
 
 
