@@ -64,6 +64,6 @@ def check_ident(ident: str) -> str:
 
 def parse_port(text: str) -> int:
     """A port number. Raises UserError."""
-    if not (text.isascii() and text.isdigit() and 0 < int(text[:6]) < 65536):
+    if not (text.isascii() and text.isdigit() and len(text) <= 12 and 0 < int(text) < 65536):
         raise UserError(f"{text[:20]!r} is not a port; write a number from 1 to 65535")
     return int(text)

@@ -99,6 +99,6 @@ def _by_path(path: str) -> ContainerRef:
 
 
 def _by_pid(text: str, digits: str) -> ContainerRef:
-    if not (digits.isascii() and digits.isdigit() and 0 < int(digits[:12]) < 2**22 + 1):
+    if not (digits.isascii() and digits.isdigit() and len(digits) <= 12 and 0 < int(digits) <= 2**22):
         raise UserError(f"{text!r} does not name a process; write pid:1234")
     return ContainerRef(f"pid:{int(digits)}", f"/proc/{int(digits)}/ns/net", None)

@@ -87,7 +87,18 @@ WRONG: list[tuple[Callable[[str], Any], str]] = [
     *[(parse_ip, text) for text in ("", "10.2.1", "010.2.1.1", "10.2.1.1/32", "::1")],
     *[
         (parse_container, text)
-        for text in ("", "we b", "-web", "netns:", "netns:.", "netns:a/b", "pid:", "pid:-1", "pid:4194305")
+        for text in (
+            "",
+            "we b",
+            "-web",
+            "netns:",
+            "netns:.",
+            "netns:a/b",
+            "pid:",
+            "pid:-1",
+            "pid:4194305",
+            "pid:0000000000099999999",
+        )
     ],
     *[(parse_container, text) for text in ("/", "//", "netns:a\nb", "/x\0", "netns:" + "x" * 256)],
     *[

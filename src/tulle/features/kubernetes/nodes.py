@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 
 GRACE = 30.0
 """Seconds. kubelet registers a Node again that was deleted by mistake."""
-CLAIM_PATIENCE = 60.0
+CLAIM_REPORT_DELAY = 60.0
 """Seconds for which a node that has claimed a peer may be unreachable before that is reported."""
 _INTERVAL = 3.0
 _UNAVAILABLE = NodeCondition("NetworkUnavailable", "True")
@@ -117,7 +117,7 @@ class Nodes:
             f" them and is unreachable; bring {claimant} back, or run `kubectl delete node {claimant}` if it"
             " is gone for good"
             for former, claimant in sorted(self._stalled_claims())
-            if moment - self._stalled_since.get((former, claimant), moment) >= CLAIM_PATIENCE
+            if moment - self._stalled_since.get((former, claimant), moment) >= CLAIM_REPORT_DELAY
         ]
         return found
 

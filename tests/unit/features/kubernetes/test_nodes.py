@@ -13,7 +13,7 @@ from features.kubernetes.fake_api import FakeApi
 from tulle.features.kubernetes import nodes as module
 from tulle.features.kubernetes import registry
 from tulle.features.kubernetes.client import NODES
-from tulle.features.kubernetes.nodes import CLAIM_PATIENCE, GRACE, Nodes
+from tulle.features.kubernetes.nodes import CLAIM_REPORT_DELAY, GRACE, Nodes
 from tulle.ipam.ring import TAKEOVER_STEP, Entry, Ring
 from tulle.mesh.peername import PeerName, parse_name
 from tulle.resources.kubernetes import Metadata, Node
@@ -93,7 +93,7 @@ def test_only_one_side_of_a_partition_reclaims_a_range(cluster: Cluster) -> None
 def test_the_claim_of_an_unreachable_node_is_reported_until_its_node_is_deleted(cluster: Cluster) -> None:
     cluster.announce(claimant="n2")
     nodes = cluster.start("n1")
-    cluster.assert_no_problems(nodes, CLAIM_PATIENCE)
+    cluster.assert_no_problems(nodes, CLAIM_REPORT_DELAY)
     cluster.advance(MARGIN)
     (problem,) = nodes.problems()
     assert "the addresses of the former node n3 are not reclaimed" in problem
@@ -108,12 +108,12 @@ def test_the_claim_of_an_unreachable_node_is_reported_until_its_node_is_deleted(
 def test_a_claimant_that_returns_is_no_problem_and_gets_its_time_again(cluster: Cluster) -> None:
     cluster.announce(claimant="n2")
     nodes = cluster.start("n1")
-    cluster.advance(CLAIM_PATIENCE + MARGIN)
+    cluster.advance(CLAIM_REPORT_DELAY + MARGIN)
     assert nodes.problems()
     cluster.reachable["n1"].add(PEERS["n2"])
-    cluster.assert_no_problems(nodes, CLAIM_PATIENCE + MARGIN)
+    cluster.assert_no_problems(nodes, CLAIM_REPORT_DELAY + MARGIN)
     cluster.reachable["n1"].clear()
-    cluster.assert_no_problems(nodes, CLAIM_PATIENCE)
+    cluster.assert_no_problems(nodes, CLAIM_REPORT_DELAY)
 
 
 def test_a_claim_that_outlasts_its_takeover_is_no_problem(cluster: Cluster) -> None:
@@ -122,4 +122,4 @@ def test_a_claim_that_outlasts_its_takeover_is_no_problem(cluster: Cluster) -> N
     cluster.assert_no_problems(nodes, GRACE + MARGIN)
     assert cluster.takeovers == [("n1", PEERS["n3"])]
     cluster.announce(claimant="n2")
-    cluster.assert_no_problems(nodes, CLAIM_PATIENCE + MARGIN)
+    cluster.assert_no_problems(nodes, CLAIM_REPORT_DELAY + MARGIN)
