@@ -10,7 +10,7 @@ from tulle.datapath.multicast.channel import GroupChannel
 from tulle.datapath.multicast.record import MAX_GROUPS, Interest, group_of
 from tulle.errors import BadMessage
 from tulle.instant import Instant
-from tulle.mesh.gossip.numbers import HIGHEST_VERSION
+from tulle.mesh.gossip.numbers import MAX_VERSION
 from tulle.mesh.peername import PeerName
 
 ME = PeerName(0x020000000001)
@@ -23,7 +23,7 @@ def _message(source: Source) -> bytes:
     return wire.encode(
         {
             source.pick(PEERS): Interest(
-                source.pick((0, 1, 2, 3, HIGHEST_VERSION)),
+                source.pick((0, 1, 2, 3, MAX_VERSION)),
                 frozenset(source.some(GROUPS, 3)),
                 bool(source.number() % 2),
             )
@@ -56,6 +56,6 @@ def fuzz_groups(data: bytes) -> None:
 
 
 def group_seeds() -> list[bytes]:
-    told = {PEERS[1]: Interest(2, frozenset(GROUPS)), PEERS[4]: Interest(HIGHEST_VERSION, everything=True)}
+    told = {PEERS[1]: Interest(2, frozenset(GROUPS)), PEERS[4]: Interest(MAX_VERSION, everything=True)}
     payload = wire.encode(told)
     return [b"\x00" + len(payload).to_bytes(2, "big") + payload]

@@ -14,7 +14,7 @@ log = logging.getLogger(__name__)
 
 EXTENSION = 60.0
 """Seconds that systemd waits for the next report during the start."""
-LONGEST_START = 900.0
+START_TIMEOUT = 900.0
 """Seconds after which the start counts as hanging, whatever the daemon does."""
 _SEND_TIMEOUT = 5.0
 
@@ -39,7 +39,7 @@ async def report_life(ready: asyncio.Event, works: Callable[[], bool]) -> None:
 
     ``works`` returns whether the threads of the event loop have made progress since the last call.
     """
-    until = time.monotonic() + LONGEST_START
+    until = time.monotonic() + START_TIMEOUT
     while not ready.is_set():
         try:
             async with asyncio.timeout(EXTENSION / 4):

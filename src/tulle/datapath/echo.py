@@ -27,7 +27,7 @@ LOST_AFTER = 4
 BACK_AFTER = 2
 """Consecutive replies after which the path works again."""
 
-LONGEST_REST = 30.0
+MAX_PROBE_INTERVAL = 30.0
 """Seconds without a probe while the other end tests the path; the round-trip time should be recent."""
 
 OVERLOADED = "the last answers came late: this host or the peer is overloaded"
@@ -177,7 +177,7 @@ class EchoMonitor:
 
     def rest(self, now: float) -> None:
         """The other end has just proved that the path works. Probe when its next proof is overdue."""
-        if self.healthy and not self.is_suspect and now < self._probed_at + LONGEST_REST:
+        if self.healthy and not self.is_suspect and now < self._probed_at + MAX_PROBE_INTERVAL:
             self._next_regular = now + self._intervals * INTERVAL + _SLACK
             self.next_probe = self._next_check()
 

@@ -15,7 +15,7 @@ log = logging.getLogger(__name__)
 WANTED_FILES = 65_536
 """The limit that the daemon sets at its start; the usual limit of 1,024 is too low."""
 
-FEWEST_FILES = 128
+MIN_FILES = 128
 """Descriptors without which no daemon can work."""
 
 RESERVE = 128
@@ -32,9 +32,9 @@ def raise_file_limit() -> None:
     Raises UserError if the maximum is too low for a daemon.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if hard != resource.RLIM_INFINITY and hard < FEWEST_FILES:
+    if hard != resource.RLIM_INFINITY and hard < MIN_FILES:
         raise UserError(
-            f"this process may open only {hard} files, and needs {FEWEST_FILES}; raise its limit (ulimit -n,"
+            f"this process may open only {hard} files, and needs {MIN_FILES}; raise its limit (ulimit -n,"
             " or LimitNOFILE= in systemd)",
             503,
         )

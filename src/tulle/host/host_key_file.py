@@ -17,7 +17,7 @@ from tulle.host_keys.host_key import SEED_SIZE, HostKey
 FILE = "host-key"
 
 _BEGINNING = b"tulle host key 1 "
-_LARGEST = 200
+_MAX_FILE_SIZE = 200
 _RECORD = ("daemon", FILE)
 
 
@@ -59,7 +59,7 @@ def _notes(path: Path, data: bytes | None, seed: bytes | None, saved: bytes | No
 def _read(path: Path) -> bytes | None:
     try:
         with path.open("rb") as file:
-            return file.read(_LARGEST)
+            return file.read(_MAX_FILE_SIZE)
     except FileNotFoundError:
         return None
 

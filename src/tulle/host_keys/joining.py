@@ -13,7 +13,7 @@ from tulle.instant import Instant
 from tulle.mesh.channel import Unicast
 from tulle.mesh.peername import PeerName
 
-PAUSE, LONGEST_PAUSE = 5.0, 80.0
+PAUSE, MAX_PAUSE = 5.0, 80.0
 """Seconds between two requests. The pause doubles each time, as the other host may be as new as this host."""
 
 
@@ -40,7 +40,7 @@ class LearnSeniority:
         )
         near = [key for _, key in met if view.hosts[key].name in peers]
         if near and self._ask_at < math.inf:
-            self._pause = min(2 * self._pause, LONGEST_PAUSE)
+            self._pause = min(2 * self._pause, MAX_PAUSE)
             self._asked = near[0]
             request = requests.encode(requests.SeniorityRequest(store.own.public))
             store.outbox.append(Unicast(view.hosts[self._asked].name, request))

@@ -21,7 +21,7 @@ HEADER = 12
 PLAIN_UDP = 512
 """Size of an answer that every client accepts."""
 
-LARGEST_UDP = 4096
+MAX_UDP_SIZE = 4096
 """Largest answer that we send, and size that we announce, whatever a client offers."""
 
 _RD, _CD, _AD = int(dns.flags.RD), int(dns.flags.CD), int(dns.flags.AD)
@@ -30,8 +30,8 @@ _ERROR = int(dns.flags.QR | dns.flags.RA)
 COPIED_FLAGS = (0, _RD, _CD, _COPIED)
 """Combinations of the flags that an answer copies from the query."""
 
-_LONGEST_NAME = 255
-_LONGEST_LABEL = 63
+_MAX_NAME_LENGTH = 255
+_MAX_LABEL_LENGTH = 63
 _EDNS_SIZE = 11
 _EDNS_START = b"\0\0\x29"
 _CLASS_IN = b"\0\x01"
@@ -91,13 +91,13 @@ def parse_usual(query: bytes) -> Question | None:
     at = HEADER
     try:
         while (length := query[at]) != 0:
-            if length > _LONGEST_LABEL:
+            if length > _MAX_LABEL_LENGTH:
                 return None
             at += length + 1
     except IndexError:
         return None
     end = at + 5
-    if query[at + 3 : end] != _CLASS_IN or at >= HEADER + _LONGEST_NAME:
+    if query[at + 3 : end] != _CLASS_IN or at >= HEADER + _MAX_NAME_LENGTH:
         return None
     copied_flags, has_edns = header
     size, edns = PLAIN_UDP, b""
@@ -126,12 +126,12 @@ def _read_edns(query: bytes, at: int) -> tuple[int, bytes] | None:
 
 
 def _udp_size(offered: int) -> int:
-    return min(max(offered, PLAIN_UDP), LARGEST_UDP)
+    return min(max(offered, PLAIN_UDP), MAX_UDP_SIZE)
 
 
 def _edns_record(dnssec_ok: int) -> bytes:
     """Our EDNS record. The only flag (DNSSEC OK) must be copied."""
-    return b"%b%b\0\0%c\0\0\0" % (_EDNS_START, LARGEST_UDP.to_bytes(2, "big"), 0x80 if dnssec_ok else 0)
+    return b"%b%b\0\0%c\0\0\0" % (_EDNS_START, MAX_UDP_SIZE.to_bytes(2, "big"), 0x80 if dnssec_ok else 0)
 
 
 def parse_any(query: bytes) -> Question:
@@ -184,9 +184,9 @@ def _section(query: bytes) -> bytes:
     if query[4:6] != b"\0\1":
         return b""
     at = HEADER
-    while at < len(query) and 0 < query[at] <= _LONGEST_LABEL:
+    while at < len(query) and 0 < query[at] <= _MAX_LABEL_LENGTH:
         at += query[at] + 1
-    complete = at + 5 <= len(query) and query[at] == 0 and at < HEADER + _LONGEST_NAME
+    complete = at + 5 <= len(query) and query[at] == 0 and at < HEADER + _MAX_NAME_LENGTH
     return query[HEADER : at + 5] if complete else b""
 
 
@@ -210,6 +210,6 @@ def truncate(reply: bytes, size: int) -> bytes:
 
 
 def _error(message: dns.message.Message, rcode: dns.rcode.Rcode) -> bytes:
-    response = dns.message.make_response(message, recursion_available=True, our_payload=LARGEST_UDP)
+    response = dns.message.make_response(message, recursion_available=True, our_payload=MAX_UDP_SIZE)
     response.set_rcode(rcode)
     return response.to_wire()

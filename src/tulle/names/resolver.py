@@ -31,7 +31,7 @@ from tulle.names.reply import AddressAnswer, Addresses, Replies, is_nxdomain
 from tulle.names.visible import VisibleNames
 from tulle.networks.ipv6 import with_prefix
 
-_LARGEST_TCP = 65535
+_MAX_TCP_SIZE = 65535
 _MAX_CACHED = 1 << 15
 """Limit for cached answers. When it is reached, all are dropped, because making one is cheap."""
 
@@ -144,7 +144,7 @@ class Resolver:
             return None
         if self._generation != self._directory.generation:
             self._clear_cache()
-        limit = _LARGEST_TCP if tcp else question.size
+        limit = _MAX_TCP_SIZE if tcp else question.size
         result = self._find_name(question, question.name[:-1] + self._domain, limit)
         if result is None:
             return None
@@ -157,7 +157,7 @@ class Resolver:
             return ()
         if self._generation != self._directory.generation:
             self._clear_cache()
-        limit, name, candidates = _LARGEST_TCP if tcp else question.size, question.name, []
+        limit, name, candidates = _MAX_TCP_SIZE if tcp else question.size, question.name, []
         at = dots = 0
         while name[at] and name[at := at + 1 + name[at]]:
             complete = name[:at] + b"\0"
@@ -193,7 +193,7 @@ class Resolver:
             if self._first:
                 return Verdict.FORWARD
             return bare_error(query, dns.rcode.NOTIMP)
-        result = self._find(question, _LARGEST_TCP if tcp else question.size)
+        result = self._find(question, _MAX_TCP_SIZE if tcp else question.size)
         if isinstance(result, Verdict):
             return result
         if not tcp and question.rtype in (A, AAAA):

@@ -26,7 +26,7 @@ _ENTRY = gob.Struct(
 _MESSAGE = gob.Struct("GossipData", (("Timestamp", gob.INT), ("Entries", gob.Slice(_ENTRY, "Entries"))))
 
 MAX_ADDRESS = 0xFFFFFFFF
-LONGEST_NAME, LONGEST_CONTAINER = 255, 1024
+MAX_NAME_LENGTH, MAX_CONTAINER_LENGTH = 255, 1024
 """Characters of a host name in DNS (RFC 1035, 2.3.4), and of a container's id: more than tulle accepts."""
 
 
@@ -75,7 +75,7 @@ def decode(payload: bytes) -> Names:
 
 def _is_possible(entry: Entry) -> bool:
     hostname, container = entry.key.hostname, entry.key.container
-    short = len(hostname) <= LONGEST_NAME and len(container) <= LONGEST_CONTAINER
+    short = len(hostname) <= MAX_NAME_LENGTH and len(container) <= MAX_CONTAINER_LENGTH
     numbers = is_peer(entry.key.origin) and entry.key.address <= MAX_ADDRESS and is_version(entry.version)
     return short and numbers
 

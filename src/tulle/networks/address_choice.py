@@ -22,7 +22,7 @@ from tulle.networks.network import Network, number_of
 MAX_BITS = 15
 """The size of the reserve, as a power of two: half of the largest subnet of a network."""
 
-SMALLEST_PIECE = 16
+MIN_PIECE_SIZE = 16
 """Minimum number of addresses of the reserve that represent one address in ``Shares``."""
 
 
@@ -87,7 +87,7 @@ class Shares(msgspec.Struct, frozen=True):
     def of(cls, network: Network, allocation_range: IPv4Network) -> "Shares":
         quarter, reserve = network.range.num_addresses // 4, reserve_of(allocation_range)
         inside = network.range.subnet_of(allocation_range)
-        count = 0 if inside else min(quarter, reserve.num_addresses // SMALLEST_PIECE)
+        count = 0 if inside else min(quarter, reserve.num_addresses // MIN_PIECE_SIZE)
         return cls(network, reserve, int(network.range.network_address) + quarter, count)
 
     def piece(self, address: IPv4Address) -> IPv4Network | None:

@@ -28,7 +28,7 @@ from tulle.mesh.peername import PeerName, format_name
 from tulle.networks.host_advertisements import Fact, HostAdvertisements
 from tulle.networks.mac_address import SHARED as SHARED_NUMBER
 from tulle.networks.mac_address import NetworkNumber
-from tulle.networks.network import LARGEST_BODY, Network, check, id_of, number_of, parse_body
+from tulle.networks.network import MAX_BODY_SIZE, Network, check, id_of, number_of, parse_body
 from tulle.networks.subnets import choose_subnet, rivals
 
 FORMAT = 1
@@ -369,7 +369,7 @@ def _decode(payload: bytes) -> list[Entry]:
 
 
 def _is_possible(entry: Entry) -> bool:
-    if not (0 <= entry.renumbered < MAX_NUMBERS and len(entry.body) <= LARGEST_BODY):
+    if not (0 <= entry.renumbered < MAX_NUMBERS and len(entry.body) <= MAX_BODY_SIZE):
         return False
     try:
         parse_body(entry.body)

@@ -21,7 +21,7 @@ PREFIX = b"\x76\x6e"
 
 SHARED_PREFIX = b"\x76\x6f"
 
-LARGEST_SUBNET = 16
+MIN_PREFIX_LENGTH = 16
 """The shortest prefix length of a subnet, so that all its MAC addresses are different."""
 
 

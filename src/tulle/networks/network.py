@@ -12,15 +12,15 @@ import msgspec
 
 from tulle.errors import BadMessage, UserError
 from tulle.networks import options as chosen_options
-from tulle.networks.mac_address import LARGEST_SUBNET, NetworkNumber
+from tulle.networks.mac_address import MIN_PREFIX_LENGTH, NetworkNumber
 
-SMALLEST_SUBNET = 28
+MAX_PREFIX_LENGTH = 28
 """The longest prefix length of a subnet."""
 
-LARGEST_BODY = 16_384
+MAX_BODY_SIZE = 16_384
 """Maximum bytes of all properties of a network."""
 
-LONGEST_NAME = 255
+MAX_NAME_LENGTH = 255
 
 SWARM_ENGINE = "swarm"
 """The ``engine`` of networks whose addresses a Docker swarm allocates."""
@@ -169,24 +169,26 @@ def check(network: Network) -> None:
     check_size(subnet)
     if outside := [address for address in inside if address not in subnet]:
         raise UserError(f"{outside[0]} is not inside {subnet}, the subnet of the network {network.name}")
-    if len(network.body) > LARGEST_BODY:
+    if len(network.body) > MAX_BODY_SIZE:
         raise UserError(
-            f"the network {network.name} has more than {LARGEST_BODY} bytes of labels and options"
+            f"the network {network.name} has more than {MAX_BODY_SIZE} bytes of labels and options"
         )
 
 
 def check_size(subnet: IPv4Network) -> None:
     """Raise UserError if a network cannot have a subnet of this size."""
-    if not LARGEST_SUBNET <= subnet.prefixlen <= SMALLEST_SUBNET:
+    if not MIN_PREFIX_LENGTH <= subnet.prefixlen <= MAX_PREFIX_LENGTH:
         raise UserError(
-            f"{subnet} cannot be the subnet of a network; choose a /{LARGEST_SUBNET} to /{SMALLEST_SUBNET}"
+            f"{subnet} cannot be the subnet of a network; choose a "
+            f"/{MIN_PREFIX_LENGTH} to /{MAX_PREFIX_LENGTH}"
         )
 
 
 def check_name(name: str) -> None:
     """Raise UserError if the name is invalid."""
-    if not 0 < len(name) <= LONGEST_NAME or not name.isprintable() or name != name.strip() or "/" in name:
+    if not 0 < len(name) <= MAX_NAME_LENGTH or not name.isprintable() or name != name.strip() or "/" in name:
         raise UserError(
-            f"{name[:60]!r} cannot be the name of a network: use at most {LONGEST_NAME} printable characters"
+            f"{name[:60]!r} cannot be the name of a network: use at most "
+            f"{MAX_NAME_LENGTH} printable characters"
             " without '/', and no space at the beginning or end"
         )

@@ -11,19 +11,19 @@ IPV6 = ("tulle.ipv6", "com.docker.network.enable_ipv6")
 CLOSED = "tulle.closed"
 ALL = (*MTU, *MULTICAST, *IPV6, CLOSED)
 
-_SMALLEST_MTU, _LARGEST_MTU = 576, 65_535
+_MIN_MTU, _MAX_MTU = 576, 65_535
 _DOCKERS_MTU = (MTU[1], "1500")
 """The MTU of Docker's own networks, which users copy from them. It means the default here, too."""
 
 
-def mtu(options: Mapping[str, str], largest: int = _LARGEST_MTU) -> int | None:
+def mtu(options: Mapping[str, str], largest: int = _MAX_MTU) -> int | None:
     """The chosen MTU; None: the default. Raises UserError if it is not valid."""
     given = {name: text for name, text in options.items() if text and (name, text) != _DOCKERS_MTU}
     text = _first(given, MTU)
     if text is None:
         return None
-    if not (text.isascii() and text.isdigit() and len(text) < 6 and _SMALLEST_MTU <= int(text) <= largest):
-        raise UserError(f"{MTU[0]} is a number of bytes from {_SMALLEST_MTU} to {largest}, not {text[:60]!r}")
+    if not (text.isascii() and text.isdigit() and len(text) < 6 and _MIN_MTU <= int(text) <= largest):
+        raise UserError(f"{MTU[0]} is a number of bytes from {_MIN_MTU} to {largest}, not {text[:60]!r}")
     return int(text)
 
 

@@ -3,9 +3,9 @@
 import re
 
 _NOT_IN_LABELS = re.compile(r"[^a-z0-9_-]+")
-_LONGEST = 63
+_MAX_LABEL_LENGTH = 63
 
 
 def zone_of(network: str) -> str:
     """The label for a network in DNS names."""
-    return _NOT_IN_LABELS.sub("-", network.lower())[:_LONGEST]
+    return _NOT_IN_LABELS.sub("-", network.lower())[:_MAX_LABEL_LENGTH]

@@ -38,8 +38,8 @@ MAX_REMOVED = 1 << 16
 MAX_HOSTS = 16
 """Maximum number of hosts of one gateway or VPN client."""
 ID_SIZE = 8
-_LARGEST = 1024
-_HIGHEST_PORT = 65535
+_MAX_SETTING_SIZE = 1024
+_MAX_PORT = 65535
 
 
 class PublishedPort(msgspec.Struct, frozen=True, tag="port", array_like=True, order=True):
@@ -284,7 +284,7 @@ class SettingsChannel:
 
 def _is_possible(ident: bytes, body: bytes) -> bool:
     """Whether the setting's values are plausible."""
-    if len(body) > _LARGEST:
+    if len(body) > _MAX_SETTING_SIZE:
         return False
     try:
         setting = _decode(body)
@@ -342,8 +342,8 @@ def _check_hosts(hosts: Sequence[int]) -> None:
 
 def _check_port(setting: PublishedPort) -> None:
     for port in (setting.port, setting.target):
-        if not 0 < port <= _HIGHEST_PORT:
-            raise UserError(f"{port} is not a port: name one from 1 to {_HIGHEST_PORT}")
+        if not 0 < port <= _MAX_PORT:
+            raise UserError(f"{port} is not a port: name one from 1 to {_MAX_PORT}")
     if setting.protocol not in ("tcp", "udp"):
         raise UserError(f"ports of {setting.protocol!r} cannot be published; only tcp and udp")
     if isinstance(setting, ExtendedPort):

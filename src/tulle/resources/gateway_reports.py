@@ -16,7 +16,7 @@ from tulle.mesh.peername import PeerName
 FORMAT = 1
 MAX_REPORTS = 8192
 """The limit for reports; more are ignored."""
-_LONGEST = 400
+_MAX_TEXT_LENGTH = 400
 """Characters of a subject, and of a problem."""
 
 
@@ -75,7 +75,7 @@ class GatewayReports:
 
     def _store(self, subject: str, report: Report) -> bool:
         """Store a report. Returns whether it is valid and new."""
-        is_text = max(len(subject), len(report.problem)) <= _LONGEST and report.problem.isprintable()
+        is_text = max(len(subject), len(report.problem)) <= _MAX_TEXT_LENGTH and report.problem.isprintable()
         if not (is_text and is_version(report.version) and is_peer(report.host)):
             return False
         before = self._reports.get(subject)

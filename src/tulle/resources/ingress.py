@@ -28,7 +28,7 @@ from tulle.names.hostname import is_hostname, wire_form
 from tulle.names.visible import UNHEALTHY
 from tulle.networks.zones import zone_of
 from tulle.resources.channel import ExtendedPort, PublishedPort
-from tulle.resources.port_forms import HIGHEST_PORT, check_range, parse_listen_address
+from tulle.resources.port_forms import MAX_PORT, check_range, parse_listen_address
 
 LABEL = "tulle.publish"
 """The label of containers whose value ``names_for`` reads."""
@@ -36,7 +36,7 @@ MAX_IN_LABEL = 128
 """Maximum ports of one container. Each needs a name on all hosts."""
 MAX_TARGETS = 64
 """Maximum backends of one port. With more, connections would be balanced too unevenly."""
-_LONGEST_NAME = 100
+_MAX_NAME_LENGTH = 100
 """Leaves room for the ports, a network and the domain."""
 _WANTED = re.compile(
     r"(?:(?P<ipv4>\d+\.[\d.]+):|\[(?P<ipv6>[^\]]+)\]:)?"
@@ -126,7 +126,7 @@ def parse_ports(text: str) -> list[tuple[Port, int]]:
 def _parse_port(word: str) -> tuple[Port, int]:
     match = _WANTED.match(word)
     numbers = match.group("first", "last", "target", "last_target") if match else ()
-    if match is None or not all(0 < int(number) <= HIGHEST_PORT for number in numbers if number):
+    if match is None or not all(0 < int(number) <= MAX_PORT for number in numbers if number):
         raise UserError(
             f"{word[:60]!r} is not a port to publish; write 443, 443:8443, 53/udp, 10000-10100/udp or"
             " 127.0.0.1:8080:80"
@@ -162,7 +162,7 @@ def setting_for(port: Port, name: str, target: int, network: str) -> PublishedPo
 
 def names_for(label: str, name: str) -> list[str]:
     """The further DNS names of a container with this label. Raises UserError."""
-    if not is_hostname(f"{name}.") or len(name) > _LONGEST_NAME:
+    if not is_hostname(f"{name}.") or len(name) > _MAX_NAME_LENGTH:
         raise UserError(f"{name[:80]!r} cannot be a part of a name in DNS; give the container another name")
     return [_dns_name(port, target, name) for port, target in parse_ports(label)]
 

@@ -18,7 +18,7 @@ from tulle.networks.endpoints import Endpoint
 
 LABEL = "tulle.allow"
 OUTSIDE, NOBODY = "outside", "nobody"
-LONGEST = 32_768
+MAX_RULES_LENGTH = 32_768
 """Characters of the rules of one container."""
 MAX_PORTS = 1024
 """In all rules of one container. Each is an entry in the kernel for each sender."""
@@ -31,7 +31,7 @@ _PROTOCOLS = {"tcp": (TCP,), "udp": (UDP,), "": (TCP, UDP)}
 _PORTS = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp))?\Z")
 _ADDRESS = re.compile(r"[0-9]+\.[0-9.]*(/.*)?\Z")
 _PREFIXED = re.compile(r"(?<![\w.])(?:[0-9]{1,3}\.){3}[0-9]{1,3}/[0-9]{1,2}")
-_HIGHEST_PORT = 65535
+_MAX_PORT_NUMBER = 65535
 _EVERYBODY = IPv4Network("0.0.0.0/0")
 _FORMS = "write web, web:5432, 10.9.0.0/24:53/udp or outside:443"
 
@@ -92,9 +92,9 @@ class Permit(NamedTuple):
 @lru_cache(maxsize=256)
 def parse_rules(text: str) -> Rules:
     """The rules in a text, each once. Commas or spaces separate them. Raises UserError."""
-    if len(text) > LONGEST:
+    if len(text) > MAX_RULES_LENGTH:
         raise UserError(
-            f"rule list too long ({len(text)} characters, limit {LONGEST}); use subnets instead of"
+            f"rule list too long ({len(text)} characters, limit {MAX_RULES_LENGTH}); use subnets instead of"
             " single addresses"
         )
     words = ":".join(part.strip() for part in text.lower().split(":")).replace(",", " ").split()
@@ -117,8 +117,8 @@ def _parse_rule(word: str) -> Rule:
     if not has_ports:
         return Rule(_parse_who(who, word))
     match = _PORTS.match(ports)
-    if match is None or not 0 < int(match[1]) <= int(match[2] or match[1]) <= _HIGHEST_PORT:
-        raise UserError(f"{word[:60]!r} names no port from 1 to {_HIGHEST_PORT}; {_FORMS}")
+    if match is None or not 0 < int(match[1]) <= int(match[2] or match[1]) <= _MAX_PORT_NUMBER:
+        raise UserError(f"{word[:60]!r} names no port from 1 to {_MAX_PORT_NUMBER}; {_FORMS}")
     return Rule(_parse_who(who, word), range(int(match[1]), int(match[2] or match[1]) + 1), match[3] or "")
 
 

@@ -4,15 +4,15 @@ from ipaddress import IPv6Address, ip_address
 
 from tulle.errors import UserError
 
-HIGHEST_PORT = 65535
+MAX_PORT = 65535
 MAX_SHIFTED = 1024
 """Ports in a range that forwards to other port numbers. The kernel needs an entry for each."""
 
 
 def check_range(first: int, target: int, size: int) -> None:
     """Raise UserError unless ``size`` ports from ``first`` can forward to the ports from ``target``."""
-    if min(first, target, size) < 1 or max(first, target) + size - 1 > HIGHEST_PORT:
-        raise UserError(f"ports go from 1 to {HIGHEST_PORT}; write a range like 10000-10100")
+    if min(first, target, size) < 1 or max(first, target) + size - 1 > MAX_PORT:
+        raise UserError(f"ports go from 1 to {MAX_PORT}; write a range like 10000-10100")
     if first != target and size > MAX_SHIFTED:
         raise UserError(
             f"range too long to change its port numbers ({size} ports, limit {MAX_SHIFTED}); use the same"

@@ -16,7 +16,7 @@ from tulle.resources.traefik_options import OFF, Path, parse_label
 
 PREFIX = "traefik."
 DEFAULT_PORT = "80"
-LARGEST = 1 << 16
+MAX_LABELS_LENGTH = 1 << 16
 """Maximum characters in one container's labels. The labels of all containers of a host must fit into one RPC
 response."""
 
@@ -94,8 +94,8 @@ def parse_labels(labels: Mapping[str, str]) -> Options:
 
     Raises UserError with each label that Traefik would reject, and why.
     """
-    if sum(len(key) + len(value) for key, value in labels.items()) > LARGEST:
-        raise UserError(f"they have more than {LARGEST} characters")
+    if sum(len(key) + len(value) for key, value in labels.items()) > MAX_LABELS_LENGTH:
+        raise UserError(f"they have more than {MAX_LABELS_LENGTH} characters")
     enable = labels.get("traefik.enable", "true").lower()
     if enable in _FALSE:
         return {}

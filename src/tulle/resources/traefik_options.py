@@ -88,7 +88,7 @@ _TYPES = {
     "~": (rf"[+-]?([0-9]{{1,9}}|({_DURATION_PART}){{1,4}})", "a duration like 10s"),
 }
 _PART = re.compile(r"([\w@:+-]{1,200})(?:\[(\d{1,3})\])?", re.ASCII)
-_DEEPEST = 16
+_MAX_DEPTH = 16
 
 
 @cache
@@ -110,7 +110,7 @@ def parse_label(key: str, value: str) -> tuple[Path, str | list[str]]:
     """The place of a label in the configuration, and its value there. Raises UserError."""
     unknown = UserError(f"{key[:200]!r} is not an option of Traefik")
     node, path = _tree(), list[str | int]()
-    for part in key.split(".", _DEEPEST)[1:]:
+    for part in key.split(".", _MAX_DEPTH)[1:]:
         if (match := _PART.fullmatch(part)) is None:
             raise unknown
         name, index = match.groups()

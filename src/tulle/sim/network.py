@@ -31,7 +31,7 @@ WINDOW = 256 * 1024
 
 _ARRIVAL = Struct(">dII")
 
-LONGEST_SILENCE = 8.0
+MAX_RETRANSMISSION_DELAY = 8.0
 """Maximum seconds between the end of an interruption and the next retransmission."""
 
 
@@ -99,7 +99,7 @@ class Network:
             if self._rng is None:
                 self._flush(end)
             elif self._reachable(end):
-                pause = min(self.clock.mono - end.cut_at, LONGEST_SILENCE)
+                pause = min(self.clock.mono - end.cut_at, MAX_RETRANSMISSION_DELAY)
                 self.clock.call_after(pause * self._rng.random(), self._flush, end)
 
     def watch(self) -> None:

@@ -24,7 +24,7 @@ from tulle.mesh.peer_addresses import is_ipv6
 from tulle.mesh.peername import PeerName
 from tulle.sim.internet import Datagram, Internet
 
-LEAST = 100
+MIN_DATAGRAM_SIZE = 100
 """Bytes of the smallest datagram."""
 
 
@@ -119,7 +119,9 @@ class SimulatedSleeve:
     def _send(self, order: SendMessage) -> None:
         path = self._paths[order.path]
         path.sent += 1
-        datagram = Datagram(path.format.send_index, path.sent, order.message, max(LEAST, order.size))
+        datagram = Datagram(
+            path.format.send_index, path.sent, order.message, max(MIN_DATAGRAM_SIZE, order.size)
+        )
         source = self._source(order.endpoint)
         if source is not None:
             self._internet.send(source, order.endpoint, datagram)

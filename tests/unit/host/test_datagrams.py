@@ -6,7 +6,7 @@ import pytest
 
 from tulle.host.dns import datagrams as module
 from tulle.host.dns.datagrams import COUNT, LENGTH, Client, Datagrams
-from tulle.names.question import LARGEST_UDP
+from tulle.names.question import MAX_UDP_SIZE
 
 Bind = Callable[[str], tuple[Datagrams, int]]
 
@@ -44,7 +44,7 @@ def no_other(query: bytes, result: Any, client: Client) -> None:
 
 
 def test_answers_fit() -> None:
-    assert LARGEST_UDP <= LENGTH
+    assert MAX_UDP_SIZE <= LENGTH
 
 
 def test_without_datagrams_there_is_nothing_to_do(bind: Bind) -> None:

@@ -10,7 +10,7 @@ from tulle.errors import UserError
 from tulle.host.reconcile import reconciler as module
 from tulle.host.reconcile.objects import Link
 from tulle.host.reconcile.reconciler import Difference, KernelObjects, Reconciler
-from tulle.host.reconcile.repair_limit import LIMIT, LONGEST_PAUSE, PERIOD, RepairLimit
+from tulle.host.reconcile.repair_limit import LIMIT, MAX_PAUSE, PERIOD, RepairLimit
 
 
 class Found(dict[str, Any]):
@@ -57,7 +57,7 @@ def test_accidents_are_restored_and_fights_are_left() -> None:
     assert pauses[0] == PERIOD
     assert repair_limit.may_restore("another", now)
     assert pauses[-1] > PERIOD
-    now += LONGEST_PAUSE + 2 * PERIOD
+    now += MAX_PAUSE + 2 * PERIOD
     assert repair_limit.restored("route", now) == 0
 
 

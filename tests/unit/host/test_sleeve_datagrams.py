@@ -12,7 +12,7 @@ from tulle.host.sleeve.batch import NO_INDEX, Batch
 from tulle.host.sleeve.ciphers import CAPACITY, LIFETIME, Seal
 from tulle.host.sleeve.datagram_format import HEADER
 from tulle.host.sleeve.segmentation import packets
-from tulle.host.sleeve.sending import LEAST_SIZE
+from tulle.host.sleeve.sending import MIN_PAYLOAD_SIZE
 from unit.host.sleeve_wire import (
     KEYS,
     Clock,
@@ -254,7 +254,7 @@ def test_a_superframe_of_segments_longer_than_any_group_goes_whole(segment: int)
 def test_what_waits_is_a_copy() -> None:
     """The bytes of short frames are good during the call alone: of parcels, all lie in one place."""
     wire, end = Wire(), End()
-    outward = sender(wire, size=LEAST_SIZE)
+    outward = sender(wire, size=MIN_PAYLOAD_SIZE)
     buffer = memoryview(bytearray(256))
     for number in range(5):
         buffer[:] = tap_frame(bytes([number]) * 256)[:256]

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from tulle.names.question import (
     AAAA,
-    LARGEST_UDP,
+    MAX_UDP_SIZE,
     A,
     Question,
     Refused,
@@ -32,7 +32,7 @@ def plain(**changes: object) -> Question:
 
 
 def edns_record(flags: int = 0) -> bytes:
-    return b"\0\0\x29" + LARGEST_UDP.to_bytes(2, "big") + b"\0\0" + flags.to_bytes(2, "big") + b"\0\0"
+    return b"\0\0\x29" + MAX_UDP_SIZE.to_bytes(2, "big") + b"\0\0" + flags.to_bytes(2, "big") + b"\0\0"
 
 
 def test_the_usual_query_is_read() -> None:
@@ -48,7 +48,7 @@ def test_flags_are_kept_as_far_as_an_answer_repeats_them(flags: str, copied: str
 
 
 @pytest.mark.parametrize(
-    ("offered", "size"), [(0, 512), (511, 512), (1232, 1232), (4096, 4096), (65535, LARGEST_UDP)]
+    ("offered", "size"), [(0, 512), (511, 512), (1232, 1232), (4096, 4096), (65535, MAX_UDP_SIZE)]
 )
 def test_the_client_says_how_much_it_takes(offered: int, size: int) -> None:
     assert parse_usual(query(use_edns=0, payload=offered)) == plain(size=size, edns=edns_record())

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from names.builders import entry, vector_entry, vectors
 from tulle.errors import BadMessage
-from tulle.mesh.gossip.numbers import HIGHEST_VERSION
+from tulle.mesh.gossip.numbers import MAX_VERSION
 from tulle.mesh.wire_protocol.weave import gob
 from tulle.names import weave
 
@@ -55,19 +55,19 @@ def wire_message(**changes: object) -> bytes:
         {"Origin": 0},
         {"Origin": 1 << 48},
         {"Version": -1},
-        {"Version": HIGHEST_VERSION + 1},
+        {"Version": MAX_VERSION + 1},
         {"Version": (1 << 63) - 1},
     ],
     ids=str,
 )
 def test_entries_with_impossible_numbers_are_left_out(wrong: dict[str, int]) -> None:
-    assert weave.decode(wire_message(Addr=0xFFFFFFFF, Version=HIGHEST_VERSION)).entries
+    assert weave.decode(wire_message(Addr=0xFFFFFFFF, Version=MAX_VERSION)).entries
     assert weave.decode(wire_message(**wrong)).entries == []
 
 
 def test_names_that_are_too_long_are_left_out() -> None:
-    longest = "n" * (weave.LONGEST_NAME - len(entry("").key.hostname))
-    container = "c" * weave.LONGEST_CONTAINER
+    longest = "n" * (weave.MAX_NAME_LENGTH - len(entry("").key.hostname))
+    container = "c" * weave.MAX_CONTAINER_LENGTH
     fine = entry(longest, container=container)
     entries = [fine, entry(longest + "n"), entry(container=container + "c")]
     assert weave.decode(weave.encode(5, {each.key: each for each in entries})).entries == [fine]

@@ -19,7 +19,7 @@ from tulle.host.containers.bridge import DEFAULT_RESOLVER, RESOLVER_6
 from tulle.host.dns.reachability import Reachability
 from tulle.host.dns.redirected_queries import RedirectedQueries
 from tulle.host.dns.redirects import Redirects
-from tulle.host.dns.resolv_conf import LARGEST, THIS_MACHINE, read_text
+from tulle.host.dns.resolv_conf import MAX_FILE_SIZE, THIS_MACHINE, read_text
 from tulle.host.dns.server import DnsServer
 from tulle.host.firewall.resolver_port import ResolverPort
 from tulle.host.firewall.ruleset import REDIRECTED_DNS
@@ -48,7 +48,7 @@ def missing_servers(options: LaunchOptions) -> list[str]:
         return []
     try:
         text = read_text(file)
-        if len(text) == LARGEST:
+        if len(text) == MAX_FILE_SIZE:
             return [
                 f"{file} is too large for a resolv.conf, so only its beginning is read; see --resolv-conf"
             ]

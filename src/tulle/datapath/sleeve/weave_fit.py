@@ -9,7 +9,7 @@ from typing import NamedTuple
 from tulle.datapath.checksum import checksum
 from tulle.datapath.sleeve.weave_packet import ETHERNET_HEADER
 
-LEAST_IPV6 = 1280
+MIN_IPV6_MTU = 1280
 """IPv6 senders never need to send smaller packets than this."""
 
 _IPV4, _IPV6 = b"\x08\x00", b"\x86\xdd"
@@ -50,7 +50,7 @@ def fit(frame: bytes, mtu: int, fragments: bool, mac: bytes, tentative: bool = F
             )
         if not fragments:
             return FittedFrame(fragmented(frame, mtu) if too_big else [frame], True)
-    elif too_big and kind == _IPV6 and mtu >= LEAST_IPV6:
+    elif too_big and kind == _IPV6 and mtu >= MIN_IPV6_MTU:
         answer = _packet_too_big(frame, mtu, mac)
         if answer is not None:
             return FittedFrame([], True, answer)

@@ -8,7 +8,7 @@ detect a smaller MTU or a dead path. From time to time the kernel is asked again
 
 from math import inf
 
-SMALLEST = 552
+MIN_MTU = 552
 """The size that is assumed to pass without a test, as in Weave Net."""
 
 FIRST_WAIT = 0.01
@@ -39,7 +39,7 @@ class MtuSearch:
         self._usual = usual
         self._limit = 0
         self._trust_kernel = False
-        self._passes, self._fails = SMALLEST, 0
+        self._passes, self._fails = MIN_MTU, 0
         self._candidate = self._sent = 0
         self._first_sent = 0.0
         self._next = inf
@@ -68,7 +68,7 @@ class MtuSearch:
 
     def limit(self, mtu: int, now: float) -> None:
         """Set the kernel's path MTU."""
-        mtu = max(mtu, SMALLEST)
+        mtu = max(mtu, MIN_MTU)
         if mtu == self._limit and (self._passes == mtu or not self.is_finished):
             return
         self._trust_kernel = not self.known or mtu < self.in_use
@@ -78,7 +78,7 @@ class MtuSearch:
 
     def passed(self, mtu: int, now: float) -> None:
         """The other end has confirmed a test of this size."""
-        if not SMALLEST <= mtu <= self._limit:
+        if not MIN_MTU <= mtu <= self._limit:
             return
         if mtu == self._candidate and self._sent:
             self.rtt = now - self._first_sent
@@ -134,12 +134,12 @@ class MtuSearch:
     def _failed(self, now: float) -> None:
         """The tested size does not pass."""
         self._trust_kernel = False
-        if self._candidate == SMALLEST:
+        if self._candidate == MIN_MTU:
             self.dead = True
-            self._test(SMALLEST, now + RETEST)
+            self._test(MIN_MTU, now + RETEST)
         elif self._candidate <= self._passes:
-            self._passes, self._fails = SMALLEST, self._candidate
-            self._test(SMALLEST, now)
+            self._passes, self._fails = MIN_MTU, self._candidate
+            self._test(MIN_MTU, now)
         else:
             self._fails = self._candidate
             self._next_step(now)

@@ -23,7 +23,7 @@ GOSSIP_WAIT = 2.0
 """Seconds that a host waits for the gossip of a change that it is asked to confirm."""
 CONFIRM_WAIT = 5.0
 """Timeout in seconds for a confirmation: ``GOSSIP_WAIT``, and the update of the host's published ports."""
-_LONGEST_NICKNAME = 64
+_MAX_NICKNAME = 64
 
 
 class DrainReport(msgspec.Struct, frozen=True):
@@ -60,7 +60,7 @@ class Drains:
         if for_shutdown and host != self._node.mesh.self_name:
             raise UserError("only a host itself can announce its shutdown")
         self._is_shutting_down |= for_shutdown
-        nickname = "".join(filter(str.isprintable, self._name(host)))[:_LONGEST_NICKNAME]
+        nickname = "".join(filter(str.isprintable, self._name(host)))[:_MAX_NICKNAME]
         self._node.settings.add(secrets.token_bytes(ID_SIZE), Drain(host, nickname, for_shutdown))
         await self._runner.saved()
         return DrainResult(nickname, True, await self._unconfirmed(host, drained=True))

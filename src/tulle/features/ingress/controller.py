@@ -45,7 +45,7 @@ from tulle.resources.ingress import (
     parts_outside,
     port_of,
 )
-from tulle.resources.port_forms import HIGHEST_PORT
+from tulle.resources.port_forms import MAX_PORT
 
 PAUSE = 0.05
 """Seconds in which further changes are awaited."""
@@ -72,7 +72,7 @@ class OpenPorts(msgspec.Struct, frozen=True):
 
     def closed(self) -> list[range]:
         """The numbers that this host does not open."""
-        forbidden = parts_outside(Port("", 1, HIGHEST_PORT), self.allowed)
+        forbidden = parts_outside(Port("", 1, MAX_PORT), self.allowed)
         return [*(part.numbers for part in forbidden), *(range(own, own + 1) for own in self.own)]
 
     def has_address(self, text: str) -> bool:

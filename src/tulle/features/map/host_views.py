@@ -28,7 +28,7 @@ ROUND, PAUSE = 2.0, 0.1
 FIRST_PAUSE = 0.01
 """Seconds between two requests when the map is opened."""
 
-SHARE, LONGEST = 0.01, 10.0
+SHARE, MAX_CACHE_SECONDS = 0.01, 10.0
 """The share of a CPU that responses may take, and the seconds for which a response is reused at most.
 """
 
@@ -109,5 +109,5 @@ class HostViews:
             before = time.thread_time()
             self._response = msgspec.to_builtins(with_traffic(host_view(await self._report()), traffic))
             pause = (time.thread_time() - before) / SHARE
-            self._response_until = time.monotonic() + min(pause, LONGEST)
+            self._response_until = time.monotonic() + min(pause, MAX_CACHE_SECONDS)
         return self._response

@@ -33,7 +33,7 @@ AWAY = 5.0
 """Seconds for which a host must be unreachable before this host checks whether it has encrypted the cluster.
 """
 
-_AT_ONCE, _PATIENCE = 4, 5.0
+_MAX_CONCURRENT, _PATIENCE = 4, 5.0
 
 
 class PeerKeys:
@@ -114,7 +114,7 @@ class PeerKeys:
         at = now().mono
         self._left_at = {peer: self._left_at.get(peer, at) for peer in self.keys if peer not in reachable}
         away = [peer for peer, since in self._left_at.items() if at >= since + AWAY]
-        chosen = self._rng.sample(away, min(len(away), _AT_ONCE))
+        chosen = self._rng.sample(away, min(len(away), _MAX_CONCURRENT))
         members = MembersChannel(self._me, self._rng)
         for peer in chosen:
             members.admit(peer, self.keys[peer])

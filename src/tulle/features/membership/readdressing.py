@@ -21,7 +21,7 @@ log = logging.getLogger(__name__)
 PAUSE = 0.05
 PATIENCE = 10.0
 """Seconds in which the owner of an address can say that it is free."""
-LONGEST = 30.0
+ALLOCATION_TIMEOUT = 30.0
 """Seconds for a new address."""
 
 
@@ -66,7 +66,7 @@ class Readdressing:
     async def _try(self, holder: str, address: IPv4Address) -> list[str]:
         """Replace an address; returns a message for the user."""
         try:
-            async with asyncio.timeout(LONGEST):
+            async with asyncio.timeout(ALLOCATION_TIMEOUT):
                 lines = await self._replace(holder, address)
         except (UserError, StorageError, OSError) as error:
             reason = str(error) or "no address could be had in time"

@@ -25,7 +25,7 @@ from tulle.resources.policy import OUTSIDE
 
 DEBOUNCE = 1.0
 """Seconds after the last new name of an address until all count as known: they arrive one by one."""
-_AT_ONCE = 5000
+_BATCH_SIZE = 5000
 """Addresses that are written to the kernel in one step."""
 _PREFIXES = ("", f"{UNHEALTHY}.", f"{ONE_OFF}.", f"{UNHEALTHY}.{ONE_OFF}.")
 """A name in a rule also stands for containers that are not ready, and for one-off containers."""
@@ -131,7 +131,7 @@ class Senders:
         self.follow(maps)
         self._save_snapshot()
         names, limit = self._node.names, time.monotonic() - DEBOUNCE
-        for address, since in list(islice(self._unreconciled.items(), _AT_ONCE)):
+        for address, since in list(islice(self._unreconciled.items(), _BATCH_SIZE)):
             if names is None or names.is_learning or since > limit:
                 return
             del self._unreconciled[address]

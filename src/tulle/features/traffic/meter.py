@@ -31,7 +31,7 @@ from tulle.report.schema import ContainerReport
 
 INTERVAL = 1.0
 """Seconds for which traffic is measured if there was no recent request."""
-SHORTEST, LONGEST = 0.5, 5.0
+MIN_INTERVAL, MAX_INTERVAL = 0.5, 5.0
 """Seconds between two requests: sooner, both get the same response; later, the traffic is measured again."""
 FORGOTTEN = 60.0
 """Seconds after which no further request is expected."""
@@ -72,7 +72,7 @@ class TrafficMeter:
         if not everywhere:
             return TrafficReport(hosts=[await self._here()])
         async with self._querying:
-            if monotonic() - self._queried_at >= SHORTEST:
+            if monotonic() - self._queried_at >= MIN_INTERVAL:
                 calls = self._rpc.call_others("traffic", None, HostTraffic)
                 here, others = await asyncio.gather(self._here(), calls)
                 hosts = [here, *(self._named(peer, response) for peer, response in others.items())]
@@ -101,10 +101,10 @@ class TrafficMeter:
 
     async def _here(self) -> HostTraffic:
         async with self._lock:
-            if monotonic() - self._since > LONGEST:
+            if monotonic() - self._since > MAX_INTERVAL:
                 self._counted()
                 await asyncio.sleep(INTERVAL)
-            if monotonic() - self._since >= SHORTEST:
+            if monotonic() - self._since >= MIN_INTERVAL:
                 self._latest = self._describe(await self._container_rows(), *self._counted())
             return self._latest
 

@@ -23,7 +23,7 @@ _NONE, _REFERENCE, _UNLISTED = "-", "=", "?"
 """A missing word, a container id that equals the reference, and addresses that had no room."""
 _NAMED = "="
 """Between the id of a container in its engine and its name there."""
-_LONGEST = 255
+_MAX_LENGTH = 255
 
 
 def shared(_ident: str, _mac: str, _addresses: Sequence[IPv4Interface]) -> Network:
@@ -55,7 +55,7 @@ def write(endpoint: Endpoint, bridge: str) -> str:
             container.reference or _NONE,
         ]
         alias = " ".join(words)
-        if len(alias.encode()) <= _LONGEST:
+        if len(alias.encode()) <= _MAX_LENGTH:
             return alias
     raise UserError(
         f"{container.reference} is too long a name to attach; use a shorter path to the container"

@@ -22,7 +22,7 @@ from tulle.host.netlink.requests import KernelRefused, Rtnl
 from tulle.host.reconcile.objects import Address, KernelObject, Sysctl, restore
 
 _UNMASKED = ":nm"
-_LONGEST_LABEL = 15
+_MAX_LABEL_LENGTH = 15
 
 
 class Exposure:
@@ -176,4 +176,4 @@ def _refused(bridge: Bridge, error: KernelRefused) -> UserError:
 def _label(bridge: Bridge, masquerade: bool) -> str:
     if masquerade:
         return bridge.name
-    return bridge.name[: _LONGEST_LABEL - len(_UNMASKED)] + _UNMASKED
+    return bridge.name[: _MAX_LABEL_LENGTH - len(_UNMASKED)] + _UNMASKED

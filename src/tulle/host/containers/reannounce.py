@@ -16,7 +16,7 @@ from tulle.host.netlink.arp import Announcer
 PAUSES = (0.2, 1.1, 1.1, 1.1, 2.0)
 """Seconds before each repetition: the path to a host may not work yet."""
 
-AT_ONCE, PACE = 20, 0.1
+BATCH_SIZE, PACE = 20, 0.1
 """Announcements that are sent together, and seconds until the next ones. All hosts may announce at the same
 time, and each announcement reaches all hosts."""
 
@@ -71,10 +71,10 @@ class Reannouncer:
         """Announce all addresses that may have been missed, the latest changes first."""
         changed = [recent for source in self.sources for recent in source() if recent.since >= self._since]
         changed.sort(key=lambda recent: -recent.since)
-        for start in range(0, len(changed), AT_ONCE):
+        for start in range(0, len(changed), BATCH_SIZE):
             announcer = Announcer(self.device)
             try:
-                for announcement in changed[start : start + AT_ONCE]:
+                for announcement in changed[start : start + BATCH_SIZE]:
                     announcer.announce_once(announcement.address, announcement.mac, announcement.port)
             finally:
                 await asyncio.to_thread(announcer.close)  # returns when all are sent

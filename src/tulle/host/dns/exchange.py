@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 
 _USEFUL = (int(dns.rcode.NOERROR), int(dns.rcode.NXDOMAIN))
 _TRUNCATED = 0x02
-_LARGEST = 65535
+_MAX_REPLY_SIZE = 65535
 
 
 class Exchange:
@@ -90,7 +90,7 @@ class Exchange:
     def _receive(self, ours: socket.socket, sent: bytes) -> None:
         reply, problem = None, None
         try:
-            reply = ours.recv(_LARGEST)
+            reply = ours.recv(_MAX_REPLY_SIZE)
         except BlockingIOError:
             return
         except OSError as error:

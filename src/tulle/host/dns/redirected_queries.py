@@ -40,7 +40,7 @@ TIMEOUT_IF_KNOWN = 1.5
 GRACE_PERIOD = 1.0
 """Seconds that pending queries get at the end."""
 
-_LARGEST = 65535
+_MAX_REPLY_SIZE = 65535
 _TRANSFERS = (251, 252)
 
 
@@ -299,4 +299,4 @@ async def _exchange(server: socket.socket, query: bytes) -> bytes:
     loop = asyncio.get_running_loop()
     async with asyncio.timeout(TIMEOUT):
         await loop.sock_sendall(server, query)
-        return await loop.sock_recv(server, _LARGEST)
+        return await loop.sock_recv(server, _MAX_REPLY_SIZE)

@@ -24,10 +24,10 @@ _MARK = "# Written by tulle, and removed by it when this namespace is detached.\
 
 
 THIS_MACHINE = "127.0.0.1"
-LARGEST = 1 << 16
+MAX_FILE_SIZE = 1 << 16
 """Bytes that are read of a file."""
 _MAX_SERVERS = 3
-_LONGEST_TIMEOUT, _MAX_ATTEMPTS, _MAX_DOTS = 30, 5, 15
+_MAX_TIMEOUT, _MAX_ATTEMPTS, _MAX_DOTS = 30, 5, 15
 
 
 class ResolvConf(msgspec.Struct, frozen=True):
@@ -48,7 +48,7 @@ class ResolvConf(msgspec.Struct, frozen=True):
         timeout, attempts = self._number("timeout"), self._number("attempts")
         if timeout is None and attempts is None:
             return 0
-        return min(timeout or 5, _LONGEST_TIMEOUT) * min(attempts or 2, _MAX_ATTEMPTS)
+        return min(timeout or 5, _MAX_TIMEOUT) * min(attempts or 2, _MAX_ATTEMPTS)
 
     @property
     def ndots(self) -> int:
@@ -105,13 +105,13 @@ def read(path: Path, flags: int = 0) -> ResolvConf:
 
 
 def read_text(path: Path, flags: int = 0) -> str:
-    """Up to ``LARGEST`` bytes of a file that can be anything. Raises OSError if it cannot be read.
+    """Up to ``MAX_FILE_SIZE`` bytes of a file that can be anything. Raises OSError if it cannot be read.
 
     Never waits, for example for a named pipe. ``flags`` are further ones for ``os.open``.
     """
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC | flags)
     with open(descriptor, "rb") as file:
-        return (file.read(LARGEST) or b"").decode(errors="replace")
+        return (file.read(MAX_FILE_SIZE) or b"").decode(errors="replace")
 
 
 class ResolvConfFile:

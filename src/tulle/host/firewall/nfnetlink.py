@@ -33,7 +33,7 @@ CREATE, APPEND = 0x400, 0x800
 ECHO = 0x8
 """The kernel replies with the new object, as it would list it."""
 
-_ELEMENTS_AT_ONCE = 1000
+_ELEMENTS_PER_MESSAGE = 1000
 """An element has up to 48 bytes."""
 _SO_SNDBUFFORCE, _SO_RCVBUFFORCE = 32, 33
 _ECHO_SIZE = 1 << 14
@@ -169,8 +169,8 @@ def change_elements(kind: int, family: int, the_set: bytes, members: Iterable[by
     One attribute has up to 64 KB, so many members need several requests.
     """
     ordered = list(members)
-    for start in range(0, len(ordered), _ELEMENTS_AT_ONCE):
-        some = ordered[start : start + _ELEMENTS_AT_ONCE]
+    for start in range(0, len(ordered), _ELEMENTS_PER_MESSAGE):
+        some = ordered[start : start + _ELEMENTS_PER_MESSAGE]
         listed = b"".join(attribute(1 | NESTED, raw_element) for raw_element in some)
         yield Message(kind, family, the_set + attribute(ELEMENTS | NESTED, listed))
 

@@ -78,7 +78,7 @@ _TYPES = {
     "inet_service": PORT,
 }
 _SET_FLAGS = {"interval": 4, "timeout": 0x10, "dynamic": 0x20}
-_LONGEST_COMMENT = 127
+_MAX_COMMENT_LENGTH = 127
 _ANONYMOUS = 3
 """The flags of a set without a name, whose elements never change."""
 _MAP = 8
@@ -290,7 +290,7 @@ def _chain(content: Command) -> bytes:
 
 
 def _rule_content(comment: str, expressions: bytes) -> bytes:
-    content = comment.encode()[:_LONGEST_COMMENT] + b"\0"
+    content = comment.encode()[:_MAX_COMMENT_LENGTH] + b"\0"
     userdata = attribute(RULE_USERDATA, bytes([0, len(content)]) + content) if comment else b""
     return nested(RULE_EXPRESSIONS, expressions) + userdata
 

@@ -14,8 +14,8 @@ from tulle.host.netlink import sysctl
 
 _GET_NAME, _GET_FLAGS, _GET_INDEX = 0x8910, 0x8913, 0x8933
 _REQUEST = struct.Struct("=16si20x")
-_LONGEST_NAME = 15
-_SMALLEST_IPV6_MTU = 1280
+_MAX_NAME_LENGTH = 15
+_MIN_IPV6_MTU = 1280
 _NONE = (errno.ENODEV, errno.ENXIO)
 
 
@@ -25,7 +25,7 @@ def index_of(name: str) -> int | None:
     Raises OSError if the lookup fails.
     """
     raw = name.encode()
-    if not 0 < len(raw) <= _LONGEST_NAME:
+    if not 0 < len(raw) <= _MAX_NAME_LENGTH:
         return None
     answer = _ask(_GET_INDEX, _REQUEST.pack(raw, 0))
     return None if answer is None else int(_REQUEST.unpack(answer)[1])
@@ -44,15 +44,15 @@ def is_up(index: int) -> bool:
     return answer is not None and bool(_REQUEST.unpack(answer)[1] & 1)
 
 
-def has_ipv6(mtu: int = _SMALLEST_IPV6_MTU) -> bool:
+def has_ipv6(mtu: int = _MIN_IPV6_MTU) -> bool:
     """Whether an interface with this MTU can have IPv6 addresses.
 
     The kernel has no IPv6 with ``ipv6.disable=1``.
     """
-    return mtu >= _SMALLEST_IPV6_MTU and Path("/proc/net/if_inet6").exists()
+    return mtu >= _MIN_IPV6_MTU and Path("/proc/net/if_inet6").exists()
 
 
-def uses_ipv6(mtu: int = _SMALLEST_IPV6_MTU) -> bool:
+def uses_ipv6(mtu: int = _MIN_IPV6_MTU) -> bool:
     """The same, and the user has not turned IPv6 off on this host."""
     return has_ipv6(mtu) and sysctl.read("ipv6/conf/all/disable_ipv6") == "0"
 

@@ -22,7 +22,7 @@ _ATTACH_EBPF = 50
 _HEADER = struct.Struct("=IHHII")
 _ATTRIBUTE = struct.Struct("=HH")
 _TYPE_BITS = 0x3FFF
-_LARGEST = 1 << 18
+_MAX_DATAGRAM_SIZE = 1 << 18
 _DATAGRAMS_PER_TURN = 64
 
 LATER = 0.02
@@ -83,7 +83,7 @@ class Notifications:
             if self._socket.fileno() < 0:
                 return
             try:
-                data = self._socket.recv(_LARGEST)
+                data = self._socket.recv(_MAX_DATAGRAM_SIZE)
             except BlockingIOError:
                 if self._pause:
                     self._loop.remove_reader(self._socket.fileno())

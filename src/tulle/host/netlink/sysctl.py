@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from tulle.errors import UserError
 
 _ROOT = "/proc/sys/net"
-_LONGEST = 4096
+_MAX_VALUE_SIZE = 4096
 
 
 def read(name: str) -> str | None:
@@ -16,7 +16,7 @@ def read(name: str) -> str | None:
     except FileNotFoundError:
         return None
     try:
-        return os.read(file, _LONGEST).decode().strip()
+        return os.read(file, _MAX_VALUE_SIZE).decode().strip()
     finally:
         os.close(file)
 

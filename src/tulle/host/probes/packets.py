@@ -16,7 +16,7 @@ import dns.message
 import dns.rdatatype
 
 from tulle.datapath.checksum import checksum
-from tulle.names.question import LARGEST_UDP
+from tulle.names.question import MAX_UDP_SIZE
 from tulle.trace.facts import PortAnswer
 
 REPEAT = 0.2
@@ -204,7 +204,7 @@ def look_up(server: str, name: str, seconds: float) -> list[str] | None:
     """The IPv4 addresses that a DNS server returns for a complete name; None if it does not answer."""
     from dns.query import udp_with_fallback  # takes long to import, and only traces need it
 
-    query = dns.message.make_query(name, dns.rdatatype.A, use_edns=0, payload=LARGEST_UDP)
+    query = dns.message.make_query(name, dns.rdatatype.A, use_edns=0, payload=MAX_UDP_SIZE)
     try:
         reply, _ = udp_with_fallback(query, server, seconds, ignore_unexpected=True, ignore_errors=True)
     except (OSError, dns.exception.DNSException):

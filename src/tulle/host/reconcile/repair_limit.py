@@ -7,7 +7,7 @@ LIMIT = 8
 """Repairs of one object within PERIOD seconds after which it is left alone."""
 LIMIT_AFTER_PAUSE = 2
 """The same after a pause."""
-LONGEST_PAUSE = 960.0
+MAX_PAUSE = 960.0
 
 
 class _History(msgspec.Struct):
@@ -39,7 +39,7 @@ class RepairLimit:
         history.recent = [*(time for time in history.recent if now - time < PERIOD), now]
         if len(history.recent) < (LIMIT_AFTER_PAUSE if history.pause else LIMIT):
             return 0.0
-        history.pause = min(max(PERIOD, 2 * history.pause), LONGEST_PAUSE)
+        history.pause = min(max(PERIOD, 2 * history.pause), MAX_PAUSE)
         history.until = now + history.pause
         history.recent = []
         return history.pause

@@ -13,10 +13,10 @@ from tulle.host.sleeve.msghdr import Vectors, room
 
 _BUFFER = 1 << 16
 _LAYOUTS = 8
-_LEAST_STRIDE = 256
+_MIN_STRIDE = 256
 """Smallest size of datagrams for which such buffers are prepared; superframes come in larger ones."""
 
-_MAX_DATAGRAMS = _BUFFER // (_LEAST_STRIDE - HEADER.size) + 1
+_MAX_DATAGRAMS = _BUFFER // (_MIN_STRIDE - HEADER.size) + 1
 
 NO_INDEX = -1
 
@@ -184,7 +184,7 @@ class Batch:
 
     def _expect(self, stride: int) -> None:
         """Prepare for datagrams of this size; 0: unknown."""
-        if stride < _LEAST_STRIDE:
+        if stride < _MIN_STRIDE:
             self._expected, self.room = 0, self._one
             return
         found = self._rooms.get(stride)

@@ -21,7 +21,7 @@ from tulle.host.threads import Workers
 
 _Result = TypeVar("_Result")
 _Arguments = TypeVarTuple("_Arguments")
-_AT_ONCE = 8
+_MAX_EVENTS = 8
 """Descriptors handled per call; further ones follow in the next call."""
 
 _EARLIER = 0.1
@@ -55,7 +55,7 @@ class DirectSelector(selectors.EpollSelector):
         until = None if timeout is None else time.monotonic() + timeout
         while True:
             others = concerned = False
-            ready = self._all.poll(timeout, _AT_ONCE)
+            ready = self._all.poll(timeout, _MAX_EVENTS)
             for descriptor, _ in ready:
                 serve = self._served.get(descriptor)
                 try:

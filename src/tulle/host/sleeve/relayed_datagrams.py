@@ -27,7 +27,7 @@ _PORT = 6783
 HEADERS = _IP.size + _UDP.size
 """Bytes of the headers of a packet."""
 _PAYLOAD = PREFIX + ETHERNET + HEADERS
-_LEAST_STRIDE = 48
+_MIN_STRIDE = 48
 
 
 MAX_FRAME = _PAYLOAD + MAX_BYTES
@@ -96,6 +96,6 @@ def unpack(frame: memoryview) -> tuple[memoryview, int] | None:
     notes = vnet_header.read_vnet(frame)
     payload = frame[_PAYLOAD:]
     if notes.gso:
-        return (payload, notes.gso_size) if notes.gso_size >= _LEAST_STRIDE else None
+        return (payload, notes.gso_size) if notes.gso_size >= _MIN_STRIDE else None
     size = _UDP.unpack_from(frame, _PAYLOAD - _UDP.size)[2] - _UDP.size
     return (payload[:size], size) if 0 < size <= len(payload) else None

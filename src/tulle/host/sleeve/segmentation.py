@@ -19,7 +19,7 @@ _U16_PAIR = struct.Struct(">HH")
 _U32 = struct.Struct(">I")
 _TCP_HEADER, _UDP_HEADER = 20, 8
 _IPV4_HEADER, _IPV6_HEADER = 20, 40
-_LONGEST = 0xFFFF
+_MAX_PACKET_SIZE = 0xFFFF
 """Maximum size of an IP packet."""
 
 _TCP = 6
@@ -55,7 +55,7 @@ class Superframe(msgspec.Struct, frozen=True):
             return None
         payload = transport + ((frame[transport + 12] >> 4) * 4 if is_tcp else _UDP_HEADER)
         network = network_header(frame)
-        if network is None or size - network > _LONGEST:
+        if network is None or size - network > _MAX_PACKET_SIZE:
             return None
         least = _IPV6_HEADER if frame[network] >> 4 == 6 else _IPV4_HEADER
         shortest = _TCP_HEADER if is_tcp else _UDP_HEADER

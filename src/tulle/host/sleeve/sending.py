@@ -15,7 +15,7 @@ from tulle.host.sleeve.datagram_format import EPOCH_SHIFT, HEADER, LENGTH, Kind,
 from tulle.host.sleeve.segmentation import Superframe
 from tulle.host.sleeve.udp import Datagrams
 
-LEAST_SIZE = 400
+MIN_PAYLOAD_SIZE = 400
 """Bytes of UDP payload that every IPv4 path transports. A superframe needs at most 255 such datagrams."""
 
 _FRAME = int(Kind.FRAME)
@@ -58,7 +58,7 @@ class PathSender:
         """Set the destination and the size of datagrams for frames."""
         self.flush()
         self._endpoint = order.endpoint
-        self._piece = (max(order.size, LEAST_SIZE) - HEADER.size) // ALIGN * ALIGN
+        self._piece = (max(order.size, MIN_PAYLOAD_SIZE) - HEADER.size) // ALIGN * ALIGN
         self._group = order.group
 
     def frame(self, frame: memoryview) -> None:

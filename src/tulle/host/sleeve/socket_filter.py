@@ -17,7 +17,7 @@ _PROGRAM = struct.Struct("@HP")
 _LOAD_WORD, LOAD_HALF, EQUAL, _AT_LEAST, _JUMP, _RETURN = 0x20, 0x28, 0x15, 0x35, 0x05, 0x06
 _UDP_HEADER, _HEAD = 8, 4
 _EVERYTHING = 0xFFFFFFFF
-_LONGEST = 4096
+_MAX_INSTRUCTIONS = 4096
 """Maximum length of a program in the kernel."""
 
 Instruction = tuple[int, int, int, int]
@@ -57,10 +57,12 @@ def accept_only(udp: socket.socket, prefixes: Collection[bytes]) -> bool:
     received.
     """
     code = program(prefixes)
-    if len(code) <= _LONGEST and attach(udp, code):
+    if len(code) <= _MAX_INSTRUCTIONS and attach(udp, code):
         return True
     _detach(udp)
-    return len(code) <= _LONGEST and attach(udp, code)  # the memory limit may allow one filter, but not two
+    return len(code) <= _MAX_INSTRUCTIONS and attach(
+        udp, code
+    )  # the memory limit may allow one filter, but not two
 
 
 def attach(udp: socket.socket, code: Sequence[Instruction]) -> bool:

@@ -33,11 +33,11 @@ _REQUEST = struct.Struct("16sH22x")
 _HEAD = 10
 _NO_OFFLOAD = bytes(_HEAD)
 _SHORTAGES = (errno.ENOMEM, errno.ENOBUFS, errno.EINTR)
-LARGEST = 70_000
+MAX_FRAME_SIZE = 70_000
 """Maximum size of a frame: a packet of 64 KB with headers."""
 _SMALL = 256
 """Bytes; frames of a bulk transfer are larger, except acknowledgements."""
-AT_ONCE = 16
+BATCH_SIZE = 16
 """Frames per read."""
 _READS_PER_TURN = 64
 _OCTETS_PER_TURN = 1 << 20
@@ -66,7 +66,7 @@ class Tap:
         self._end_reading: Callable[[], None] | None = None
         self._take: Callable[[bytes], None] | None = None
         self._take_data: TakeData | None = None
-        self._buffers = [room(LARGEST) for _ in range(AT_ONCE)]
+        self._buffers = [room(MAX_FRAME_SIZE) for _ in range(BATCH_SIZE)]
         self._last_read = 0.0
         self._bulk = False
         """Whether large frames arrive, which are read together."""
@@ -212,13 +212,13 @@ class Tap:
         octets = count = 0
         controlled = False
         while count < _READS_PER_TURN and octets < _OCTETS_PER_TURN:
-            frames = self._read_frames(AT_ONCE)
+            frames = self._read_frames(BATCH_SIZE)
             for control in self._separate(frames):
                 controlled = True
                 self._dispatch(control, take)
             count += len(frames)
             octets += sum(map(len, frames))
-            if len(frames) < AT_ONCE:
+            if len(frames) < BATCH_SIZE:
                 break
         self._bulk = octets > count * _SMALL
         self._last_read = time.monotonic()

@@ -26,7 +26,7 @@ _LAST_HOP_AT = PREFIX - _LAST_HOP.size
 """The end of the TAP header: the neighbour from which the frame comes."""
 
 ETHERNET = 14
-_SHORTEST = PREFIX + ETHERNET
+_MIN_FRAME = PREFIX + ETHERNET
 MAX_FRAME = 65536 + PREFIX + ETHERNET + 8
 """Maximum size of frames from the kernel: the limit of IP, and a few bytes for VLAN tags."""
 
@@ -37,7 +37,7 @@ _LOCAL_ETHERTYPE = 0x0800
 HOPS = 64
 """Hop limit for frames from peers that do not count hops."""
 
-_LEAST_SEGMENT = 48
+_MIN_SEGMENT = 48
 """Minimum payload of segments, below any TCP segment size; smaller values would only waste CPU time."""
 
 
@@ -85,7 +85,7 @@ def set_last_hop(frames: Iterable[memoryview], via: int) -> list[memoryview]:
     """
     fit, last_hop = [], _LAST_HOP.pack(via, _LOCAL_ETHERTYPE)
     for frame in frames:
-        if _SHORTEST <= len(frame) <= MAX_FRAME and (not frame[1] or _is_valid_gso(frame)):
+        if _MIN_FRAME <= len(frame) <= MAX_FRAME and (not frame[1] or _is_valid_gso(frame)):
             frame[_KIND_AT] = DATA
             frame[_LAST_HOP_AT:PREFIX] = last_hop
             fit.append(frame)
@@ -95,7 +95,7 @@ def set_last_hop(frames: Iterable[memoryview], via: int) -> list[memoryview]:
 def _is_valid_gso(frame: memoryview) -> bool:
     """Whether the kernel can split this superframe, and not into too many packets."""
     kind, size = _GSO.unpack_from(frame)
-    return kind & ~_ECN in (TCP4, TCP6, UDP) and size >= _LEAST_SEGMENT
+    return kind & ~_ECN in (TCP4, TCP6, UDP) and size >= _MIN_SEGMENT
 
 
 def without_offload(frame: memoryview | bytearray) -> bytes:

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Sequence
 
 from tulle.host.sleeve.msghdr import room
-from tulle.host.sleeve.tap import LARGEST, Tap
+from tulle.host.sleeve.tap import MAX_FRAME_SIZE, Tap
 from tulle.host.sleeve.vnet_header import NEEDS_CHECKSUM, NO_OFFLOAD, PREFIX, TAP_HEADER, VNET, read_vnet
 from tulle.host.userspace.switch import Switch
 
@@ -42,7 +42,7 @@ class Copies:
     def take(self, frame: memoryview | bytes) -> memoryview:
         """A copy of a frame at the beginning of a buffer."""
         if self._used == len(self._buffers):
-            self._buffers.append(room(LARGEST))
+            self._buffers.append(room(MAX_FRAME_SIZE))
         buffer = self._buffers[self._used][: len(frame)]
         self._used += 1
         buffer[:] = frame

@@ -24,7 +24,7 @@ _REMOVE_PEER, _REPLACE_ALLOWED = 1, 2
 _ALLOWED_FAMILY, _ALLOWED_ADDRESS, _ALLOWED_LENGTH = 1, 2, 3
 _IPV4_SIZE = 16
 """Bytes of an IPv4 endpoint; the kernel accepts no others."""
-_AT_ONCE = 100
+_PEERS_PER_MESSAGE = 100
 """Peers in one message, which can have 64 KB."""
 
 
@@ -98,8 +98,10 @@ class WireguardSocket(NetlinkSocket):
             for key in unwanted
         ]
         entries += map(_encode_peer, wanted)
-        for start in range(0, len(entries), _AT_ONCE):
-            listed = b"".join(attribute(NESTED, entry) for entry in entries[start : start + _AT_ONCE])
+        for start in range(0, len(entries), _PEERS_PER_MESSAGE):
+            listed = b"".join(
+                attribute(NESTED, entry) for entry in entries[start : start + _PEERS_PER_MESSAGE]
+            )
             self._set(name, attribute(_PEERS | NESTED, listed))
 
     def _set(self, name: str, body: bytes) -> None:

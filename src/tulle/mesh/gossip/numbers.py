@@ -4,7 +4,7 @@ Any member can send any number, through a bug or on purpose, and records spread 
 impossible number must neither crash a host nor win every later merge, so channels ignore such a record.
 """
 
-HIGHEST_VERSION = 3 << 31
+MAX_VERSION = 3 << 31
 """Versions count changes, so no real version gets this high. There is room for changes after each 32-bit
 number."""
 
@@ -14,12 +14,12 @@ LAST_TIME = (1 << 32) - 1
 
 def is_version(number: int) -> bool:
     """Whether this is a plausible version."""
-    return 0 <= number <= HIGHEST_VERSION
+    return 0 <= number <= MAX_VERSION
 
 
 def next_version(version: int) -> int:
     """The version that a record gets when it changes."""
-    return min(version + 1, HIGHEST_VERSION)
+    return min(version + 1, MAX_VERSION)
 
 
 def is_peer(number: int) -> bool:

@@ -17,7 +17,7 @@ from types import MappingProxyType
 
 import msgspec
 
-from tulle.mesh.gossip.numbers import HIGHEST_VERSION, is_version, next_version
+from tulle.mesh.gossip.numbers import MAX_VERSION, is_version, next_version
 from tulle.mesh.peer_summary import ConnectionSummary, PeerSummary
 from tulle.mesh.peername import PeerName
 from tulle.mesh.short_ids import ShortIds
@@ -168,7 +168,7 @@ class Topology:
         necessary."""
         me = self.me
         foreign = theirs.uid != me.uid and theirs.version >= me.version
-        if not (foreign or theirs.version > me.version) or theirs.version == HIGHEST_VERSION:
+        if not (foreign or theirs.version > me.version) or theirs.version == MAX_VERSION:
             return False
         self._put(replace(me, version=next_version(theirs.version)))
         return True

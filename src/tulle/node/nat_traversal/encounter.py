@@ -10,7 +10,7 @@ from tulle.datapath.sleeve.commands import NativePath, UdpAddress
 from tulle.mesh.dialing.backoff import Backoff
 from tulle.mesh.peername import PeerName
 
-LONGEST_PAUSE = 240.0
+MAX_PAUSE = 240.0
 """Maximum seconds between two attempts; new addresses of either end shorten the pause."""
 
 PAUSE_SECONDS = 2.0
@@ -89,7 +89,7 @@ class Encounter:
     last_frame_at: float = -math.inf
     tries: int = 0
     reason: str = "not tried yet"
-    backoff: Backoff = field(default_factory=lambda: Backoff(LONGEST_PAUSE))
+    backoff: Backoff = field(default_factory=lambda: Backoff(MAX_PAUSE))
 
     @property
     def deadline(self) -> float:

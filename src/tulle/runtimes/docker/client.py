@@ -25,7 +25,7 @@ TIMEOUT = 10.0
 LIST_TIMEOUT = 1.0
 """Seconds for a list of containers while a user waits for it."""
 
-_LONGEST_EVENT = 1 << 20
+_MAX_EVENT_SIZE = 1 << 20
 """Bytes; an event contains all labels of its container."""
 
 
@@ -304,7 +304,7 @@ class DockerClient:
     async def _each_event(self, answer: aiohttp.ClientResponse) -> AsyncIterator[Event]:
         while True:
             with self._explained():
-                line = await answer.content.readline(max_line_length=_LONGEST_EVENT)
+                line = await answer.content.readline(max_line_length=_MAX_EVENT_SIZE)
             if not line:
                 raise EngineUnreachable(self.socket, "it ended")
             yield _decoded(line, Event)

@@ -26,7 +26,7 @@ ACTIONS = (
 )
 """The actions on containers and networks that are requested from the engine."""
 
-FIRST_PAUSE, LONGEST_PAUSE = 0.1, 2.0
+FIRST_PAUSE, MAX_PAUSE = 0.1, 2.0
 """Seconds between attempts to reach the engine; the pause doubles each time."""
 
 
@@ -79,7 +79,7 @@ class Watch:
             if self._failure is None or self._is_there():
                 await self._try_to_follow()
             await asyncio.sleep(self._pause)
-            self._pause = min(self._pause * 2, LONGEST_PAUSE)
+            self._pause = min(self._pause * 2, MAX_PAUSE)
 
     async def _try_to_follow(self) -> None:
         try:

@@ -20,7 +20,7 @@ _BRANCH, _LEAF = struct.Struct("=IIQ"), struct.Struct("=4xIII")
 _BUCKET = struct.Struct("=Q8x")
 """Its root; 0: its only page follows."""
 _IS_BRANCH = 1
-_DEEPEST = 32
+_MAX_DEPTH = 32
 _PAUSE = 0.005
 
 
@@ -89,7 +89,7 @@ def _value(data: mmap.mmap, size: int, page: int, keys: Sequence[bytes]) -> byte
 
 def _values(data: mmap.mmap, size: int, page: int, depth: int = 0) -> Iterator[int]:
     """The offsets of all values in the tree that begins at the offset ``page``."""
-    if depth == _DEEPEST:
+    if depth == _MAX_DEPTH:
         raise ValueError("the database is damaged")
     flags, count = _PAGE.unpack_from(data, page)
     element = _BRANCH if flags & _IS_BRANCH else _LEAF
@@ -103,7 +103,7 @@ def _values(data: mmap.mmap, size: int, page: int, depth: int = 0) -> Iterator[i
 
 def _find(data: mmap.mmap, size: int, page: int, key: bytes) -> slice | None:
     """Where the value of a key is, in the tree that begins at the offset ``page``."""
-    for _ in range(_DEEPEST):
+    for _ in range(_MAX_DEPTH):
         flags, count = _PAGE.unpack_from(data, page)
         element, below = _BRANCH if flags & _IS_BRANCH else _LEAF, None
         for at in range(page + _PAGE.size, page + _PAGE.size + count * element.size, element.size):

@@ -13,7 +13,7 @@ from tulle.instant import Instant
 from tulle.mesh.channel import Broadcast
 from tulle.mesh.gossip.early_records import KEEP_SECONDS as STRANGERS_KEPT
 from tulle.mesh.gossip.early_records import MAX_RECORDS as MAX_STRANGERS
-from tulle.mesh.gossip.numbers import HIGHEST_VERSION
+from tulle.mesh.gossip.numbers import MAX_VERSION
 from tulle.mesh.gossip.peer_records import MIN_INTERVAL
 from tulle.mesh.peername import PeerName
 
@@ -139,10 +139,10 @@ def test_nothing_is_sent_before_the_own_groups_are_known() -> None:
 def test_versions_stop_at_the_maximum() -> None:
     one = channel()
     one.want(named("239.1.1.1"), "", at(0))
-    tell(one, {ME: Interest(HIGHEST_VERSION, named("239.9.9.9"))}, 5)
-    assert one.interests[ME].version == HIGHEST_VERSION
-    tell(one, {ME: Interest(HIGHEST_VERSION), PeerName(2): Interest(HIGHEST_VERSION + 1)}, 5)
-    assert one.interests == {ME: Interest(HIGHEST_VERSION, named("239.1.1.1"))}
+    tell(one, {ME: Interest(MAX_VERSION, named("239.9.9.9"))}, 5)
+    assert one.interests[ME].version == MAX_VERSION
+    tell(one, {ME: Interest(MAX_VERSION), PeerName(2): Interest(MAX_VERSION + 1)}, 5)
+    assert one.interests == {ME: Interest(MAX_VERSION, named("239.1.1.1"))}
 
 
 def test_peers_that_are_gone_are_forgotten_but_never_this_one() -> None:

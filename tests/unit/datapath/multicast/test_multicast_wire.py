@@ -6,7 +6,7 @@ from datapath.multicast.interests import interests, named
 from tulle.datapath.multicast.record import MAX_GROUPS, Group, Interest
 from tulle.datapath.multicast.wire import FORMAT, decode, encode
 from tulle.errors import BadMessage
-from tulle.mesh.gossip.numbers import HIGHEST_VERSION
+from tulle.mesh.gossip.numbers import MAX_VERSION
 from tulle.mesh.peername import PeerName
 
 names = st.integers(1, (1 << 48) - 1).map(PeerName)
@@ -26,7 +26,7 @@ def test_the_bytes() -> None:
 
 def test_the_largest_there_can_be() -> None:
     crowd = frozenset(Group(b"\xff\x0e" + number.to_bytes(14, "big")) for number in range(MAX_GROUPS))
-    told = {PeerName(1): Interest(HIGHEST_VERSION, crowd)}
+    told = {PeerName(1): Interest(MAX_VERSION, crowd)}
     assert decode(encode(told)) == told
 
 

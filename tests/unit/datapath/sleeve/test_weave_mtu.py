@@ -2,7 +2,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tulle.datapath.sleeve.weave_mtu import RETEST, SMALLEST, MtuSearch
+from tulle.datapath.sleeve.weave_mtu import MIN_MTU, RETEST, MtuSearch
 
 
 class Path:
@@ -51,7 +51,7 @@ def test_an_mtu_reported_by_the_kernel_is_used_at_once_and_tested() -> None:
     assert path.search.rtt == pytest.approx(0.001)
 
 
-@given(st.integers(SMALLEST, 3000), st.integers(SMALLEST, 3000), st.sampled_from([0.0001, 0.02, 0.3]))
+@given(st.integers(MIN_MTU, 3000), st.integers(MIN_MTU, 3000), st.sampled_from([0.0001, 0.02, 0.3]))
 def test_it_finds_what_the_path_takes(takes: int, limit: int, rtt: float) -> None:
     path = Path(takes, rtt)
     path.limit(limit)
@@ -68,14 +68,14 @@ def test_a_black_hole_is_not_trusted_for_long() -> None:
     assert path.search.in_use == 1000
 
 
-@given(st.integers(SMALLEST, 1438), st.integers(SMALLEST, 1438))
+@given(st.integers(MIN_MTU, 1438), st.integers(MIN_MTU, 1438))
 def test_it_follows_a_path_that_changes(first: int, then: int) -> None:
     path = Path(first)
     path.limit(1438)
     path.run(60)
     path.takes = then
     path.run(RETEST + 2.7)
-    assert path.search.in_use <= max(then, SMALLEST)
+    assert path.search.in_use <= max(then, MIN_MTU)
     path.limit(1438)
     path.run(30)
     path.limit(1438)
@@ -163,13 +163,13 @@ def test_a_late_acknowledgement_counts() -> None:
     assert path.search.in_use == 1438
 
 
-@pytest.mark.parametrize("mtu", [0, SMALLEST - 1, 1439, 65535])
+@pytest.mark.parametrize("mtu", [0, MIN_MTU - 1, 1439, 65535])
 def test_acknowledgements_of_what_cannot_be_are_ignored(mtu: int) -> None:
     path = Path(0)
     path.limit(1438)
     path.search.passed(mtu, path.now)
     path.run(10)
-    assert path.search.in_use == SMALLEST
+    assert path.search.in_use == MIN_MTU
 
 
 def test_what_was_given_up_is_tested_at_a_bounded_pace() -> None:

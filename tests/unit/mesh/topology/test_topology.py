@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 
 from mesh.builders import edge, summary
-from tulle.mesh.gossip.numbers import HIGHEST_VERSION
+from tulle.mesh.gossip.numbers import MAX_VERSION
 from tulle.mesh.peer_summary import PeerSummary
 from tulle.mesh.peername import PeerName
 from tulle.mesh.topology import topology as module
@@ -130,17 +130,17 @@ def test_equal_version_of_another_uid_is_contested() -> None:
 
 def test_our_version_cannot_overflow() -> None:
     topology = Topology(summary(1, version=2, uid=5))
-    assert not topology.merge([summary(1, version=HIGHEST_VERSION, uid=4)]).self_conflict
-    topology.merge([summary(1, version=HIGHEST_VERSION - 1, uid=4)])
+    assert not topology.merge([summary(1, version=MAX_VERSION, uid=4)]).self_conflict
+    topology.merge([summary(1, version=MAX_VERSION - 1, uid=4)])
     topology.connect(edge(2))
     topology.disconnect(edge(2).name)
-    assert topology.me.version == HIGHEST_VERSION
+    assert topology.me.version == MAX_VERSION
 
 
 def test_a_version_that_nobody_can_have_counted_says_nothing() -> None:
     """The host itself could never correct what another one says of it in this way."""
     topology = Topology(summary(1))
-    for version in (HIGHEST_VERSION + 1, 2**64 - 1):
+    for version in (MAX_VERSION + 1, 2**64 - 1):
         assert topology.merge([summary(2, version=version)]).fresh == frozenset()
     assert topology.merge([summary(2, version=7)]).fresh == {2}
 

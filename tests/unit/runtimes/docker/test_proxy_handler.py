@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from runtimes.docker.raw_engine import ID, Exchange, Proxied, ok, parsed, proxied
-from tulle.runtimes.docker.proxy.http_message import LONGEST_BODY, LONGEST_HEAD, Malformed, read_request
+from tulle.runtimes.docker.proxy.http_message import MAX_BODY_SIZE, MAX_HEAD_SIZE, Malformed, read_request
 
 UPGRADE = (
     b"POST /v1.41/containers/web/attach?stream=1 HTTP/1.1\r\nHost: docker\r\n"
@@ -148,8 +148,8 @@ MALFORMED = [
     (CREATE + b"Content-Length: -1\r\n\r\n", 400),
     (CREATE + b"Content-Length: 1\r\nContent-Length: 2\r\n\r\n", 400),
     (CREATE + b"Transfer-Encoding: chunked\r\n\r\nzz\r\n", 400),
-    (b"GET / HTTP/1.1\r\nHost: docker\r\nX: " + b"y" * LONGEST_HEAD * 2, 431),
-    (CREATE + b"Content-Length: %d\r\n\r\n" % (LONGEST_BODY + 1) + b" " * (LONGEST_BODY + 1), 413),
+    (b"GET / HTTP/1.1\r\nHost: docker\r\nX: " + b"y" * MAX_HEAD_SIZE * 2, 431),
+    (CREATE + b"Content-Length: %d\r\n\r\n" % (MAX_BODY_SIZE + 1) + b" " * (MAX_BODY_SIZE + 1), 413),
 ]
 
 

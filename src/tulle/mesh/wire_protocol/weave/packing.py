@@ -19,7 +19,7 @@ FEATURE = "Deflate"
 PACKED = 0x67
 """The tag of a compressed message."""
 
-SHORTEST, LONGEST = 128, 1 << 20
+MIN_SIZE, MAX_SIZE = 128, 1 << 20
 """Minimum and maximum bytes of messages that are compressed."""
 
 _PACKABLE = frozenset((GOSSIP, UNICAST, BROADCAST))
@@ -36,7 +36,7 @@ class Packer:
 
     def pack(self, body: bytes) -> bytes:
         """Compress a message. It must be sent, or the next ones cannot be decompressed."""
-        if not SHORTEST <= len(body) <= LONGEST or body[0] not in _PACKABLE:
+        if not MIN_SIZE <= len(body) <= MAX_SIZE or body[0] not in _PACKABLE:
             return body
         packed = self._stream.compress(body) + self._stream.flush(zlib.Z_SYNC_FLUSH)
         return bytes((PACKED,)) + packed.removesuffix(_TAIL)
@@ -53,10 +53,10 @@ class Unpacker:
         if body[:1] != bytes((PACKED,)):
             return body
         try:
-            message = self._stream.decompress(body[1:] + _TAIL, LONGEST + 1)
+            message = self._stream.decompress(body[1:] + _TAIL, MAX_SIZE + 1)
         except zlib.error:
             raise BadMessage("a compressed message is damaged") from None
-        if len(message) > LONGEST or self._stream.unconsumed_tail or self._stream.eof:
+        if len(message) > MAX_SIZE or self._stream.unconsumed_tail or self._stream.eof:
             raise BadMessage("a compressed message is too long, or ends the stream")
         if not message or message[0] not in _PACKABLE:
             raise BadMessage("a message that is no gossip is compressed")

@@ -35,7 +35,7 @@ Handler = Callable[[Any], Awaitable[Answer]]
 Call = tuple[type[msgspec.Struct], Handler]
 
 CONTENT_TYPE = "application/vnd.docker.plugins.v1.1+json"
-LARGEST_BODY = 1 << 20
+MAX_BODY_SIZE = 1 << 20
 IMPLEMENTS = {"Implements": ["NetworkDriver", "IpamDriver"]}
 
 
@@ -102,7 +102,7 @@ _IGNORED = (
 
 def make_app(table: Mapping[str, Call]) -> web.Application:
     """The HTTP application for Docker's requests."""
-    app = web.Application(client_max_size=LARGEST_BODY)
+    app = web.Application(client_max_size=MAX_BODY_SIZE)
 
     async def activate(_request: web.Request) -> web.Response:
         return _answer(IMPLEMENTS)

@@ -61,12 +61,12 @@ CHECK_INTERVAL = 2.0
 _FIRST_FILE = 3
 """The descriptor of the first socket from systemd."""
 
-LONGEST_REASON = 200
+MAX_REASON_SIZE = 200
 """Bytes of the reason why a daemon cannot get the socket."""
 
 _TIMEOUT = 10.0
 _DAEMON_TIMEOUT = 60.0
-_LARGEST = 1 << 20
+_MAX_BODY_SIZE = 1 << 20
 
 
 def answer(call: str) -> tuple[int, Answer]:
@@ -85,7 +85,7 @@ class _Handler(http.server.BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         """Read the body, respond, close."""
-        request = self.rfile.read(min(int(self.headers.get("Content-Length") or 0), _LARGEST))
+        request = self.rfile.read(min(int(self.headers.get("Content-Length") or 0), _MAX_BODY_SIZE))
         status, reply = answer(self.path.lstrip("/"))
         body = json.dumps(reply).encode()
         responder = self.server
@@ -182,7 +182,7 @@ class Responder:
                 self._listener = self._replaced(self._listener, self._path)
             except OSError as error:  # for example a full disk; the daemon tries again
                 with borrower, contextlib.suppress(OSError):
-                    borrower.send(str(error).encode()[:LONGEST_REASON])
+                    borrower.send(str(error).encode()[:MAX_REASON_SIZE])
                 return
         self._selector.unregister(self._listener)
         self._borrower = borrower

@@ -13,7 +13,7 @@ import sys
 from pathlib import Path
 
 from tulle.errors import UserError
-from tulle.runtimes.docker.plugin.responder import LONGEST_REASON
+from tulle.runtimes.docker.plugin.responder import MAX_REASON_SIZE
 
 END = b"end"
 """The message that stops the responder; see ``responder.END``."""
@@ -72,7 +72,7 @@ def _received(lender: socket.socket) -> socket.socket | str:
     lender.settimeout(_TIMEOUT)
     size = array.array("i").itemsize
     try:
-        answer, files, _, _ = socket.recv_fds(lender, LONGEST_REASON, size)
+        answer, files, _, _ = socket.recv_fds(lender, MAX_REASON_SIZE, size)
     except OSError:
         return ""
     if not files:

@@ -17,7 +17,7 @@ HELPER = f"{INSIDE}/wait"
 VARIABLES = ("TULLE_CIDR", "WEAVE_CIDR")
 """Environment variables with the addresses of a container. The first one that is set applies."""
 
-_LONGEST_HOSTNAME = 63
+_MAX_HOSTNAME_LENGTH = 63
 _ATTACHED_MODES = ("", "default", "bridge", "none")
 """Network modes in which containers are attached. In others they are on a network of a driver, or have none
 of their own."""
@@ -155,7 +155,7 @@ def _set_hostname(body: Json, name: str, joining: JoinOptions) -> None:
         return
     labels = {key: str(value) for key, value in part(body, "Labels").items()}
     hostname = derived_hostname(joining.options, name, labels)
-    if hostname and len(hostname) <= _LONGEST_HOSTNAME:
+    if hostname and len(hostname) <= _MAX_HOSTNAME_LENGTH:
         domain = resolver.domain.rstrip(".")
         put(body, "Hostname", hostname)
         if not joining.own_users:

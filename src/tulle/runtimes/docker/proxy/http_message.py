@@ -15,8 +15,8 @@ import msgspec
 from tulle.errors import UserError
 from tulle.runtimes.docker.proxy.stream import Stream
 
-LONGEST_HEAD = 1 << 16
-LONGEST_BODY = 1 << 23
+MAX_HEAD_SIZE = 1 << 16
+MAX_BODY_SIZE = 1 << 23
 """Limit in bytes for a body that is parsed; others have none."""
 
 Headers = Sequence[tuple[bytes, bytes]]
@@ -88,7 +88,7 @@ class Answer(msgspec.Struct, frozen=True):
 
 async def read_request(client: Stream) -> Request | None:
     """The next request of a client; None when there is none. Raises Malformed."""
-    parser = h11.Connection(h11.SERVER, max_incomplete_event_size=LONGEST_HEAD)
+    parser = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_HEAD_SIZE)
     event = await _next(parser, client, "request")
     if not isinstance(event, h11.Request):
         return None
@@ -104,7 +104,7 @@ async def read_request(client: Stream) -> Request | None:
 
 async def read_answer(engine: Stream, method: str) -> Answer:
     """The engine's response to a request. Raises Malformed."""
-    parser = h11.Connection(h11.CLIENT, max_incomplete_event_size=LONGEST_HEAD)
+    parser = h11.Connection(h11.CLIENT, max_incomplete_event_size=MAX_HEAD_SIZE)
     parser.send(h11.Request(method=method, target="/", headers=[("Host", "docker"), ("Connection", "close")]))
     parser.send(h11.EndOfMessage())
     while True:
@@ -131,8 +131,8 @@ async def _body(parser: h11.Connection, stream: Stream, what: str) -> bytes:
     while isinstance(event := await _next(parser, stream, what), h11.Data):
         parts.append(bytes(event.data))
         size += len(event.data)
-        if size > LONGEST_BODY:
-            raise Malformed(f"this {what} is longer than {LONGEST_BODY} bytes", 413)
+        if size > MAX_BODY_SIZE:
+            raise Malformed(f"this {what} is longer than {MAX_BODY_SIZE} bytes", 413)
     if not isinstance(event, h11.EndOfMessage):
         raise Malformed(f"the {what} ended too early", 400 if what == "request" else 502)
     return b"".join(parts)

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from tulle.errors import BadMessage
 from tulle.mesh.peername import PeerName
 from tulle.mesh.wire_protocol import GossipMessage, Heartbeat
-from tulle.mesh.wire_protocol.weave.packing import FEATURE, LONGEST, PACKED, SHORTEST, Packer, Unpacker
+from tulle.mesh.wire_protocol.weave.packing import FEATURE, MAX_SIZE, MIN_SIZE, PACKED, Packer, Unpacker
 from tulle.mesh.wire_protocol.weave.session import WeaveSession
 
 NEWS = GossipMessage("topology", PeerName(1), bytes(range(256)) * 2)
@@ -46,9 +46,9 @@ def test_every_message_is_understood_at_once(bodies: list[bytes]) -> None:
 
 def test_small_and_huge_messages_are_left_as_they_are() -> None:
     packer = Packer()
-    for size in (0, 1, SHORTEST - 1, LONGEST + 1):
+    for size in (0, 1, MIN_SIZE - 1, MAX_SIZE + 1):
         assert packer.pack(b"\4" * size) == b"\4" * size
-    assert len(packer.pack(b"\4" * LONGEST)) < 6000
+    assert len(packer.pack(b"\4" * MAX_SIZE)) < 6000
 
 
 def test_what_is_no_gossip_is_not_packed() -> None:
@@ -57,7 +57,7 @@ def test_what_is_no_gossip_is_not_packed() -> None:
 
 @pytest.mark.parametrize(
     "body",
-    [b"", b"\xff" * 20, raw(b"\4" * (LONGEST + 1)), raw(b"\7" * 200), zlib.compress(b"\4" * 200, wbits=-15)],
+    [b"", b"\xff" * 20, raw(b"\4" * (MAX_SIZE + 1)), raw(b"\7" * 200), zlib.compress(b"\4" * 200, wbits=-15)],
 )
 def test_what_cannot_be_or_is_too_long_is_bad(body: bytes) -> None:
     with pytest.raises(BadMessage):
