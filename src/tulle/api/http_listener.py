@@ -28,7 +28,7 @@ IDLE_TIMEOUT = 75.0
 """Seconds after which a connection is closed if the client sends no request, or does not read the
 response."""
 
-LINGERING = 1.0
+LINGER_TIMEOUT = 1.0
 """Seconds for which the rest of a rejected body is read, so that the client can read the response."""
 
 MAX_CLIENTS = 512
@@ -82,7 +82,7 @@ class HttpListener:
             server,
             loop=loop,
             access_log=None,  # type: ignore[arg-type]  # aiohttp documents None
-            lingering_time=LINGERING,
+            lingering_time=LINGER_TIMEOUT,
             max_line_size=MAX_URL,
             logger=_logger(),
         )

@@ -40,7 +40,7 @@ def _check_peer(text: str) -> None:
 
 PEER = CheckedText("peer", _check_peer)
 
-ATTEMPT = 6.0
+CONNECT_TIMEOUT = 6.0
 """Seconds for which ``connect`` waits for the result of the first attempts."""
 
 _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
@@ -66,7 +66,7 @@ def connect(session: Session, replace: bool, peers: tuple[str, ...]) -> None:
 
 def _report_failures(client: Client, peers: Sequence[str]) -> None:
     """Wait for the first attempts. A failed attempt is not an error, because it is retried."""
-    deadline = time.monotonic() + ATTEMPT
+    deadline = time.monotonic() + CONNECT_TIMEOUT
     while True:
         late = time.monotonic() > deadline
         states = {peer: _failure(client, peer, late) for peer in peers}

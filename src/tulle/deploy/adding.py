@@ -18,7 +18,7 @@ from tulle.deploy.package import Package
 from tulle.deploy.ssh import Failed, Lost, Shell
 from tulle.deploy.survey import PROGRAM, Survey, check, survey
 from tulle.deploy.upgrading import ReportStep, upgrade
-from tulle.deploy.workplace import ABANDONED, workplace
+from tulle.deploy.workplace import CLEANUP_TIMEOUT, workplace
 from tulle.errors import UserError
 from tulle.host.socket_addresses import is_own_address
 from tulle.mesh.config import DEFAULT_PORT
@@ -184,7 +184,7 @@ def _undone(shell: Shell, place: str, before: Survey) -> str:
         version = shell.run(f"sh {place}/undo >/dev/null; installed_version").strip()
     except Lost:
         return (
-            f"It is unreachable now, and undoes everything by itself within {ABANDONED // 60} minutes,"
+            f"It is unreachable now, and undoes everything by itself within {CLEANUP_TIMEOUT // 60} minutes,"
             " unless it is connected by then"
         )
     except Failed as error:

@@ -6,7 +6,7 @@ from contextlib import contextmanager, suppress
 
 from tulle.deploy.ssh import FUNCTIONS, Failed, Shell
 
-ABANDONED = 1800
+CLEANUP_TIMEOUT = 1800
 """Seconds after which a host cleans up by itself, because the connection to it broke for good."""
 
 
@@ -33,7 +33,7 @@ END
 is_connected || sh {place}/undo
 rm -rf {place}
 END
-        systemd-run --quiet --unit={name} --on-active={ABANDONED} sh {place}/abandoned"""
+        systemd-run --quiet --unit={name} --on-active={CLEANUP_TIMEOUT} sh {place}/abandoned"""
     try:
         shell.run(start)
         yield place

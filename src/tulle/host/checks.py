@@ -12,7 +12,7 @@ from tulle.host.tasks import log_error
 
 log = logging.getLogger(__name__)
 
-SOON = 2.0
+RETRY_DELAY = 2.0
 """Seconds until what has failed or is unfinished is checked again."""
 _LONG = 2.0
 """Pauses of at least so many seconds are rounded down to a whole second of the clock."""
@@ -26,7 +26,7 @@ class Check:
 
     All requests during a call cause one more call. A requested call waits ``debounce`` seconds for further
     changes, and comes at least ``pace`` seconds after the last one. After errors, the pause doubles from
-    ``SOON`` up to ``longest``.
+    ``RETRY_DELAY`` up to ``longest``.
 
     ``what`` names the check in the log. A repeated error is logged once, ``expected`` ones at debug level.
     """
@@ -39,7 +39,7 @@ class Check:
         *,
         debounce: float = 0.0,
         pace: float = 0.0,
-        longest: float = SOON,
+        longest: float = RETRY_DELAY,
         expected: tuple[type[Exception], ...] = (),
     ) -> None:
         self._what, self._work, self._expected = what, work, expected
@@ -64,14 +64,14 @@ class Check:
 
     async def finish(self) -> None:
         """Check now, and again until that has succeeded and nothing more is due."""
-        failure, retry = "", SOON
+        failure, retry = "", RETRY_DELAY
         while True:
             self.was_requested, self._requested = self._requested, False
             self._due.clear()
             try:
                 result = self._work()
                 pause = await result if isinstance(result, Awaitable) else result
-                failure, retry = "", SOON
+                failure, retry = "", RETRY_DELAY
             except Exception as error:
                 if repr(error) != failure:
                     self._log(error)

@@ -8,7 +8,7 @@ Without ``consensus=N``, only the votes of the peers named at launch count, and 
 a different list. A peer that was given none creates the ring alone, and the peers that were launched with its
 address cannot know that. So a peer first needs the votes of all named peers, even before it votes for a peer
 outside its list. Then every quorum includes the peer that was launched first. A named peer may be gone for
-good, so after ``PATIENCE`` a majority is enough.
+good, so after ``ALL_VOTES_TIMEOUT`` a majority is enough.
 
 To avoid competing proposals, only the reachable peer with the lowest peer ID proposes, and the others ask it
 to. Since that peer may be an observer, twice as many peers may propose at each repetition.
@@ -34,7 +34,7 @@ REPEAT = 5.0
 MAX_SILENCE = 2
 """After so many proposals without the votes of the peers named at launch, they count as observers."""
 
-PATIENCE = 30.0
+ALL_VOTES_TIMEOUT = 30.0
 """Seconds, from the first message or request, during which all peers named at launch must vote. Busy hosts
 may take longer to connect than other hosts take to vote."""
 
@@ -74,7 +74,7 @@ class Election:
         """Proposals since we last learned of another voter."""
         self._majority = self.elector.quorum
         self._named = self._missing = 0
-        self._patient_until: float | None = None
+        self._all_votes_deadline: float | None = None
         self._observers: set[PeerName] = set()
         """Peers that told us of neither a ring nor a vote. Silent peers may have a ring."""
         self._withheld = False
@@ -102,16 +102,18 @@ class Election:
     def _update_quorum(self) -> None:
         """Require all named peers at first, and later a majority."""
         voters = self.elector.voters
-        everybody = 0 if voters is ALL_PEERS or not self.elector.patient else len(voters) + 1 + self._missing
+        everybody = (
+            0 if voters is ALL_PEERS or not self.elector.waits_for_voters else len(voters) + 1 + self._missing
+        )
         self.elector.quorum = max(self._majority, everybody)
 
-    def _is_patience_over(self, now: Instant) -> bool:
+    def _has_wait_expired(self, now: Instant) -> bool:
         """Whether the wait for all votes has just ended. The wait starts with the first call."""
-        if self._patient_until is None:
-            self._patient_until = now.mono + PATIENCE
-        if not self.elector.patient or now.mono < self._patient_until:
+        if self._all_votes_deadline is None:
+            self._all_votes_deadline = now.mono + ALL_VOTES_TIMEOUT
+        if not self.elector.waits_for_voters or now.mono < self._all_votes_deadline:
             return False
-        self.elector.patient = False
+        self.elector.waits_for_voters = False
         self._next_attempt = 0.0
         self._update_quorum()
         return True
@@ -131,7 +133,7 @@ class Election:
     def start(self, now: Instant, reachable: Set[PeerName]) -> Step:
         """A ring is needed here: propose, or request a ring, unless that was done a moment ago."""
         self.started = True
-        if self._is_patience_over(now):
+        if self._has_wait_expired(now):
             step = self._vote(reachable)
             if step != NOTHING:
                 return step
@@ -139,7 +141,7 @@ class Election:
 
     def asked(self, now: Instant, reachable: Set[PeerName]) -> Step:
         """Another peer needs a ring: propose if it is our turn."""
-        self._is_patience_over(now)
+        self._has_wait_expired(now)
         return self._attempt(now, reachable) or NOTHING
 
     def _attempt(self, now: Instant, reachable: Set[PeerName]) -> Step | None:
@@ -173,14 +175,14 @@ class Election:
         voters = self.elector.voters
         if voters is ALL_PEERS:
             return
-        silent = voters & self._observers if self.elector.patient else voters
+        silent = voters & self._observers if self.elector.waits_for_voters else voters
         if len(silent & reachable) + 1 >= self.elector.quorum:
             self.elector.voters = ALL_PEERS
             self._update_quorum()
 
     def merge(self, claims: Mapping[NodeId, Claims], now: Instant, reachable: Set[PeerName]) -> Step:
         """Merge the claims that a peer sent."""
-        is_over = self._is_patience_over(now)
+        is_over = self._has_wait_expired(now)
         return self._vote(reachable) if self.elector.update(claims) or is_over else NOTHING
 
     def _vote(self, reachable: Set[PeerName]) -> Step:

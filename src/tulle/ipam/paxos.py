@@ -85,7 +85,7 @@ class Elector:
         self.quorum = quorum
         self.voters: frozenset[PeerName] | AllPeers = ALL_PEERS
         """The peers whose votes are valid besides our own."""
-        self.patient = True
+        self.waits_for_voters = True
         """Whether we wait for our voters before we follow a proposer that is not among them."""
         self.claims: dict[NodeId, Claims] = {} if own is None else {me: own}
 
@@ -171,7 +171,7 @@ class Elector:
     def _may_follow(self, ballot: Proposal, followers: Iterable[NodeId]) -> bool:
         if (
             self.voters is ALL_PEERS
-            or not self.patient
+            or not self.waits_for_voters
             or ballot.proposer.name in {self.me.name, *self.voters}
         ):
             return True

@@ -16,7 +16,7 @@ from tulle.ipam.owned_ranges import OwnedRanges
 from tulle.ipam.requests import Allocate, Claim, Prime, Request
 from tulle.ipam.space_requests import SpaceRequests
 
-PATIENCE = 3.0
+OWNER_TIMEOUT = 3.0
 """Seconds after which a request for addresses of an unreachable owner is refused or explained. Just after a
 launch, no peer is reachable yet."""
 
@@ -87,7 +87,7 @@ class PendingRequests:
         for ticket, request in list(self.waiting.items()):
             if self._try(ticket, request, now):
                 self.cancel(ticket)
-            elif now.mono - self._added[ticket] >= PATIENCE and not isinstance(request, Prime):
+            elif now.mono - self._added[ticket] >= OWNER_TIMEOUT and not isinstance(request, Prime):
                 self._explain(ticket, request, now)
 
     def _try(self, ticket: int, request: Request, now: Instant) -> bool:
@@ -162,7 +162,7 @@ class PendingRequests:
                 return False
             if request.inherited:
                 return self._assign(ticket, request, request.interface)
-            if request.in_use or waited < PATIENCE:
+            if request.in_use or waited < OWNER_TIMEOUT:
                 return False
             kind = Kind.OUT_OF_REACH
             problem = f"it is owned by other peer {label}, which is out of reach; choose another address"

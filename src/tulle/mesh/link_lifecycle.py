@@ -28,7 +28,7 @@ from tulle.mesh.links.handshake import (
     features,
     read_features,
 )
-from tulle.mesh.links.patience import Patience
+from tulle.mesh.links.peer_timeouts import PeerTimeouts
 from tulle.mesh.links.problems import RENAME, ProblemKind, Problems
 from tulle.mesh.links.required_settings import Disagreement, RequiredSetting, as_features, check_settings
 from tulle.mesh.links.table import LinkTable, Survivor, choose_survivor
@@ -82,7 +82,7 @@ class LinkLifecycle:
         self.required_settings: Callable[[], Sequence[RequiredSetting]] = tuple
         self.channel_names: list[str] = []
         """The gossip channels that the handshake announces."""
-        self._patience = Patience()
+        self._peer_timeouts = PeerTimeouts()
         self._wake_at = math.inf
         self._conn_ids: dict[LinkId, int] = {}
 
@@ -202,7 +202,7 @@ class LinkLifecycle:
         """Container frames no longer arrive: ask whether the peer is still there. Only tulle peers reply."""
         if link.hello is not None and link.hello.forwards_topology:
             assert link.peer is not None
-            link.probe(now, self._patience.seconds(link.peer))
+            link.probe(now, self._peer_timeouts.seconds(link.peer))
             self._wake_at = min(self._wake_at, link.next_deadline)
             self._wake(link)
 
@@ -322,7 +322,7 @@ class LinkLifecycle:
         if not self._make_room(link.hello.name, now):
             self.close(link, self._limit_reached, now)
             return
-        self._patience.connected(link.hello.name, link.hello.uid)
+        self._peer_timeouts.connected(link.hello.name, link.hello.uid)
         link.promote(now)
         self._wake_at = min(self._wake_at, link.next_deadline)
         self._links.mark_up(link)
@@ -373,7 +373,7 @@ class LinkLifecycle:
             self._resolve_duplicate(link, now)
         else:
             if link.peer is not None and link.hello is not None:
-                self._patience.gave_up(link.peer, link.hello.uid)
+                self._peer_timeouts.gave_up(link.peer, link.hello.uid)
             self.close(link, f"no data arrived for {now.mono - link.last_heard:.0f} s", now)
 
     def _resolve_duplicate(self, duplicate: Link, now: Instant) -> None:

@@ -12,7 +12,7 @@ from ipam_cluster import Cluster
 
 from tulle.ipam.allocator import Allocator
 from tulle.ipam.config import Consensus, IpamConfig
-from tulle.ipam.election import PATIENCE
+from tulle.ipam.election import ALL_VOTES_TIMEOUT
 from tulle.mesh.peername import PeerName
 from tulle.sim.weave_net import WeaveNetElection
 
@@ -100,6 +100,6 @@ def divisions(seed: int, connects_within: float) -> set[tuple[PeerName, ...]]:
 @pytest.mark.parametrize("part", range(3))
 def test_the_range_is_divided_once(part: int) -> None:
     for seed in range(part, ORDERS, 3):
-        found = divisions(seed, PATIENCE * 0.9)
+        found = divisions(seed, ALL_VOTES_TIMEOUT * 0.9)
         assert len(found) == 1, f"seed {seed}: {found}"
         assert found != {()}, f"seed {seed}: nobody divided it"

@@ -5,7 +5,7 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from tulle.mesh.links import patience
+from tulle.mesh.links import peer_timeouts
 from tulle.mesh.views import LinkState
 from tulle.node.transport_choice import NEW_LINK_TIMEOUT
 from tulle.sim.checks import AllGranted, Settle
@@ -47,7 +47,7 @@ def test_a_connection_that_fails_before_the_first_frame_is_closed_soon(seed: int
     while [[view.state for view in mesh.links()] for mesh in ends] != [[LinkState.PENDING]] * 2:
         world.clock.run_until(world.clock.mono + 0.001)
     Partition(((1,), (2,))).apply(world)
-    world.clock.run_until(world.clock.mono + NEW_LINK_TIMEOUT + patience.SECONDS + 1)
+    world.clock.run_until(world.clock.mono + NEW_LINK_TIMEOUT + peer_timeouts.SECONDS + 1)
     assert [mesh.links() for mesh in ends] == [[], []]
 
 

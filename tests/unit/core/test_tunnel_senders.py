@@ -105,7 +105,7 @@ async def test_one_that_returns_stays(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def test_a_change_that_the_firewall_refuses_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(checks, "SOON", 0.0)
+    monkeypatch.setattr(checks, "RETRY_DELAY", 0.0)
     kernel, firewall = await open_kernel(monkeypatch)
     firewall.errors = [OSError("busy"), UserError("busy")]
     kernel.use_tables(tables("10.99.0.2"))

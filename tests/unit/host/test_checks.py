@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine, Sequence
 import pytest
 from virtual_clock import VirtualLoop
 
-from tulle.host.checks import SOON, Check
+from tulle.host.checks import RETRY_DELAY, Check
 
 
 class Work:
@@ -88,7 +88,7 @@ def test_work_knows_whether_only_time_has_passed() -> None:
 def test_errors_end_nothing_and_each_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     """With a traceback only if it is a fault in the code."""
     work = Work(OSError(24, "no files"), OSError(24, "no files"), KeyError(), ZeroDivisionError("ours"))
-    play(Check("the list of routes", work, longest=3 * SOON, expected=(KeyError,)), 100)
-    assert work.calls == [0, SOON, 3 * SOON, 6 * SOON, 9 * SOON]
+    play(Check("the list of routes", work, longest=3 * RETRY_DELAY, expected=(KeyError,)), 100)
+    assert work.calls == [0, RETRY_DELAY, 3 * RETRY_DELAY, 6 * RETRY_DELAY, 9 * RETRY_DELAY]
     assert [bool(record.exc_info) for record in caplog.records] == [False, True]
     assert all("the list of routes" in record.getMessage() for record in caplog.records)

@@ -4,7 +4,7 @@ import pytest
 
 from ipam.builders import NOW, A, B, C, config
 from tulle.ipam.config import Consensus, Observer, Seed
-from tulle.ipam.election import MAX_SILENCE, NOTHING, PATIENCE, REPEAT, Election, Step
+from tulle.ipam.election import ALL_VOTES_TIMEOUT, MAX_SILENCE, NOTHING, REPEAT, Election, Step
 from tulle.ipam.paxos import ALL_PEERS, Claims, NodeId, Proposal
 
 
@@ -66,10 +66,10 @@ def test_everybody_votes_if_the_peers_named_at_launch_are_observers() -> None:
 def test_a_peer_named_at_launch_that_says_nothing_may_have_divided_the_range() -> None:
     waiting = election(Consensus(None))
     waiting.expect_voters(1, 0, frozenset({B}))
-    for second in range(0, int(PATIENCE), 5):
+    for second in range(0, int(ALL_VOTES_TIMEOUT), 5):
         waiting.start(NOW.later(second), {B, C})
         assert waiting.elector.voters == {B}
-    waiting.start(NOW.later(PATIENCE), {B, C})
+    waiting.start(NOW.later(ALL_VOTES_TIMEOUT), {B, C})
     assert waiting.elector.voters is ALL_PEERS
 
 
@@ -88,7 +88,7 @@ def test_later_a_majority_is_enough() -> None:
     waiting = election(Consensus(None))
     waiting.expect_voters(2, 0, frozenset({C}), missing=1)
     waiting.start(NOW, {C})
-    ballot = waiting.start(NOW.later(PATIENCE), {C}).vote[1].promise
+    ballot = waiting.start(NOW.later(ALL_VOTES_TIMEOUT), {C}).vote[1].promise
     assert waiting.merge({NodeId(C, 1): Claims(promise=ballot)}, NOW, {C}).vote[1].accepted == ballot
 
 
@@ -162,4 +162,4 @@ def test_it_does_not_wait_for_long_for_the_peers_named_at_launch() -> None:
     waiting.expect_voters(1, 0, frozenset())
     ballot = Proposal(1, NodeId(C, 1))
     assert waiting.merge({NodeId(C, 1): Claims(promise=ballot)}, NOW, {C}) == NOTHING
-    assert waiting.start(NOW.later(PATIENCE), {C}).vote[1].promise == ballot
+    assert waiting.start(NOW.later(ALL_VOTES_TIMEOUT), {C}).vote[1].promise == ballot

@@ -4,7 +4,7 @@ import pytest
 
 from mesh.builders import config, edge, summary
 from mesh.stage import Stage
-from tulle.mesh.links import patience
+from tulle.mesh.links import peer_timeouts
 from tulle.mesh.links.connection import EXTRA_SECONDS
 from tulle.mesh.links.handshake import features
 from tulle.mesh.mesh_events import Address, CloseLink, Dial, LinkDown, LinkId, LinkUp, MeshEvent
@@ -148,7 +148,7 @@ def test_a_peer_that_no_frames_reach_and_that_does_not_answer_is_given_up_soon()
     stage.sent(link)
     stage.mesh.set_established(link, False, stage.now)
     assert HeartbeatRequest() in stage.sent(link)
-    events = stage.pass_time(patience.SECONDS)
+    events = stage.pass_time(peer_timeouts.SECONDS)
     assert [event.reason for event in events if isinstance(event, CloseLink)] == ["no data arrived for 7 s"]
 
 
@@ -157,7 +157,7 @@ def test_a_peer_that_answers_keeps_its_link_though_no_frames_reach_it() -> None:
     link = stage.meet(2)
     stage.mesh.set_established(link, True, stage.now)
     stage.mesh.set_established(link, False, stage.now)
-    stage.pass_time(patience.SECONDS / 2)
+    stage.pass_time(peer_timeouts.SECONDS / 2)
     stage.give(link, Heartbeat())
     stage.pass_time(30)
     assert [view.link for view in stage.mesh.links()] == [link]
@@ -170,7 +170,7 @@ def test_a_peer_that_was_only_slow_gets_more_time() -> None:
         stage.mesh.set_established(link, True, stage.now)
         stage.mesh.set_established(link, False, stage.now)
         stage.mesh.collect()
-        assert ups(stage.pass_time(seconds * patience.SECONDS - 0.5)) == []
+        assert ups(stage.pass_time(seconds * peer_timeouts.SECONDS - 0.5)) == []
         assert ups(stage.pass_time(1)) == [CloseLink, LinkDown]
 
 

@@ -11,7 +11,7 @@ from tulle.datapath.tables import Hop, ShortId, Tables
 from tulle.datapath.transport import SendControl, SendFrame
 from tulle.datapath.wireguard import WireguardPeer
 from tulle.errors import StorageError, UserError
-from tulle.ipam.election import PATIENCE
+from tulle.ipam.election import ALL_VOTES_TIMEOUT
 from tulle.mesh.dialing.known_peers import SAVE_SECONDS
 from tulle.mesh.outages import NOTICE
 from tulle.mesh.peername import PeerName
@@ -234,7 +234,7 @@ def test_the_election_counts_the_configured_peers() -> None:
     one.ipam.prime(1, world.now)
     world.settle()
     assert quorum(one) == 3  # at first all of them
-    world.pass_time(PATIENCE + 10)
+    world.pass_time(ALL_VOTES_TIMEOUT + 10)
     assert quorum(one) == 2
     assert one.answers == {}
     world.add(2)

@@ -36,7 +36,7 @@ from tulle.networks.network import SHARED, Network
 
 log = logging.getLogger(__name__)
 
-LOOK = 2.0
+RUN_STATE_TIMEOUT = 2.0
 """Seconds to wait until it is known whether containers without their interface still run."""
 
 
@@ -274,7 +274,7 @@ class AttachmentReconciler:
 
     async def differences(self, _complete: bool) -> list[Difference]:
         """See ``reconciler.Part``: running containers that lack an interface, or are not reconciled."""
-        await self._looks.finish(LOOK)
+        await self._looks.finish(RUN_STATE_TIMEOUT)
         found = []
         for container_id in self.unreconciled:
             removed = [endpoint for endpoint in self.endpoints.of(container_id) if endpoint.lacks_interface]

@@ -13,7 +13,7 @@ from tulle.host.tasks import Tasks
 HOLDER = "weave-net:"
 """The prefix of the holders of these addresses."""
 
-SHOWN = 3
+MAX_SHOWN = 3
 """How many containers the warning lists."""
 
 
@@ -65,9 +65,9 @@ class WeaveLeftovers:
             return []
         some = ", ".join(
             f"{port.name} ({' '.join(str(address) for address in port.addresses) or 'no address'})"
-            for port in self._ports[:SHOWN]
+            for port in self._ports[:MAX_SHOWN]
         )
-        more = f" and {len(self._ports) - SHOWN} more" if len(self._ports) > SHOWN else ""
+        more = f" and {len(self._ports) - MAX_SHOWN} more" if len(self._ports) > MAX_SHOWN else ""
         others = sorted({port.bridge for port in self._ports} - {self._bridge})
         reach = f"; those on the bridge {others[0]} reach no container of this network" if others else ""
         return [

@@ -2,7 +2,7 @@
 
 from collections import deque
 
-LONG = 0.5
+DELAY_THRESHOLD = 0.5
 """Seconds that the daemon must wait for the CPU to count as delayed."""
 OFTEN, WITHIN = 3, 60.0
 """This many delays within this many seconds are an overload. A single delay can be a pause of the whole
@@ -18,7 +18,7 @@ class Overload:
 
     def waited(self, delay: float, now: float) -> None:
         """The daemon ran ``delay`` seconds later than planned."""
-        if delay > LONG:
+        if delay > DELAY_THRESHOLD:
             self._delays.append((now, delay))
 
     def problem(self, now: float) -> str:

@@ -223,8 +223,8 @@ class NativePathMonitor:
         for number in [number for number, full in self._echoes.due_probes(now) if full]:
             self._echo = number
             self._send_probe(now)
-            patient = self._standing_by or now - self._down_since > _LONG_FAILURE
-            if patient and not self._echoes.healthy:
+            probes_slowly = self._standing_by or now - self._down_since > _LONG_FAILURE
+            if probes_slowly and not self._echoes.healthy:
                 self._echoes.next_probe = now + _LONG_PAUSE
         if now + TIMER_SLACK >= self._repeat_at:
             self._echoes.asked_again(self._echo, now)

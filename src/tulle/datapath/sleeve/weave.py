@@ -36,7 +36,7 @@ FRAGMENTATION_TRIES = 3
 ANSWERS_PER_SECOND = 200
 """Limit for replies to tests. Without a password any host can send tests."""
 
-ENOUGH = 400
+MIN_LOSS_SAMPLE = 400
 """Datagrams needed for a loss rate, because the other end's kernel may have refused some of those counted."""
 
 _USUAL_SIZE = 1500 - UDP_OVERHEAD
@@ -200,7 +200,7 @@ class WeavePathMonitor:
 
     def _loss(self) -> float | None:
         """The share of datagrams lost inbound; only encrypted datagrams are numbered by their sender."""
-        if not self._setup.encrypted or self._count.expected < ENOUGH:
+        if not self._setup.encrypted or self._count.expected < MIN_LOSS_SAMPLE:
             return None
         return max(0.0, 1 - self._count.received / self._count.expected)
 

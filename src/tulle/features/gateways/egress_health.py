@@ -1,8 +1,8 @@
 """Health checks of the uplinks for which this host is an egress gateway.
 
 A check pings the gateway's check address or, without one, probes the next hop (``host/probes/uplinks.py``).
-The result is gossiped to all hosts (``gateway_reports``), but only after ``AGREEING`` equal results in a row,
-so that one lost packet causes no failover.
+The result is gossiped to all hosts (``gateway_reports``), but only after ``RESULT_THRESHOLD`` equal results
+in a row, so that one lost packet causes no failover.
 """
 
 import asyncio
@@ -16,9 +16,9 @@ from tulle.mesh.peername import PeerName
 from tulle.resources.channel import Gateway
 from tulle.resources.gateway_reports import GatewayReports
 
-PATIENCE = 1.0
+PING_TIMEOUT = 1.0
 """Seconds for the reply to a ping."""
-AGREEING = 3
+RESULT_THRESHOLD = 3
 """Consecutive equal results that change the report. A failover ends the connections through this host."""
 
 
@@ -38,7 +38,9 @@ class EgressHealth:
         self._next_hops = {
             gateway: self._next_hops.get(gateway) or NextHops(gateway.subnet) for gateway in watched
         }
-        self._results = {gateway: self._results.get(gateway, deque(maxlen=AGREEING)) for gateway in gateways}
+        self._results = {
+            gateway: self._results.get(gateway, deque(maxlen=RESULT_THRESHOLD)) for gateway in gateways
+        }
         found = await asyncio.to_thread(self._ask_next_hops) if watched else {}
         found |= await _ping([gateway for gateway in gateways if gateway.check])
         for gateway, problem in found.items():
@@ -52,7 +54,7 @@ class EgressHealth:
         results, subject = self._results[gateway], gateway.subject(self._me)
         results.append(problem)
         told = self._reports.about(subject)
-        if results.count(problem) == AGREEING and problem != (told.problem if told else ""):
+        if results.count(problem) == RESULT_THRESHOLD and problem != (told.problem if told else ""):
             self._reports.tell(subject, self._me, problem)
 
 
@@ -63,7 +65,7 @@ async def _ping(gateways: Sequence[Gateway]) -> dict[Gateway, str]:
         pings = {
             gateway: opened.enter_context(closing(Ping(ip_address(gateway.check)))) for gateway in gateways
         }
-        await asyncio.sleep(PATIENCE)
+        await asyncio.sleep(PING_TIMEOUT)
         return {
             gateway: "" if ping.is_answered() else f"{gateway.check} does not answer ping"
             for gateway, ping in pings.items()

@@ -13,9 +13,9 @@ from tulle.mesh.peername import PeerName, format_name
 from tulle.networks.network import Network
 from tulle.node.node import Node
 
-INTRODUCTION = 10.0
+VERSION_TIMEOUT = 10.0
 """Seconds in which a new host announces its version, unless it is too old for that."""
-SYNC = 5.0
+SYNC_DELAY = 5.0
 """Seconds after a host's version in which the rest of its state arrives."""
 
 
@@ -58,7 +58,7 @@ class GatewayHosts:
                 self._ids[host], self._names[host] = ShortId(short_id), node.mesh.nickname(host)
         connected = {self.me, *node.mesh.routes.unicast_all}
         if self._synced_at == math.inf and any(self.is_able(host) for host in connected - {self.me}):
-            self._synced_at = mono + SYNC
+            self._synced_at = mono + SYNC_DELAY
         silent = [host for host in connected if self.is_able(host) is None]
         self._without_version = {host: self._without_version.get(host, mono) for host in silent}
 
@@ -83,7 +83,7 @@ class GatewayHosts:
     def unable(self) -> list[str]:
         """The connected hosts whose containers cannot use the gateways of others."""
         connected, mono = {self.me, *self._node.mesh.routes.unicast_all}, now().mono
-        old = [host for host, since in self._without_version.items() if mono > since + INTRODUCTION]
+        old = [host for host, since in self._without_version.items() if mono > since + VERSION_TIMEOUT]
         return sorted(self.name(host) for host in connected if host in old or self.is_able(host) is False)
 
     def name(self, host: PeerName) -> str:

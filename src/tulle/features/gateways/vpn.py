@@ -35,11 +35,11 @@ log = logging.getLogger(__name__)
 
 MAX_CLIENTS = 1024
 MIN_IPV6_MTU = 1280
-_SHOWN = 5
+_MAX_SHOWN = 5
 """Clients with a line of their own in the status."""
 ADDRESS_WAIT = 10.0
 """Timeout in seconds for the allocation of a client's address."""
-CERTAIN = 60.0
+DELETION_DELAY = 60.0
 """Seconds until the clients of a former member, which are revoked immediately, are deleted. Statements about
 members arrive in any order, so a host can briefly seem not to be a member.
 """
@@ -210,7 +210,7 @@ class VpnClients:
         former, mono = members.view.sets.known - members.view.present, now().mono
         self._former = {key: self._former.get(key, mono) for key in former}
         for client in self._node.settings.of_kind(Client):
-            if mono > self._former.get(client.added_by, mono) + CERTAIN:
+            if mono > self._former.get(client.added_by, mono) + DELETION_DELAY:
                 log.warning("the client %s was removed with the host that added it", client.name)
                 self._node.settings.remove(client)
             elif client.added_by == members.own.public:
@@ -276,8 +276,10 @@ class VpnClients:
             if client not in admitted
         ]
         lines = [f"VPN client {name}: {problem}" for name, problem in dict.fromkeys(found)]
-        if len(lines) > _SHOWN:
-            lines[_SHOWN:] = [f"{len(lines) - _SHOWN} more VPN clients have problems; see `tulle client ls`"]
+        if len(lines) > _MAX_SHOWN:
+            lines[_MAX_SHOWN:] = [
+                f"{len(lines) - _MAX_SHOWN} more VPN clients have problems; see `tulle client ls`"
+            ]
         return lines
 
     def _why_refused(self, client: Client) -> str:

@@ -54,9 +54,9 @@ MAX_PORTS = 1024
 _TOO_MANY = f"only the first {MAX_PORTS} ports are published"
 _CLOSED = "this host does not let others publish it (--published-ports)"
 _OTHER_ADDRESS = "this host does not publish ports on that address (--published-addresses)"
-_SHOWN = 5
+_MAX_SHOWN = 5
 """Maximum number of problems in the status."""
-CHECK = 2.0
+CHECK_INTERVAL = 2.0
 """Seconds between two checks of the ports that local processes use."""
 
 
@@ -326,8 +326,8 @@ class IngressController:
             if port_status.service.others
         ]
         faults[:0] = self._hosts_left_out() if self.status else []
-        more = [f"{len(faults) - _SHOWN} more published ports have problems; `tulle port ls` lists all"]
-        return faults[:_SHOWN] + (more if len(faults) > _SHOWN else [])
+        more = [f"{len(faults) - _MAX_SHOWN} more published ports have problems; `tulle port ls` lists all"]
+        return faults[:_MAX_SHOWN] + (more if len(faults) > _MAX_SHOWN else [])
 
     def _hosts_left_out(self) -> list[str]:
         mesh, versions = self._node.mesh, self._node.versions
@@ -350,7 +350,7 @@ class IngressController:
 
     async def _look(self) -> float | None:
         await self.update()
-        return CHECK if self.status or self._published.ports or self._published.adopted else None
+        return CHECK_INTERVAL if self.status or self._published.ports or self._published.adopted else None
 
     async def catch_up(self) -> bool:
         """Update now. Returns whether the kernel has the backends that are known; ``status`` says why not."""

@@ -25,7 +25,7 @@ from tulle.resources.kubernetes import KeyValues, Node
 
 log = logging.getLogger(__name__)
 
-PATIENCE = 2.0
+API_TIMEOUT = 2.0
 """Seconds that a node with stored state waits for the API server."""
 
 
@@ -65,7 +65,7 @@ async def _is_of_former_node(client: Client, name: str, records: Sequence[Record
     if registration is None:
         return False
     try:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(API_TIMEOUT):
             node = await client.get(f"{NODES}/{name}", Node)
             found = await client.get(f"{client.own('configmaps')}/{registry.NAME}", KeyValues)
     except (ApiError, TimeoutError):  # ``_ask_cluster`` logs the reason
@@ -78,7 +78,7 @@ async def _ask_cluster(client: Client, node: str, records: Sequence[Record]) -> 
     pause = FIRST_PAUSE
     while True:
         try:
-            async with asyncio.timeout(None if known_password is None else PATIENCE):
+            async with asyncio.timeout(None if known_password is None else API_TIMEOUT):
                 return await _read_cluster(client, node, records, known_password)
         except (ApiError, TimeoutError) as error:
             reason = str(error) or "the API server is slow"

@@ -19,7 +19,7 @@ SUBJECT = "host"
 WITHOUT_TRAFFIC = "without traffic"
 """The request body that saves the second of measuring. Version 0.6 ignores it."""
 MAX_CONCURRENT = 32
-IN_USE = 10.0
+IDLE_TIMEOUT = 10.0
 """Seconds for which other hosts are queried after the last request of a page."""
 
 ROUND, PAUSE = 2.0, 0.1
@@ -56,7 +56,7 @@ class HostViews:
 
     def latest(self) -> Mapping[str, HostView | str]:
         """What each host that can be reached has reported, or why it has not. Returns immediately."""
-        self._in_use_until = time.monotonic() + IN_USE
+        self._in_use_until = time.monotonic() + IDLE_TIMEOUT
         if not self._is_polling:
             self._is_polling = True
             self._runner.spawn(self._poll_all())

@@ -29,11 +29,11 @@ KEYS = "open-host-key"
 PAUSE, RETRY = 0.5, 30.0
 """Seconds between two checks, and until a host that did not send its key is asked again."""
 
-AWAY = 5.0
+UNREACHABLE_DELAY = 5.0
 """Seconds for which a host must be unreachable before this host checks whether it has encrypted the cluster.
 """
 
-_MAX_CONCURRENT, _PATIENCE = 4, 5.0
+_MAX_CONCURRENT, _KEY_TIMEOUT = 4, 5.0
 
 
 class PeerKeys:
@@ -113,7 +113,7 @@ class PeerKeys:
         """Whether an unreachable host has encrypted the cluster, and knows this host."""
         at = now().mono
         self._left_at = {peer: self._left_at.get(peer, at) for peer in self.keys if peer not in reachable}
-        away = [peer for peer, since in self._left_at.items() if at >= since + AWAY]
+        away = [peer for peer, since in self._left_at.items() if at >= since + UNREACHABLE_DELAY]
         chosen = self._rng.sample(away, min(len(away), _MAX_CONCURRENT))
         members = MembersChannel(self._me, self._rng)
         for peer in chosen:
@@ -127,7 +127,7 @@ class PeerKeys:
         features: Mapping[str, str] = {"Name": format_name(self._me.name)}
         session = HostKeySession(True, features, members, secrets.token_bytes(32))
         with contextlib.suppress(OSError, TimeoutError, BadMessage):
-            async with asyncio.timeout(_PATIENCE):
+            async with asyncio.timeout(_KEY_TIMEOUT):
                 reader, writer = await asyncio.open_connection(*address)
                 with contextlib.closing(writer):
                     writer.write(session.start())

@@ -19,7 +19,7 @@ from tulle.networks.network import Network
 log = logging.getLogger(__name__)
 
 PAUSE = 0.05
-PATIENCE = 10.0
+OWNER_TIMEOUT = 10.0
 """Seconds in which the owner of an address can say that it is free."""
 ALLOCATION_TIMEOUT = 30.0
 """Seconds for a new address."""
@@ -57,7 +57,7 @@ class Readdressing:
             if conflict_status.address not in tried
         ]:
             for conflict in conflicts:
-                if conflict.denied or time.monotonic() - began > PATIENCE:
+                if conflict.denied or time.monotonic() - began > OWNER_TIMEOUT:
                     tried.add(conflict.address)
                     lines += await self._try(conflict.ident, conflict.address)
             await asyncio.sleep(PAUSE)

@@ -50,7 +50,7 @@ from tulle.resources.policy import (
     permits,
 )
 
-CHECK = 0.5
+CHECK_INTERVAL = 0.5
 """Seconds between two checks for changes that have no event, while containers have rules."""
 RETRY = 30.0
 """Seconds until rules are written again that the kernel has refused."""
@@ -88,7 +88,7 @@ class PolicyEnforcer:
         """The host-side veths whose rules have each name."""
         self._again: dict[str, float] = {}
         """When to recheck host-side veths that are not as they should be."""
-        self.check = Check("the list of rules", self._look, debounce=CHECK)
+        self.check = Check("the list of rules", self._look, debounce=CHECK_INTERVAL)
         self.faults: dict[str, Fault] = {}
         """What is wrong with the rules at each host-side veth, and what to do."""
 
@@ -317,7 +317,7 @@ class PolicyEnforcer:
                 self.names_changed()
                 self._apply_at(port for port, due in self._again.items() if due <= time.monotonic())
                 self.senders.reconcile(path.rules)
-        return CHECK if self._ruled else None
+        return CHECK_INTERVAL if self._ruled else None
 
     # -- the kernel ------------------------------------------------------------------------------------------
 

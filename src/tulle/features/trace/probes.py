@@ -37,7 +37,7 @@ T = TypeVar("T")
 
 MAX_CONCURRENT = 8
 """Requests to handle concurrently, as most need threads."""
-ENOUGH = 1.0
+PING_TIMEOUT = 1.0
 """Seconds in which a ping is answered, if the other end answers TCP."""
 UPSTREAM_SECONDS = 1.0
 """For the DNS servers of this host."""
@@ -190,7 +190,7 @@ class Probes:
                 probe.address, lambda: packets.connect(target, port, udp, probe.seconds / 2)
             )
         if state in ("open", "closed"):
-            await asyncio.wait([pinging], timeout=ENOUGH)
+            await asyncio.wait([pinging], timeout=PING_TIMEOUT)
         found = packets.Pinged(False)
         if pinging.done() or state not in ("open", "closed"):
             found = await pinging
@@ -271,7 +271,7 @@ class Probes:
 
 def _answers_ipv6(target: IPv4Address) -> bool:
     """Whether the container with this address answers over IPv6; one packet may get lost."""
-    return any(packets.ping_host(with_prefix(target), ENOUGH) for _ in range(2))
+    return any(packets.ping_host(with_prefix(target), PING_TIMEOUT) for _ in range(2))
 
 
 def _dns_server_of(endpoint: Endpoint | None) -> str:

@@ -8,7 +8,7 @@ from tulle.mesh.peername import parse_name
 
 T = TypeVar("T")
 
-SOON = 1.5
+QUERY_TIMEOUT = 1.5
 """Seconds for a response that needs no packets."""
 
 
@@ -18,12 +18,14 @@ class TraceRpc:
     def __init__(self, rpc: Rpc) -> None:
         self._rpc = rpc
 
-    async def call(self, peer: str, subject: str, body: object, kind: type[T], seconds: float = SOON) -> T:
+    async def call(
+        self, peer: str, subject: str, body: object, kind: type[T], seconds: float = QUERY_TIMEOUT
+    ) -> T:
         """The response of a host. Raises UserError if there is none, with the reason."""
         return await self._rpc.call_for(parse_name(peer), f"trace-{subject}", body, kind, seconds)
 
     async def try_call(
-        self, peer: str, subject: str, body: object, kind: type[T], seconds: float = SOON
+        self, peer: str, subject: str, body: object, kind: type[T], seconds: float = QUERY_TIMEOUT
     ) -> tuple[T | None, UserError | None]:
         """The response, or None and the error."""
         try:

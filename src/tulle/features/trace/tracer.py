@@ -19,7 +19,7 @@ from tulle.features.gateways.vpn import ClientReport
 from tulle.features.ingress.controller import PortStatus
 from tulle.features.trace.external_tracer import ExternalTracer
 from tulle.features.trace.probes import Probe
-from tulle.features.trace.rpc import SOON, TraceRpc
+from tulle.features.trace.rpc import QUERY_TIMEOUT, TraceRpc
 from tulle.features.trace.search import Search, parse_end
 from tulle.mesh.peer_addresses import parse_ip_address
 from tulle.names.hostname import is_under
@@ -46,7 +46,7 @@ from tulle.trace.path import End, Silence, TracedPath
 
 SENDING, WATCHING = 1.8, 1.2
 """Seconds for a reply to packets, and for a second look if there was none."""
-MORE = 2.0
+FOLLOW_UP_TIMEOUT = 2.0
 """Seconds for further tests after the first reply, and for the path to the host that sends."""
 MAX_HOPS = 8
 MAX_NAMESAKES = 4
@@ -188,7 +188,7 @@ class Tracer:
         if start.is_host:
             raise UserError(f"{name} is outside the cluster; name a container that should find it")
         probe = Probe(address=start.address, name=f"{name.rstrip('.')}.")
-        found = await self._rpc.call(start.peer, "names", probe, Names, SENDING + MORE)
+        found = await self._rpc.call(start.peer, "names", probe, Names, SENDING + FOLLOW_UP_TIMEOUT)
         return outside(
             start, name, found, await self._leave(report, [start], min(found.addresses, default=""))
         )
@@ -242,7 +242,7 @@ class Tracer:
         if error is None:
             return None
         if error.kind is Kind.SILENT:
-            hop, _ = await self._rpc.try_call(me, "host", location.peer, Hop, MORE)
+            hop, _ = await self._rpc.try_call(me, "host", location.peer, Hop, FOLLOW_UP_TIMEOUT)
             if hop is not None and hop.problem:
                 return Silence(hop.problem, hop.advice, hop.is_silent)
         return Silence(str(error).replace(location.peer, location.host))
@@ -277,12 +277,16 @@ class Tracer:
     async def _watch(self, location: Location, probe: Probe) -> Sightings | None:
         """Where the host of one end sees further packets."""
         probe = msgspec.structs.replace(probe, seconds=WATCHING)
-        return (await self._rpc.try_call(location.peer, "watch", probe, Sightings, WATCHING + SOON))[0]
+        return (await self._rpc.try_call(location.peer, "watch", probe, Sightings, WATCHING + QUERY_TIMEOUT))[
+            0
+        ]
 
     async def _sent(self, location: Location, probe: Probe, after: float = 0.0) -> Replies | None:
         """The replies to packets from this end."""
         await asyncio.sleep(after)
-        return (await self._rpc.try_call(location.peer, "send", probe, Replies, probe.seconds + MORE))[0]
+        return (
+            await self._rpc.try_call(location.peer, "send", probe, Replies, probe.seconds + FOLLOW_UP_TIMEOUT)
+        )[0]
 
     async def _names(self, path: TracedPath, probe: Probe) -> Names | None:
         """What the start finds in DNS; without a name of the end, only whether DNS works."""
@@ -291,7 +295,7 @@ class Tracer:
         if not name or start.is_host:
             return None
         asked = msgspec.structs.replace(probe, name=name)
-        return (await self._rpc.try_call(start.peer, "names", asked, Names, SENDING + MORE))[0]
+        return (await self._rpc.try_call(start.peer, "names", asked, Names, SENDING + FOLLOW_UP_TIMEOUT))[0]
 
     async def _namesakes(self, path: TracedPath, there: Probe) -> dict[str, Replies]:
         """The replies of other containers to which the name of the end resolves."""
@@ -312,7 +316,9 @@ class Tracer:
         if not any(hop.problem or hop.via for hop in hops):
             return hops, {}
         peers = {location.host: location.peer for location in (start, end)}
-        asked = (self._rpc.try_call(peer, "drops", None, list[str], MORE) for peer in peers.values())
+        asked = (
+            self._rpc.try_call(peer, "drops", None, list[str], FOLLOW_UP_TIMEOUT) for peer in peers.values()
+        )
         found = [chains for chains, _ in await asyncio.gather(*asked)]
         return hops, {host: chains for host, chains in zip(peers, found, strict=True) if chains}
 
@@ -321,14 +327,14 @@ class Tracer:
         hops: list[Hop] = []
         at = start.peer if start.peer != end.peer else ""
         while at and len(hops) < MAX_HOPS:
-            hop, _ = await self._rpc.try_call(at, "hop", end.peer, Hop, MORE)
+            hop, _ = await self._rpc.try_call(at, "hop", end.peer, Hop, FOLLOW_UP_TIMEOUT)
             if hop is None:
                 break
             hops.append(hop)
             at = hop.via_peer
         if hops or start.peer == me:
             return hops
-        hop, _ = await self._rpc.try_call(me, "hop", start.peer, Hop, MORE)
+        hop, _ = await self._rpc.try_call(me, "hop", start.peer, Hop, FOLLOW_UP_TIMEOUT)
         return [hop] if hop is not None and (hop.problem or end.peer == me) else []
 
 

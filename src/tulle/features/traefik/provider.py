@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 SUBJECT = "traefik"
 TIMEOUT = 2.0
 """Seconds for the responses of other hosts. Traefik waits for five."""
-FRESH = 1.0
+CACHE_SECONDS = 1.0
 """Seconds for which these responses are cached."""
 
 
@@ -51,7 +51,7 @@ class Traefik:
             if time.monotonic() >= self._fresh_until:
                 mesh = self._node.mesh
                 await asyncio.gather(*map(self._ask, {mesh.self_name, *mesh.routes.unicast_all}))
-                self._fresh_until = time.monotonic() + FRESH
+                self._fresh_until = time.monotonic() + CACHE_SECONDS
         running = []
         for peer, told in self._told.items():
             for labelled in told:

@@ -33,7 +33,7 @@ INTERVAL = 1.0
 """Seconds for which traffic is measured if there was no recent request."""
 MIN_INTERVAL, MAX_INTERVAL = 0.5, 5.0
 """Seconds between two requests: sooner, both get the same response; later, the traffic is measured again."""
-FORGOTTEN = 60.0
+IDLE_TIMEOUT = 60.0
 """Seconds after which no further request is expected."""
 MAX_PARTNERS = 1000
 """How many rows about partners a response has. Sums include the others."""
@@ -59,7 +59,7 @@ class TrafficMeter:
         self._lock = asyncio.Lock()
         self._since = -math.inf
         self._pairs: dict[Pair, PairTraffic] = {}
-        """What was counted since then. Empty after ``FORGOTTEN`` seconds without a request."""
+        """What was counted since then. Empty after ``IDLE_TIMEOUT`` seconds without a request."""
         self._peers_before: dict[PeerName, Volume] = {}
         self._latest = HostTraffic(name="", nickname="")
         self._querying = asyncio.Lock()
@@ -83,7 +83,7 @@ class TrafficMeter:
         """Add what the kernel has counted since the last time."""
         new = self._kernel.path.new_traffic()
         self.totals.add(new)
-        if monotonic() - self._since > FORGOTTEN:
+        if monotonic() - self._since > IDLE_TIMEOUT:
             self._pairs = {}
             return
         for pair, traffic in new.items():

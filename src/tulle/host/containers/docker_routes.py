@@ -24,7 +24,7 @@ from tulle.host.netlink.requests import Rtnl
 from tulle.host.threads import run_in_new_thread
 from tulle.host.waiting import wait_until
 
-PATIENCE, PAUSE = 15.0, 0.02
+ROUTES_TIMEOUT, PAUSE = 15.0, 0.02
 """Seconds to wait until Docker has added its routes, and between two checks."""
 
 Result = TypeVar("Result")
@@ -51,7 +51,9 @@ class RemovedRoutes(msgspec.Struct, frozen=True):
 
     async def restore(self) -> None:
         """Wait for the routes of Docker, and add the removed ones behind them."""
-        await wait_until(lambda: _inside(self.sandbox, self._is_replaced, otherwise=True), PATIENCE, PAUSE)
+        await wait_until(
+            lambda: _inside(self.sandbox, self._is_replaced, otherwise=True), ROUTES_TIMEOUT, PAUSE
+        )
         requests = [netlink.append_route(route) for route in self.routes]
         await _inside(self.sandbox, lambda rtnl: rtnl.send(requests), otherwise=None)
 

@@ -14,7 +14,7 @@ _PROTOCOL = 0xFFFFF000
 """Where a filter finds the protocol of a packet."""
 _ADDRESSES = {_IP: (12, 16), _ARP: (14, 24)}
 """The places of source and destination."""
-_ENOUGH = 300
+_MAX_PACKETS = 300
 """Limit for captured packets; more of a busy connection would show nothing new."""
 
 
@@ -33,7 +33,7 @@ def watch(address: IPv4Address, other: IPv4Address, seconds: float) -> set[Sight
     with socket.socket(socket.AF_PACKET, kind, socket.htons(_ALL)) as wire:
         attach(wire, _filter(address, other))
         until = time.monotonic() + seconds
-        for _ in range(_ENOUGH):
+        for _ in range(_MAX_PACKETS):
             ready, _, _ = select.select([wire], [], [], max(0.0, until - time.monotonic()))
             if not ready:
                 break

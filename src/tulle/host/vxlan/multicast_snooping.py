@@ -36,7 +36,7 @@ PACE = 0.1
 INTERVAL = 15.0
 """Maximum seconds between two reads: there is no notification when the bridge stops snooping."""
 
-ANSWERS = 3.0
+QUERY_RESPONSE_TIME = 3.0
 """Seconds after the first query of the bridge until all members have answered."""
 
 ROOM = 2048
@@ -106,7 +106,7 @@ class GroupWatch:
             _log.warning("multicast snooping on the bridge %s cannot be restarted: %s", self._bridge, error)
             return
         _log.warning("multicast snooping on the bridge %s had stopped; it was restarted", self._bridge)
-        await asyncio.sleep(ANSWERS)
+        await asyncio.sleep(QUERY_RESPONSE_TIME)
         self._check.request()
 
 

@@ -30,7 +30,7 @@ FIRST_PAUSE, MAX_PAUSE = 0.1, 2.0
 """Seconds between attempts to reach the engine; the pause doubles each time."""
 
 
-CHECK_INTERVAL, PATIENCE = 20.0, 20.0
+CHECK_INTERVAL, RESPONSE_TIMEOUT = 20.0, 20.0
 """Seconds between checks whether the engine still responds, and for its response on a busy machine."""
 
 
@@ -114,7 +114,9 @@ class Watch:
         if not self.connected:
             return
         try:
-            await self._engine.request("GET", "/containers/json", query={"limit": "1"}, timeout=PATIENCE)
+            await self._engine.request(
+                "GET", "/containers/json", query={"limit": "1"}, timeout=RESPONSE_TIMEOUT
+            )
         except (EngineUnreachable, EngineRefused) as error:
             if self._silence is None:
                 log.warning("%s", error)

@@ -153,7 +153,7 @@ async def test_an_engine_that_hangs_is_noticed_and_comes_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(engine_events, "CHECK_INTERVAL", 0.01)
-    monkeypatch.setattr(engine_events, "PATIENCE", 0.05)
+    monkeypatch.setattr(engine_events, "RESPONSE_TIMEOUT", 0.05)
     async with FakeEngine(tmp_path) as fake:
         engine = DockerClient(fake.path)
         watch = Watch(engine)

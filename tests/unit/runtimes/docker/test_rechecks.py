@@ -78,7 +78,7 @@ async def test_a_check_is_repeated_when_it_asks_for_that_or_after_a_request(rech
 async def test_it_is_tried_until_it_succeeds_and_each_error_is_logged_once(
     rechecks: Rechecks, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(module, "SOON", 0.001)
+    monkeypatch.setattr(module, "RETRY_DELAY", 0.001)
     check = Check(UserError("busy"), UserError("busy"), EngineUnreachable("socket", "it ended"), KeyError())
     rechecks.request(check, "web")
     await check.finished.wait()

@@ -28,7 +28,7 @@ PARALLEL = 8
 START_TIMEOUT = 60.0
 """Seconds for the start of a container."""
 
-ENDING = 2.0
+EXIT_TIMEOUT = 2.0
 """Seconds for which a container without its interface may be exiting."""
 
 _FORMER = "tulle is not running on this host; start it with"
@@ -89,7 +89,7 @@ class ContainerRepair:
         port = port_of(endpoint_id)
         if self._endpoints.at(port) is None:
             return self._is_first  # while no daemon ran; otherwise Docker is disconnecting the container
-        return port in self._removed and time.monotonic() >= self._removed[port] + ENDING
+        return port in self._removed and time.monotonic() >= self._removed[port] + EXIT_TIMEOUT
 
     async def readdress(self, port: str) -> str:
         """Connect the running container with this host-side veth again, so that it gets another address.

@@ -21,7 +21,7 @@ Answer = dict[str, Any]
 _POOL = "ipv6 "
 """The prefix of an IPv6 pool's id. The id of the IPv4 pool follows."""
 
-PATIENCE, PAUSE = 1.5, 0.02
+AMBIGUITY_TIMEOUT, PAUSE = 1.5, 0.02
 """Seconds to wait until only one address can be meant, and between two checks."""
 
 
@@ -58,7 +58,7 @@ class Ipv6Addresses:
         if (request.options or {}).get(plugin_messages.ADDRESS_KIND) == plugin_messages.GATEWAY:
             return {"Address": str(subnet_with_prefix(pool.subnet)), "Data": {}}
         starting = self._starting[pool.ident]
-        await wait_until(lambda: len(starting) == 1, PATIENCE, PAUSE)
+        await wait_until(lambda: len(starting) == 1, AMBIGUITY_TIMEOUT, PAUSE)
         if not starting:
             raise UserError("Docker requested no IPv4 address for this container; start it again", 503)
         return {"Address": str(interface_with_prefix(IPv4Interface((starting[-1], pool.subnet.prefixlen))))}

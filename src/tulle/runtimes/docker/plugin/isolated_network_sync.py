@@ -51,7 +51,7 @@ log = logging.getLogger(__name__)
 TIMEOUT = 10.0
 """Seconds until the engine must return the name of a new network."""
 
-PATIENCE, PAUSE = 15.0, 0.02
+CREATION_TIMEOUT, PAUSE = 15.0, 0.02
 """Seconds to wait for a network that the engine is still creating, and between two requests."""
 
 
@@ -233,7 +233,7 @@ class IsolatedNetworkSync:
 
     async def _find(self, ident: str) -> ListedNetwork:
         """The engine's description of a network that it is still creating."""
-        found = await wait_until(lambda: inspect_network(self._engine, ident), PATIENCE, PAUSE)
+        found = await wait_until(lambda: inspect_network(self._engine, ident), CREATION_TIMEOUT, PAUSE)
         if found is not None:
             return found
         raise UserError(f"Docker does not know the network {ident[:12]} that it has just created", 503)

@@ -9,7 +9,7 @@ from tulle.networks.endpoints import Endpoint
 from tulle.runtimes.docker.plugin.network_driver import Driver
 from tulle.runtimes.docker.rechecks import INTERVAL
 
-SECOND_LOOK = 20.0
+RECHECK_DELAY = 20.0
 """Seconds until the second check after the start of the daemon; Docker starts a container in less."""
 
 
@@ -50,7 +50,7 @@ class Leftovers:
                 await self._ipam.free(address)
             else:
                 await self._ipam.remove_names(address)
-        return SECOND_LOOK if before is None else INTERVAL
+        return RECHECK_DELAY if before is None else INTERVAL
 
     def _needed(self, endpoints: list[Endpoint]) -> set[IPv4Address]:
         return {endpoint.addresses[0].ip for endpoint in endpoints} | self._driver.networks.reserved()

@@ -22,7 +22,7 @@ from tulle.api.sockets import CHECK_INTERVAL, inode_of
 from tulle.core.containers import Containers
 from tulle.core.routed_networks import RoutedNetworks
 from tulle.errors import UserError
-from tulle.host.checks import SOON
+from tulle.host.checks import RETRY_DELAY
 from tulle.host.store import Record
 from tulle.networks.endpoints import DOCKER_NETWORK, Change, Endpoint
 from tulle.resources.unapplied import Unapplied
@@ -206,7 +206,7 @@ class Plugin:
             {listed_network.name: listed_network.id for listed_network in await self._list()}
         )
         await self._free_idle()
-        return SOON if remains else None
+        return RETRY_DELAY if remains else None
 
     async def _reconcile_networks(self) -> bool:
         """Reconcile our records with the engine, and the engine with the cluster. Returns whether something

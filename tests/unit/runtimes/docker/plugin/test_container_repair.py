@@ -85,10 +85,10 @@ async def test_a_container_without_its_interface_is_connected_again_unless_it_is
     repair = ContainerRepair(running, "tulle", ports.endpoints)
     assert not await repair.reconcile({"shop": NEW})
     ports.lose_interface(endpoint)
-    monkeypatch.setattr(container_repair, "ENDING", 3600)
+    monkeypatch.setattr(container_repair, "EXIT_TIMEOUT", 3600)
     assert await repair.reconcile({"shop": NEW})
     assert running.requests == []
-    monkeypatch.setattr(container_repair, "ENDING", 0)
+    monkeypatch.setattr(container_repair, "EXIT_TIMEOUT", 0)
     await repair.reconcile({"shop": NEW})
     assert running.requests[-2:] == ["POST /networks/shop/disconnect", "POST /networks/shop/connect"]
 

@@ -140,7 +140,7 @@ def watch(engine: Any, daemon: Any, endpoints: Endpoints | None = None) -> Watch
 
 @pytest.fixture
 def watched(engine: Any, daemon: Any, monkeypatch: pytest.MonkeyPatch) -> Watched:
-    monkeypatch.setattr(checks, "SOON", 0)
+    monkeypatch.setattr(checks, "RETRY_DELAY", 0)
     return watch(engine, daemon)
 
 

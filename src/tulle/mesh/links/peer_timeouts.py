@@ -12,7 +12,7 @@ MAX_SECONDS = 30.0
 _MAX_PEERS = 1024
 
 
-class Patience:
+class PeerTimeouts:
     """The timeout of each peer. ``uid`` identifies the peer's process."""
 
     def __init__(self) -> None:
