@@ -215,7 +215,7 @@ TARGETS: dict[str, Target] = {
     "ring-range": parser(ipam_weave.decode_range),
     "names": parser(names_weave.decode),
     "tap-frame": parser(tap_frame.decode),
-    "echo": parser(echo.decode_answer),
+    "echo": parser(echo.decode_reply),
     "gob": fuzz_gob,
     "session": fuzz_session,
     "handshake": fuzz_handshake,

@@ -13,7 +13,7 @@ from tulle.datapath.sleeve.commands import (
 from tulle.datapath.sleeve.mtu_search import MAX_SIZE, SAFE
 from tulle.datapath.sleeve.native import NativePathMonitor
 from tulle.datapath.sleeve.path_monitor import Setup
-from tulle.datapath.sleeve.probe_messages import Answer, Ask, decode
+from tulle.datapath.sleeve.probe_messages import ProbeReply, ProbeRequest, decode
 from tulle.datapath.tables import ShortId
 from tulle.errors import BadMessage
 from tulle.instant import Instant
@@ -43,7 +43,9 @@ class _World:
             case 0:
                 self.hear(source.piece(), source.pick(PLACES))
             case 1:
-                self.hear(Ask(source.number(4), bool(source.number() % 2)).encode(), source.pick(PLACES))
+                self.hear(
+                    ProbeRequest(source.number(4), bool(source.number() % 2)).encode(), source.pick(PLACES)
+                )
             case 2 if self.questions:
                 self.answer(*source.pick(self.questions[-32:]), source)
             case 3:
@@ -64,7 +66,7 @@ class _World:
     def answer(self, number: int, endpoint: UdpAddress, source: Source) -> None:
         if (number, endpoint) in self.questions:
             self.answered_at.add(endpoint)
-        told = Answer(number, source.pick(PLACES), source.number(8), source.number(8))
+        told = ProbeReply(number, source.pick(PLACES), source.number(8), source.number(8))
         self.hear(told.encode(), endpoint)
 
     def hear(self, message: bytes, endpoint: UdpAddress) -> None:
@@ -88,7 +90,7 @@ class _World:
             message = decode(order.message)
         except BadMessage as error:
             raise AssertionError("we say what we do not understand") from error
-        if isinstance(message, Ask):
+        if isinstance(message, ProbeRequest):
             self.questions.append((message.number, order.endpoint))
 
 

@@ -13,7 +13,7 @@ from lab.container import receive_all
 from lab.families import also_over_ipv6
 from lab.wait import wait_until
 from netns.vxlan_lab import BRIDGE, Node, connect, full_mesh, make_nodes, transfer
-from tulle.datapath.echo import Echo, decode_answer
+from tulle.datapath.echo import Echo, decode_reply
 from tulle.datapath.heartbeat import encode as heartbeat
 from tulle.datapath.tables import Hop, ShortId, Tables, Tree
 from tulle.datapath.tap_frame import ECHO_ETHERTYPE, ControlFrame, Delivery, decode
@@ -460,7 +460,7 @@ def test_a_kernel_answers_without_its_daemon(lab: Lab) -> None:
     two.path.close()
     ask(one, two)
     frame = receive(one)
-    assert decode_answer(frame.payload) == Echo(7, 9, 1390)
+    assert decode_reply(frame.payload) == Echo(7, 9, 1390)
     assert (frame.src, frame.remote_ip) == (two.id, two.sender)
 
 

@@ -10,7 +10,7 @@ from lab import Lab
 from lab.wait import wait_until
 from netns.test_vxlan_device import arrivals, count, meet, pings, send_raw
 from netns.vxlan_lab import Links, Node, Postman, connect, make_nodes, transfer
-from tulle.datapath.echo import Echo, decode_answer
+from tulle.datapath.echo import Echo, decode_reply
 from tulle.datapath.heartbeat import encode as heartbeat
 from tulle.datapath.tables import ShortId, Tables, Tree, sleeve_hop
 from tulle.datapath.tap_frame import ECHO_ETHERTYPE, ControlFrame, Delivery, decode
@@ -267,7 +267,7 @@ def test_an_echo_finds_its_way_over_sleeves(lab: Lab, sleeves: Links) -> None:
         wait_until(lambda: len(postman.control[1]) == 2)
         answers = [decode(frame) for frame in postman.control[1]]
     assert {answer.src for answer in answers} == {2, 3}
-    assert all(decode_answer(answer.payload) == Echo(7, 9, 100) for answer in answers)
+    assert all(decode_reply(answer.payload) == Echo(7, 9, 100) for answer in answers)
 
 
 def test_without_a_daemon_frames_for_its_sleeve_are_lost_and_others_are_not(lab: Lab) -> None:

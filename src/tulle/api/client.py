@@ -28,7 +28,7 @@ class Refused(UserError):
     """The daemon responded with this error."""
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     """The response to a successful request."""
 
     status: int
@@ -67,7 +67,7 @@ class Client:
         wait: bool = False,
         accept: str = "*/*",
         timeout: float = TIMEOUT,
-    ) -> Answer:
+    ) -> Response:
         """Send a request. ``steps`` are the unquoted parts of the path; ``wait``: without a timeout."""
         target = "/" + "/".join(quote(step, safe=":", errors="surrogateescape") for step in steps)
         if query:
@@ -81,13 +81,13 @@ class Client:
         )
         path = self.path_for_reading() if method == "GET" else self.path
         try:
-            answer = Answer(*send_request(path, head.encode() + payload, None if wait else timeout))
+            response = Response(*send_request(path, head.encode() + payload, None if wait else timeout))
         except OSError as error:
             raise self._unreachable(error, timeout) from None
-        if answer.status >= 400:
-            text = answer.text.strip() or f"the daemon answered with status {answer.status}"
-            raise Refused(text, answer.status)
-        return answer
+        if response.status >= 400:
+            text = response.text.strip() or f"the daemon answered with status {response.status}"
+            raise Refused(text, response.status)
+        return response
 
     def path_for_reading(self) -> str:
         """The control socket, or the ``--status-group`` socket if this user may use only that.

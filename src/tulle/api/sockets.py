@@ -54,7 +54,7 @@ def _listen_tcp(address: TcpAddress) -> socket.socket:
 
 def listen_unix(path: str) -> socket.socket:
     """Create a socket that only this user can connect to. An unused socket file is replaced."""
-    if is_answering(path):
+    if is_listening(path):
         raise UserError(
             f"another daemon is already listening on {path}; stop it or use another --socket", 409
         )
@@ -74,7 +74,7 @@ def listen_unix(path: str) -> socket.socket:
     return listener
 
 
-def is_answering(path: str) -> bool:
+def is_listening(path: str) -> bool:
     """Whether a process accepts connections on this unix socket."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.settimeout(2)

@@ -36,21 +36,21 @@ def allow(
         raise click.UsageError("name the rules to remove, as in: tulle policy rm db web:5432")
     if rules or reset:
         body = {"container": container, "reset": reset, "remove" if remove else "add": list(rules)}
-        answer = session.client.post("rules", body=body)
+        response = session.client.post("rules", body=body)
     else:
-        answer = session.client.get_json("rules", container=container or "")
+        response = session.client.get_json("rules", container=container or "")
     if as_json:
-        say_json(answer)
+        say_json(response)
         return
-    _show(answer["containers"])
-    for listed in answer["containers"]:
+    _show(response["containers"])
+    for listed in response["containers"]:
         if listed["fault"]:
             note(f"the rules of {listed['name']} on {listed['host']} {listed['fault']}")
     if absent := sorted(
-        {name for container in answer["containers"] if container["changed"] for name in container["absent"]}
+        {name for container in response["containers"] if container["changed"] for name in container["absent"]}
     ):
         note(f"no running container on its network is called {' or '.join(absent)}")
-    others = sorted({container["host"] for container in answer["containers"] if not container["changed"]})
+    others = sorted({container["host"] for container in response["containers"] if not container["changed"]})
     if others and (rules or reset):
         note(f"{container} also runs on {', '.join(others)}, where nothing was changed")
 

@@ -129,9 +129,9 @@ def qr_code(text: str) -> str:
 @pass_session
 def list_clients(session: Session, as_json: bool) -> None:
     """List the VPN clients, and the hosts that are their VPN endpoints (GATEWAYS)."""
-    answer = session.client.get_json("clients")
+    response = session.client.get_json("clients")
     if as_json:
-        say_json(answer)
+        say_json(response)
         return
     rows = [
         (
@@ -143,7 +143,7 @@ def list_clients(session: Session, as_json: bool) -> None:
             vpn_client["problem"]
             or (f"connected to {vpn_client['through']}" if vpn_client["through"] else "not connected"),
         )
-        for vpn_client in answer["clients"]
+        for vpn_client in response["clients"]
     ]
     say_table([("NAME", "ADDRESS", "NETWORK", "GATEWAYS", "ADDED BY", "STATE"), *rows])
 

@@ -100,9 +100,9 @@ def attach(session: Session, /, words: tuple[str, ...], as_json: bool, **options
 def detach(session: Session, words: tuple[str, ...], network: str | None, as_json: bool) -> None:
     """Disconnect a container and print its former addresses."""
     body = _addressed(words) | ({"network": network} if network else {})
-    answer = _post(session.client, "detach", body)
-    _note_missing(answer, body["addresses"], words[-1], network or session.personality.network)
-    say_addresses(answer, as_json)
+    response = _post(session.client, "detach", body)
+    _note_missing(response, body["addresses"], words[-1], network or session.personality.network)
+    say_addresses(response, as_json)
 
 
 @click.command(epilog=ADDRESS_HELP)
@@ -131,14 +131,14 @@ def expose(
 @pass_session
 def hide(session: Session, addresses: tuple[str, ...], as_json: bool) -> None:
     """Remove this host's addresses on the shared network, and print them."""
-    answer = _post(session.client, "hide", {"addresses": addresses})
-    _note_missing(answer, addresses, "this host", session.personality.network)
-    say_addresses(answer, as_json)
+    response = _post(session.client, "hide", {"addresses": addresses})
+    _note_missing(response, addresses, "this host", session.personality.network)
+    say_addresses(response, as_json)
 
 
-def _note_missing(answer: dict[str, list[str]], named: Sequence[str], who: str, network: str) -> None:
+def _note_missing(response: dict[str, list[str]], named: Sequence[str], who: str, network: str) -> None:
     """Having nothing to remove is not an error, but may indicate a typo."""
-    if not answer["addresses"]:
+    if not response["addresses"]:
         what = "no such address" if named else f"no address on the network {network}"
         note(f"note: {who} has {what}; `ps` lists what it has")
 
@@ -162,12 +162,12 @@ def _post(client: Client, route: str, body: dict[str, Any]) -> dict[str, list[st
     """Send a request that may wait for an address, and print the notes in the response."""
     try:
         with explain_delay(client, "an address"):
-            answer: dict[str, list[str]] = client.post(route, body=body, wait=True)
+            response: dict[str, list[str]] = client.post(route, body=body, wait=True)
     except Refused as error:
         name = body.get("container", "")
         if not name or "/" in name or not os.path.exists(f"/run/netns/{name}"):
             raise
         raise UserError(f"{error}. For the network namespace {name}, write netns:{name}") from None
-    for text in answer.get("notes", ()):
+    for text in response.get("notes", ()):
         note(f"note: {text}")
-    return answer
+    return response

@@ -87,9 +87,9 @@ def remove(ctx: click.Context, internet: bool, network: str, subnet: str | None,
 
 
 def _list(session: Session, as_json: bool) -> None:
-    answer = session.client.get_json("gateways")
+    response = session.client.get_json("gateways")
     if as_json:
-        say_json(answer)
+        say_json(response)
         return
     rows = [
         (
@@ -99,6 +99,6 @@ def _list(session: Session, as_json: bool) -> None:
             ", ".join(route["hosts"]),
             _problems(route),
         )
-        for route in answer["gateways"]
+        for route in response["gateways"]
     ]
     say_table([("SUBNET", "NETWORK", "THROUGH", "HOSTS", "PROBLEMS"), *rows])

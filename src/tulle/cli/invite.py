@@ -24,11 +24,11 @@ def invite(session: Session, hours: int, as_json: bool, starter: str = "enable")
     Install tulle on that host, and run the command there. The token admits one host, and works even while
     this host is down. Keep it secret until it is used.
     """
-    answer = session.client.post("invite", body={"hours": hours})
+    response = session.client.post("invite", body={"hours": hours})
     if as_json:
-        say_json(answer)
+        say_json(response)
         return
-    options = ["--invitation", answer["invitation"], *answer["options"], *answer["peers"]]
+    options = ["--invitation", response["invitation"], *response["options"], *response["peers"]]
     by_hand = shlex.join([session.personality.command, "launch", *options])
     valid = "1 hour" if hours == 1 else f"{hours} hours"
     note(f"run this on the new host within {valid}; it admits one host:")

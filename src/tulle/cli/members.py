@@ -84,8 +84,8 @@ def revoke(
     if since is not None:
         terms["since"] = checked(_parse_time, since)
     body = {"host": host, "password": _password(password_file), "force": force, **terms}
-    answer = session.client.post("revoke", body=body)
-    _tell(answer, as_json, revoked=host)
+    response = session.client.post("revoke", body=body)
+    _tell(response, as_json, revoked=host)
 
 
 @click.command("owner-key")
@@ -142,39 +142,39 @@ def _password(path: str | None) -> str | None:
     return password
 
 
-def _tell(answer: dict[str, Any], as_json: bool, *, revoked: str = "") -> None:
+def _tell(response: dict[str, Any], as_json: bool, *, revoked: str = "") -> None:
     """Print the result. ``revoked``: the host that the command has revoked."""
     if as_json:
-        say_json(answer)
+        say_json(response)
         return
-    if answer.get("overtaken"):
+    if response.get("overtaken"):
         inform(
-            f"Another host changed the password at the same time; that one is in {answer['password_file']}."
+            f"Another host changed the password at the same time; that one is in {response['password_file']}."
         )
     else:
-        inform(f"The password was changed. On every host, it is in {answer['password_file']}.")
-    if answer["outdated"]:
-        inform(f"These hosts receive it when they can be reached: {', '.join(answer['outdated'])}")
+        inform(f"The password was changed. On every host, it is in {response['password_file']}.")
+    if response["outdated"]:
+        inform(f"These hosts receive it when they can be reached: {', '.join(response['outdated'])}")
         if revoked:
             inform("Until then, the revoked host can still exchange traffic with their containers.")
-    if answer.get("senior"):
+    if response.get("senior"):
         inform(
             f"{revoked} joined before this host, so an attacker who has it can expel this one instead."
             " Against that, repeat the command on a host that joined earlier, or with --owner-key."
         )
-    if answer.get("excluded"):
-        inform(f"Expelled too, because they were admitted by {revoked}: {', '.join(answer['excluded'])}")
+    if response.get("excluded"):
+        inform(f"Expelled too, because they were admitted by {revoked}: {', '.join(response['excluded'])}")
         inform("To admit one of them again, start it with the new password or a join token.")
     for field, text in (
         ("guests", "These were admitted by it and stay; `host revoke` them if they should not"),
         ("restored", "Members again, because it had revoked or removed them"),
     ):
-        if answer.get(field):
-            inform(f"{text}: {', '.join(answer[field])}")
-    if answer.get("kept_out"):
+        if response.get(field):
+            inform(f"{text}: {', '.join(response[field])}")
+    if response.get("kept_out"):
         inform(
-            f"Still expelled, because {revoked} had revoked them: {', '.join(answer['kept_out'])}. To bring"
+            f"Still expelled, because {revoked} had revoked them: {', '.join(response['kept_out'])}. To bring"
             " them back, repeat the command on this host with --since TIME, from before that."
         )
-    if answer["disconnected"]:
-        inform(f"Restart these hosts with the new password: {', '.join(answer['disconnected'])}")
+    if response["disconnected"]:
+        inform(f"Restart these hosts with the new password: {', '.join(response['disconnected'])}")

@@ -74,14 +74,14 @@ def dns_remove(session: Session, hostname: str | None, words: tuple[str, ...]) -
 @pass_session
 def dns_lookup(session: Session, name: str, as_json: bool) -> None:
     """Print the addresses of a DNS name, one per line."""
-    answer = session.client.get_json("dns", "lookup", name=name)
+    response = session.client.get_json("dns", "lookup", name=name)
     if as_json:
-        say_json(answer)
+        say_json(response)
     with may_be_missing(session):
-        if not answer["addresses"]:
+        if not response["addresses"]:
             raise UserError(f"no live container has the name {name}; `dns ls` lists the names", 404)
     if not as_json:
-        say("\n".join(answer["addresses"]))
+        say("\n".join(response["addresses"]))
 
 
 @click.command("dns-args", context_settings={"ignore_unknown_options": True})

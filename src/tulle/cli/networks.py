@@ -18,9 +18,9 @@ IP = CheckedText("address", parse_ip)
 @pass_session
 def list_networks(session: Session, as_json: bool) -> None:
     """List the shared network and all isolated networks. --json has only the isolated networks."""
-    answer = session.client.get_json("networks")
+    response = session.client.get_json("networks")
     if as_json:
-        say_json(answer)
+        say_json(response)
         return
     rows = [("NAME", "SUBNET", "INTERNAL", "DEFAULT DENY", "HOSTS")]
     if (ipam := session.client.get_json("report")["IPAM"]) is not None:
@@ -33,7 +33,7 @@ def list_networks(session: Session, as_json: bool) -> None:
             "yes" if network.get("closed") else "no",
             ", ".join(network["hosts"]) or "-",
         )
-        for network in answer["networks"]
+        for network in response["networks"]
     ]
     say_table(rows)
 

@@ -81,12 +81,12 @@ def publish(
     }
     if wanted.is_extended:  # a daemon of version 0.6 refuses these fields
         body |= {"size": wanted.size, "address": wanted.address, "affinity": wanted.affinity}
-    answer = session.client.post("published-ports", body=body | {"network": network or ""})
+    response = session.client.post("published-ports", body=body | {"network": network or ""})
     if as_json:
-        say_json({"port": str(wanted), "name": name, "target": inside, "problem": answer["problem"]})
-    elif answer["problem"]:
+        say_json({"port": str(wanted), "name": name, "target": inside, "problem": response["problem"]})
+    elif response["problem"]:
         shown = wanted if wanted.is_extended else wanted.number
-        note(f"port {shown} is published, but not here: {answer['problem']}")
+        note(f"port {shown} is published, but not here: {response['problem']}")
     _note_rules(session, name, network or "", wanted.protocol, inside)
 
 
@@ -123,15 +123,15 @@ def _state(port: dict[str, Any]) -> str:
 
 
 def _list(session: Session, as_json: bool) -> None:
-    answer = session.client.get_json("published-ports")
+    response = session.client.get_json("published-ports")
     if as_json:
-        say_json(answer)
+        say_json(response)
         return
     rows = [("PORT", "NAME", "CONTAINERS", "HERE")]
     rows += [
         (port["port"], port["name"], ", ".join(port["containers"]) or "-", _state(port))
-        for port in answer["ports"]
+        for port in response["ports"]
     ]
     say_table(rows)
-    for item in answer.get("unapplied", ()):  # an older daemon has none
+    for item in response.get("unapplied", ()):  # an older daemon has none
         note(f"{item['subject']} {item['reason']}; {item['remedy']}")

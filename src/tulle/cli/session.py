@@ -134,13 +134,13 @@ def note(text: str) -> None:
     click.echo(text, err=True)
 
 
-def say_addresses(answer: dict[str, list[str]], as_json: bool) -> None:
+def say_addresses(response: dict[str, list[str]], as_json: bool) -> None:
     """Print the addresses of a response in one line without prefix lengths, or the complete answer as
     JSON."""
     if as_json:
-        say_json(answer)
-    elif answer["addresses"]:
-        say(" ".join(address.partition("/")[0] for address in answer["addresses"]))
+        say_json(response)
+    elif response["addresses"]:
+        say(" ".join(address.partition("/")[0] for address in response["addresses"]))
 
 
 def option_words(options: Mapping[str, str | None]) -> list[str]:

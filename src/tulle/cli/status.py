@@ -86,11 +86,11 @@ def _columns(session: Session) -> dict[str, str | Sequence[str]]:
 def _check(client: Client) -> int:
     """Print one line for monitoring, and use the exit statuses of monitoring plugins."""
     try:
-        answer = client.request("GET", ["status"], accept="application/json", timeout=CHECK_TIMEOUT)
+        response = client.request("GET", ["status"], accept="application/json", timeout=CHECK_TIMEOUT)
     except UserError as error:
         inform(f"CRITICAL: {' '.join(str(error).split())}")
         return NOT_WORKING
-    if problems := json.loads(answer.text)["problems"]:
+    if problems := json.loads(response.text)["problems"]:
         inform(f"WARNING: {'; '.join(problems)}")
         return PROBLEMS
     inform("OK: the daemon is ready and sees no problem")

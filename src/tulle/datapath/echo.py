@@ -68,7 +68,7 @@ class Echo(msgspec.Struct, frozen=True):
         return head.ljust(self.size - ETHERNET_HEADER, b"\0")
 
 
-def decode_answer(payload: bytes) -> Echo:
+def decode_reply(payload: bytes) -> Echo:
     """Parse a reply. Raises BadMessage for anything else."""
     if len(payload) < _ECHO.size:
         raise BadMessage("an echo is too short")
@@ -193,7 +193,7 @@ class EchoMonitor:
         return self._loss_rate if self._probes_counted >= _LOSS_SAMPLE else None
 
     @property
-    def answers_late(self) -> bool:
+    def replies_late(self) -> bool:
         """Whether replies arrived much later than usual, a short time ago."""
         return self._slowest > max(LATE, 2 * (self.rtt or 0))
 

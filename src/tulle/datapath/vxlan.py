@@ -13,7 +13,7 @@ import msgspec
 
 from tulle.datapath import heartbeat
 from tulle.datapath.due_times import DueTimes
-from tulle.datapath.echo import OVERLOADED, SMALL, Echo, EchoMonitor, decode_answer
+from tulle.datapath.echo import OVERLOADED, SMALL, Echo, EchoMonitor, decode_reply
 from tulle.datapath.heartbeat import Heartbeats
 from tulle.datapath.tables import ShortId, TransportKind, stand_in
 from tulle.datapath.tap_frame import (
@@ -177,7 +177,7 @@ class VxlanTransport:
         if frame.ethertype == HEARTBEAT_ETHERTYPE:
             self._heartbeat(frame, now.mono)
         elif frame.ethertype == ECHO_ETHERTYPE:
-            self._echo_answer(frame, now.mono)
+            self._echo_reply(frame, now.mono)
 
     def tick(self, now: Instant) -> None:
         """Send what is due, and evaluate missing replies."""
@@ -221,9 +221,9 @@ class VxlanTransport:
             self._events.append(SendControl(path.link, ACKNOWLEDGE, b""))
         self._review(path, now)
 
-    def _echo_answer(self, frame: ControlFrame, now: float) -> None:
+    def _echo_reply(self, frame: ControlFrame, now: float) -> None:
         try:
-            echo = decode_answer(frame.payload)
+            echo = decode_reply(frame.payload)
         except BadMessage:
             return
         if echo.uid == self._watch_uid:
@@ -337,7 +337,7 @@ class VxlanTransport:
             )
         if heard and not path.was_established:
             return f"frames from the peer arrive, ours do not: UDP port {port} is blocked on the path to it"
-        if path.echoes.answers_late:
+        if path.echoes.replies_late:
             return OVERLOADED
         if path.heartbeats.acknowledged and not path.neighbour.native:
             return f"no heartbeat from the peer on UDP port {port}"

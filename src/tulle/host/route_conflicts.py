@@ -118,14 +118,14 @@ def _inside(server: str, allocation_range: IPv4Network) -> bool:
 def host_routes() -> list[HostRoute]:
     """All IPv4 unicast routes, including the host's own addresses, but not those that tulle adds."""
     with Rtnl() as rtnl:
-        answers = rtnl.dump(netlink.list_routes())
+        responses = rtnl.dump(netlink.list_routes())
     names: dict[int, str] = {}
     return [
-        HostRoute(network, names.setdefault(index, _name(index)), answer["scope"] == _THROUGH_ROUTER)
-        for answer in answers
-        if answer["type"] in (_UNICAST, _LOCAL) and answer.get_attr("RTA_PRIORITY") != METRIC
-        for network in [_destination(answer)]
-        for index in _links(answer)
+        HostRoute(network, names.setdefault(index, _name(index)), response["scope"] == _THROUGH_ROUTER)
+        for response in responses
+        if response["type"] in (_UNICAST, _LOCAL) and response.get_attr("RTA_PRIORITY") != METRIC
+        for network in [_destination(response)]
+        for index in _links(response)
     ]
 
 
@@ -137,14 +137,14 @@ def changes_subnet(data: bytes) -> bool:
     return any(body[_SCOPE] != _THROUGH_ROUTER for _, body in messages(data))
 
 
-def _destination(answer: Any) -> IPv4Network:
-    return IPv4Network((answer.get_attr("RTA_DST") or "0.0.0.0", answer["dst_len"]))
+def _destination(response: Any) -> IPv4Network:
+    return IPv4Network((response.get_attr("RTA_DST") or "0.0.0.0", response["dst_len"]))
 
 
-def _links(answer: Any) -> Iterator[int]:
-    if index := answer.get_attr("RTA_OIF"):
+def _links(response: Any) -> Iterator[int]:
+    if index := response.get_attr("RTA_OIF"):
         yield index
-    yield from answer.get_attr("RTA_MULTIPATH") or ()
+    yield from response.get_attr("RTA_MULTIPATH") or ()
 
 
 def _name(index: int) -> str:

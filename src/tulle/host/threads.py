@@ -71,7 +71,7 @@ class Workers:
 
     def run(self, work: Callable[[], Result]) -> "asyncio.Future[Result]":
         """Run ``work`` in one of the threads."""
-        return _Answer(work, self._calls.put).future
+        return _PendingResult(work, self._calls.put).future
 
     def works(self) -> bool:
         """Whether a thread was free or has taken another call since the last time that this was asked.
@@ -118,10 +118,10 @@ class Workers:
 
 def run_in_new_thread(work: Callable[[], Result]) -> "asyncio.Future[Result]":
     """Run ``work`` in a thread of its own. Raises OSError if none can be started."""
-    return _Answer(work, lambda call: _start(call.run)).future
+    return _PendingResult(work, lambda call: _start(call.run)).future
 
 
-class _Answer(Generic[Result]):
+class _PendingResult(Generic[Result]):
     """Waits in the event loop for the outcome of a call."""
 
     __slots__ = ("_exists", "_loop", "_timer", "future")

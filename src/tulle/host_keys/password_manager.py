@@ -120,8 +120,8 @@ class PasswordManager:
         if isinstance(message, requests.PasswordRequest) and message.key in view.sets.members:
             share = self._passwords.share(message.ident, message.key)
             if share is not None:
-                answer = requests.encode(requests.Reply(message.ident, share))
-                self._store.outbox.append(Unicast(src, answer))
+                response = requests.encode(requests.Reply(message.ident, share))
+                self._store.outbox.append(Unicast(src, response))
         elif isinstance(message, requests.Reply) and view.password is not None:
             _, content = view.password
             key = (

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tulle.datapath.echo import INTERVAL, SMALL, Echo, EchoMonitor, decode_answer
+from tulle.datapath.echo import INTERVAL, SMALL, Echo, EchoMonitor, decode_reply
 from tulle.errors import BadMessage
 
 _OP = 4
@@ -21,23 +21,23 @@ def test_a_request_has_the_size_in_its_header() -> None:
     echo = Echo(uid=7, sequence=9, size=1390)
     assert len(echo.encode()) + 14 == 1390
     assert echo.encode()[:5] == b"tule\x01"
-    assert decode_answer(answer_to(echo.encode())) == echo
+    assert decode_reply(answer_to(echo.encode())) == echo
 
 
 def test_a_request_is_no_answer() -> None:
     with pytest.raises(BadMessage):
-        decode_answer(Echo(7, 9, SMALL).encode())
+        decode_reply(Echo(7, 9, SMALL).encode())
 
 
 def test_a_shortened_answer_is_refused() -> None:
     with pytest.raises(BadMessage):
-        decode_answer(answer_to(Echo(7, 9, 1390).encode())[:-1])
+        decode_reply(answer_to(Echo(7, 9, 1390).encode())[:-1])
 
 
 @given(st.binary(max_size=60))
 def test_garbage_is_a_bad_message(data: bytes) -> None:
     try:
-        decode_answer(data)
+        decode_reply(data)
     except BadMessage:
         return
 
@@ -215,7 +215,7 @@ def test_the_round_trip_of_a_stall_is_not_measured() -> None:
     ((sequence, _),) = path.echoes.due_probes(path.echoes.next_probe)
     path.echoes.answered(sequence, path.echoes.next_probe + 20)
     assert path.echoes.rtt == before
-    assert path.echoes.answers_late
+    assert path.echoes.replies_late
 
 
 def test_a_long_path_is_given_time() -> None:
@@ -291,6 +291,6 @@ def test_an_overloaded_host_loses_a_path_once_and_not_again_and_again() -> None:
     for delay in [0.7, *[0.01] * 9] * 20:
         path.step(delay)
         assert path.echoes.healthy
-        assert path.echoes.answers_late
+        assert path.echoes.replies_late
     path.steps([0.01] * 200)
-    assert not path.echoes.answers_late
+    assert not path.echoes.replies_late

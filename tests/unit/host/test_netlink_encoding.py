@@ -17,7 +17,7 @@ from tulle.host.containers.bridge import OPEN_PORT, TRANSPORT_PORT
 from tulle.host.dns import redirect_setup
 from tulle.host.firewall import marks
 from tulle.host.netlink import requests as netlink
-from tulle.host.netlink.encoding import ATTRIBUTES, Answer, Decoded
+from tulle.host.netlink.encoding import ATTRIBUTES, Decoded, Response
 from tulle.host.netlink.netlink_socket import encode
 from tulle.host.netlink.requests import Request
 from tulle.host.vxlan import device
@@ -75,7 +75,7 @@ def test_the_bytes_are_those_of_pyroute2(request_: Request) -> None:
 
 @pytest.mark.parametrize("request_", REQUESTS, ids=lambda one: f"{one.kind}")
 def test_what_was_encoded_is_decoded(request_: Request) -> None:
-    answer = Answer(request_.kind, request_.body)
+    answer = Response(request_.kind, request_.body)
     assert {name: answer[name] for name in request_.fields} == request_.fields
     check(answer, request_.attributes)
 
@@ -91,5 +91,5 @@ def check(found: Decoded, attributes: netlink.Attributes) -> None:
 def test_a_route_can_have_several_links() -> None:
     hops = b"".join(bytes.fromhex("08000000") + link.to_bytes(4, "little") for link in (3, 9))
     route = bytes(12) + (4 + len(hops)).to_bytes(2, "little") + (9).to_bytes(2, "little") + hops
-    assert Answer(netlink.NEWROUTE, route).get_attr("RTA_MULTIPATH") == [3, 9]
-    assert Answer(netlink.NEWROUTE, bytes(12)).get_attr("RTA_MULTIPATH") is None
+    assert Response(netlink.NEWROUTE, route).get_attr("RTA_MULTIPATH") == [3, 9]
+    assert Response(netlink.NEWROUTE, bytes(12)).get_attr("RTA_MULTIPATH") is None

@@ -26,13 +26,13 @@ class Tickets:
         ``at_once``: returns the result if it is known already, but not on disk; otherwise None.
         """
         ticket = next(self._numbers)
-        answer = self._waiting[ticket] = asyncio.get_running_loop().create_future()
+        response = self._waiting[ticket] = asyncio.get_running_loop().create_future()
         try:
             make(ticket)
             if (known := at_once()) is not None:
                 return known
             self._asked()
-            return await answer
+            return await response
         except asyncio.CancelledError:
             self._withdraw(ticket)
             raise
@@ -41,15 +41,15 @@ class Tickets:
 
     def done(self, ticket: int, result: object) -> None:
         """Deliver a response, unless the caller was cancelled."""
-        answer = self._waiting.get(ticket)
-        if answer is not None and not answer.done():
-            answer.set_result(result)
+        response = self._waiting.get(ticket)
+        if response is not None and not response.done():
+            response.set_result(result)
 
     def failed(self, ticket: int, error: UserError) -> None:
         """Deliver an error, unless the caller was cancelled."""
-        answer = self._waiting.get(ticket)
-        if answer is not None and not answer.done():
-            answer.set_exception(error)
+        response = self._waiting.get(ticket)
+        if response is not None and not response.done():
+            response.set_exception(error)
 
     def fail_all(self, error: UserError) -> None:
         """Deliver this error to all pending requests."""

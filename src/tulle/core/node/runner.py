@@ -105,8 +105,8 @@ class NodeRunner:
             ServicesChanged: self._notify,
             AddressesGiven: self._notify,
             RpcRequest: self._notify,
-            Done: lambda answer: self.tickets.done(answer.ticket, answer.result),
-            Failed: lambda answer: self.tickets.failed(answer.ticket, answer.error),
+            Done: lambda response: self.tickets.done(response.ticket, response.result),
+            Failed: lambda response: self.tickets.failed(response.ticket, response.error),
             Log: lambda event: log.log(LEVELS[event.level], "%s", event.text),
         }
 

@@ -17,7 +17,7 @@ from tulle.datapath.sleeve.loss_meter import LossMeter
 from tulle.datapath.sleeve.mtu_search import PathSizeSearch
 from tulle.datapath.sleeve.path_monitor import PathDown, PathEvent, PathUp, Setup
 from tulle.datapath.sleeve.peer_addresses import PeerAddresses
-from tulle.datapath.sleeve.probe_messages import Answer, Ask, decode
+from tulle.datapath.sleeve.probe_messages import ProbeReply, ProbeRequest, decode
 from tulle.datapath.tables import ShortId
 from tulle.datapath.transport import TIMER_SLACK, TransportState, TransportStatus
 from tulle.errors import BadMessage
@@ -46,7 +46,7 @@ _LONG_FAILURE, _LONG_PAUSE = 60.0, 2.0
 _COPIES = 3
 """Copies of each probe while replies are missing, so that a path with much loss is not given up."""
 _CHALLENGE_PAUSE = 0.1
-_ANSWERS_PER_SECOND = 200.0
+_REPLIES_PER_SECOND = 200.0
 _MAX_WAITING = 256
 
 
@@ -80,7 +80,7 @@ class NativePathMonitor:
         self._repeats = 0
         self._down_since = now.mono
         self._heard_at = self._challenged_at = self._asked_at = -math.inf
-        self._answers = TokenBucket(_ANSWERS_PER_SECOND, _ANSWERS_PER_SECOND)
+        self._answers = TokenBucket(_REPLIES_PER_SECOND, _REPLIES_PER_SECOND)
         self._seen: UdpAddress | None = None
         self._established = False
         self._ever = False
@@ -110,11 +110,11 @@ class NativePathMonitor:
             message = decode(arrival.message)
         except BadMessage:
             return
-        if isinstance(message, Ask):
-            self._answer(message, arrival.source, now.mono)
+        if isinstance(message, ProbeRequest):
+            self._reply(message, arrival.source, now.mono)
             self._request_from(arrival.source, message.here, now.mono)
         else:
-            self._handle_answer(message, arrival.source, now.mono)
+            self._handle_reply(message, arrival.source, now.mono)
         self.tick(now)
 
     def add_addresses(self, endpoints: Iterable[UdpAddress], now: Instant) -> None:
@@ -251,7 +251,7 @@ class NativePathMonitor:
         for number in list(self._asked)[:-_MAX_WAITING]:
             del self._asked[number]
         here = self._established and asked.endpoint == self._addresses.current
-        self._send(asked.endpoint, Ask(self._number, here).encode(), size)
+        self._send(asked.endpoint, ProbeRequest(self._number, here).encode(), size)
 
     def _send(self, endpoint: UdpAddress, message: bytes, size: int = 0) -> None:
         self._sent += 1
@@ -266,11 +266,11 @@ class NativePathMonitor:
 
     # Answering
 
-    def _answer(self, question: Ask, source: UdpAddress, now: float) -> None:
+    def _reply(self, request: ProbeRequest, source: UdpAddress, now: float) -> None:
         """Answer a probe, up to a rate that exceeds what the other end needs."""
         if self._answers.take(now):
             count = self._count
-            self._send(source, Answer(question.number, source, count.received, count.expected).encode())
+            self._send(source, ProbeReply(request.number, source, count.received, count.expected).encode())
 
     def _request_from(self, source: UdpAddress, here: bool, now: float) -> None:
         """The other end has sent a probe from this address."""
@@ -298,11 +298,11 @@ class NativePathMonitor:
         else:
             self._echoes.check_now(now)
 
-    def _handle_answer(self, answer: Answer, source: UdpAddress, now: float) -> None:
-        asked = self._asked.pop(answer.number, None)
+    def _handle_reply(self, reply: ProbeReply, source: UdpAddress, now: float) -> None:
+        asked = self._asked.pop(reply.number, None)
         if asked is None or asked.endpoint != source:
             return
-        self._seen = answer.seen
+        self._seen = reply.seen
         if source != self._addresses.current and (
             self._addresses.current is None or self._echoes.unanswered or asked.follow
         ):
@@ -311,7 +311,7 @@ class NativePathMonitor:
             self._echoes.answered(asked.echo, now)
         if asked.size is not None and source == self._addresses.current:
             self._size.answered(asked.size, now)
-        self._loss.report(answer.received, answer.expected, self._size.unanswered_searches, now)
+        self._loss.report(reply.received, reply.expected, self._size.unanswered_searches, now)
         self._review(now)
 
     def _use_address(self, endpoint: UdpAddress, now: float) -> None:
@@ -348,7 +348,7 @@ class NativePathMonitor:
             return "the peer has no short id"
         if self._never_probed:
             return "not tested, because another transport is in use"
-        if self._echoes.answers_late:
+        if self._echoes.replies_late:
             return OVERLOADED
         port = self._setup.port
         if self._heard_at >= max(self._down_since, self._asked_at - _RECENT):

@@ -19,7 +19,7 @@ _REQUEST = struct.Struct(">BBI34x")
 assert _REQUEST.size == _REPLY.size
 
 
-class Ask(msgspec.Struct, frozen=True):
+class ProbeRequest(msgspec.Struct, frozen=True):
     """A request. ``here``: the sender also sends its frames from this source address."""
 
     number: int
@@ -30,7 +30,7 @@ class Ask(msgspec.Struct, frozen=True):
         return _REQUEST.pack(_ASK, self.here, self.number)
 
 
-class Answer(msgspec.Struct, frozen=True):
+class ProbeReply(msgspec.Struct, frozen=True):
     """The reply to the request with this number, which came from the address ``seen``.
 
     ``expected`` datagrams were sent by the requesting end since the path was opened, and ``received``
@@ -48,7 +48,7 @@ class Answer(msgspec.Struct, frozen=True):
         return _REPLY.pack(_ANSWER, 0, self.number, self.received, self.expected, _packed(ip), port)
 
 
-Message = Ask | Answer
+Message = ProbeRequest | ProbeReply
 
 
 def decode(data: bytes) -> Message:
@@ -57,10 +57,10 @@ def decode(data: bytes) -> Message:
         raise BadMessage("a message of a path is too short")
     if data[0] == _ASK:
         _, here, number = _REQUEST.unpack_from(data)
-        return Ask(number, bool(here))
+        return ProbeRequest(number, bool(here))
     if data[0] == _ANSWER:
         _, _, number, received, expected, packed, port = _REPLY.unpack_from(data)
-        return Answer(number, UdpAddress(_address(packed), port), received, expected)
+        return ProbeReply(number, UdpAddress(_address(packed), port), received, expected)
     raise BadMessage("this is no message of a path")
 
 

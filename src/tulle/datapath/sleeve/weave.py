@@ -33,7 +33,7 @@ FRAGMENTATION_RETRY = 1.0
 FRAGMENTATION_TRIES = 3
 """The test fails if one fragment is lost, so it is repeated; Weave Net does not do this."""
 
-ANSWERS_PER_SECOND = 200
+REPLIES_PER_SECOND = 200
 """Limit for replies to tests. Without a password any host can send tests."""
 
 MIN_LOSS_SAMPLE = 400
@@ -68,7 +68,7 @@ class WeavePathMonitor:
         self._fragment_tries = 0
         self._next_fragment_test = self._next_discovery = inf
         self._assume_usual_at = inf
-        self._answers = TokenBucket(ANSWERS_PER_SECOND, ANSWERS_PER_SECOND)
+        self._answers = TokenBucket(REPLIES_PER_SECOND, REPLIES_PER_SECOND)
         self._count = PathCounters(0, 0, 0, 0)
         self._target: UsePath | None = None
         self._events: list[PathEvent] = []
@@ -104,7 +104,7 @@ class WeavePathMonitor:
         message = arrival.message
         if message == self._heartbeat:
             self._heartbeat_received(arrival.source, now.mono)
-        elif len(message) != HEARTBEAT_SIZE and self._may_answer(arrival.source, now.mono):
+        elif len(message) != HEARTBEAT_SIZE and self._may_reply(arrival.source, now.mono):
             if len(message) == FRAGMENTATION_TEST:
                 self._events.append(SendControlMessage(FRAGMENTATION_RECEIVED, b""))
             elif ETHERNET_HEADER <= len(message) < FRAGMENTATION_TEST:
@@ -257,7 +257,7 @@ class WeavePathMonitor:
             self._search.limit(mtu, now)
         self._search.passed(mtu, now)
 
-    def _may_answer(self, source: UdpAddress, now: float) -> bool:
+    def _may_reply(self, source: UdpAddress, now: float) -> bool:
         """Whether to confirm a test; without a key only tests from the address of the heartbeats."""
         if not self._setup.encrypted and source != self._endpoint:
             return False

@@ -51,9 +51,9 @@ def fit(frame: bytes, mtu: int, fragments: bool, mac: bytes, tentative: bool = F
         if not fragments:
             return FittedFrame(fragmented(frame, mtu) if too_big else [frame], True)
     elif too_big and kind == _IPV6 and mtu >= MIN_IPV6_MTU:
-        answer = _packet_too_big(frame, mtu, mac)
-        if answer is not None:
-            return FittedFrame([], True, answer)
+        reply = _packet_too_big(frame, mtu, mac)
+        if reply is not None:
+            return FittedFrame([], True, reply)
     return FittedFrame([frame], False)
 
 

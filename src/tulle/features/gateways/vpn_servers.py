@@ -25,7 +25,7 @@ from tulle.resources.vpn import Client
 
 SUBJECT, HAS_IPV6, IS_REVOKED = "client-gateway", "client-ipv6", "client-revoked"
 """The subjects of RPCs. Hosts with version 0.6 serve only the first."""
-Ask = Callable[[PeerName, str, object], Awaitable[Any]]
+RpcCall = Callable[[PeerName, str, object], Awaitable[Any]]
 """See ``Rpc.call``."""
 _ASKED = 8
 """Other hosts that are considered if the user specifies none."""
@@ -43,7 +43,7 @@ class VpnServer(msgspec.Struct, frozen=True):
 class VpnServers:
     """The hosts as VPN endpoints. ``port``: the mesh port."""
 
-    def __init__(self, node: Node, kernel: Kernel, hosts: GatewayHosts, ask: Ask, port: int) -> None:
+    def __init__(self, node: Node, kernel: Kernel, hosts: GatewayHosts, ask: RpcCall, port: int) -> None:
         self._node = node
         self._kernel = kernel
         self._hosts = hosts

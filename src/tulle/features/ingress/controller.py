@@ -24,7 +24,7 @@ from tulle.host.containers.ports import Ports
 from tulle.host.firewall import marks
 from tulle.host.firewall.ingress import IngressTable
 from tulle.host.netlink.conntrack import forget_connections
-from tulle.host.netlink.requests import answers_of_server
+from tulle.host.netlink.requests import replies_of_server
 from tulle.host.probes.listeners import taken_ports
 from tulle.host.probes.processes import programs_with
 from tulle.host.tasks import uncancelled
@@ -464,7 +464,7 @@ class IngressController:
             await asyncio.to_thread(forget_connections, in_both_families(ended), marks.PUBLISHED, marks.MASK)
 
     async def _answer_from_udp_ports(self, found: Mapping[Port, Service]) -> None:
-        """Many UDP servers let the kernel choose the source of a reply: see ``answers_of_server``. Their
+        """Many UDP servers let the kernel choose the source of a reply: see ``replies_of_server``. Their
         clients also come through other hosts if the port is not open here.
         """
         targets = {
@@ -481,7 +481,7 @@ class IngressController:
             if (endpoint := here.get(target.address)) is not None
         }
         for server in servers.keys() - self._answering:
-            await self._interfaces.send_inside(servers[server], *answers_of_server(*server[2:]))
+            await self._interfaces.send_inside(servers[server], *replies_of_server(*server[2:]))
         self._answering = set(servers)
 
     def _neighbours(

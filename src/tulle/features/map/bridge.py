@@ -63,10 +63,10 @@ class _Bridge:
         try:
             async with (
                 aiohttp.ClientSession(connector=connector, auto_decompress=False) as session,
-                session.get(f"http://tulle/{page}", params=request.query, headers=headers) as answer,
+                session.get(f"http://tulle/{page}", params=request.query, headers=headers) as response,
             ):
-                kept = {name: answer.headers[name] for name in _KEPT if name in answer.headers}
-                return web.Response(body=await answer.read(), status=answer.status, headers=kept)
+                kept = {name: response.headers[name] for name in _KEPT if name in response.headers}
+                return web.Response(body=await response.read(), status=response.status, headers=kept)
         except aiohttp.ClientError as error:
             return web.Response(text=f"the daemon does not answer: {error}", status=502)
 

@@ -96,11 +96,11 @@ class PeerKeys:
         unknown = reachable - self.keys.keys() - {self._me.name}
         due = [peer for peer in unknown if self._ask_again.get(peer, 0.0) <= at]
         self._ask_again = {peer: when for peer, when in self._ask_again.items() if when > at}
-        for peer, answer in zip(due, await asyncio.gather(*map(self._key_of, due)), strict=True):
-            if answer is None:
+        for peer, response in zip(due, await asyncio.gather(*map(self._key_of, due)), strict=True):
+            if response is None:
                 self._ask_again[peer] = at + RETRY
             else:
-                await self.remember({peer: answer})
+                await self.remember({peer: response})
 
     async def _key_of(self, peer: PeerName) -> bytes | None:
         try:

@@ -189,7 +189,7 @@ def _routing(bridge: str, addresses: Iterable[IPv4Address | IPv6Address]) -> Ite
     for address in addresses:
         yield Route(bridge, _EVERYTHING[address.version], RESOLVER_TABLE)
         yield _routing_rules(bridge, address)
-    yield missing_routes.Answers(bridge)
+    yield missing_routes.RejectTable(bridge)
 
 
 def _both(resolver: IPv4Address, ipv6: bool) -> list[IPv4Address | IPv6Address]:

@@ -133,11 +133,11 @@ class Exposure:
 
 def _exposed(bridge: Bridge) -> list[Exposed]:
     with Rtnl() as rtnl:
-        answers = rtnl.dump(netlink.list_addresses(bridge.index))
+        responses = rtnl.dump(netlink.list_addresses(bridge.index))
     return sorted(
-        Exposed(netlink.address_of(answer), answer.get_attr("IFA_LABEL") != _label(bridge, False))
-        for answer in answers
-        if answer["scope"] == netlink.SCOPE_GLOBAL
+        Exposed(netlink.address_of(response), response.get_attr("IFA_LABEL") != _label(bridge, False))
+        for response in responses
+        if response["scope"] == netlink.SCOPE_GLOBAL
     )
 
 

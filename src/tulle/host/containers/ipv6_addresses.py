@@ -58,10 +58,10 @@ def turn_off(interface: str) -> None:
 
 
 def added(
-    index: int, addresses: Iterable[IPv4Interface], gateway_mac: str | None = None, answers: bool = True
+    index: int, addresses: Iterable[IPv4Interface], gateway_mac: str | None = None, responses: bool = True
 ) -> list[Request]:
     """Add the IPv6 addresses that belong to these to a link, which must be up. With the MAC address of the
-    gateway, ``answers`` from them leave through it.
+    gateway, ``responses`` from them leave through it.
 
     Many servers listen on IPv4 only, and some clients try only the first address of a name: so the first must
     remain the IPv4 address.
@@ -72,8 +72,8 @@ def added(
         return requests
     sources = [address.ip for address in there]
     requests += [*_gateway(index, gateway_mac), *netlink.reach_host_through(index, RESOLVER_6, sources)]
-    if answers:
-        requests += netlink.answer_through(index, RESOLVER_6, sources)
+    if responses:
+        requests += netlink.reply_through(index, RESOLVER_6, sources)
     return requests
 
 
@@ -139,11 +139,11 @@ def _inside(rtnl: Rtnl, link: Link) -> set[bytes]:
         return set()
     request = _MESSAGE.pack(socket.AF_INET6, 0, 0, 0, link.peer)
     try:
-        answers = rtnl.request(
+        responses = rtnl.request(
             netlink.GETADDR, DUMP, request + attribute(_NAMESPACE, struct.pack("=i", link.peer_namespace))
         )
     except OSError as error:
         if error.errno not in GONE:
             raise
         return set()
-    return {dict(attributes(body[_MESSAGE.size :])).get(_ADDRESS, b"") for _, body in answers}
+    return {dict(attributes(body[_MESSAGE.size :])).get(_ADDRESS, b"") for _, body in responses}

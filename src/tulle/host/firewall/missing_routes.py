@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class Answers:
+class RejectTable:
     """The nftables table for packets from a bridge: a ``KernelObject``. The rules need Linux 5.11."""
 
     bridge: str

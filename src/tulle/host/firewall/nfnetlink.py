@@ -77,12 +77,12 @@ class NftSocket(NetlinkSocket):
     def _get(self, kind: int, flags: int, family: int, body: bytes) -> list[Message]:
         """Nothing if the table, chain or set in ``body`` does not exist."""
         try:
-            answers = self.request(kind | _SUBSYSTEM << 8, flags, _GENERIC.pack(family, 0, 0) + body)
+            responses = self.request(kind | _SUBSYSTEM << 8, flags, _GENERIC.pack(family, 0, 0) + body)
         except KernelRefused as refusal:
             if refusal.errno != errno.ENOENT:
                 raise
             return []
-        return [Message(kind & 0xFF, body[0], body[_GENERIC.size :]) for kind, body in answers]
+        return [Message(kind & 0xFF, body[0], body[_GENERIC.size :]) for kind, body in responses]
 
     def has_table(self, family: int, name: str) -> bool:
         """Whether there is a table with this name."""

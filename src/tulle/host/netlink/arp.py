@@ -160,20 +160,20 @@ def find_user(address: IPv4Address, bridge: str, mac: str) -> str | None:
     """
     sender = mac_bytes(mac)
     header = (_BROADCAST, sender, _ARP, 1, 0x0800, 6, 4, _REQUEST)
-    question = _FRAME.pack(*header, sender, bytes(4), _NO_MAC, address.packed)
+    request = _FRAME.pack(*header, sender, bytes(4), _NO_MAC, address.packed)
     with socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.htons(_ARP)) as wire:
         wire.bind((bridge, _ARP))
         for _ in range(_PROBES):
-            wire.send(question)
+            wire.send(request)
             until = time.monotonic() + _TIMEOUT
             while (left := until - time.monotonic()) > 0:
                 wire.settimeout(left)
                 try:
-                    answer = wire.recv(_FRAME.size)
+                    reply = wire.recv(_FRAME.size)
                 except TimeoutError:
                     break
-                if len(answer) == _FRAME.size:
-                    *_, owner, claimed, _, _ = _FRAME.unpack(answer)
+                if len(reply) == _FRAME.size:
+                    *_, owner, claimed, _, _ = _FRAME.unpack(reply)
                     if claimed == address.packed and owner != sender:
                         return str(owner.hex(":"))
     return None

@@ -81,8 +81,8 @@ def all_addresses() -> set[IPv4Address | IPv6Address]:
 
 def _read_addresses() -> _Found:
     with Rtnl() as rtnl:
-        answers = rtnl.dump(Request(netlink.GETADDR, 0, {"family": socket.AF_UNSPEC, "index": 0}, ()))
-    found = {_address_of(answer): answer["index"] for answer in answers}
+        responses = rtnl.dump(Request(netlink.GETADDR, 0, {"family": socket.AF_UNSPEC, "index": 0}, ()))
+    found = {_address_of(response): response["index"] for response in responses}
     usable = {
         address: index
         for address, index in found.items()
@@ -115,9 +115,9 @@ def _source_address(family: socket.AddressFamily, there: str) -> str:
         return ""
 
 
-def _address_of(answer: Any) -> Interface:
+def _address_of(response: Any) -> Interface:
     """The address in a response. "IFA_ADDRESS" is the address of the other end if there is also a local
     address.
     """
-    kind = IPv6Interface if answer["family"] == socket.AF_INET6 else IPv4Interface
-    return kind((answer.get_attr("IFA_LOCAL") or answer.get_attr("IFA_ADDRESS"), answer["prefixlen"]))
+    kind = IPv6Interface if response["family"] == socket.AF_INET6 else IPv4Interface
+    return kind((response.get_attr("IFA_LOCAL") or response.get_attr("IFA_ADDRESS"), response["prefixlen"]))

@@ -27,21 +27,21 @@ def index_of(name: str) -> int | None:
     raw = name.encode()
     if not 0 < len(raw) <= _MAX_NAME_LENGTH:
         return None
-    answer = _ask(_GET_INDEX, _REQUEST.pack(raw, 0))
-    return None if answer is None else int(_REQUEST.unpack(answer)[1])
+    response = _ask(_GET_INDEX, _REQUEST.pack(raw, 0))
+    return None if response is None else int(_REQUEST.unpack(response)[1])
 
 
 def name_of(index: int) -> str | None:
     """The name of the interface with this index; None if there is none. Raises OSError like ``index_of``."""
-    answer = _ask(_GET_NAME, _REQUEST.pack(b"", index))
-    return None if answer is None else _REQUEST.unpack(answer)[0].rstrip(b"\0").decode(errors="replace")
+    response = _ask(_GET_NAME, _REQUEST.pack(b"", index))
+    return None if response is None else _REQUEST.unpack(response)[0].rstrip(b"\0").decode(errors="replace")
 
 
 def is_up(index: int) -> bool:
     """Whether this interface exists and is turned on. Raises OSError like ``index_of``."""
     named = _ask(_GET_NAME, _REQUEST.pack(b"", index))
-    answer = None if named is None else _ask(_GET_FLAGS, named)
-    return answer is not None and bool(_REQUEST.unpack(answer)[1] & 1)
+    response = None if named is None else _ask(_GET_FLAGS, named)
+    return response is not None and bool(_REQUEST.unpack(response)[1] & 1)
 
 
 def has_ipv6(mtu: int = _MIN_IPV6_MTU) -> bool:

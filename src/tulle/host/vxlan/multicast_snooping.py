@@ -122,11 +122,11 @@ def read_groups(bridge: str, transport: str) -> Joined | None:
     return parse_groups(_dump(), link["index"], interfaces.index_of(transport) or 0)
 
 
-def parse_groups(answers: Iterator[bytes], bridge: int, transport: int) -> Joined:
+def parse_groups(responses: Iterator[bytes], bridge: int, transport: int) -> Joined:
     """The groups of a bridge in the kernel's messages, without the groups on its port ``transport``."""
     groups: set[Group] = set()
     routers: set[int] = set()
-    for kind, content in _attributes_of(bridge, answers):
+    for kind, content in _attributes_of(bridge, responses):
         if kind == _MDB:
             groups |= prunable_groups(group for port, group in _entries(content) if port != transport)
         elif kind == _ROUTERS:
@@ -151,11 +151,11 @@ def _groups_known(bridge: str) -> int:
     return sum(len(list(_entries(content))) for kind, content in found if kind == _MDB)
 
 
-def _attributes_of(bridge: int, answers: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:
+def _attributes_of(bridge: int, responses: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:
     """The type and content of all attributes of this bridge in the kernel's messages."""
-    for answer in answers:
-        if _PORT_MESSAGE.unpack_from(answer)[1] == bridge:
-            yield from attributes(answer[_PORT_MESSAGE.size :])
+    for response in responses:
+        if _PORT_MESSAGE.unpack_from(response)[1] == bridge:
+            yield from attributes(response[_PORT_MESSAGE.size :])
 
 
 def _why_unknown(bridge: str, link: Any) -> str:
@@ -171,8 +171,8 @@ def _why_unknown(bridge: str, link: Any) -> str:
 def _dump() -> Iterator[bytes]:
     """The bodies of the kernel's messages with the multicast groups of all bridges."""
     with NetlinkSocket(ROUTING) as kernel:
-        answers = kernel.request(_GETMDB, DUMP, _PORT_MESSAGE.pack(socket.AF_BRIDGE, 0))
-    return (body for kind, body in answers if kind in (_NEWMDB, _GETMDB))
+        responses = kernel.request(_GETMDB, DUMP, _PORT_MESSAGE.pack(socket.AF_BRIDGE, 0))
+    return (body for kind, body in responses if kind in (_NEWMDB, _GETMDB))
 
 
 def _entries(content: bytes) -> Iterator[tuple[int, Group]]:

@@ -69,8 +69,8 @@ class WireguardSocket(NetlinkSocket):
         super().__init__(_GENERIC_NETLINK)
         try:
             named = attribute(_FAMILY_NAME, name_bytes("wireguard"))
-            answers = self._ask(_CONTROLLER, _GET_FAMILY, ACK, named)
-            self._family = int.from_bytes(dict(answers[0])[_FAMILY_ID], "little")
+            responses = self._ask(_CONTROLLER, _GET_FAMILY, ACK, named)
+            self._family = int.from_bytes(dict(responses[0])[_FAMILY_ID], "little")
         except BaseException:
             self._socket.close()
             raise
@@ -78,12 +78,12 @@ class WireguardSocket(NetlinkSocket):
     def read(self, name: str) -> Device | None:
         """The device with this name; None if there is none, or if it is of another kind."""
         try:
-            answers = self._ask(self._family, _GET_DEVICE, DUMP, attribute(_IFNAME, name_bytes(name)))
+            responses = self._ask(self._family, _GET_DEVICE, DUMP, attribute(_IFNAME, name_bytes(name)))
         except OSError as error:
             if error.errno in (errno.ENODEV, errno.EOPNOTSUPP):
                 return None
             raise
-        return _parse_device(answers)
+        return _parse_device(responses)
 
     def configure(self, name: str, private: bytes, port: int) -> None:
         """Set the key and the UDP port of a device. Its peers stay."""
@@ -109,8 +109,8 @@ class WireguardSocket(NetlinkSocket):
 
     def _ask(self, family: int, command: int, flags: int, body: bytes) -> list[list[tuple[int, bytes]]]:
         """The attributes of each message of the response."""
-        answers = self.request(family, flags, _COMMAND.pack(command, 1, 0) + body)
-        return [list(attributes(answer[_COMMAND.size :])) for _, answer in answers]
+        responses = self.request(family, flags, _COMMAND.pack(command, 1, 0) + body)
+        return [list(attributes(response[_COMMAND.size :])) for _, response in responses]
 
 
 def _encode_allowed(address: IPv4Address | IPv6Address) -> bytes:

@@ -101,10 +101,10 @@ class Cni:
                 request = connect_request(environment, asked)
                 request = replace(request, attachment=f"{request.attachment}{self._copy(asked)}")
                 endpoint = await self._connecting.connect(request)
-                answer = result(endpoint, namespace, asked, self._connecting.gateways(endpoint.network))
-                if not answer.get("dns"):  # the settings of an earlier plugin in the chain stay
-                    answer["dns"] = {"search": self._connecting.search_domains()}
-                return answer
+                response = result(endpoint, namespace, asked, self._connecting.gateways(endpoint.network))
+                if not response.get("dns"):  # the settings of an earlier plugin in the chain stay
+                    response["dns"] = {"search": self._connecting.search_domains()}
+                return response
             case "DEL":  # also without a namespace, and after an ADD that failed
                 ident, interface = environment.get("CNI_CONTAINERID", ""), environment.get("CNI_IFNAME", "")
                 place = (f"{ident}{self._copy(asked)}", interface)

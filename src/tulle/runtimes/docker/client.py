@@ -17,7 +17,7 @@ from aiohttp.http_exceptions import LineTooLong
 
 from tulle.errors import Kind, UserError
 
-Answer = TypeVar("Answer")
+T = TypeVar("T")
 DEFAULT_SOCKET = "/var/run/docker.sock"
 TIMEOUT = 10.0
 """Seconds for a small request."""
@@ -249,10 +249,10 @@ class DockerClient:
     ) -> bytes:
         """The body of the response. Raises EngineRefused when the status is an error."""
         with self._explained():
-            async with asyncio.timeout(timeout), await self._send(method, path, query, body) as answer:
-                return await answer.read()
+            async with asyncio.timeout(timeout), await self._send(method, path, query, body) as response:
+                return await response.read()
 
-    async def get(self, path: str, kind: type[Answer], query: Mapping[str, str] | None = None) -> Answer:
+    async def get(self, path: str, kind: type[T], query: Mapping[str, str] | None = None) -> T:
         """The decoded response. Raises EngineRefused, even if the response cannot be understood."""
         return _decoded(await self.request("GET", path, query=query), kind)
 
@@ -297,14 +297,14 @@ class DockerClient:
             query["since"] = f"{since // 10**9}.{since % 10**9:09}"
         with self._explained():
             async with asyncio.timeout(TIMEOUT):  # events have no timeout, but begin immediately
-                answer = await self._send("GET", "/events", query, None)
-        async with answer:
-            yield self._each_event(answer)
+                response = await self._send("GET", "/events", query, None)
+        async with response:
+            yield self._each_event(response)
 
-    async def _each_event(self, answer: aiohttp.ClientResponse) -> AsyncIterator[Event]:
+    async def _each_event(self, response: aiohttp.ClientResponse) -> AsyncIterator[Event]:
         while True:
             with self._explained():
-                line = await answer.content.readline(max_line_length=_MAX_EVENT_SIZE)
+                line = await response.content.readline(max_line_length=_MAX_EVENT_SIZE)
             if not line:
                 raise EngineUnreachable(self.socket, "it ended")
             yield _decoded(line, Event)
@@ -322,11 +322,11 @@ class DockerClient:
             self._session = aiohttp.ClientSession(
                 "http://docker", connector=connector, timeout=aiohttp.ClientTimeout()
             )
-        answer = await self._session.request(method, path, params=query, json=body)
-        if answer.status < 400:
-            return answer
-        async with answer:
-            raise EngineRefused(_message(await answer.read()), answer.status)
+        response = await self._session.request(method, path, params=query, json=body)
+        if response.status < 400:
+            return response
+        async with response:
+            raise EngineRefused(_message(await response.read()), response.status)
 
     @contextmanager
     def _explained(self) -> Iterator[None]:
@@ -339,7 +339,7 @@ class DockerClient:
             raise EngineUnreachable(self.socket, _reason(error)) from error
 
 
-def _decoded(data: bytes, kind: type[Answer]) -> Answer:
+def _decoded(data: bytes, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(data, type=kind)
     except (msgspec.MsgspecError, ValueError) as error:
@@ -349,10 +349,10 @@ def _decoded(data: bytes, kind: type[Answer]) -> Answer:
 def _message(data: bytes) -> str:
     """The text of an error: {"message": ...}, or plain text from old versions."""
     try:
-        answer = msgspec.json.decode(data)
+        response = msgspec.json.decode(data)
     except (msgspec.MsgspecError, ValueError):
         return data.decode(errors="replace").strip() or "Docker refused without a reason"
-    return str(answer.get("message", answer)) if isinstance(answer, dict) else str(answer)
+    return str(response.get("message", response)) if isinstance(response, dict) else str(response)
 
 
 def _reason(error: Exception) -> str:

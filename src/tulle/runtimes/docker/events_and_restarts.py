@@ -67,7 +67,7 @@ class Watch:
     async def start(self) -> None:
         """Start connecting to the engine."""
         self._tasks.spawn(self._follow_for_ever())
-        answers = Check("the state of Docker", self._check_answers, CHECK_INTERVAL)
+        answers = Check("the state of Docker", self._check_responds, CHECK_INTERVAL)
         self._tasks.spawn(answers.run(at_once=False))
 
     async def stop(self) -> None:
@@ -109,7 +109,7 @@ class Watch:
     def _error(self) -> UserError | None:
         return self._silence if self.connected else self._failure
 
-    async def _check_answers(self) -> None:
+    async def _check_responds(self) -> None:
         """Notice an engine that hangs. Its events will continue if it recovers, so they are still awaited."""
         if not self.connected:
             return

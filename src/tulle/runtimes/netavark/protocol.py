@@ -78,7 +78,7 @@ class Netavark:
 
     async def _create(self, text: bytes) -> dict[str, Any]:
         """Create a network on all hosts, unless another host has done so."""
-        wanted, answer = network_request(_parse(text, CreatedNetwork)), _parse(text, dict[str, Any])
+        wanted, response = network_request(_parse(text, CreatedNetwork)), _parse(text, dict[str, Any])
         if wanted.name == self._shared:
             if not is_same(wanted, SHARED):
                 raise UserError(f"the network {wanted.name} has no options; choose another name")
@@ -93,13 +93,13 @@ class Netavark:
                     " options differ; leave them out, or choose another name",
                     409,
                 )
-        return {**answer, "subnets": None, "dns_enabled": False, "ipam_options": OWN_ADDRESSES}
+        return {**response, "subnets": None, "dns_enabled": False, "ipam_options": OWN_ADDRESSES}
 
     async def _set_up(self, namespace: str, call: Call) -> dict[str, Any]:
         request = connect_request(namespace, call, self._network(call.network))
         endpoint = await self._connecting.connect(request)
-        answer = result(endpoint, self._connecting.gateways(endpoint.network))
-        return answer | {"dns_search_domains": self._connecting.search_domains()}
+        response = result(endpoint, self._connecting.gateways(endpoint.network))
+        return response | {"dns_search_domains": self._connecting.search_domains()}
 
     def _network(self, network: Network) -> str | None:
         """The name of an isolated network on all hosts; None: the shared network."""

@@ -7,7 +7,7 @@ import pytest
 from datapath.sleeve.wire import LINK, PORT, Datagram, Wire
 from tulle.datapath.sleeve import native
 from tulle.datapath.sleeve.commands import ReceivedMessage, UdpAddress
-from tulle.datapath.sleeve.probe_messages import Answer, Ask
+from tulle.datapath.sleeve.probe_messages import ProbeReply, ProbeRequest
 from tulle.datapath.tables import ShortId
 from tulle.datapath.transport import Established, Lost, TransportState
 
@@ -256,7 +256,7 @@ def test_garbage_and_answers_to_nothing_are_ignored() -> None:
     wire = linked()
     end = wire.ends[0]
     (path,) = end.open
-    told = Answer(7_000_000, ELSEWHERE, 1, 2).encode()
+    told = ProbeReply(7_000_000, ELSEWHERE, 1, 2).encode()
     for message in (b"", b"\x01", b"\x02" * 39, bytes(500), b"\xff" * 60, told):
         end.transport.arrived(ReceivedMessage(path, message, ELSEWHERE, 100), wire.now)
     wire.run(1)
@@ -271,7 +271,9 @@ def test_a_flood_of_questions_gets_a_bounded_number_of_answers() -> None:
     before = wire.datagrams
     for number in range(2000):
         source = UdpAddress("198.51.100.1", number)
-        end.transport.arrived(ReceivedMessage(path, Ask(number, True).encode(), source, 100), wire.now)
+        end.transport.arrived(
+            ReceivedMessage(path, ProbeRequest(number, True).encode(), source, 100), wire.now
+        )
     wire.settle()
     assert wire.datagrams - before <= 220
     wire.run(2)

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tulle.datapath.sleeve.commands import UdpAddress
-from tulle.datapath.sleeve.probe_messages import Answer, Ask, decode
+from tulle.datapath.sleeve.probe_messages import ProbeReply, ProbeRequest, decode
 from tulle.errors import BadMessage
 
 NUMBERS = st.integers(0, (1 << 32) - 1)
@@ -14,18 +14,18 @@ COUNTS = st.integers(0, (1 << 64) - 1)
 
 @given(NUMBERS, st.booleans(), st.integers(0, 100))
 def test_a_question_survives_padding(number: int, here: bool, padding: int) -> None:
-    assert decode(Ask(number, here).encode() + bytes(padding)) == Ask(number, here)
+    assert decode(ProbeRequest(number, here).encode() + bytes(padding)) == ProbeRequest(number, here)
 
 
 @given(NUMBERS, st.ip_addresses(v=4).map(str) | st.just("2001:db8::7"), st.integers(0, 65535), COUNTS, COUNTS)
 def test_an_answer_says_what_was_seen(number: int, ip: str, port: int, received: int, expected: int) -> None:
-    answer = Answer(number, UdpAddress(ip, port), received, expected)
+    answer = ProbeReply(number, UdpAddress(ip, port), received, expected)
     assert decode(answer.encode()) == answer
 
 
 def test_an_answer_is_not_larger_than_its_question() -> None:
-    answer = Answer(1, UdpAddress("2001:db8::1", 65535), 1 << 63, 1 << 63)
-    assert len(answer.encode()) <= len(Ask(1, False).encode())
+    answer = ProbeReply(1, UdpAddress("2001:db8::1", 65535), 1 << 63, 1 << 63)
+    assert len(answer.encode()) <= len(ProbeRequest(1, False).encode())
 
 
 @given(st.binary(max_size=80))
@@ -39,4 +39,4 @@ def test_any_bytes_are_a_message_or_bad(data: bytes) -> None:
 
 def test_too_short() -> None:
     with pytest.raises(BadMessage, match="too short"):
-        decode(Ask(1, True).encode()[:-1])
+        decode(ProbeRequest(1, True).encode()[:-1])

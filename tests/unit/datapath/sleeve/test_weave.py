@@ -14,10 +14,10 @@ from tulle.datapath.sleeve.commands import (
 )
 from tulle.datapath.sleeve.path_monitor import PathDown, PathEvent, PathUp, SendControlMessage, Setup
 from tulle.datapath.sleeve.weave import (
-    ANSWERS_PER_SECOND,
     CONNECTION_ESTABLISHED,
     FRAGMENTATION_RECEIVED,
     PMTU_VERIFIED,
+    REPLIES_PER_SECOND,
     REVIEW,
     WeavePathMonitor,
     heartbeat,
@@ -265,7 +265,7 @@ def test_a_flood_of_tests_is_answered_at_a_bounded_pace() -> None:
     end = conversation(is_initiator=True)
     for _ in range(10_000):
         end.arrived(ReceivedMessage(PATH, bytes(100), THERE, 120), ZERO)
-    assert len([item for item in end.collect() if isinstance(item, SendControlMessage)]) == ANSWERS_PER_SECOND
+    assert len([item for item in end.collect() if isinstance(item, SendControlMessage)]) == REPLIES_PER_SECOND
 
 
 def test_another_short_id_aims_anew() -> None:

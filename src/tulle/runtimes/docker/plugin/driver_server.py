@@ -30,8 +30,8 @@ from tulle.runtimes.docker.plugin.swarm_networks import SwarmNetworks
 
 log = logging.getLogger(__name__)
 
-Answer = dict[str, Any]
-Handler = Callable[[Any], Awaitable[Answer]]
+Response = dict[str, Any]
+Handler = Callable[[Any], Awaitable[Response]]
 Call = tuple[type[msgspec.Struct], Handler]
 
 CONTENT_TYPE = "application/vnd.docker.plugins.v1.1+json"
@@ -105,30 +105,30 @@ def make_app(table: Mapping[str, Call]) -> web.Application:
     app = web.Application(client_max_size=MAX_BODY_SIZE)
 
     async def activate(_request: web.Request) -> web.Response:
-        return _answer(IMPLEMENTS)
+        return _json_response(IMPLEMENTS)
 
     async def serve(request: web.Request) -> web.Response:
         name = request.match_info["call"]
         call = table.get(name)
         if call is None:
-            return _answer({"Err": f"tulle has no call {name[:60]!r}"}, 404)
+            return _json_response({"Err": f"tulle has no call {name[:60]!r}"}, 404)
         try:
-            return _answer(await call[1](plugin_messages.decode(await request.read(), call[0])))
+            return _json_response(await call[1](plugin_messages.decode(await request.read(), call[0])))
         except UserError as error:
             log.info("Docker's %s is refused: %s", name, error)
             code = f" {NOT_READY}" if error.status == HTTPStatus.SERVICE_UNAVAILABLE else ""
-            return _answer({"Err": f"{error}{code}"}, 400)
+            return _json_response({"Err": f"{error}{code}"}, 400)
         except (StorageError, OSError) as error:  # a full disk, or too few resources
             log.error("Docker's %s failed: %s", name, error)
-            return _answer({"Err": str(error)}, 500)
+            return _json_response({"Err": str(error)}, 500)
         except Exception:
             log.exception("internal error in Docker's %s", name)
-            return _answer({"Err": "internal error of tulle; its log says more"}, 500)
+            return _json_response({"Err": "internal error of tulle; its log says more"}, 500)
 
     app.router.add_post("/Plugin.Activate", activate)
     app.router.add_post("/{call}", serve)
     return app
 
 
-def _answer(body: Answer, status: int = 200) -> web.Response:
+def _json_response(body: Response, status: int = 200) -> web.Response:
     return web.Response(body=msgspec.json.encode(body), content_type=CONTENT_TYPE, status=status)

@@ -27,7 +27,7 @@ from tulle.runtimes.docker.plugin.plugin_messages import AddressRelease, Address
 from tulle.runtimes.docker.plugin.pools import SPACE, Pool, choose_pool, parse_pool
 
 T = TypeVar("T")
-Answer = dict[str, Any]
+Response = dict[str, Any]
 
 
 CHOSEN = f"{DOCKER_HOLDER}chosen-"
@@ -76,15 +76,15 @@ class Ipam:
         """Whether tulle allocates the addresses of a subnet."""
         return self._whole is not None and subnet.subnet_of(self._whole)
 
-    async def capabilities(self) -> Answer:
+    async def capabilities(self) -> Response:
         """Docker does not have to repeat its requests after a restart."""
         return {"RequiresMACAddress": False, "RequiresRequestReplay": False}
 
-    async def default_spaces(self) -> Answer:
+    async def default_spaces(self) -> Response:
         """The default address spaces, for this host and for a swarm."""
         return {"LocalDefaultAddressSpace": SPACE, "GlobalDefaultAddressSpace": SPACE}
 
-    async def request_pool(self, request: PoolRequest) -> Answer:
+    async def request_pool(self, request: PoolRequest) -> Response:
         """Choose a subnet for a new network. Its network address stands for "no gateway"."""
         if request.v6:
             return self.ipv6.request_pool(request.pool or "")
@@ -111,7 +111,7 @@ class Ipam:
         for address in reserved:
             self.ipv6.has_started(address)
 
-    async def request_address(self, request: AddressRequest) -> Answer:
+    async def request_address(self, request: AddressRequest) -> Response:
         """Allocate an address for a container, or one that a network reserves."""
         if ipv6_addresses.is_pool(request.pool_id):
             return await self.ipv6.request_address(request)
@@ -191,7 +191,7 @@ class Ipam:
         if self._whole is not None and (network.isolated or self.covers(interface.network)):
             self._networks.addresses.adopt(network, DOCKER_HOLDER + endpoint.port[:16], interface)
 
-    async def release_address(self, request: AddressRelease) -> Answer:
+    async def release_address(self, request: AddressRelease) -> Response:
         """Free an address; a free one is no error."""
         if not ipv6_addresses.is_pool(request.pool_id):
             address = plugin_messages.address(request.address.partition("/")[0])
@@ -326,5 +326,5 @@ async def in_time(work: Coroutine[Any, Any, T]) -> T:
         ) from None
 
 
-def _address(address: IPv4Address, pool: Pool) -> Answer:
+def _address(address: IPv4Address, pool: Pool) -> Response:
     return {"Address": f"{address}/{pool.subnet.prefixlen}", "Data": {}}

@@ -16,7 +16,7 @@ from tulle.runtimes.docker.plugin import plugin_messages
 from tulle.runtimes.docker.plugin.plugin_messages import AddressRequest
 from tulle.runtimes.docker.plugin.pools import Pool, parse_pool
 
-Answer = dict[str, Any]
+Response = dict[str, Any]
 
 _POOL = "ipv6 "
 """The prefix of an IPv6 pool's id. The id of the IPv4 pool follows."""
@@ -34,7 +34,7 @@ class Ipv6Addresses:
         self._starting = defaultdict[str, list[IPv4Address]](list)
         """Addresses that have no endpoint yet, by the id of their pool."""
 
-    def request_pool(self, wanted: str) -> Answer:
+    def request_pool(self, wanted: str) -> Response:
         """The IPv6 addresses of a new network. Raises UserError if the user chose others."""
         pool = self.last_pool
         if pool is None:
@@ -49,7 +49,7 @@ class Ipv6Addresses:
         data = {plugin_messages.GATEWAY: nobody}
         return {"PoolID": f"{_POOL}{pool.ident}", "Pool": str(subnet), "Data": data}
 
-    async def request_address(self, request: AddressRequest) -> Answer:
+    async def request_address(self, request: AddressRequest) -> Response:
         """The address that belongs to the IPv4 address of the same container."""
         pool = parse_pool(request.pool_id.removeprefix(_POOL))
         length = subnet_with_prefix(pool.subnet).prefixlen

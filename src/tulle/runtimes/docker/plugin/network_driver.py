@@ -47,7 +47,7 @@ from tulle.runtimes.docker.plugin.swarm_networks import SwarmNetworks
 
 log = logging.getLogger(__name__)
 
-Answer = dict[str, Any]
+Response = dict[str, Any]
 NOBODY = Container("", "", "")
 """Docker does not say for which container an endpoint is, and its namespace only when the container joins."""
 _IDENT = re.compile(r"[0-9a-f]{12,64}\Z")
@@ -156,11 +156,11 @@ class Driver:
         taken = await self.containers.ports.in_containers() if self.endpoints() else ()
         return [endpoint for endpoint in self.endpoints() if endpoint.port in taken]
 
-    async def capabilities(self) -> Answer:
+    async def capabilities(self) -> Response:
         """The scope of networks: this host, or a swarm."""
         return {"Scope": self._scope, "ConnectivityScope": "global"}
 
-    async def create_network(self, request: NetworkCreation) -> Answer:
+    async def create_network(self, request: NetworkCreation) -> Response:
         """Handle ``docker network create``."""
         network = make_network(request, self._wire.mtu, self._wire.multicast)
         if self.isolated is None:
@@ -185,7 +185,7 @@ class Driver:
         await isolated.replace_if_outdated(ident)
         await self.route()  # only the engine's description tells whether the user chose the gateway
 
-    async def delete_network(self, request: NetworkRemoval) -> Answer:
+    async def delete_network(self, request: NetworkRemoval) -> Response:
         """Handle ``docker network rm``, and free the reserved addresses."""
         network = self.networks.find(request.network_id)
         if network is not None and self.isolated is not None:
@@ -197,7 +197,7 @@ class Driver:
                 await self.ipam.free(IPv4Address(text), Pool(network.subnet, network.subnet))
         return {}
 
-    async def create_endpoint(self, request: EndpointRequest) -> Answer:
+    async def create_endpoint(self, request: EndpointRequest) -> Response:
         """Create the interface for a container that starts or is connected."""
         record = self.networks.get(request.network_id)
         port, given = port_of(request.endpoint_id), request.interface
@@ -237,7 +237,7 @@ class Driver:
         made = self.containers.endpoints.at(port)
         return {"Interface": {} if given.mac_address or made is None else {"MacAddress": made.mac}}
 
-    async def delete_endpoint(self, request: EndpointReference) -> Answer:
+    async def delete_endpoint(self, request: EndpointReference) -> Response:
         """Remove the endpoint, and free its address unless Docker asks the IPAM driver to do so.
 
         An unknown endpoint is no error.
@@ -250,7 +250,7 @@ class Driver:
                 await self.ipam.free(endpoint.addresses[0].ip)
         return {}
 
-    async def join(self, request: EndpointReference) -> Answer:
+    async def join(self, request: EndpointReference) -> Response:
         """Return the interface, gateway and routes for a container that starts or is connected."""
         record = self.networks.get(request.network_id)
         endpoint = self.containers.endpoints.at(port_of(request.endpoint_id))
@@ -309,7 +309,7 @@ class Driver:
             return ""
         return "" if sandbox.default_gateways - {resolver} else resolver
 
-    async def leave(self, request: EndpointReference) -> Answer:
+    async def leave(self, request: EndpointReference) -> Response:
         """Take the interface back from the container."""
         endpoint = self.containers.endpoints.at(port_of(request.endpoint_id))
         if endpoint is not None:
@@ -327,12 +327,12 @@ class Driver:
                 )
                 return
 
-    async def endpoint_info(self, request: EndpointReference) -> Answer:
+    async def endpoint_info(self, request: EndpointReference) -> Response:
         """Information about an endpoint, for ``docker network inspect --verbose``."""
         endpoint = self.containers.endpoints.at(port_of(request.endpoint_id))
         return {"Value": {"bridge port": endpoint.port} if endpoint is not None else {}}
 
-    async def ignore(self, _request: Ignored) -> Answer:
+    async def ignore(self, _request: Ignored) -> Response:
         """Ignore a notification."""
         return {}
 
@@ -416,5 +416,5 @@ def _set_mtu(mtu: int, index: int) -> netlink.Request:
     return netlink.set_link(index, [("IFLA_MTU", mtu)])
 
 
-def _route(destination: str) -> Answer:
+def _route(destination: str) -> Response:
     return {"Destination": destination, "RouteType": CONNECTED, "NextHop": ""}

@@ -21,7 +21,7 @@ import sys
 import threading
 import time
 
-Answer = dict[str, object]
+Response = dict[str, object]
 
 ACCEPTED = (
     "NetworkDriver.DeleteNetwork",
@@ -34,7 +34,7 @@ ACCEPTED = (
     "IpamDriver.ReleasePool",
     "IpamDriver.ReleaseAddress",
 )
-FIXED: dict[str, Answer] = {
+FIXED: dict[str, Response] = {
     "Plugin.Activate": {"Implements": ["NetworkDriver", "IpamDriver"]},
     "NetworkDriver.GetCapabilities": {"Scope": "local", "ConnectivityScope": "global"},
     "IpamDriver.GetCapabilities": {"RequiresMACAddress": False, "RequiresRequestReplay": False},
@@ -48,7 +48,7 @@ FIXED: dict[str, Answer] = {
 NOT_READY = "[tulle 503]"
 """The end of each error that a later attempt can avoid. Docker stores errors of containers only as text."""
 
-REFUSAL: Answer = {"Err": f"tulle is not running on this host; start it with `tulle up` {NOT_READY}"}
+REFUSAL: Response = {"Err": f"tulle is not running on this host; start it with `tulle up` {NOT_READY}"}
 END = b"end"
 """The daemon's message to end this process, when Docker has no tulle networks left."""
 
@@ -69,7 +69,7 @@ _DAEMON_TIMEOUT = 60.0
 _MAX_BODY_SIZE = 1 << 20
 
 
-def answer(call: str) -> tuple[int, Answer]:
+def answer(call: str) -> tuple[int, Response]:
     """Status and body for a call while no daemon runs."""
     if call in ACCEPTED:
         return 200, {}

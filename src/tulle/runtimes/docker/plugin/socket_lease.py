@@ -72,11 +72,11 @@ def _received(lender: socket.socket) -> socket.socket | str:
     lender.settimeout(_TIMEOUT)
     size = array.array("i").itemsize
     try:
-        answer, files, _, _ = socket.recv_fds(lender, MAX_REASON_SIZE, size)
+        response, files, _, _ = socket.recv_fds(lender, MAX_REASON_SIZE, size)
     except OSError:
         return ""
     if not files:
-        return answer.decode(errors="replace")
+        return response.decode(errors="replace")
     listener = socket.socket(fileno=files[0])
     listener.setblocking(False)
     return listener

@@ -40,8 +40,8 @@ class SwarmNetworks:
         if SWARM in options:
             return {"Options": options}
         try:
-            answer = await self._engine.request("GET", f"/networks/{request.network_id}", timeout=TIMEOUT)
-            found = msgspec.json.decode(answer, type=ListedNetwork)
+            response = await self._engine.request("GET", f"/networks/{request.network_id}", timeout=TIMEOUT)
+            found = msgspec.json.decode(response, type=ListedNetwork)
         except (UserError, msgspec.MsgspecError) as error:
             log.warning(
                 "a network of the swarm is not isolated, because Docker did not describe it: %s", error

@@ -25,11 +25,11 @@ from tulle.runtimes.docker.proxy.create_request import (
     rewritten_host_config,
 )
 from tulle.runtimes.docker.proxy.http_message import (
-    Answer,
     Malformed,
     Request,
-    read_answer,
+    Response,
     read_request,
+    read_response,
     refusal,
 )
 from tulle.runtimes.docker.proxy.inspect_response import rewritten_inspection
@@ -156,12 +156,12 @@ class Handler:
             body = _encoded(rewritten_host_config(host_config, self.joining), body)
         with self.gate.expect(container_id) as waiting:
             await engine.send(request.with_body(body))
-            answer = await read_answer(engine, request.method)
-            if answer.status == 204:
+            response = await read_response(engine, request.method)
+            if response.status == 204:
                 outcome = await self._start_result(container_id, waiting)
                 if outcome.status:
-                    answer = refusal(outcome.status, outcome.problem)
-        await _send_last(answer, client)
+                    response = refusal(outcome.status, outcome.problem)
+        await _send_last(response, client)
 
     async def _with_helper(self, name: str) -> str | None:
         """The id of a container that starts with the wait helper; None for others."""
@@ -209,12 +209,12 @@ class Handler:
 
     async def _inspect(self, request: Request, client: Stream, engine: Stream) -> None:
         await engine.send(request.head() + request.begun)
-        answer = await read_answer(engine, request.method)
-        if answer.status == 200:
+        response = await read_response(engine, request.method)
+        if response.status == 200:
             containers = (await self.daemon.report()).containers
-            body = rewritten_inspection(answer.body, containers)
-            answer = Answer(answer.status, answer.headers, body, answer.reason)
-        await _send_last(answer, client)
+            body = rewritten_inspection(response.body, containers)
+            response = Response(response.status, response.headers, body, response.reason)
+        await _send_last(response, client)
 
 
 def _action(request: Request) -> tuple[str, str] | None:
@@ -248,11 +248,11 @@ async def _relay(client: Stream, engine: Stream) -> None:
         await asyncio.gather(upwards, downwards, return_exceptions=True)
 
 
-async def _send_last(answer: Answer, client: Stream) -> None:
+async def _send_last(response: Response, client: Stream) -> None:
     """Send the last response and wait until it is read. Closing a socket with unread data discards the
     response.
     """
-    await client.send(answer.encode())
+    await client.send(response.encode())
     await client.end()
     try:
         async with asyncio.timeout(_LINGER):

@@ -68,7 +68,7 @@ class Request:
         return await _body(self.parser, client, "request")
 
 
-class Answer(msgspec.Struct, frozen=True):
+class Response(msgspec.Struct, frozen=True):
     """A response with its body."""
 
     status: int
@@ -102,7 +102,7 @@ async def read_request(client: Stream) -> Request | None:
     )
 
 
-async def read_answer(engine: Stream, method: str) -> Answer:
+async def read_response(engine: Stream, method: str) -> Response:
     """The engine's response to a request. Raises Malformed."""
     parser = h11.Connection(h11.CLIENT, max_incomplete_event_size=MAX_HEAD_SIZE)
     parser.send(h11.Request(method=method, target="/", headers=[("Host", "docker"), ("Connection", "close")]))
@@ -111,16 +111,16 @@ async def read_answer(engine: Stream, method: str) -> Answer:
         event = await _next(parser, engine, "answer")
         if isinstance(event, h11.Response):
             body = await _body(parser, engine, "answer")
-            return Answer(event.status_code, event.headers.raw_items(), body, event.reason)
+            return Response(event.status_code, event.headers.raw_items(), body, event.reason)
         if not isinstance(event, h11.InformationalResponse) or event.status_code == 101:
             raise Malformed("Docker ended the connection without an answer", 502)
 
 
-def refusal(status: int, message: str) -> Answer:
+def refusal(status: int, message: str) -> Response:
     """An error in the format of the engine, which clients show in the same way."""
     body = json.dumps({"message": message}).encode() + b"\n"
     reason = {400: b"Bad Request", 409: b"Conflict", 413: b"Request Entity Too Large", 502: b"Bad Gateway"}
-    return Answer(
+    return Response(
         status, [(b"Content-Type", b"application/json")], body, reason.get(status, b"Internal Server Error")
     )
 
