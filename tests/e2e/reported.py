@@ -22,7 +22,7 @@ from tulle.mesh.topology.topology import Topology
 from tulle.names.entry import Entry, Key
 from tulle.node.records import restored_known_peers
 from tulle.sim.clock import Clock
-from tulle.sim.convergence import component_fault
+from tulle.sim.convergence import component_problem
 from tulle.sim.invariants import Invariants
 from tulle.sim.machine import Machine
 from tulle.sim.settings import Settings
@@ -123,7 +123,7 @@ def disagreement(components: Iterable[Iterable[Host]], promises: Mapping[Host, P
     """What still keeps hosts that can reach each other from having one state, in the simulator's words."""
     for component in components:
         observed = cast("list[Machine]", [Observed(host, promises[host]) for host in component])
-        fault = component_fault(observed, True)
+        fault = component_problem(observed, True)
         if fault:
             return fault
     return ""

@@ -54,7 +54,7 @@ def test_the_rules_are_those_that_nft_makes(
         *whole_table(config, PEERS, wanted),
         *missing_routes.commands("tulle"),
         *(one for version in ADDRESSES for one in published_ports.commands("tl1", version, ADDRESSES, PORTS)),
-        *cluster_table(rules_of(Forward(Port("tcp", 443), REPLICAS, ANY[4])), (), spares_programs=True),
+        *cluster_table(rules_of(Forward(Port("tcp", 443), REPLICAS, ANY[4])), (), spares_listeners=True),
     ]
     other = make_container()
     for space in (host, other):

@@ -112,7 +112,7 @@ class Client:
         """Whether a daemon responds."""
         return self.pid() is not None
 
-    def wait_until_ended(self, pid: int | None, timeout: float = TIMEOUT) -> bool:
+    def wait_until_exited(self, pid: int | None, timeout: float = TIMEOUT) -> bool:
         """Wait until this process has exited. Returns False after ``timeout`` seconds."""
         if pid:
             try:

@@ -121,7 +121,7 @@ async def keep_socket_file(
             listener_inode = await listen_again()
             log.warning("%s was removed; created it again", path)
 
-    await Check(f"the socket {path}", restore, CHECK_INTERVAL).run(at_once=False)
+    await Check(f"the socket {path}", restore, CHECK_INTERVAL).run(immediately=False)
 
 
 def inode_of(path: str) -> int:

@@ -70,9 +70,9 @@ def _end(child: "subprocess.Popen[bytes]") -> None:
         child.kill()
 
 
-def wait_until_ended(client: Client, pid: int | None) -> None:
+def wait_until_exited(client: Client, pid: int | None) -> None:
     """Wait until the daemon has stopped. Raises UserError."""
-    if not client.wait_until_ended(pid):
+    if not client.wait_until_exited(pid):
         who = f"process {pid}" if pid else "the daemon"
         raise UserError(f"{who} has not stopped yet; its log may say why")
 

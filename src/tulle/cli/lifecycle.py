@@ -6,7 +6,7 @@ import click
 
 from tulle.api.client import NotRunning
 from tulle.api.unix_http import DEFAULT_SOCKET
-from tulle.cli.daemon_process import wait_until_ended
+from tulle.cli.daemon_process import wait_until_exited
 from tulle.cli.session import Session, inform, may_be_missing, note, pass_session
 from tulle.errors import UserError
 
@@ -26,7 +26,7 @@ def stop(session: Session) -> None:
     with may_be_missing(session, NotRunning):
         pid = client.pid()
         client.post("stop")
-        wait_until_ended(client, pid)
+        wait_until_exited(client, pid)
 
 
 @click.command()
@@ -49,7 +49,7 @@ def reset(session: Session, force: bool) -> None:
     except NotRunning:
         _clean_up(session)
     else:
-        wait_until_ended(client, pid)
+        wait_until_exited(client, pid)
     if session.socket == DEFAULT_SOCKET and os.path.lexists(_AT_BOOT):
         _prepare_next_boot(password if was_encrypted else "")
 

@@ -106,8 +106,8 @@ def install(
             "this host is in an unauthenticated cluster already: `tulle join --invitation TOKEN PEER...`"
             " moves it to the other cluster, and its containers stay connected"
         )
-    program = _own_program()
-    installed = _program_of_unit()
+    program = _own_executable()
+    installed = _executable_of_unit()
     if installed not in (None, program) and os.path.exists(str(installed)) and is_in_use():
         raise UserError(
             f"the service belongs to another installation of tulle; run `{installed} disable` first "
@@ -190,20 +190,20 @@ def shut_down(session: Session) -> int:
     """
     import asyncio
 
-    from tulle.cli.daemon_process import wait_until_ended
+    from tulle.cli.daemon_process import wait_until_exited
     from tulle.config.options import parse_options
     from tulle.daemon.cleanup import remove_unused
 
     if (pid := session.client.pid()) is not None:
         session.client.post("stop")
-        wait_until_ended(session.client, pid)
+        wait_until_exited(session.client, pid)
     return asyncio.run(remove_unused(parse_options(session.launch_flags)))
 
 
 def uninstall() -> None:
     """Stop the service, and do not start it at boot, unless it belongs to another installation."""
-    program = _own_program()
-    if _program_of_unit() == program:
+    program = _own_executable()
+    if _executable_of_unit() == program:
         _systemctl("disable", "--quiet", "--now", _UNIT, _FOR_DOCKER)
         if program != str(PACKAGED):
             _remove_written_units()
@@ -352,17 +352,19 @@ def _checked_settings(changes: Mapping[str, str | None]) -> bytes:
 def need_root(command: str) -> None:
     """Raise UserError for other users."""
     if os.geteuid():
-        raise UserError(f"only root can change the services of this machine: sudo {_own_program()} {command}")
+        raise UserError(
+            f"only root can change the services of this machine: sudo {_own_executable()} {command}"
+        )
 
 
-def _own_program() -> str:
+def _own_executable() -> str:
     """The path of this executable. Links are not resolved, because the next version may have another
     target."""
     program = os.path.abspath(sys.argv[0])
     return str(PACKAGED) if os.path.realpath(program) == str(PACKAGED) else program
 
 
-def _program_of_unit() -> str | None:
+def _executable_of_unit() -> str | None:
     """The executable that the service starts, None if there is no service."""
     match = _PROGRAM.search(_systemctl("cat", _UNIT).stdout)
     return match[1] if match else None

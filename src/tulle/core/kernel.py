@@ -132,9 +132,9 @@ class Kernel:
         """The addresses of members inside WireGuard; None if not known yet."""
         self._peers = Check("the firewall for peers", self._set_peers)
         self._tasks = Tasks()
-        self._tasks.spawn(self._peers.run(at_once=False))
+        self._tasks.spawn(self._peers.run(immediately=False))
         traffic = Check("the choice of data paths", self._follow_traffic, CHECK_INTERVAL)
-        self._tasks.spawn(traffic.run(at_once=False))
+        self._tasks.spawn(traffic.run(immediately=False))
 
     @classmethod
     async def open(cls, plan: "Plan", missing: tuple[str, ...] = ()) -> "Kernel":

@@ -20,7 +20,7 @@ from tulle.daemon.notify import notify_failure, report_life
 from tulle.errors import StorageError, UserError, shortage
 from tulle.host.checks import Check
 from tulle.host.client_limit import raise_file_limit
-from tulle.host.process_priority import take_precedence
+from tulle.host.process_priority import raise_priority
 from tulle.host.sleeve.event_loop import DirectLoop
 from tulle.host.threads import Workers
 
@@ -48,7 +48,7 @@ def main() -> int:
     faulthandler.enable()  # systemd kills a daemon that hangs with SIGABRT; then the log says where it was
     try:
         raise_file_limit()
-        take_precedence()
+        raise_priority()
         with asyncio.Runner(loop_factory=DirectLoop) as runner:
             runner.run(_run(options, background))
     except (UserError, StorageError) as error:

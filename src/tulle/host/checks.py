@@ -54,9 +54,9 @@ class Check:
         self._requested = True
         self._due.set()
 
-    async def run(self, at_once: bool = True) -> None:
+    async def run(self, immediately: bool = True) -> None:
         """Check until this is cancelled."""
-        if at_once:
+        if immediately:
             await self.finish()
         while True:
             await self._wait(self._every)

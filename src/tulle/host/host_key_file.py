@@ -16,7 +16,7 @@ from tulle.host_keys.host_key import SEED_SIZE, HostKey
 
 FILE = "host-key"
 
-_BEGINNING = b"tulle host key 1 "
+_PREFIX = b"tulle host key 1 "
 _MAX_FILE_SIZE = 200
 _RECORD = ("daemon", FILE)
 
@@ -37,7 +37,7 @@ def own_key(
         notes = _notes(path, data, seed, saved)
         seed = seed or saved or rng.randbytes(SEED_SIZE)
         if _parsed(data) is None:
-            write_private(path, _BEGINNING + b64encode(seed) + b"\n")
+            write_private(path, _PREFIX + b64encode(seed) + b"\n")
     except OSError as error:
         raise StorageError(f"the key of this host, {path}, cannot be used: {error.strerror}") from error
     key = HostKey.from_seed(seed)
@@ -65,10 +65,10 @@ def _read(path: Path) -> bytes | None:
 
 
 def _parsed(data: bytes | None) -> bytes | None:
-    if data is None or not data.startswith(_BEGINNING):
+    if data is None or not data.startswith(_PREFIX):
         return None
     try:
-        seed = b64decode(data[len(_BEGINNING) :].strip(), validate=True)
+        seed = b64decode(data[len(_PREFIX) :].strip(), validate=True)
     except Error:
         return None
     return seed if len(seed) == SEED_SIZE else None

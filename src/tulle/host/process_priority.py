@@ -15,7 +15,7 @@ OOM_SCORE = -500
 """As for the Docker engine: the kernel kills containers first."""
 
 
-def take_precedence() -> None:
+def raise_priority() -> None:
     """For this process and its later threads, as far as it has the right to do so."""
     try:
         os.setpriority(os.PRIO_PROCESS, 0, NICE)

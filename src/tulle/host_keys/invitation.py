@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 SECRET_SIZE = 16
 
-_BEGINNING = "tulle1"
+_PREFIX = "tulle1"
 _QUOTES = "\"'`“”‘’"
 _NAME_SIZE = 6
 _CHECK_SIZE = 3
@@ -47,13 +47,13 @@ class Invitation:
     def token(self) -> str:
         """The join token as text."""
         data = name_bytes(self.inviter) + self.key + self.secret
-        return _BEGINNING + urlsafe_b64encode(data + _check(data)).decode()
+        return _PREFIX + urlsafe_b64encode(data + _check(data)).decode()
 
 
 def parse_invitation(text: str) -> Invitation:
     """Parse the text of a join token. Raises UserError."""
     try:
-        data = urlsafe_b64decode("".join(text.split()).strip(_QUOTES).removeprefix(_BEGINNING))
+        data = urlsafe_b64decode("".join(text.split()).strip(_QUOTES).removeprefix(_PREFIX))
     except (Error, ValueError):
         data = b""
     name = PeerName(int.from_bytes(data[:_NAME_SIZE], "big"))

@@ -34,7 +34,7 @@ RETRY_SECONDS = 1.0
 """Seconds until a failed write is repeated, unless there are new records to write."""
 
 
-def at_once(commit: Commit) -> Write:
+def synchronous(commit: Commit) -> Write:
     """Make a ``Write`` that finishes before it returns."""
 
     def write(records: Sequence[Save], written: Written) -> None:

@@ -85,7 +85,7 @@ class Plugins(Feature):
     async def start(self) -> None:
         """Install the plugins. From now on, follow what users do with networks and names in the runtimes."""
         spawn = self._core.runner.spawn
-        spawn(KilledContainers(self._core.containers).check.run(at_once=False))
+        spawn(KilledContainers(self._core.containers).check.run(immediately=False))
         spawn(self.podman.check.run())
         if self._files is None:
             return
@@ -93,7 +93,7 @@ class Plugins(Feature):
         self.update()
         self._handled = self._seen = self._files.changes()
         spawn(Check("the list of networks in engines", partial(self._look, self._files), _INTERVAL).run())
-        spawn(Check("the plugin of engines", self.update, _NEW_ENGINES).run(at_once=False))
+        spawn(Check("the plugin of engines", self.update, _NEW_ENGINES).run(immediately=False))
 
     async def _look(self, files: InstalledFiles) -> None:
         """Poll the engines' files. A change of networks is applied once it is stable for two polls."""

@@ -10,7 +10,7 @@ from typing import ClassVar
 import dns.message
 
 from tulle.sim.convergence import disagreement
-from tulle.sim.forwarding_walk import direct_both_ways, flood_faults, route_faults
+from tulle.sim.forwarding_walk import direct_both_ways, flood_problem, route_problem
 from tulle.sim.invariants import Violation
 from tulle.sim.merge_laws import order_dependence
 from tulle.sim.operations import Operation
@@ -207,11 +207,11 @@ class FramesPass(Operation):
     def apply(self, world: World) -> None:
         """Check."""
         hosts = [machine for machine in world.machines.values() if machine.powered]
-        fault = route_faults(hosts)
-        if not fault and self.broadcasts:
-            fault = flood_faults(hosts)
-        if fault:
-            raise Violation(fault)
+        problem = route_problem(hosts)
+        if not problem and self.broadcasts:
+            problem = flood_problem(hosts)
+        if problem:
+            raise Violation(problem)
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from tulle.sim.daemon import Daemon
-from tulle.sim.forwarding_walk import flood_faults
-from tulle.sim.isolation import isolation_fault
+from tulle.sim.forwarding_walk import flood_problem
+from tulle.sim.isolation import isolation_problem
 from tulle.sim.machine import Machine
 from tulle.sim.world import World
 
@@ -20,15 +20,15 @@ def disagreement(world: World, everything: bool) -> str:
     ``everything``: no request may be waiting either.
     """
     for component in world.components():
-        problem = component_fault(component, everything)
+        problem = component_problem(component, everything)
         if problem:
             return problem
     return ""
 
 
-def component_fault(component: Sequence[Machine], everything: bool) -> str:
+def component_problem(component: Sequence[Machine], everything: bool) -> str:
     """The same for one group of hosts that can reach each other, directly or over relays."""
-    for problem in (reach_fault(component), _unanswered(component) if everything else ""):
+    for problem in (reachability_problem(component), _unanswered(component) if everything else ""):
         if problem:
             return problem
     for what, view in (
@@ -43,10 +43,10 @@ def component_fault(component: Sequence[Machine], everything: bool) -> str:
     with_keys = [machine for machine in component if _daemon(machine).node.members is not None]
     if with_keys and (different := _first_difference(with_keys, _members)):
         return f"the members of {different} differ"
-    return _wrong_names(component) or flood_faults(component) or isolation_fault(component)
+    return _wrong_names(component) or flood_problem(component) or isolation_problem(component)
 
 
-def reach_fault(component: Sequence[Machine]) -> str:
+def reachability_problem(component: Sequence[Machine]) -> str:
     """Which host does not have routes to all others, or still knows unreachable peers."""
     names = {machine.name for machine in component}
     for machine in component:

@@ -41,7 +41,7 @@ from tulle.node.node import Node, Parts
 from tulle.node.node_events import Frame, RunSleeveCommand, UseTables
 from tulle.node.reach import outside
 from tulle.node.records import restored_known_peers, restored_short_id
-from tulle.node.write_ahead import at_once
+from tulle.node.write_ahead import synchronous
 from tulle.sim.clock import Clock
 from tulle.sim.connection_ends import own_address
 from tulle.sim.counting_allocator import CountingAllocator
@@ -274,7 +274,7 @@ class Daemon:
             members=members,
             addresses=AnnouncedAddresses(self.name, uid, PORT) if settings.both else None,
         )
-        return Node(parts, at_once(self._machine.disk.commit), self.now, adopted)
+        return Node(parts, synchronous(self._machine.disk.commit), self.now, adopted)
 
     def _make_members(
         self, number: int, settings: Settings, rng: Random, records: list[tuple[str, str, bytes]]

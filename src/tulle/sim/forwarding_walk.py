@@ -11,7 +11,7 @@ Hosts = Mapping[str, Machine]
 """By address."""
 
 
-def flood_faults(component: Sequence[Machine]) -> str:
+def flood_problem(component: Sequence[Machine]) -> str:
     """Checks that a broadcast frame from each host reaches every other host exactly once."""
     hosts = _hosts(component)
     for source in component:
@@ -51,7 +51,7 @@ def _accepting_host(here: Machine, hop: Hop, source: ShortId, hosts: Hosts) -> M
     return receiver if receiver.kernel.accepts(source, known_as) else None
 
 
-def route_faults(machines: Sequence[Machine]) -> str:
+def route_problem(machines: Sequence[Machine]) -> str:
     """Checks that frames from each host reach every other host, over relays if needed."""
     hosts = _hosts(machines)
     for source in machines:

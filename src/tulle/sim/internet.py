@@ -102,7 +102,7 @@ class Internet:
         far = self._routers.get(target.ip)
         if known is None:
             return None
-        owner = target if far is None else far.leads_to(known, target.port, self._clock.mono)
+        owner = target if far is None else far.forwards_to(known, target.port, self._clock.mono)
         passes = owner is not None and self._paths.datagrams_pass(source.ip, owner.ip)
         return (owner.ip, known) if owner is not None and passes else None
 

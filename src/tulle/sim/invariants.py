@@ -151,8 +151,8 @@ class Invariants:
         objects = memory_objects(machine.daemon.node)
         if objects > limit:
             raise Violation(f"h{machine.number} has {objects} objects in memory, and the limit is {limit}")
-        if fault := answer_from_other_network(machine):
-            raise Violation(fault)
+        if problem := answer_from_other_network(machine):
+            raise Violation(problem)
 
     def _check_ring(self, machine: Machine, ring: Ring) -> None:
         try:

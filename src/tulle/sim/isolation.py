@@ -15,7 +15,7 @@ CHECKED_NAMES = 4
 """Number of names that a container of each network resolves on each host at a check."""
 
 
-def isolation_fault(component: Sequence[Machine]) -> str:
+def isolation_problem(component: Sequence[Machine]) -> str:
     """The first violation between hosts that can reach each other; "" if there is none."""
     return _shared_numbers(component) or _wrong_answers(component) or _wrong_addresses(component)
 

@@ -69,7 +69,7 @@ class Nat:
         """The host to which an inbound datagram goes; None if it is dropped."""
         self._expire(now)
         mapping = self._mappings.get(port)
-        if mapping is None or not self._lets_in(mapping, source):
+        if mapping is None or not self._admits(mapping, source):
             return None
         mapping.used = now
         return mapping.owner[0]
@@ -80,17 +80,17 @@ class Nat:
         port = self._port_of(source, target)
         return None if port is None else UdpAddress(self.outside, port)
 
-    def leads_to(self, source: UdpAddress, port: int, now: float) -> UdpAddress | None:
+    def forwards_to(self, source: UdpAddress, port: int, now: float) -> UdpAddress | None:
         """The result of ``inward``; changes nothing."""
         self._expire(now)
         mapping = self._mappings.get(port)
-        return mapping.owner[0] if mapping is not None and self._lets_in(mapping, source) else None
+        return mapping.owner[0] if mapping is not None and self._admits(mapping, source) else None
 
     def _port_of(self, source: UdpAddress, target: UdpAddress) -> int | None:
         owner = (source, target if self.kind is Kind.SYMMETRIC else None)
         return next((port for port, mapping in self._mappings.items() if mapping.owner == owner), None)
 
-    def _lets_in(self, mapping: _Mapping, source: UdpAddress) -> bool:
+    def _admits(self, mapping: _Mapping, source: UdpAddress) -> bool:
         if self.kind is Kind.FULL_CONE:
             return True
         if self.kind is Kind.RESTRICTED:

@@ -19,7 +19,7 @@ from tulle.ipam.allocator_events import Done, Failed
 from tulle.ipam.config import Consensus, IpamConfig, Observer, Seed
 from tulle.mesh.channel import Broadcast, Gossip, Keys, Unicast
 from tulle.mesh.peername import PeerName
-from tulle.node.write_ahead import WriteAhead, at_once
+from tulle.node.write_ahead import WriteAhead, synchronous
 
 WALL = 1_700_000_000.0
 
@@ -48,7 +48,7 @@ class Host:
     write_ahead: WriteAhead | None = None
 
     def run(self, allocator: Allocator) -> None:
-        self.allocator, self.write_ahead = allocator, WriteAhead(at_once(self.commit), allocator)
+        self.allocator, self.write_ahead = allocator, WriteAhead(synchronous(self.commit), allocator)
 
     def commit(self, records: Sequence[Save]) -> None:
         if self.disk_full:

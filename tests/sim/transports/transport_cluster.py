@@ -34,7 +34,7 @@ from tulle.mesh.mesh_events import CloseLink, Dial, LinkId, Writable
 from tulle.mesh.peername import PeerName
 from tulle.node.node import Node, Parts
 from tulle.node.node_events import Frame, NodeEvent, RunSleeveCommand, UseTables
-from tulle.node.write_ahead import at_once
+from tulle.node.write_ahead import synchronous
 
 PORT = 6783
 VXLAN_PORT = 6784
@@ -88,7 +88,7 @@ class Cluster:
         config = MeshConfig(name, f"h{number}", rng.getrandbits(60) | 1, password=password)
         vxlan = VxlanTransport(None, 1376, VXLAN_PORT, rng.getrandbits(64))
         parts = Parts(Mesh(config, rng), None, None, vxlan, SleeveTransport(name, 1376, PORT))
-        return Node(parts, at_once(lambda records: None), self.now)
+        return Node(parts, synchronous(lambda records: None), self.now)
 
     @property
     def all(self) -> list[Host]:

@@ -142,15 +142,15 @@ def test_the_process_behind_the_socket_and_its_end(tmp_path: Path) -> None:
         child.stdout.readline()
         client = Client(path)
         assert client.pid() == child.pid
-        assert not client.wait_until_ended(child.pid, 0.01)
-        assert not client.wait_until_ended(0, 0.01)
+        assert not client.wait_until_exited(child.pid, 0.01)
+        assert not client.wait_until_exited(0, 0.01)
         child.communicate()
-        assert client.wait_until_ended(child.pid)
-        assert client.wait_until_ended(0)
+        assert client.wait_until_exited(child.pid)
+        assert client.wait_until_exited(0)
 
 
 def test_a_process_that_is_gone_already(tmp_path: Path) -> None:
     child = subprocess.Popen([sys.executable, "-c", ""])
     child.wait()
     assert not os.path.exists(f"/proc/{child.pid}")
-    assert Client(str(tmp_path / "x")).wait_until_ended(child.pid)
+    assert Client(str(tmp_path / "x")).wait_until_exited(child.pid)

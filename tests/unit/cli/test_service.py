@@ -159,7 +159,7 @@ def test_the_service_of_an_installation_that_is_disabled_is_taken_over(
     monkeypatch.setattr(service, "_systemctl", answering(cat, failing=("is-enabled", "is-active")))
     monkeypatch.setattr(kernel_features, "_missing", list)
     assert run(TULLE, ["enable", "192.0.2.1", "--cni"]) == 0, capsys.readouterr().err
-    assert f"ExecStart={service._own_program()} launch" in (machine / "tulle.service").read_text()
+    assert f"ExecStart={service._own_executable()} launch" in (machine / "tulle.service").read_text()
     assert (machine / "default").read_text() == 'TULLE_PEERS="192.0.2.1"\nTULLE_CNI="1"\n'
     assert run(TULLE, ["enable", "--no-cni"]) == 0, capsys.readouterr().err
     assert (machine / "default").read_text() == 'TULLE_PEERS="192.0.2.1"\nTULLE_CNI="0"\n'

@@ -120,7 +120,7 @@ def test_each_label_is_in_effect_or_reported(
         if key.startswith("traefik."):
             assert (site.labelled and site.labelled.labels[key] == value) or site.invalid or site.unreachable
         elif key == ALLOW and endpoints:
-            assert policy.rules == () if policy.fault else policy.rules == parse_rules(value)
+            assert policy.rules == () if policy.problem else policy.rules == parse_rules(value)
         elif key == PUBLISH and endpoints:
             assert backend.unapplied or (backend.names and value not in ("22", "443-445", "6783", "80;81"))
         elif key == REPLICATED and endpoints:

@@ -56,7 +56,7 @@ def test_an_interval_ends_at_a_whole_second_and_never_late() -> None:
 
 def test_the_first_call_can_wait() -> None:
     work = Work()
-    play(Check("it", work, 10), 15, run=lambda check: check.run(at_once=False))
+    play(Check("it", work, 10), 15, run=lambda check: check.run(immediately=False))
     assert work.calls == [10]
 
 

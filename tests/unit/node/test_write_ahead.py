@@ -15,7 +15,7 @@ from tulle.ipam.allocator_events import Done, Failed
 from tulle.ipam.ring_messages import STATE
 from tulle.ipam.stored_addresses import HELD, RING
 from tulle.mesh.channel import Broadcast
-from tulle.node.write_ahead import RETRY_SECONDS, WriteAhead, at_once
+from tulle.node.write_ahead import RETRY_SECONDS, WriteAhead, synchronous
 
 NOW = Instant(5.0, 5.0)
 SUBNET = IPv4Network("10.32.0.0/24")
@@ -27,7 +27,7 @@ def record(value: bytes) -> Save:
 
 def test_a_record_is_saved_once() -> None:
     disk = Disk()
-    ledger = WriteAhead(at_once(disk.commit))
+    ledger = WriteAhead(synchronous(disk.commit))
     ledger.keep(record(b"red"))
     assert ledger.save(NOW) == []
     assert disk.load() == [("node", "colour", b"red")]
@@ -39,7 +39,7 @@ def test_a_record_is_saved_once() -> None:
 def test_a_disk_that_refuses_gives_507_and_the_address_comes_later() -> None:
     disk, ipam = Disk(), Allocator(config(), Random(1))
     disk.broken = True
-    ledger = WriteAhead(at_once(disk.commit), ipam)
+    ledger = WriteAhead(synchronous(disk.commit), ipam)
     ipam.allocate(1, "a", SUBNET, NOW)
     *lines, failure = ledger.save(NOW)
     assert Log("error", "disk full") in lines
@@ -58,7 +58,7 @@ def test_a_disk_that_refuses_gives_507_and_the_address_comes_later() -> None:
 def test_a_new_request_tries_the_disk_again() -> None:
     disk, ipam = Disk(), Allocator(config(), Random(1))
     disk.broken = True
-    ledger = WriteAhead(at_once(disk.commit), ipam)
+    ledger = WriteAhead(synchronous(disk.commit), ipam)
     ipam.allocate(1, "a", SUBNET, NOW)
     ledger.save(NOW)
     ipam.allocate(2, "a", SUBNET, NOW)
@@ -71,7 +71,7 @@ def test_a_new_request_tries_the_disk_again() -> None:
 def test_only_addresses_were_not_allocated_if_the_disk_fails() -> None:
     disk, ipam = Disk(), Allocator(config(), Random(1))
     disk.broken = True
-    ledger = WriteAhead(at_once(disk.commit), ipam)
+    ledger = WriteAhead(synchronous(disk.commit), ipam)
     ipam.prime(1, NOW)
     *_, failure = ledger.save(NOW)
     assert isinstance(failure, Failed)
@@ -81,7 +81,7 @@ def test_only_addresses_were_not_allocated_if_the_disk_fails() -> None:
 def test_a_failed_write_is_logged_once_and_repeated_with_the_latest_values() -> None:
     disk = Disk()
     disk.broken = True
-    ledger = WriteAhead(at_once(disk.commit))
+    ledger = WriteAhead(synchronous(disk.commit))
     ledger.keep(record(b"red"))
     assert ledger.save(NOW) == [Log("error", "disk full")]
     assert ledger.save(NOW) == []
@@ -97,7 +97,7 @@ def test_only_storage_errors_are_handled() -> None:
     def commit(records: object) -> None:
         raise ZeroDivisionError
 
-    ledger = WriteAhead(at_once(commit))
+    ledger = WriteAhead(synchronous(commit))
     ledger.keep(record(b"red"))
     with pytest.raises(ZeroDivisionError):
         ledger.save(NOW)

@@ -44,7 +44,7 @@ from tulle.node.node import Node, Parts
 from tulle.node.node_events import NodeEvent, RunSleeveCommand, UseGroups, UseTables
 from tulle.node.records import restored_known_peers
 from tulle.node.rpc_channel import RpcRequest
-from tulle.node.write_ahead import Write, at_once
+from tulle.node.write_ahead import Write, synchronous
 
 RANGE = IPv4Network("10.40.0.0/24")
 DOMAIN = "tulle.internal."
@@ -207,7 +207,7 @@ class World:
             sleeve=SleeveTransport(name, 1376, 6783),
             keys=PublicKeys(name, uid, password, 1376, rng) if password else None,
         )
-        node = Node(parts, write or at_once(disk.commit), self.now, adopted)
+        node = Node(parts, write or synchronous(disk.commit), self.now, adopted)
         member = self.members[f"10.0.0.{number}"] = Member(f"10.0.0.{number}", node, transport, disk)
         self.settle()
         return member

@@ -193,7 +193,7 @@ def test_more_containers_need_no_more_rules_or_sets() -> None:
     def requests(count: int) -> int:
         replicas = frozenset(Target(IPv4Address(number), 80) for number in range(count))
         return len(
-            nft.encode(cluster_table(rules_of(Forward(HTTPS, replicas, ANY[4])), (), spares_programs=True))
+            nft.encode(cluster_table(rules_of(Forward(HTTPS, replicas, ANY[4])), (), spares_listeners=True))
         )
 
     assert requests(MAX_TARGETS) == requests(2)

@@ -151,7 +151,7 @@ class Links:
             self._open.pop(connection.number, None)
         return accepted
 
-    def failed_at_once(self, connection: "_Link") -> None:
+    def failed_immediately(self, connection: "_Link") -> None:
         """The other end reset a connection before its addresses could be read."""
         if connection.target is not None:
             self._handler.link_dial_failed(connection.target, _RESET, DialFailure.SILENT)
@@ -187,7 +187,7 @@ class _Link(asyncio.Protocol):
         sock = cast(socket.socket, transport.get_extra_info("socket"))
         remote, local = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
         if remote is None or local is None:  # already reset by the other end
-            self._links.failed_at_once(self)
+            self._links.failed_immediately(self)
             self.drop()
             return
         if self.target is None and in_reserve(sock.fileno()):

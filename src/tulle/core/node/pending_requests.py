@@ -20,16 +20,16 @@ class Tickets:
         self._withdraw = withdraw
         self._asked = asked
 
-    async def ask(self, make: Callable[[int], None], at_once: Callable[[], Any] = lambda: None) -> Any:
+    async def ask(self, make: Callable[[int], None], known_result: Callable[[], Any] = lambda: None) -> Any:
         """Call ``make`` with a new ticket, and wait for its response. Raises the UserError of the response.
 
-        ``at_once``: returns the result if it is known already, but not on disk; otherwise None.
+        ``known_result``: returns the result if it is known already, but not on disk; otherwise None.
         """
         ticket = next(self._numbers)
         response = self._waiting[ticket] = asyncio.get_running_loop().create_future()
         try:
             make(ticket)
-            if (known := at_once()) is not None:
+            if (known := known_result()) is not None:
                 return known
             self._asked()
             return await response

@@ -26,7 +26,7 @@ from tulle.host.firewall.ingress import IngressTable
 from tulle.host.netlink.conntrack import forget_connections
 from tulle.host.netlink.requests import replies_of_server
 from tulle.host.probes.listeners import taken_ports
-from tulle.host.probes.processes import programs_with
+from tulle.host.probes.processes import socket_owners
 from tulle.host.tasks import uncancelled
 from tulle.mesh.peername import PeerName
 from tulle.names.hostname import is_under
@@ -158,7 +158,7 @@ class IngressController:
         self._has_started = False
         self._answering: set[tuple[int, str, int, int]] = set()
         """The local UDP servers that were prepared: interface index, namespace, first port, ports."""
-        self._programs: dict[int, str] = {}
+        self._socket_owners: dict[int, str] = {}
         """The processes that use published ports, by the inode of their socket."""
         self._firewalls: list[str] = []
         self.status: Sequence[PortStatus] = ()
@@ -308,26 +308,26 @@ class IngressController:
         """Hosts that cannot take part, ports that should forward to backends here and do not, and ports that
         several names want.
         """
-        faults = [
+        problems = [
             f"port {port_status.port} forwards to {port_status.service.name} on other hosts, but not here:"
             f" {port_status.problem}"
             for port_status in self.status
             if port_status.problem not in ("", _CLOSED, _OTHER_ADDRESS) and port_status.service.targets
         ]
-        faults += [
+        problems += [
             f"a part of the range {port_status.port} is not open here: {port_status.gaps}"
             for port_status in self.status
             if port_status.gaps not in ("", _CLOSED)
         ]
-        faults += [
+        problems += [
             f"port {port_status.port} of all hosts forwards to {port_status.service.name}, but"
             f" {some_of(port_status.service.others)} published it, too; choose another port there"
             for port_status in self.status
             if port_status.service.others
         ]
-        faults[:0] = self._hosts_left_out() if self.status else []
-        more = [f"{len(faults) - _MAX_SHOWN} more published ports have problems; `tulle port ls` lists all"]
-        return faults[:_MAX_SHOWN] + (more if len(faults) > _MAX_SHOWN else [])
+        problems[:0] = self._hosts_left_out() if self.status else []
+        more = [f"{len(problems) - _MAX_SHOWN} more published ports have problems; `tulle port ls` lists all"]
+        return problems[:_MAX_SHOWN] + (more if len(problems) > _MAX_SHOWN else [])
 
     def _hosts_left_out(self) -> list[str]:
         mesh, versions = self._node.mesh, self._node.versions
@@ -555,10 +555,10 @@ class IngressController:
                 for port in (port for port in these if port.size > 1):
                     numbers.update(filter(port.numbers.__contains__, sockets))
                 inodes |= {Port(protocol, number): sockets[number] for number in numbers}
-        if self._programs.keys() != set(inodes.values()):  # the search takes long
-            self._programs = programs_with(inodes.values())
+        if self._socket_owners.keys() != set(inodes.values()):  # the search takes long
+            self._socket_owners = socket_owners(inodes.values())
         for port, inode in inodes.items():
-            name = self._programs[inode]
+            name = self._socket_owners[inode]
             found[port] = f"in use by {name}" if name else "in use by a process on this host"
         return found
 

@@ -17,7 +17,7 @@ from tulle.resources.policy import LABEL, Rules, parse_rules
 RECREATE = "correct that and create the container again, or set rules with `tulle policy add`"
 
 
-class Fault(NamedTuple):
+class RulesProblem(NamedTuple):
     """Why rules do not work as they were given. ``reason`` continues "the rules of db"."""
 
     reason: str
@@ -41,7 +41,7 @@ class Decision(NamedTuple):
     access: Access
     rules: Rules = ()
     origin: str = ""
-    fault: Fault | None = None
+    problem: RulesProblem | None = None
 
 
 UNDECIDED = Decision(Access.NOT_KNOWN_YET)
@@ -86,4 +86,4 @@ def _parsed(text: str, origin: str) -> Decision:
 
 
 def _nobody(because: str) -> Decision:
-    return Decision(Access.BY_RULES, (), "label", Fault(f"allow nobody, because {because}", RECREATE))
+    return Decision(Access.BY_RULES, (), "label", RulesProblem(f"allow nobody, because {because}", RECREATE))

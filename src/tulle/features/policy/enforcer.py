@@ -26,7 +26,7 @@ from tulle.features.policy.effective_rules import (
     UNDECIDED,
     Access,
     Decision,
-    Fault,
+    RulesProblem,
     decide,
 )
 from tulle.features.policy.senders import Senders
@@ -89,7 +89,7 @@ class PolicyEnforcer:
         self._again: dict[str, float] = {}
         """When to recheck host-side veths that are not as they should be."""
         self.check = Check("the list of rules", self._look, debounce=CHECK_INTERVAL)
-        self.faults: dict[str, Fault] = {}
+        self.problems: dict[str, RulesProblem] = {}
         """What is wrong with the rules at each host-side veth, and what to do."""
 
     # -- what is known ---------------------------------------------------------------------------------------
@@ -261,7 +261,7 @@ class PolicyEnforcer:
         self._note(endpoint.port, ALLOW_ALL)
         self._seen.discard(endpoint.port)
         self._again.pop(endpoint.port, None)
-        self.faults.pop(endpoint.port, None)
+        self.problems.pop(endpoint.port, None)
         if self.stored.get(ident) != NOTHING and not self._endpoints.of(endpoint.container.id):
             self._ended(ident)
 
@@ -331,16 +331,16 @@ class PolicyEnforcer:
         if decision.access is Access.NOT_KNOWN_YET or not endpoint.index or endpoint.lacks_network:
             return
         if decision in (OPEN, NETWORK_DENIES) and port not in self._seen and self._has_lost_rules(endpoint):
-            self.faults[port] = Fault(
+            self.problems[port] = RulesProblem(
                 "were lost with the state of this host, and follow no names", "set them again"
             )
             return
         is_new = port not in self._seen
         self._seen.add(port)
         self._again.pop(port, None)
-        self.faults.pop(port, None)
-        if decision.fault is not None:
-            self.faults[port] = decision.fault
+        self.problems.pop(port, None)
+        if decision.problem is not None:
+            self.problems[port] = decision.problem
         rules = decision.rules if decision.access is Access.BY_RULES else ALLOW_ALL
         is_same = is_new or rules == self.rules_at(endpoint)
         self._note(port, rules)
@@ -349,10 +349,10 @@ class PolicyEnforcer:
                 self._enforce(path, endpoint, rules, only_add=is_same and self.senders.are_incomplete)
             except OSError as error:
                 reason = f"are incomplete: the kernel says {error.strerror}"
-                self.faults[port] = Fault(reason, "let the containers of this host name fewer ports")
+                self.problems[port] = RulesProblem(reason, "let the containers of this host name fewer ports")
                 self._again[port] = time.monotonic() + RETRY
         elif rules is not ALLOW_ALL:
-            self.faults[port] = Fault(
+            self.problems[port] = RulesProblem(
                 f"have no effect: {path.reason}", "run the container on a host with eBPF"
             )
 
@@ -398,9 +398,9 @@ class PolicyEnforcer:
         if left_out:
             too_many = f"more than {MAX_PERMITS} pairs of a sender and a port"
             reason = f"lack {format_rules(left_out[:3])}, which would make {too_many}"
-            self.faults[endpoint.port] = Fault(reason, "name fewer ports, or none")
+            self.problems[endpoint.port] = RulesProblem(reason, "name fewer ports, or none")
         elif self._runner.node.names is None and any(rule.name for rule in rules):
-            self.faults[endpoint.port] = Fault(
+            self.problems[endpoint.port] = RulesProblem(
                 "have names, but this host runs with --no-dns", "name addresses"
             )
         if only_add:

@@ -34,9 +34,9 @@ class ExternalProbes:
     """Implements the RPC subjects ``trace-entrance``, ``trace-reach`` and ``trace-exit``."""
 
     def __init__(
-        self, rpc: Rpc, node: Node, kernel: Kernel, publishing: IngressController, probes: Probes
+        self, rpc: Rpc, node: Node, kernel: Kernel, ingress: IngressController, probes: Probes
     ) -> None:
-        self._node, self._kernel, self._publishing, self._probes = node, kernel, publishing, probes
+        self._node, self._kernel, self._ingress, self._probes = node, kernel, ingress, probes
         rpc.serve("trace-entrance", self.ingress)
         rpc.serve("trace-reach", probes.limited(self.reach))
         rpc.serve("trace-exit", probes.limited(self.exit))
@@ -46,7 +46,7 @@ class ExternalProbes:
         client, protocol, number = msgspec.convert(body, tuple[str, str, int])
         source = await asyncio.to_thread(_source_for, client)
         asked = Port(protocol, number)
-        covering = [status for status in self._publishing.status if status.port.overlaps(asked)]
+        covering = [status for status in self._ingress.status if status.port.overlaps(asked)]
         if not covering:
             return IngressState(problem="this host does not know it")
         opened = [status for status in covering if any(part.overlaps(asked) for part in status.parts)]
@@ -63,7 +63,7 @@ class ExternalProbes:
             (status, address)
             for address in usable
             for status in opened
-            if self._publishing.opens(status.port, address)
+            if self._ingress.opens(status.port, address)
         ]
         if not listening:
             return IngressState(problem=f"it listens on no address that {client} can reach")
@@ -72,7 +72,7 @@ class ExternalProbes:
             containers=len(found.service.targets),
             has_route=True,
             answer=await asyncio.to_thread(packets.connect, address, number, protocol == "udp", _SECONDS),
-            conflict=self._publishing.conflict(found.service, ip_address(client)),
+            conflict=self._ingress.conflict(found.service, ip_address(client)),
         )
 
     async def reach(self, probe: Probe) -> Replies:

@@ -64,7 +64,7 @@ class Reachability:
 
     async def run(self) -> None:
         """Check forever."""
-        await Check("the check of DNS in containers", self.check, INTERVAL).run(at_once=False)
+        await Check("the check of DNS in containers", self.check, INTERVAL).run(immediately=False)
 
     async def check(self) -> None:
         """Check each port once."""

@@ -82,7 +82,7 @@ class Redirects:
         self._missing_rules = MissingRules(self._resolver, self._restore)
         lease.renew()
         renewal = Check("the redirection of DNS in containers", partial(self._renew, lease), RENEWAL_INTERVAL)
-        self._tasks.spawn(renewal.run(at_once=False))
+        self._tasks.spawn(renewal.run(immediately=False))
         # Listed now: the rules must go even if the container is detached before they were looked at.
         found = [endpoint for endpoint in await list_endpoints(self._bridge) if endpoint.container.reference]
         for endpoint in found:

@@ -100,7 +100,7 @@ class FastPath:
             self._off = _failure(error)
         await self._reconcile()
         if not self._off:
-            self._task = asyncio.create_task(self._check.run(at_once=False))
+            self._task = asyncio.create_task(self._check.run(immediately=False))
 
     def close(self) -> None:
         """Leave programs and map as they are. May be called twice."""

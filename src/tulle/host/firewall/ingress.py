@@ -213,9 +213,9 @@ class IngressTable:
             every = (new.get(forward) or rules_of(forward) for forward in comments)
             whole = partial(cluster_table, [rule for rules in every for rule in rules], self.addresses)
             try:
-                self._table.write(whole(spares_programs=True))
+                self._table.write(whole(spares_listeners=True))
             except FileNotFoundError:  # the kernel cannot look for sockets, so only the daemon does
-                self._table.write(whole(spares_programs=False))
+                self._table.write(whole(spares_listeners=False))
         self._similar, self._comments = similar, comments
 
     def _change_rules(self, outdated: Sequence[str], new: Sequence[Sequence[nft.Rule]]) -> bool:
@@ -226,7 +226,7 @@ class IngressTable:
         wanted = Counter(comment for rules in new for _, comment, _ in rules)
         kept = {comment for comment, count in wanted.items() if found[comment] == count}
         missing = [rule for rules in new for rule in rules if rule[1] not in kept]
-        common = _common_rules(self.addresses, spares_programs=True)
+        common = _common_rules(self.addresses, spares_listeners=True)
         with suppress(FileNotFoundError):  # a chain is missing, or the kernel cannot look for sockets
             return bool(kept) and self._table.change_rules(found.keys() - kept, [*missing, *common])
         return False
@@ -402,25 +402,25 @@ def table(forwards: Sequence[Forward], name: str, family: str, priority: int) ->
 
 
 def cluster_table(
-    rules: Sequence[nft.Rule], addresses: Sequence[IPv4Network | IPv6Network], spares_programs: bool
+    rules: Sequence[nft.Rule], addresses: Sequence[IPv4Network | IPv6Network], spares_listeners: bool
 ) -> list[nft.Command]:
     """The commands that replace the table of all hosts' ports. For the options, see ``_hook_rules``."""
-    all_rules = [*rules, *_common_rules(addresses, spares_programs)]
+    all_rules = [*rules, *_common_rules(addresses, spares_listeners)]
     return nft.whole_table(TABLE, [*_CHAINS, *retry.CHAINS], all_rules, [retry.SET])
 
 
-def _common_rules(addresses: Sequence[IPv4Network | IPv6Network], spares_programs: bool) -> list[nft.Rule]:
-    return [*_hook_rules("inet", addresses, spares_programs), *retry.common_rules()]
+def _common_rules(addresses: Sequence[IPv4Network | IPv6Network], spares_listeners: bool) -> list[nft.Rule]:
+    return [*_hook_rules("inet", addresses, spares_listeners), *retry.common_rules()]
 
 
 def _hook_rules(
-    family: str, addresses: Sequence[IPv4Network | IPv6Network] = (), spares_programs: bool = False
+    family: str, addresses: Sequence[IPv4Network | IPv6Network] = (), spares_listeners: bool = False
 ) -> list[nft.Rule]:
-    """The rules that choose the connections for the ports. ``spares_programs``: a local process that listens
+    """The rules that choose the connections for the ports. ``spares_listeners``: a local process that listens
     gets external clients immediately, even while no daemon runs. ``addresses``: see ``IngressTable``.
     """
     spared = [[match(field("ip", "daddr"), prefix(_LOOPBACK))]] if family != "ip6" else []
-    spared += [[IS_LOCAL, HAS_SOCKET]] if spares_programs else []
+    spared += [[IS_LOCAL, HAS_SOCKET]] if spares_listeners else []
     local = [IS_LOCAL, {"jump": {"target": _PORTS}}]
     rules: list[nft.Rule] = [("prerouting", "", [*matches, RETURN]) for matches in spared]
     subnets = [

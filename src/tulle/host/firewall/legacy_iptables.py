@@ -157,10 +157,15 @@ def _all_accepts(accepted: AcceptedTraffic | None, program: str) -> dict[str, li
         return {"FORWARD": [], "INPUT": [], "OUTPUT": [], _EARLY: []}
     if program == _IPV6:
         accepted = AcceptedTraffic(accepted.bridge, routed=accepted.routed, has_pods=accepted.has_pods)
-    let_in = (*_marked(FOR_HOST), *_end(f"let in for {accepted.bridge}"))
-    let_out = (*_marked(FOR_HOST), *_end(f"let out for {accepted.bridge}"))
+    input_accept = (*_marked(FOR_HOST), *_end(f"let in for {accepted.bridge}"))
+    output_accept = (*_marked(FOR_HOST), *_end(f"let out for {accepted.bridge}"))
     bridged = (*_marked(BRIDGED), *_end(f"bridged by {accepted.bridge}"))
-    return {"FORWARD": accepts(accepted), "INPUT": [let_in], "OUTPUT": [let_out], _EARLY: [bridged]}
+    return {
+        "FORWARD": accepts(accepted),
+        "INPUT": [input_accept],
+        "OUTPUT": [output_accept],
+        _EARLY: [bridged],
+    }
 
 
 def accepts(accepted: AcceptedTraffic) -> list[Rule]:

@@ -137,7 +137,7 @@ def all_rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
             *wireguard_rules(config.wireguard, config.port),
             *_tunnels(config),
             *_closed(config, wanted.others),
-            *(_let_out(config) if wanted.drops_output else ()),
+            *(_output_accepts(config) if wanted.drops_output else ()),
             *pods.rules(config.gateway),
             ("delivered", "no mark for what a tunnel contains", marks.remove()),
             *([("leaving", "no mark for tunnels", marks.remove())] if wanted.drops_output else ()),
@@ -152,7 +152,7 @@ def all_rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
         *_closed(config, wanted.others),
         *_services(config, wanted.exposed),
         *_forwarded(config, wanted),
-        *(_let_out(config) if wanted.drops_output else ()),
+        *(_output_accepts(config) if wanted.drops_output else ()),
         *_masquerade(config, wanted.exposed),
         *gateway.routed_rules(config.gateway, wanted.routed, wanted.uplinks),
         ("delivered", "no mark for what a tunnel contains", marks.remove()),
@@ -248,7 +248,7 @@ def _closed(config: FirewallConfig, others: OtherHosts) -> list[Rule]:
     return rules
 
 
-def _let_out(config: FirewallConfig) -> list[Rule]:
+def _output_accepts(config: FirewallConfig) -> list[Rule]:
     """For the output chains of others, which drop what they do not know."""
     ports = any_of([config.port, config.port + 1])
     return [

@@ -42,7 +42,7 @@ class OwnAddresses:
         check = Check("the list of this host's addresses", self._update, debounce=DEBOUNCE)
         with closing(Notifications(ROUTING, (ADDRESSES, IPV6_ADDRESSES), check.request, check.request)):
             check.request()  # they may have changed since ``read``
-            await check.run(at_once=False)
+            await check.run(immediately=False)
 
     async def _update(self) -> None:
         await self.read()

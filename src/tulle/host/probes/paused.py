@@ -15,13 +15,13 @@ def is_paused() -> bool:
     """Whether there are processes, and all are frozen, as by ``docker pause``, or stopped by a signal."""
     found = False
     for process in processes_in(os.stat("/proc/thread-self/ns/net")):
-        if not _stands_still(process):
+        if not _is_stopped(process):
             return False
         found = True
     return found
 
 
-def _stands_still(process: Path) -> bool:
+def _is_stopped(process: Path) -> bool:
     try:
         state = process.joinpath("stat").read_bytes().rpartition(b")")[2].split()[0]
         groups = os.fsdecode(process.joinpath("cgroup").read_bytes()).splitlines()

@@ -20,7 +20,7 @@ def _is_in(process: Path, namespace: os.stat_result) -> bool:
         return False
 
 
-def programs_with(sockets: Iterable[int]) -> dict[int, str]:
+def socket_owners(sockets: Iterable[int]) -> dict[int, str]:
     """The name of a process with each of these sockets, by inode; "" if there is none, as for kernel sockets.
     Blocking.
     """

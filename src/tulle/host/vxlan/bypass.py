@@ -74,7 +74,7 @@ class Bypass:
     def start(self) -> None:
         """Start to watch for new ports, in the running event loop."""
         self._notifications = Notifications(ROUTING, (LINKS, PROGRAMS), self._notified, self._missed, LATER)
-        self._task = asyncio.create_task(self._check.run(at_once=False))
+        self._task = asyncio.create_task(self._check.run(immediately=False))
         self._missed()
 
     def describe(self) -> list[KernelObject]:

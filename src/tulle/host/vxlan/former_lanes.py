@@ -49,9 +49,9 @@ class FormerLanes:
                 if "lanes" in maps:
                     RawMap(maps["lanes"].fd).set_raw(_PEER.pack(peer), _LANE.pack(index, 0, 1))
 
-    def remove(self, *, at_once: bool = False) -> None:
+    def remove(self, *, immediately: bool = False) -> None:
         """Remove the lanes, if the neighbours have had time to notice or must not."""
-        if self._peers and (at_once or time.monotonic() > self._closed_at + UNUSED_AFTER):
+        if self._peers and (immediately or time.monotonic() > self._closed_at + UNUSED_AFTER):
             with Rtnl() as rtnl:
                 rtnl.send([netlink.delete_link(index) for index in self._peers])
             self._peers = {}

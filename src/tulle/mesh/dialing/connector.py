@@ -488,8 +488,8 @@ class Connector:
 
     def _free_slots(self) -> int:
         """How many more dials the connection limit allows."""
-        under_way = sum(target.busy and target.link is None for target in self._dial_targets.values())
-        return max(0, self._config.conn_limit - len(self._links.up) - under_way)
+        in_progress = sum(target.busy and target.link is None for target in self._dial_targets.values())
+        return max(0, self._config.conn_limit - len(self._links.up) - in_progress)
 
     def _waiting_targets(self) -> list[DialTarget]:
         """Targets that are to be dialled when they are due."""

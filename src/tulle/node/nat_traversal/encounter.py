@@ -106,7 +106,7 @@ class Encounter:
             self.due = min(self.due, max(mono, self.said_at + PAUSE_SECONDS))
 
     @property
-    def is_under_way(self) -> bool:
+    def is_in_progress(self) -> bool:
         """Whether there is a path, or there will be one shortly."""
         return self.path is not Path.NONE or self.step in (RendezvousStep.ANSWERED, RendezvousStep.STARTING)
 

@@ -379,7 +379,7 @@ class Rendezvous(OnlyUnicasts):
     def _has_room(self, encounter: Encounter, mono: float) -> bool:
         """Whether another direct path is allowed. An idle path is closed if frames are sent to this peer."""
         others = [other for other in self._encounters.values() if other is not encounter]
-        if sum(other.is_under_way for other in others) < MAX_DIRECT_PATHS:
+        if sum(other.is_in_progress for other in others) < MAX_DIRECT_PATHS:
             return True
         idle = [other for other in others if other.is_idle(mono)]
         if not idle or mono - encounter.last_frame_at > IDLE_SECONDS:

@@ -61,12 +61,12 @@ class CniFiles:
     @property
     def has_engine(self) -> bool:
         """Whether there is an engine that uses CNI. Docker has a containerd for itself."""
-        engines = set(filter(self._has_program, _ENGINES))
-        if self._has_program("dockerd"):
+        engines = set(filter(self._has_executable, _ENGINES))
+        if self._has_executable("dockerd"):
             engines.discard("containerd")
         return self.is_used or bool(engines)
 
-    def _has_program(self, name: str) -> bool:
+    def _has_executable(self, name: str) -> bool:
         return any(self._files.exists(f"{directory}/{name}") for directory in _BINARIES)
 
     @property
@@ -144,7 +144,7 @@ class CniFiles:
                 described = conflist(name, network.name, maps_ports and not network.internal)
                 wanted[_ISOLATED.format(network.name)] = described
             directories.add(self._files.root / NETWORKS[0])
-            if self._has_program("nomad"):
+            if self._has_executable("nomad"):
                 directories.add(self._files.root / NOMAD_NETWORKS)
         for path in ours:
             if path.name not in wanted:

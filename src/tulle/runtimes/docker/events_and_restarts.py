@@ -68,7 +68,7 @@ class Watch:
         """Start connecting to the engine."""
         self._tasks.spawn(self._follow_for_ever())
         answers = Check("the state of Docker", self._check_responds, CHECK_INTERVAL)
-        self._tasks.spawn(answers.run(at_once=False))
+        self._tasks.spawn(answers.run(immediately=False))
 
     async def stop(self) -> None:
         """Stop receiving events."""

@@ -128,16 +128,16 @@ def two_leave_at_once(plan: Plan) -> None:
     """Two hosts leave at the same time, and may give their ranges to each other: afterwards the remaining
     hosts own the complete range.
     """
-    _leave_at_once(plan, plan.rng.randrange(3, 6), 2)
+    _leave_concurrently(plan, plan.rng.randrange(3, 6), 2)
 
 
 @scenario("most-leave-at-once", "4.5", "S50")
 def most_leave_at_once(plan: Plan) -> None:
     """Three or four of six hosts leave at the same time: the remaining hosts own the complete range."""
-    _leave_at_once(plan, 6, plan.rng.choice((3, 4)))
+    _leave_concurrently(plan, 6, plan.rng.choice((3, 4)))
 
 
-def _leave_at_once(plan: Plan, size: int, count: int) -> None:
+def _leave_concurrently(plan: Plan, size: int, count: int) -> None:
     _busy_cluster(plan, size)
     gone = plan.rng.sample(plan.hosts, count)
     for host in gone:

@@ -158,11 +158,11 @@ async def _splice(source: Stream, target: Stream) -> None:
         os.close(inlet)
 
 
-async def _moved(source: int, target: int, most: int, watched: socket.socket, *, to_read: bool) -> int:
+async def _moved(source: int, target: int, max_size: int, watched: socket.socket, *, to_read: bool) -> int:
     """Splice once ``watched`` is ready, and yield to the event loop. Returns the number of bytes."""
     while True:
         try:
-            size = os.splice(source, target, most, flags=os.SPLICE_F_NONBLOCK | os.SPLICE_F_MOVE)
+            size = os.splice(source, target, max_size, flags=os.SPLICE_F_NONBLOCK | os.SPLICE_F_MOVE)
         except BlockingIOError:
             await _ready(watched, to_read=to_read)
         else:
