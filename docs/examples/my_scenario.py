@@ -1,4 +1,4 @@
-from tulle.sim.checks import AllGranted, Resolves, Settle
+from tulle.sim.checks import AllGranted, Converge, Resolves
 from tulle.sim.operations import Crash, Heal, Partition, Start
 from tulle.sim.plan import Plan
 from tulle.sim.scenario import scenario
@@ -10,11 +10,11 @@ def two_sites(plan: Plan) -> None:
     """The line between two sites is cut while a host restarts: both sites start containers."""
     plan.cluster(Settings(hosts=6))
     plan.launch(1)
-    plan.do(Settle())
+    plan.do(Converge())
     plan.do(Partition(((1, 2, 3), (4, 5, 6))), Crash(2))
     plan.wait(plan.rng.random() * 60)
     plan.do(Start(2))
     for host in plan.hosts:
         plan.launch(host, "web")
-    plan.do(Settle(), AllGranted(), Resolves("web", 3))
-    plan.do(Heal(), Settle(), Resolves("web", 6))
+    plan.do(Converge(), AllGranted(), Resolves("web", 3))
+    plan.do(Heal(), Converge(), Resolves("web", 6))

@@ -211,12 +211,12 @@ def _facts(cluster: CustomCluster, outcome: Outcome, took: float) -> Rows:
     delays = sorted(outcome.delays)
     local = f"{100 * outcome.local / outcome.granted:.1f} %" if outcome.granted else "none were asked for"
     slowest = f"{delays[len(delays) * 99 // 100]:.3g} s" if delays else "-"
-    settled = ", ".join(f"{seconds:.2g} s" for seconds in outcome.settle_times)
+    durations = ", ".join(f"{seconds:.2g} s" for seconds in outcome.convergence_times)
     per_host = outcome.bytes_sent / cluster.peers / outcome.seconds
     return [
         ("Hosts", str(cluster.peers)),
         ("Virtual time", f"{outcome.seconds:.0f} s, computed in {took:.0f} s ({outcome.events:,} events)"),
-        ("Time to converge: after the start, and after the last failure", settled or "-"),
+        ("Time to converge: after the start, and after the last failure", durations or "-"),
         (
             "Containers started",
             f"{outcome.granted}, {local} of them without a message, 99 % within {slowest}",

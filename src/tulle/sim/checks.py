@@ -23,7 +23,7 @@ LOOK_EVERY = CHECK_INTERVAL
 
 
 @dataclass(frozen=True, slots=True)
-class Settle(Operation):
+class Converge(Operation):
     """All hosts that can reach each other converge within this many seconds.
 
     With ``answered``, no request may be waiting either.
@@ -41,8 +41,12 @@ class Settle(Operation):
             raise Violation(f"no one state after {self.within:g} s: {missing}")
         for machine in world.running():
             world.invariants.check_daemon(machine)
-        world.settle_times.append(world.clock.mono - begin)
+        world.convergence_times.append(world.clock.mono - begin)
         world.log.add(None, f"one state after {world.clock.mono - begin:.2f} s")
+
+
+Settle = Converge
+"""The name until version 0.6."""
 
 
 def await_one_state(world: World, within: float, answered: bool) -> str:

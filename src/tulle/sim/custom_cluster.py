@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from ipaddress import IPv4Network
 
-from tulle.sim.checks import Settle
+from tulle.sim.checks import Converge
 from tulle.sim.operations import Crash, Heal, Partition, Start
 from tulle.sim.plan import Plan
 from tulle.sim.scenario import Scenario
@@ -68,7 +68,7 @@ class CustomCluster:
             )
         )
         plan.launch(1)
-        plan.do(Settle(TIMEOUT))
+        plan.do(Converge(TIMEOUT))
         begin, length = plan.now, 60 * self.length
         self._churn(plan, begin, length)
         self._launch(plan, begin, length)

@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from random import Random
 
-from tulle.sim.checks import Settle, await_one_state
+from tulle.sim.checks import Converge, await_one_state
 from tulle.sim.invariants import Violation
 from tulle.sim.operations import DiskFull, Heal, Start
 from tulle.sim.plan import Plan, Step
@@ -30,7 +30,7 @@ class Outcome:
     local: int
     delays: tuple[float, ...]
     refusals: tuple[str, ...]
-    settle_times: tuple[float, ...]
+    convergence_times: tuple[float, ...]
     log: tuple[Line, ...]
 
 
@@ -83,7 +83,7 @@ def run(
         local=local,
         delays=tuple(invariants.delays),
         refusals=tuple(invariants.refusals),
-        settle_times=tuple(world.settle_times),
+        convergence_times=tuple(world.convergence_times),
         log=(*world.log.lines, *(world.states() if failure else [])),
     )
 
@@ -113,9 +113,9 @@ def recover(world: World, within: float) -> None:
     united = world.clock.mono
     world.clock.run_until(healed + MEETING)
     world.reset_divided()
-    Settle(within, answered=False).apply(world)
+    Converge(within, answered=False).apply(world)
     if not difference:
-        world.settle_times[-1] = united - healed
+        world.convergence_times[-1] = united - healed
     operator = min(world.machines.keys() - world.revoked)
     for name in world.lost_owners():
         world.machines[operator].rmpeer(name, force=True)

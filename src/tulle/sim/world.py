@@ -25,7 +25,7 @@ class World:
         self.log = EventLog(self.clock, logged)
         self.invariants = Invariants(settings, self.log)
         self.machines: dict[int, Machine] = {}
-        self.settle_times: list[float] = []
+        self.convergence_times: list[float] = []
         self.revoked: set[int] = set()
         """Revoked hosts, which are ignored in all checks."""
         self._cut_off: set[int] = set()

@@ -70,7 +70,7 @@ def test_a_host_that_lost_its_data_receives_it_again_soon(seed: int) -> None:
     """Who had been told lately was not told again for half a minute (``partly-connected``)."""
     outcome = run(SCENARIOS["partly-connected"], seed)
     assert outcome.failure == ""
-    assert max(outcome.settle_times) < 30
+    assert max(outcome.convergence_times) < 30
 
 
 def test_addresses_of_containers_on_a_host_with_an_empty_disk_are_not_allocated_again() -> None:

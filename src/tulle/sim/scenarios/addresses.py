@@ -2,7 +2,7 @@
 
 from ipaddress import IPv4Network
 
-from tulle.sim.checks import AllGranted, NoErrors, Settle
+from tulle.sim.checks import AllGranted, Converge, NoErrors
 from tulle.sim.operations import BreakLinks, Connect, Crash, Heal, Partition, Start
 from tulle.sim.plan import Plan
 from tulle.sim.scenario import scenario
@@ -45,9 +45,9 @@ def first_division(plan: Plan) -> None:
 def local_allocation(plan: Plan) -> None:
     """At least 99 % of 10,000 allocations are answered immediately, without a message to another host."""
     plan.cluster(Settings(hosts=5, universe=IPv4Network("10.32.0.0/16")))
-    plan.do(Settle())
+    plan.do(Converge())
     plan.launch(1)
-    plan.do(Settle(), AllGranted())
+    plan.do(Converge(), AllGranted())
     for _ in range(10_000):
         plan.launch(plan.some_host(), named=False)
         plan.wait(0.002)
@@ -58,12 +58,12 @@ def local_allocation(plan: Plan) -> None:
 def full_range(plan: Plan) -> None:
     """If the range is nearly full, hosts request addresses from each other, and all addresses can be used."""
     plan.cluster(Settings(hosts=4, universe=IPv4Network("10.32.0.0/26")))
-    plan.do(Settle())
+    plan.do(Converge())
     for _ in range(62):
         plan.launch(plan.some_host())
         plan.wait(plan.rng.random() * 0.5)
     plan.wait(30)
-    plan.do(Settle(90), AllGranted(), NoErrors())
+    plan.do(Converge(90), AllGranted(), NoErrors())
 
 
 @scenario("first-addresses-at-once", "S25", "S50")
@@ -81,7 +81,7 @@ def first_addresses_at_once(plan: Plan) -> None:
         plan.wait(plan.rng.random() * plan.rng.choice((0.01, 0.1, 1.0)))
         plan.launch(host)
     plan.now = spread + 1
-    plan.do(Settle(), AllGranted(), NoErrors())
+    plan.do(Converge(), AllGranted(), NoErrors())
 
 
 @scenario("joining-weave-net", "S25", "S50")
@@ -110,4 +110,4 @@ def joining_weave_net(plan: Plan) -> None:
         plan.wait(plan.rng.random() * plan.rng.choice((0.01, 0.1, 1.0)))
         plan.launch(host)
     plan.now = spread + 1
-    plan.do(Settle(), AllGranted(), NoErrors())
+    plan.do(Converge(), AllGranted(), NoErrors())

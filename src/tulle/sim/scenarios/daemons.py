@@ -2,7 +2,7 @@
 
 from itertools import combinations
 
-from tulle.sim.checks import AllGranted, FramesPass, KnownToForward, NoVotes, Settle
+from tulle.sim.checks import AllGranted, Converge, FramesPass, KnownToForward, NoVotes
 from tulle.sim.operations import Block, Crash, Filter, Heal, Partition, Stall, Start, Weather
 from tulle.sim.paths import Quality
 from tulle.sim.plan import Plan
@@ -16,10 +16,10 @@ def daemon_killed(plan: Plan) -> None:
     containers without delay. After its restart it has its old state.
     """
     plan.cluster(Settings(hosts=4, frames=True))
-    plan.do(Settle())
+    plan.do(Converge())
     for host in plan.hosts:
         plan.launch(host)
-    plan.do(Settle(), FramesPass(), AllGranted())
+    plan.do(Converge(), FramesPass(), AllGranted())
     for victim in plan.hosts:
         others = [host for host in plan.hosts if host != victim]
         plan.do(Crash(victim) if plan.rng.random() < 0.5 else Stall(victim, 8))
@@ -29,7 +29,7 @@ def daemon_killed(plan: Plan) -> None:
             plan.do(FramesPass())
         plan.do(AllGranted(local=0.9), Start(victim))
         plan.wait(9)
-        plan.do(Settle(90))
+        plan.do(Converge(90))
 
 
 @scenario("restarts-beside-a-dead-daemon", "S13")
@@ -38,10 +38,10 @@ def restarts_beside_a_dead_daemon(plan: Plan) -> None:
     pass between the containers of all hosts.
     """
     plan.cluster(Settings(hosts=plan.rng.choice((3, 4, 5)), frames=True))
-    plan.do(Settle())
+    plan.do(Converge())
     for host in plan.hosts:
         plan.launch(host)
-    plan.do(Settle())
+    plan.do(Converge())
     plan.wait(3)
     dead = plan.some_host()
     begin = plan.now
@@ -62,10 +62,10 @@ def reboots_beside_a_dead_daemon(plan: Plan) -> None:
     a relay to the first one: frames and broadcasts still pass between the containers of all hosts.
     """
     plan.cluster(Settings(hosts=plan.rng.choice((3, 4, 5)), frames=True))
-    plan.do(Settle())
+    plan.do(Converge())
     for host in plan.hosts:
         plan.launch(host)
-    plan.do(Settle())
+    plan.do(Converge())
     plan.wait(3)
     dead, victim = plan.rng.sample(plan.hosts, 2)
     if plan.rng.random() < 0.5:
@@ -94,7 +94,7 @@ def relay_without_a_daemon(plan: Plan) -> None:
     pass between the containers of all hosts, and frames also after another daemon was restarted.
     """
     plan.cluster(Settings(hosts=plan.rng.randrange(4, 7), frames=True))
-    plan.do(Settle())
+    plan.do(Converge())
     order = plan.rng.sample(plan.hosts, len(plan.hosts))
     kept = {frozenset((host, plan.rng.choice(order[:place]))) for place, host in enumerate(order) if place}
     for pair in combinations(plan.hosts, 2):
@@ -116,9 +116,9 @@ def relay_without_a_daemon(plan: Plan) -> None:
 def no_votes_after_the_first(plan: Plan) -> None:
     """After the range is divided, no more messages of the election are sent during an hour of changes."""
     plan.cluster(Settings(hosts=5, audit=True))
-    plan.do(Settle())
+    plan.do(Converge())
     plan.launch(1)
-    plan.do(Settle(), NoVotes(reset=True))
+    plan.do(Converge(), NoVotes(reset=True))
     for _ in range(120):
         plan.wait(plan.rng.random() * 60)
         host = plan.some_host()
@@ -143,10 +143,10 @@ def any_size(plan: Plan) -> None:
     size of the cluster.
     """
     plan.cluster(Settings(hosts=plan.rng.choice((1, 2, 3, 5, 10, 20)), targets=1))
-    plan.do(Settle(10))
+    plan.do(Converge(10))
     for host in plan.hosts:
         plan.launch(host)
-    plan.do(Settle(10), AllGranted())
+    plan.do(Converge(10), AllGranted())
 
 
 @scenario("way-over-another", "S28")
@@ -156,13 +156,13 @@ def way_over_another(plan: Plan) -> None:
     """
     plan.cluster(Settings(hosts=4, frames=True))
     plan.launch(1)
-    plan.do(Settle(), FramesPass())
+    plan.do(Converge(), FramesPass())
     first, other = plan.rng.sample(plan.hosts, 2)
     plan.do(Block(first, other))
     plan.wait(4)
     plan.do(FramesPass(), Heal(), Weather(Quality(0.02, 0.02, loss=0.05, duplicate=0.02, reorder=0.1)))
     plan.wait(20)
-    plan.do(FramesPass(), Settle(90))
+    plan.do(FramesPass(), Converge(90))
 
 
 @scenario("a-host-that-does-not-read", "S22")
@@ -171,10 +171,10 @@ def a_host_that_does_not_read(plan: Plan) -> None:
     data that waits for it stays limited, other hosts are not affected, and it receives all changes later.
     """
     plan.cluster(Settings(hosts=3))
-    plan.do(Settle())
+    plan.do(Converge())
     for host in plan.hosts:
         plan.launch(host)
-    plan.do(Settle(), AllGranted())
+    plan.do(Converge(), AllGranted())
     sleeper = plan.some_host()
     others = [host for host in plan.hosts if host != sleeper]
     plan.do(Stall(sleeper, 60 + plan.rng.random() * 60))
@@ -184,4 +184,4 @@ def a_host_that_does_not_read(plan: Plan) -> None:
         plan.wait(plan.rng.random() * 0.4)
     plan.do(AllGranted())
     plan.wait(60)
-    plan.do(Settle(90))
+    plan.do(Converge(90))

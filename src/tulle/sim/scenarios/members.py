@@ -1,6 +1,6 @@
 """Scenarios: the password is changed, and hosts are revoked."""
 
-from tulle.sim.checks import Settle
+from tulle.sim.checks import Converge
 from tulle.sim.operations import Clock, Crash, Heal, Partition, Return, Revoke, Rotate, Start
 from tulle.sim.plan import Plan
 from tulle.sim.scenario import scenario
@@ -19,7 +19,7 @@ def revoked_on_two_sides(plan: Plan) -> None:
     where the news has not arrived. No host is excluded by mistake, and no revoked one is accepted.
     """
     plan.cluster(Settings(hosts=7, password=b"first"))
-    plan.do(Settle())
+    plan.do(Converge())
     plan.do(Clock(plan.some_host(), plan.rng.choice((-DAY, DAY))))
     others = [host for host in plan.hosts if host not in WITNESSES]
     revoked: list[int] = []
@@ -50,7 +50,7 @@ def revoked_on_two_sides(plan: Plan) -> None:
         plan.wait(plan.rng.random() * 5)
     for host in plan.hosts:
         plan.do(Start(host))
-    plan.do(Settle(60))
+    plan.do(Converge(60))
 
 
 @scenario("new-password-among-old-versions")
@@ -58,12 +58,12 @@ def new_password_among_old_versions(plan: Plan) -> None:
     """Hosts without keys, such as Weave Net hosts, are normal peers. A new password disconnects only them."""
     old = tuple(sorted(plan.rng.sample(range(1, 7), 2)))
     plan.cluster(Settings(hosts=6, password=b"first", keyless=old))
-    plan.do(Settle())
+    plan.do(Converge())
     new = [host for host in plan.hosts if host not in old]
     plan.do(Rotate(plan.rng.choice(new), _password(plan)))
     plan.wait(plan.rng.random() * 5)
     user, victim = plan.rng.sample(new, 2)
-    plan.do(Revoke(user, victim, _password(plan)), Settle(60))
+    plan.do(Revoke(user, victim, _password(plan)), Converge(60))
 
 
 def _some_restart(plan: Plan, hosts: list[int]) -> None:

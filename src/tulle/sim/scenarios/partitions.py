@@ -2,7 +2,7 @@
 
 from itertools import pairwise
 
-from tulle.sim.checks import AllGranted, FramesPass, NoErrors, Resolves, Settle
+from tulle.sim.checks import AllGranted, Converge, FramesPass, NoErrors, Resolves
 from tulle.sim.operations import Block, Heal, Partition
 from tulle.sim.plan import Plan
 from tulle.sim.scenario import scenario
@@ -33,10 +33,10 @@ def every_partition_of_four(plan: Plan) -> None:
     resolves the names on all hosts that it can reach. After the partition, every host has all names.
     """
     plan.cluster(Settings(hosts=4))
-    plan.do(Settle())
+    plan.do(Converge())
     for host in plan.hosts:
         plan.launch(host, "first")
-    plan.do(Settle())
+    plan.do(Converge())
     shapes = set_partitions(tuple(plan.hosts))
     plan.rng.shuffle(shapes)
     for number, groups in enumerate(shapes, 1):
@@ -44,11 +44,11 @@ def every_partition_of_four(plan: Plan) -> None:
         plan.wait(plan.rng.random() * 6)
         for host in plan.hosts:
             plan.launch(host, f"n{number}")
-        plan.do(AllGranted(), Settle(90))
+        plan.do(AllGranted(), Converge(90))
         for group in groups:
             plan.do(Resolves(f"n{number}", len(group), group))
         plan.wait(plan.rng.random() * 20)
-        plan.do(Heal(), Settle(90), Resolves(f"n{number}", 4), Resolves("first", 4))
+        plan.do(Heal(), Converge(90), Resolves(f"n{number}", 4), Resolves("first", 4))
 
 
 @scenario("flapping-partition", "S11", "S18", "S50")
@@ -57,9 +57,9 @@ def flapping_partition(plan: Plan) -> None:
     get an address, and no address is used twice.
     """
     plan.cluster(Settings(hosts=5))
-    plan.do(Settle())
+    plan.do(Converge())
     plan.launch(1)
-    plan.do(Settle())
+    plan.do(Converge())
     begin = plan.now
     for _ in range(15):
         plan.do(Partition(plan.split(plan.rng.choice((2, 2, 3)))))
@@ -81,7 +81,7 @@ def one_of_five_alone(plan: Plan) -> None:
     """
     plan.cluster(Settings(hosts=5))
     plan.launch(plan.some_host(), "before")
-    plan.do(Settle(), AllGranted())
+    plan.do(Converge(), AllGranted())
     plan.wait(PROVIDED)
     alone = plan.some_host()
     others = tuple(host for host in plan.hosts if host != alone)
@@ -95,8 +95,8 @@ def one_of_five_alone(plan: Plan) -> None:
         plan.launch(plan.rng.choice(others), f"others{number}")
         plan.wait(plan.rng.random())
     plan.end_some()
-    plan.do(Settle(90), AllGranted(local=0.9))
-    plan.do(Heal(), Settle(90), NoErrors())
+    plan.do(Converge(90), AllGranted(local=0.9))
+    plan.do(Heal(), Converge(90), NoErrors())
 
 
 @scenario("two-families", "S18", "S28")
@@ -110,15 +110,15 @@ def two_families(plan: Plan) -> None:
     plan.cluster(Settings(hosts=size, ipv6=chosen["6"], both=chosen["46"], frames=frames, sleeve=sleeve))
     for host in plan.hosts:
         plan.launch(host, "all")
-    plan.do(Settle(90), AllGranted(), Resolves("all", size))
+    plan.do(Converge(90), AllGranted(), Resolves("all", size))
     for _ in range(4):
         plan.do(Partition(plan.split(), plan.rng.choice(("4", "6", "46"))))
         plan.wait(plan.rng.random() * 40)
-        plan.do(Settle(90))
+        plan.do(Converge(90))
         if plan.rng.random() < 0.5:
             plan.do(Heal())
             plan.wait(plan.rng.random() * 40)
-    plan.do(Heal(), Settle(90), FramesPass(), Resolves("all", size), NoErrors())
+    plan.do(Heal(), Converge(90), FramesPass(), Resolves("all", size), NoErrors())
 
 
 @scenario("partly-connected", "S18", "S28")
@@ -135,4 +135,4 @@ def partly_connected(plan: Plan) -> None:
                 plan.do(Block(first, other), Block(other, first))
     for host in plan.hosts:
         plan.launch(host, "everywhere")
-    plan.do(Settle(120), Resolves("everywhere", size))
+    plan.do(Converge(120), Resolves("everywhere", size))

@@ -2,7 +2,7 @@
 
 from ipaddress import IPv4Network
 
-from tulle.sim.checks import AllGranted, Removed, Settle, SharedAreShown
+from tulle.sim.checks import AllGranted, Converge, Removed, SharedAreShown
 from tulle.sim.operations import Crash, End, Heal, Partition, Reset, Rmpeer, Start
 from tulle.sim.plan import Plan
 from tulle.sim.scenario import scenario
@@ -13,11 +13,11 @@ SMALL = IPv4Network("10.32.0.0/26")
 
 def _busy_cluster(plan: Plan, hosts: int) -> None:
     plan.cluster(Settings(hosts=hosts, universe=SMALL))
-    plan.do(Settle())
+    plan.do(Converge())
     for host in plan.hosts:
         plan.launch(host)
         plan.launch(host)
-    plan.do(Settle())
+    plan.do(Converge())
 
 
 def _launches(plan: Plan, hosts: tuple[int, ...], times: int) -> None:
@@ -65,7 +65,7 @@ def rmpeer_by_force(plan: Plan) -> None:
     plan.wait(30 + plan.rng.random() * 60)
     plan.do(Rmpeer(plan.rng.choice(others), alone, force=True))
     _launches(plan, tuple(plan.hosts), 30)
-    plan.do(Heal(), Settle(90, answered=False))
+    plan.do(Heal(), Converge(90, answered=False))
     plan.wait(70)
     plan.do(SharedAreShown())
 
@@ -89,7 +89,7 @@ def rmpeer_by_two(plan: Plan) -> None:
     plan.wait(plan.rng.choice((0.0, 0.001, 0.01, 1.0)))
     plan.do(Rmpeer(two, victim, force=True))
     _launches(plan, others, 20)
-    plan.do(Removed(victim), Settle(90, answered=False))
+    plan.do(Removed(victim), Converge(90, answered=False))
 
 
 @scenario("removed-peer-returns", "4.5", "S50")
@@ -120,7 +120,7 @@ def donation_in_flight(plan: Plan) -> None:
     plan.do(Rmpeer(5 - victim, victim, force=True))
     plan.wait(5)
     _launches(plan, (1, 5 - victim), 10)
-    plan.do(Settle(90, answered=False))
+    plan.do(Converge(90, answered=False))
 
 
 @scenario("two-leave-at-once", "4.5", "S50")
@@ -147,4 +147,4 @@ def _leave_concurrently(plan: Plan, size: int, count: int) -> None:
     rest = [host for host in plan.hosts if host not in gone]
     for _ in range(SMALL.num_addresses - 2 - 2 * len(rest)):
         plan.launch(plan.rng.choice(rest))
-    plan.do(Settle(90), AllGranted())
+    plan.do(Converge(90), AllGranted())

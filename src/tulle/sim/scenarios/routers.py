@@ -2,7 +2,7 @@
 
 from itertools import combinations
 
-from tulle.sim.checks import AllGranted, FramesPass, Meet, NoErrors, Settle
+from tulle.sim.checks import AllGranted, Converge, FramesPass, Meet, NoErrors
 from tulle.sim.nat import Kind, can_meet
 from tulle.sim.operations import Filter, Heal, RestartRouter
 from tulle.sim.plan import Plan
@@ -41,7 +41,7 @@ def _cluster(plan: Plan) -> Pairs:
     plan.cluster(settings)
     for host in plan.hosts:
         plan.launch(host, "all")
-    plan.do(Settle(90), AllGranted(), FramesPass())
+    plan.do(Converge(90), AllGranted(), FramesPass())
     return who_meet(settings)
 
 
@@ -55,7 +55,7 @@ def behind_routers(plan: Plan) -> None:
     for _ in range(8):
         plan.wait(15)
         plan.do(FramesPass(), Meet(pairs, 0))
-    plan.do(Settle(), NoErrors())
+    plan.do(Converge(), NoErrors())
 
 
 @scenario("router-restarts", "S28")
@@ -71,7 +71,7 @@ def router_restarts(plan: Plan) -> None:
         plan.do(*(RestartRouter(site) for site in plan.rng.sample(range(1, sites + 1), 1 + sites // 2)))
         plan.wait(10)
         plan.do(FramesPass(), Meet(pairs, 30))
-    plan.do(Settle())
+    plan.do(Converge())
 
 
 @scenario("tunnels-blocked", "S28")
@@ -81,7 +81,7 @@ def tunnels_blocked(plan: Plan) -> None:
     """
     plan.cluster(Settings(hosts=plan.rng.randrange(3, 6), sleeve=True, frames=True))
     plan.launch(1)
-    plan.do(Settle(), FramesPass())
+    plan.do(Converge(), FramesPass())
     pairs = list(combinations(plan.hosts, 2))
     barred = plan.rng.sample(pairs, plan.rng.randrange(1, len(pairs)))
     plan.do(*(Filter(*pair) for pair in barred))
@@ -90,6 +90,6 @@ def tunnels_blocked(plan: Plan) -> None:
     first, other = plan.rng.choice(barred)
     plan.do(Filter(first, other, datagrams=True))
     plan.wait(4)
-    plan.do(FramesPass(), Settle(90), Heal())
+    plan.do(FramesPass(), Converge(90), Heal())
     plan.wait(4)
-    plan.do(FramesPass(), Meet(tuple(pairs), 60), Settle(90))
+    plan.do(FramesPass(), Meet(tuple(pairs), 60), Converge(90))
