@@ -84,13 +84,20 @@ class VpnServers:
         """Whether these gateways forward IPv6, and no host is too old to reply to clients over IPv6.
 
         Applications prefer IPv6, so a client is better off without it than with some unreachable containers.
+        Raises UserError if a gateway does not respond, because the client keeps this result for good.
         """
 
         async def allows(host: PeerName) -> bool:
             try:
                 return await self._ask(host, HAS_IPV6, None) is True or host not in gateways
             except UserError as error:
-                return error.kind is not Kind.REFUSED and host not in gateways
+                if error.kind is Kind.REFUSED:
+                    return False
+                if host in gateways:
+                    raise UserError(
+                        f"{self._hosts.name(host)} did not respond ({error}); try again", 503
+                    ) from None
+                return True
 
         return all(await asyncio.gather(*map(allows, {*gateways, *self._node.mesh.routes.unicast_all})))
 

@@ -48,3 +48,13 @@ def test_a_client_has_an_address_of_its_network(address: str, network: str, coun
     assert (
         VpnClients(Mock(node=node), Mock(), Mock(), Mock(), Mock(), Mock(), 1376).all() == [client] * counts
     )
+
+
+async def test_a_silent_gateway_does_not_turn_off_ipv6() -> None:
+    node, gateway = Mock(), PeerName(2)
+    node.mesh.routes.unicast_all = {gateway: gateway}
+    ask = AsyncMock(side_effect=UserError("no response", 504))
+    servers = VpnServers(node, Mock(), Mock(**{"name.return_value": "h2"}), ask, 6783)
+    assert await servers.carry_ipv6([])
+    with pytest.raises(UserError, match="h2 did not respond"):
+        await servers.carry_ipv6([gateway])
