@@ -236,7 +236,7 @@ class WeavePeer:
         self.udp.close()
 
     def _begin(self, tcp: socket.socket, dialler: bool) -> None:
-        self.tcp, self.dialler = tcp, dialler
+        self.tcp, self.dialler, self._other_end = tcp, dialler, tcp.getpeername()[:2]
         tcp.settimeout(60)
         public, private = crypto_box_keypair()
         tcp.sendall(HEADER + (b"\x01" + public if self.password else b"\x00"))
@@ -288,12 +288,13 @@ class WeavePeer:
         if self._key:
             body = crypto_secretbox(body, self._nonce(self._sent, self.dialler), self._key)
             self._sent += 1
-        self.tcp.sendall(len(body).to_bytes(4, "big") + body)
+        with contextlib.suppress(ConnectionError):  # the daemon may hang up at any time; `_read` notices
+            self.tcp.sendall(len(body).to_bytes(4, "big") + body)
 
     def _hello(self) -> None:
         """Gossip our place in the topology: one connection."""
         self._version += 1
-        address = f"{self.tcp.getpeername()[0]}:{self.tcp.getpeername()[1]}".encode()
+        address = "{}:{}".format(*self._other_end).encode()
         me = b"\xff\x82\x01" + text(self.name) + b"\x01" + text(b"original") + b"\x01" + uint(self._uid)
         me += b"\x01" + uint(self._version) + b"\x01" + uint(self.short_id) + b"\x01\x01\x00"
         link = b"\x01" + text(self.other_name) + b"\x01" + text(address)
@@ -324,10 +325,10 @@ class WeavePeer:
         while self._running:
             readable, _, _ = select.select([self.tcp, self.udp], [], [], 0.02)
             with self._lock:
-                if self.udp in readable:
-                    self._hear(*self.udp.recvfrom(65536))
                 if self.tcp in readable and not self._read():
                     return
+                if self.udp in readable:
+                    self._hear(*self.udp.recvfrom(65536))
                 self._beat()
 
     def _beat(self) -> None:
