@@ -181,6 +181,21 @@ def test_a_pod_sends_only_with_its_own_addresses(scene: Scene, version: int, for
         assert wait_until(first_to_arrive) == b.addresses[version]
 
 
+def test_a_pod_sends_only_with_its_own_mac_address(scene: Scene) -> None:
+    arp, asked = 0x0806, socket.inet_aton("192.0.2.9")
+    with (
+        scene.b.socket(socket.AF_PACKET, socket.SOCK_RAW) as sender,
+        scene.a.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(arp)) as receiver,
+    ):
+        sender.bind(("eth0", 0))
+        own_mac, own_address = sender.getsockname()[4], socket.inet_aton(scene.b.addresses[4])
+        for mac in (bytes.fromhex("020000000099"), own_mac):
+            request = bytes.fromhex("0001 0800 0604 0001") + mac + own_address + bytes(6) + asked
+            sender.send(b"\xff" * 6 + mac + arp.to_bytes(2) + request)
+        first = next(frame for frame in iter(partial(receiver.recv, 100), b"") if frame[38:42] == asked)
+        assert first[6:12] == own_mac
+
+
 @core
 def test_prometheus_in_a_pod_scrapes_all_nodes(scene: Scene) -> None:
     for node in scene.cluster.nodes:
