@@ -293,8 +293,11 @@ def test_an_address_that_another_host_s_container_has_is_noticed(line: Line) -> 
     first.ip("address add fd00:8::1/64 dev tulle0")
     state = ("ip", "-6", "address", "show", "to", "fd00:8::1")
     wait_until(lambda: "tentative" not in first.run(*state).stdout)
+    # By default there is one probe, and its reply has a second to pass the daemons of three hosts.
+    last.run("sysctl", "-qw", "net.ipv6.conf.tulle0.dad_transmits=60")
     last.ip("address add fd00:8::1/64 dev tulle0")
     wait_until(lambda: "dadfailed" in last.run(*state).stdout)
+    last.run("sysctl", "-qw", "net.ipv6.conf.tulle0.dad_transmits=1")
 
 
 def test_routers_are_not_advertised_across_hosts(line: Line) -> None:
