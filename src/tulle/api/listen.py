@@ -4,6 +4,7 @@ import os
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address
 
+from tulle.api.validation import is_port
 from tulle.errors import UserError
 from tulle.mesh.peer_addresses import format_address, parse_ip_address, split_port
 
@@ -59,7 +60,7 @@ def parse_tcp(text: str, default_port: int | None = None) -> TcpAddress:
     host, port = split_port(text)
     ip = parse_ip_address(host or "0.0.0.0")
     port = str(default_port or "") if port is None else port
-    if ip is None or not (port.isascii() and port.isdigit() and len(port) <= 12 and 0 < int(port) < 65536):
+    if ip is None or not is_port(port):
         raise UserError(f"{text!r} is not an address to listen on; write it like 127.0.0.1:6784")
     return TcpAddress(ip, int(port))
 

@@ -62,8 +62,13 @@ def check_ident(ident: str) -> str:
     return ident
 
 
+def is_port(text: str) -> bool:
+    """Whether this is a port number. Leading zeros are allowed."""
+    return text.isascii() and text.isdigit() and len(text) <= 12 and 0 < int(text) < 65536
+
+
 def parse_port(text: str) -> int:
     """A port number. Raises UserError."""
-    if not (text.isascii() and text.isdigit() and len(text) <= 12 and 0 < int(text) < 65536):
+    if not is_port(text):
         raise UserError(f"{text[:20]!r} is not a port; write a number from 1 to 65535")
     return int(text)
