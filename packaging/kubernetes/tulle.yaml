@@ -1,4 +1,5 @@
 # tulle as the pod network of a Kubernetes cluster. `make kubernetes REGISTRY=...` fills in the image.
+# It equals the Helm chart with its default values.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: tulle, namespace: kube-system}
@@ -74,8 +75,9 @@ spec:
             - {name: TULLE_STATUS_ADDR, value: "127.0.0.1:6782"}
             - {name: TULLE_METRICS_ADDR, value: "0.0.0.0:6781"}
           ports: [{name: metrics, containerPort: 6781}]
+          # Capabilities grant neither the devices /dev/net/tun and /dev/cpu_dma_latency nor a writable /proc/sys/net.
           securityContext: {privileged: true}
-          resources: {requests: {cpu: 50m, memory: 100Mi}}
+          resources: {requests: {cpu: 250m, memory: 150Mi}}
           startupProbe: # the first start waits for the API server
             tcpSocket: {host: 127.0.0.1, port: 6782}
             periodSeconds: 2

@@ -1,0 +1,7 @@
+apiVersion: v2
+name: tulle
+description: An encrypted pod network with NetworkPolicy
+type: application
+version: 0.8.0
+appVersion: "0.8.0"
+keywords: [cni, network, networkpolicy, wireguard]

@@ -1,0 +1,38 @@
+image:
+  # Such as registry.example.com/team/tulle. Empty: the image is imported on each node, and never pulled.
+  repository: ""
+  # Empty: the chart's version, or "latest" for an imported image.
+  tag: ""
+  # Empty: IfNotPresent, or Never for an imported image.
+  pullPolicy: ""
+# Such as [{name: registry}].
+imagePullSecrets: []
+
+# The IPv4 range of pods. Empty: the cluster's range. Set it before the first start.
+podRange: ""
+# The MTU of pods. 0: tulle's default.
+mtu: 0
+# Traffic between nodes in these subnets is not encrypted, and uses kernel VXLAN.
+trustedSubnets: []
+# Further options of the daemon, such as [{name: TULLE_LOG_LEVEL, value: debug}].
+env: []
+
+# Where the container runtime of the nodes looks for CNI plugins and networks.
+cni:
+  binDir: /opt/cni/bin
+  confDir: /etc/cni/net.d
+
+# Without WireGuard in the kernel, the daemon encrypts all traffic between nodes, and on a busy node it gets only
+# the CPU that it requests. A CPU limit would throttle that traffic.
+resources:
+  requests: {cpu: 250m, memory: 150Mi}
+nodeSelector: {kubernetes.io/os: linux}
+tolerations: [{operator: Exists}]
+
+# For the Prometheus Operator, whose CRDs must be installed.
+podMonitor:
+  enabled: false
+  # The labels by which Prometheus selects PodMonitors.
+  labels: {}
+  # Such as 30s. Empty: Prometheus' default.
+  interval: ""

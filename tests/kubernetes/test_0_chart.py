@@ -1,0 +1,121 @@
+"""What Helm renders from the chart. No cluster is needed; test_6 installs the chart."""
+
+import json
+import tomllib
+from typing import Any
+
+import pytest
+import yaml
+
+from lab import helm
+from lab.kubernetes import ROOT
+from tulle.config.options import parse_options
+
+pytestmark = pytest.mark.core
+VERSION = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+TEMPLATE = "template", "tulle", helm.CHART, "--namespace=kube-system"
+
+
+def objects_in(text: str) -> dict[tuple[str, str], Any]:
+    return {(found["kind"], found["metadata"]["name"]): found for found in yaml.safe_load_all(text)}
+
+
+def render(**values: object) -> dict[tuple[str, str], Any]:
+    done = helm.offline(
+        *TEMPLATE, *(f"--set-json={key}={json.dumps(value)}" for key, value in values.items())
+    )
+    assert done.returncode == 0, done.stderr
+    return objects_in(done.stdout)
+
+
+def pod_of(objects: dict[tuple[str, str], Any]) -> Any:
+    return objects["DaemonSet", "tulle"]["spec"]["template"]
+
+
+def test_the_chart_is_valid_and_has_the_version_of_tulle() -> None:
+    done = helm.offline("lint", "--strict", helm.CHART, "--namespace=kube-system")
+    assert done.returncode == 0, done.stdout
+    chart = yaml.safe_load((helm.CHART / "Chart.yaml").read_text())
+    assert chart["version"] == chart["appVersion"] == VERSION
+
+
+def test_the_manifest_equals_the_chart() -> None:
+    rendered = render(image={"pullPolicy": "IfNotPresent"})
+    assert pod_of(rendered)["metadata"]["labels"].pop("app.kubernetes.io/version") == VERSION
+    assert rendered == objects_in((ROOT / "packaging/kubernetes/tulle.yaml").read_text())
+
+
+@pytest.mark.parametrize(
+    ("image", "name", "policy"),
+    [
+        ({}, "tulle:latest", "Never"),
+        ({"repository": "lab.invalid:5000/tulle"}, f"lab.invalid:5000/tulle:{VERSION}", "IfNotPresent"),
+        ({"repository": "team/tulle", "tag": "1", "pullPolicy": "Always"}, "team/tulle:1", "Always"),
+    ],
+)
+def test_only_an_image_with_a_repository_is_pulled(image: dict[str, str], name: str, policy: str) -> None:
+    (container,) = pod_of(render(image=image))["spec"]["containers"]
+    assert (container["image"], container["imagePullPolicy"]) == (name, policy)
+
+
+def test_values_become_options_of_the_daemon() -> None:
+    objects = render(
+        podRange="10.8.0.0/16",
+        mtu=8916,
+        trustedSubnets=["192.0.2.0/24", "2001:db8::/64"],
+        env=[{"name": "TULLE_LOG_LEVEL", "value": "debug"}],
+    )
+    (container,) = pod_of(objects)["spec"]["containers"]
+    options = parse_options(
+        {entry["name"].removeprefix("TULLE_").lower(): entry.get("value") for entry in container["env"]}
+    )
+    assert (str(options.ipalloc_range), options.mtu, options.log_level) == ("10.8.0.0/16", 8916, "debug")
+    assert list(map(str, options.trusted_subnets)) == ["192.0.2.0/24", "2001:db8::/64"]
+
+
+def test_values_of_the_pod_and_the_pod_monitor() -> None:
+    passed_on = {
+        "tolerations": [{"key": "edge", "operator": "Exists"}],
+        "nodeSelector": {"kubernetes.io/os": "linux", "network": "tulle"},
+        "imagePullSecrets": [{"name": "registry"}],
+    }
+    resources = {"requests": {"cpu": 1, "memory": "1Gi"}, "limits": {"memory": "2Gi"}}
+    objects = render(
+        **passed_on,
+        resources=resources,
+        cni={"binDir": "/srv/cni {bin}", "confDir": "/srv/cni: #net"},
+        podMonitor={"enabled": True, "labels": {"release": "true"}, "interval": "15s"},
+    )
+    pod, monitor = pod_of(objects), objects["PodMonitor", "tulle"]
+    (container,) = pod["spec"]["containers"]
+    assert {key: pod["spec"][key] for key in passed_on} == passed_on
+    assert container["resources"] == resources
+    paths = {volume["name"]: volume["hostPath"]["path"] for volume in pod["spec"]["volumes"]}
+    assert (paths["plugins"], paths["networks"]) == ("/srv/cni {bin}", "/srv/cni: #net")
+
+    (endpoint,) = monitor["spec"]["podMetricsEndpoints"]
+    assert monitor["metadata"]["labels"] == {"release": "true"}
+    assert monitor["spec"]["selector"]["matchLabels"].items() <= pod["metadata"]["labels"].items()
+    assert (endpoint["port"], endpoint["interval"]) == (container["ports"][0]["name"], "15s")
+
+
+@pytest.mark.parametrize(
+    ("argument", "named"),
+    [
+        ("--set=podrange=10.8.0.0/16", "podrange"),
+        ("--set=podRange=10.8.0.0", "podRange"),
+        ("--set=mtu=100", "mtu"),
+        ("--set=trustedSubnets=192.0.2.0/24", "trustedSubnets"),
+        ("--set=image.repo=tulle", "repo"),
+        ("--set=image.repository=team/tulle:1", "repository"),
+        ("--set=cni.binDir=opt/cni", "binDir"),
+        ("--set=resources.requests.cpus=1", "cpus"),
+        ("--set=tolerations[0].efect=NoSchedule", "efect"),
+        ("--set=podMonitor.enable=true", "enable"),
+        ("--namespace=default", "add --namespace kube-system"),
+    ],
+)
+def test_mistakes_are_rejected(argument: str, named: str) -> None:
+    done = helm.offline(*TEMPLATE, argument)
+    assert done.returncode != 0
+    assert named in done.stderr
