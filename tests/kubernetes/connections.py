@@ -1,7 +1,7 @@
 """The checks that several clusters share."""
 
-import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 from scene import HOST_PORT, NODE_PORT, PORT, Scene
@@ -51,7 +51,7 @@ def check_connections(scene: Scene, version: int) -> None:
 
 def check_without_loss(scene: Scene, change: Callable[[], None]) -> None:
     """During the change, no packet of an allowed pod is lost, and none of a denied pod arrives."""
-    done, sent = threading.Event(), 0
+    sent = 0
     with (
         scene.only_a_reaches_c(),
         scene.a.socket() as datagrams,
@@ -61,21 +61,14 @@ def check_without_loss(scene: Scene, change: Callable[[], None]) -> None:
         for connection in (datagrams, stream, denied):
             connection.connect((scene.service("c"), 80))
         stream.recv(200)
-
-        def update() -> None:
-            try:
-                change()
-            finally:
-                done.set()
-
-        updating = threading.Thread(target=update)
-        updating.start()
-        while not done.wait(0.02):
-            denied.send(b"x")
-            datagrams.send(b"x")
-            assert datagrams.recv(200), f"datagram {sent} was lost"
-            sent += 1
-        updating.join()
+        with ThreadPoolExecutor() as threads:
+            changing = threads.submit(change)
+            while not wait([changing], 0.02).done:
+                denied.send(b"x")
+                datagrams.send(b"x")
+                assert datagrams.recv(200), f"datagram {sent} was lost"
+                sent += 1
+        changing.result()
         stream.send(b"x")
         assert stream.recv(1) == b"x"
         denied.setblocking(False)

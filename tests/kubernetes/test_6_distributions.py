@@ -1,4 +1,4 @@
-"""Clusters that were not made for tulle, and an installation of 0.7. Each test has its own cluster."""
+"""Clusters that were not made for tulle, Helm, and an installation of 0.7. Each test has its own cluster."""
 
 import contextlib
 import json
@@ -13,10 +13,10 @@ import pytest
 from connections import check_connections, check_without_loss
 from scene import PORT, Scene
 
-from lab import Lab, run, wait_until
+from lab import Lab, helm, run, wait_until
 from lab.distributions import K3sLikeCluster, KubeadmCluster
 from lab.echo import ask, is_open
-from lab.kubernetes import ROOT, Cluster, Node
+from lab.kubernetes import ROOT, Cluster, Node, containerd_configuration
 
 pytestmark = pytest.mark.timeout(1500)
 VERSION_0_7 = "28c36038"
@@ -85,7 +85,35 @@ def test_a_cluster_with_the_ranges_and_paths_of_k3s() -> None:
         wait_until(lambda: len(pins()) == 2, 90, "the namespace of the deleted pod is released")
 
 
-def build_version_0_7(directory: Path) -> None:
+def test_helm_installs_into_other_cni_directories_upgrades_and_uninstalls() -> None:
+    class UnusualCluster(Cluster):
+        containerd = containerd_configuration("/opt/other/bin", networks="/opt/other/net.d")
+
+    with running(UnusualCluster) as (cluster, cleanup):
+        cluster.prepare_tulle()
+        values = "--set=cni.binDir=/opt/other/bin,cni.confDir=/opt/other/net.d,mtu=1300,podRange=10.40.0.0/16"
+        helm.install(cluster, values)
+        scene, password = Scene(cluster, cleanup), password_of(cluster)
+        assert ip_address(scene.a.addresses[4]) in ip_network("10.40.0.0/16")
+        assert "mtu 1300" in scene.a.run("ip", "link", "show", "eth0").stdout
+
+        helm.install(cluster, values, "--set=trustedSubnets={10.99.0.0/24}")
+        wait_until(lambda: all("fastdp" in node.kernel_transports() for node in cluster.nodes))
+        assert password_of(cluster) == password
+        check_connections(scene, 4)
+        for node in cluster.nodes:
+            wait_until(partial(has_no_warnings, node), 90, interval=1)
+
+        helm.run_in(cluster, "uninstall", "tulle")
+        kinds = "pods,daemonsets,secrets,configmaps,serviceaccounts,roles,rolebindings"
+        listing = "get", "-n", "kube-system", "-o", "name", f"{kinds},clusterroles,clusterrolebindings"
+        wait_until(lambda: "tulle" not in cluster.kubectl(*listing), 60, interval=1)
+
+
+@pytest.fixture(scope="module")
+def build_of_0_7(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The directory with its image and its manifest."""
+    directory = tmp_path_factory.mktemp("0.7")
     archive = subprocess.run(["git", "archive", VERSION_0_7], cwd=ROOT, capture_output=True, check=True)
     subprocess.run(["tar", "--extract", "--directory", directory], input=archive.stdout, check=True)
     (directory / ".venv").symlink_to(ROOT / ".venv")
@@ -93,13 +121,14 @@ def build_version_0_7(directory: Path) -> None:
         shutil.copytree(ROOT / "build/deb/archives", directory / "build/deb/archives")
     for script in ("build-image", "kubernetes-manifest"):
         run([directory / "scripts" / script], timeout=900)
+    return directory / "build"
 
 
-def test_an_upgrade_from_0_7_loses_no_packet_and_no_policy(tmp_path: Path) -> None:
-    build_version_0_7(tmp_path)
+@pytest.mark.parametrize("tool", ["kubectl", "helm"])
+def test_an_upgrade_from_0_7_loses_no_packet_and_no_policy(build_of_0_7: Path, tool: str) -> None:
     with running(Cluster, "46") as (cluster, cleanup):
-        cluster.load(tmp_path / "build/tulle-image.tar")
-        manifest = (tmp_path / "build/tulle.yaml").read_text()
+        cluster.load(build_of_0_7 / "tulle-image.tar")
+        manifest = (build_of_0_7 / "tulle.yaml").read_text()
         cluster.kubectl(
             "apply", "-f", "-", text=manifest.replace("[--kubernetes]", "[--kubernetes, --no-pm-qos]")
         )
@@ -107,15 +136,18 @@ def test_an_upgrade_from_0_7_loses_no_packet_and_no_policy(tmp_path: Path) -> No
         scene = Scene(cluster, cleanup)
         scene.use_kernel_path()
         assert "bandwidth" not in network_of(scene.c.node)
-
-        manifest = cluster.prepare_tulle()
+        manifest, password = cluster.prepare_tulle(), password_of(cluster)
 
         def upgrade() -> None:
-            cluster.kubectl("apply", "-f", "-", text=manifest)
-            cluster.wait_tulle()
+            if tool == "helm":
+                trusted = "--set=trustedSubnets={10.99.0.0/24,fd99::/64}"
+                helm.install(cluster, "--take-ownership", "--force-conflicts", trusted)
+            else:
+                cluster.kubectl("apply", "-f", "-", text=manifest)
+                cluster.wait_tulle()
 
         check_without_loss(scene, upgrade)
-        cluster.wait_tulle()
+        assert password_of(cluster) == password
         newcomer = scene.start("newcomer", scene.c.node)
         for version in (4, 6):
             check_connections(scene, version)
@@ -123,6 +155,10 @@ def test_an_upgrade_from_0_7_loses_no_packet_and_no_policy(tmp_path: Path) -> No
         for node in cluster.nodes:
             assert "bandwidth" in network_of(node), "the new version runs"
             wait_until(partial(has_no_warnings, node), 90, interval=1)
+
+
+def password_of(cluster: Cluster) -> str:
+    return cluster.api("GET", "/api/v1/namespaces/kube-system/secrets/tulle")["data"]["password"]
 
 
 def network_of(node: Node) -> str:

@@ -21,7 +21,7 @@ def offline(*arguments: object) -> subprocess.CompletedProcess[str]:
     return run([_program(), *map(str, arguments)], check=False)
 
 
-def helm(cluster: Cluster, *arguments: object) -> str:
+def run_in(cluster: Cluster, *arguments: object) -> str:
     environment = cluster.first.environment() | {"KUBECONFIG": str(cluster.kubeconfig)}
     command = _program(), "--namespace=kube-system", *map(str, arguments)
     return cluster.first.run(*command, env=environment, timeout=200).stdout
@@ -30,5 +30,5 @@ def helm(cluster: Cluster, *arguments: object) -> str:
 def install(cluster: Cluster, *arguments: str) -> None:
     """Install or upgrade the chart, with the imported image."""
     no_pm_qos = '--set-json=env=[{"name": "TULLE_NO_PM_QOS", "value": "1"}]'  # a setting of the whole machine
-    helm(cluster, "upgrade", "--install", "tulle", CHART, no_pm_qos, *arguments)
+    run_in(cluster, "upgrade", "--install", "tulle", CHART, no_pm_qos, *arguments)
     cluster.wait_tulle()
