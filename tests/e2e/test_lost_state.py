@@ -7,6 +7,7 @@ from contextlib import closing
 import pytest
 
 from lab import Lab, wait_until
+from tulle.host import safeguards
 
 
 def test_it_does_not_start_until_it_has_credentials_or_leaves(lab: Lab) -> None:
@@ -22,6 +23,21 @@ def test_it_does_not_start_until_it_has_credentials_or_leaves(lab: Lab) -> None:
     two.tulle("cluster", "leave", "--force")
     two.launch()
     assert not two.report()["Router"]["Encryption"]
+
+
+def test_a_password_that_was_replaced_does_not_bring_it_back(lab: Lab) -> None:
+    """A revoked host knows that password, and could pose as the cluster."""
+    (one,) = lab.cluster(1, "--password", "correct horse")
+    one.tulle("cluster", "rotate")
+    former = (one.state / "password").read_text()
+    record = safeguards.path_of(str(one.state), safeguards.ENCRYPTED)
+    one.tulle("cluster", "rotate")
+    wait_until(lambda: record.read_text().count("replaced-password") == 2, what="both are recorded")
+    one.reboot()
+    one.forget_state()
+    one.state.mkdir()
+    (one.state / "password").write_text(former)
+    assert "its password has been replaced" in one.refuses("daemon", "run", "--foreground").stderr
 
 
 def test_a_replacement_with_the_same_name_and_address(lab: Lab) -> None:

@@ -53,3 +53,13 @@ def test_only_the_first_run_modifies(lab: Lab) -> None:
         assert twice(host, line) == [True, False], line
     said = host.refuses("network", "create", "--if-needed", "--ipv4-only", "shop").stderr
     assert "exists, but differs in --default-deny;" in said
+
+
+def test_an_expelled_host_is_not_taken_for_a_member(lab: Lab) -> None:
+    one, two = lab.cluster(2, "--password", "correct horse")
+    wait_until(lambda: two.short in one.view("members"), what="its name is known")
+    one.tulle("host", "revoke", two.short)
+    wait_until(lambda: "was revoked" in two.view("connections"), what="it is refused")
+    join = shlex.split(one.tulle("host", "invite"))[1:]
+    assert "was revoked" in two.refuses(*join, "--if-needed").stderr
+    assert "was expelled" in two.refuses("init", "--if-needed").stderr

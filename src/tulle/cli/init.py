@@ -13,6 +13,7 @@ from tulle.cli.running_cluster import require_same_cluster
 from tulle.cli.session import Session, if_needed_option, inform, json_option, say_result, text_output
 from tulle.cli.settings_file import PASSWORD, PEERS, SETTINGS, is_set
 from tulle.errors import UserError
+from tulle.host import safeguards
 
 
 @click.command()
@@ -62,6 +63,8 @@ def _start(
             f"{password} is the password of a cluster: `tulle join PEER` joins that cluster; for a new one,"
             " remove the file first"
         )
+    if safeguards.is_encrypted(session.state_dir):
+        raise UserError(service.lost_state(session.state_dir))
     if service.manages(session):
         _check_settings()
     chosen = secrets.token_urlsafe(18) if password_file is None else read_new_password(password_file)

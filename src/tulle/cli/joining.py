@@ -22,7 +22,13 @@ RESTART_TIMEOUT = 60.0
 
 
 @click.command()
-@click.option("--invitation", "--token", metavar="TOKEN", help="The join token that `host invite` printed.")
+@click.option(
+    "--invitation",
+    "--token",
+    metavar="TOKEN",
+    envvar="TULLE_INVITATION",
+    help="The join token that `host invite` printed. In TULLE_INVITATION, other users cannot see it.",
+)
 @click.option("--password-file", metavar="FILE", help="The cluster's password instead; -: standard input.")
 @shared_options
 @click.argument("peers", nargs=-1, type=PEER, required=True, metavar="PEER...")

@@ -99,6 +99,12 @@ def is_connected_to(client: Client, peer: str) -> bool:
     return any(map(_works, _connections(client, peer)))
 
 
+def refusal_by(client: Client, peer: str) -> str:
+    """Why the daemon at this peer and this host refuse each other; "" if they do not."""
+    refused = [found for found in _connections(client, peer) if found.get("Failure") == "rejected"]
+    return next((connection.get("Reason", "") for connection in refused), "")
+
+
 def _failure(client: Client, peer: str, late: bool) -> str | None:
     """Why this host is not connected to a peer; "" if it is, and None while it tries, unless it is late."""
     here = _connections(client, peer)

@@ -7,7 +7,7 @@ from typing import Any
 
 from tulle.cli import service
 from tulle.cli.password_file import read_password
-from tulle.cli.peers import is_connected_to
+from tulle.cli.peers import is_connected_to, refusal_by
 from tulle.cli.session import Session, option_words
 from tulle.errors import UserError
 from tulle.mesh.peer_addresses import parse_target
@@ -38,7 +38,10 @@ def how_to_set(session: Session, words: list[str]) -> str:
 
 
 def is_in_cluster_of(session: Session, peers: tuple[str, ...]) -> bool:
-    """Whether the daemon is connected to one of these peers, or has joined through one that is down now."""
+    """Whether the daemon is connected to one of these peers, or has joined through one that is down now.
+
+    Raises UserError if it has other hosts, and one of these peers refuses it.
+    """
     if not session.client.is_running():
         return False
     if any(is_connected_to(session.client, peer) for peer in peers):
@@ -46,6 +49,9 @@ def is_in_cluster_of(session: Session, peers: tuple[str, ...]) -> bool:
     report = session.client.get_json("report")
     router = report["Router"]
     knows_others = any(host["Name"] != router["Name"] for host in (*router["Peers"], *report["Members"]))
+    for peer in peers if knows_others else ():
+        if reason := refusal_by(session.client, peer):
+            raise UserError(f"this host is not in the cluster of {peer}: {reason}")
     targets = {parse_target(target).host for target in router["Targets"]}
     return knows_others and any(parse_target(peer).host in targets for peer in peers)
 
@@ -57,6 +63,9 @@ def require_same_cluster(
     report = session.client.get_json("report")
     if encrypted and not report["Router"]["Encryption"]:
         raise UserError("this host is in an unauthenticated cluster; `tulle cluster encrypt` encrypts it")
+    own = (member for member in report["Members"] if member["Name"] == report["Router"]["Name"])
+    if (states := {member["State"] for member in own}) and states <= {"revoked", "excluded"}:
+        raise UserError("this host was expelled from its cluster; `tulle status` says how to admit it again")
     file = Path(session.state_dir, "password")
     if password is not None and file.exists() and password != read_password(str(file)):
         raise UserError(f"this host is in a cluster with another password, which is in {file}")

@@ -174,10 +174,7 @@ def up(ctx: click.Context, as_json: bool) -> None:
     has_token = "invitation" in current_options(variables())
     if not (has_state or has_token or is_set(_stored_settings(), PASSWORD)):  # peers do not authenticate
         if safeguards.is_encrypted(state_dir):
-            raise UserError(
-                f"this host belongs to an encrypted cluster, but has lost its state in {state_dir}: `tulle"
-                " host invite` on another host prints the command to join it again"
-            )
+            raise UserError(lost_state(state_dir))
         raise UserError(
             "this host is in no cluster yet: `tulle init` starts an encrypted cluster, and `tulle host"
             " invite` on a host of an existing one prints the `tulle join` command"
@@ -187,6 +184,14 @@ def up(ctx: click.Context, as_json: bool) -> None:
         _tell("the service tulle is already running; `tulle status` shows its state", as_json, modified=False)
         return
     ctx.invoke(enable, peers=(), cni=None, invitation=None, trusted_subnets=None, as_json=as_json)
+
+
+def lost_state(state_dir: str) -> str:
+    """Why ``up`` and ``init`` refuse a host that has only the record of its encryption."""
+    return (
+        f"this host belongs to an encrypted cluster, but has lost its state in {state_dir}: `tulle host"
+        " invite` on another host prints the command to join it again; `tulle cluster leave` gives it up"
+    )
 
 
 @click.command()
@@ -329,12 +334,13 @@ def _stored_settings() -> bytes:
 def change_settings(changes: Mapping[str, str | None]) -> None:
     """Change the settings file atomically, so that a full disk does not destroy it. Raises UserError.
 
-    None removes a setting. A new file can only be read by root, because it may contain a password.
+    None removes a setting. Only root can read a new file, or a file that gets a join token.
     """
     text = _checked_settings(changes)
     file = SETTINGS.resolve()
     try:
-        mode = file.stat().st_mode if file.exists() else 0o600
+        keeps_mode = file.exists() and not changes.get("TULLE_INVITATION")
+        mode = file.stat().st_mode if keeps_mode else 0o600
         file.parent.mkdir(exist_ok=True)
         write_private(file, text)
         file.chmod(mode)

@@ -70,6 +70,8 @@ def set_options(personality: Personality) -> click.Command:
 
 
 def _set(ctx: click.Context, /, unset: tuple[str, ...], no_cni: bool, as_json: bool, **given: Any) -> None:
+    from tulle.config.option_files import FILES
+
     session = ctx.find_object(Session)
     assert session is not None
     service.check_selected(session)
@@ -78,6 +80,8 @@ def _set(ctx: click.Context, /, unset: tuple[str, ...], no_cni: bool, as_json: b
     changes: dict[str, Value | None] = dict.fromkeys(map(_field, split_list(unset)))
     if no_cni or "cni" in changes:
         changes["cni"] = "0"  # without a value, the daemon keeps the networks that it finds
+    # The service has another working directory.
+    given |= {field: os.path.abspath(given[field]) for field in FILES if given[field]}
     for field, value in given.items():
         if value not in (None, (), False):
             changes[field] = "1" if value is True else normalized(field, value)

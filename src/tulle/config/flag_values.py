@@ -117,6 +117,8 @@ def subnets(text: str) -> tuple[IPv4Network | IPv6Network, ...]:
 def addresses_or_subnets(text: str) -> tuple[IPv4Network | IPv6Network, ...]:
     """Like ``subnets``, but single addresses are accepted too."""
     try:
+        if "%" in text:  # Python accepts any text as the zone
+            raise ValueError
         return tuple(map(ip_network, split_list(text)))
     except ValueError:
         raise UserError(
@@ -126,7 +128,7 @@ def addresses_or_subnets(text: str) -> tuple[IPv4Network | IPv6Network, ...]:
 
 def _ipv6_subnet(text: str) -> IPv6Network:
     try:
-        interface = IPv6Interface(text if "/" in text else "")
+        interface = IPv6Interface(text if "/" in text and "%" not in text else "")
     except ValueError:
         raise UserError(
             f"{text!r} is not of the form address/prefix-length; write it like 2001:db8::/32"

@@ -1,7 +1,8 @@
 """The join tokens that this host accepts.
 
 All members receive a join token, so any of them can admit the invited host. The inviting host signs its
-expiry time. Any member can cancel it, and the member that admits a host publishes that it was used.
+expiry time, and withdraws it then, so that a host with a wrong clock cannot accept it again. Any member can
+cancel it, and the member that admits a host publishes that it was used.
 """
 
 import math
@@ -112,17 +113,23 @@ class OpenInvitations:
         return [
             (statement, offer)
             for statement, offer in self._offers()
-            if self._ends.get(offer.public, -math.inf) > mono
+            if offer.public in self._ends
+            and not self._has_expired(offer, mono)
             and offer.public not in cancelled
             and (offer.reusable or users[offer.public] <= {key})
             and statement.signer in view.present
             and view.sets.is_informed(known_revocations(offer))  # a revoked host may know older join tokens
         ]
 
+    def _has_expired(self, offer: Offer, mono: float) -> bool:
+        """By either clock: the wall clock may have been behind when the remaining time was computed."""
+        wall_end = max(self._received_at[offer.public] + offer.seconds, offer.end)
+        return self._ends[offer.public] <= mono or wall_end <= self._store.now.wall
+
     def update(self, now: Instant) -> None:
         """Start the lifetime of new join tokens, and remove tokens without a statement."""
         self._now = now.mono
-        self._withdraw_cancelled()
+        self._withdraw(self._cancelled())  # versions up to 0.7 ignore a cancellation
         offers = {offer.public: (statement.place, offer) for statement, offer in self._offers()}
         for public in self._received_at.keys() - offers.keys():
             del self._received_at[public]
@@ -140,8 +147,10 @@ class OpenInvitations:
         self.just_made.clear()
 
     def tick(self, now: Instant) -> None:
-        """Set the current time."""
+        """Set the current time, and withdraw this host's expired tokens."""
         self._now = now.mono
+        if expired := {public for public, end in self._ends.items() if end <= now.mono}:
+            self._withdraw(expired)
 
     def next_deadline(self) -> float:
         """When the next token expires, by the monotonic clock."""
@@ -164,9 +173,9 @@ class OpenInvitations:
         ends = contents(self._store.statements, TOKEN_END, TokenEnd)
         return {end.public for _, end in ends if not end.used_by}
 
-    def _withdraw_cancelled(self) -> None:
-        """Versions up to 0.7 ignore a cancellation, so the creator also replaces its token with nothing."""
-        store, cancelled = self._store, self._cancelled()
+    def _withdraw(self, tokens: set[bytes]) -> None:
+        """Replace those of these tokens that this host has created with nothing."""
+        store = self._store
         for statement, offer in self._offers():
-            if statement.signer == store.own.public and offer.public in cancelled:
+            if statement.signer == store.own.public and offer.public in tokens:
                 store.make_statement(INVITATION, statement.slot, b"")

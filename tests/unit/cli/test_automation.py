@@ -10,7 +10,7 @@ from tulle.cli.commands import Cli
 from tulle.cli.flags import FLAGS
 from tulle.cli.program_name import TULLE
 from tulle.cli.settings_file import read_settings
-from tulle.config.options import is_same, parse_options
+from tulle.config.options import FlagError, is_same, parse_options
 from tulle.daemon.status.options import unapplied_options
 
 LISTS = {
@@ -35,6 +35,12 @@ def test_a_list_is_the_same_in_every_form(field: str, separator: str) -> None:
     assert len(getattr(parse_options({field: items}), field)) == 2
     assert is_same(field, items, (separator.join(reversed(items)),))
     assert not is_same(field, items, items[:1])
+
+
+@pytest.mark.parametrize("field", ["trusted_subnets", "published_addresses"])
+def test_no_text_hides_in_the_zone_of_a_subnet(field: str) -> None:
+    with pytest.raises(FlagError, match="; write"):
+        parse_options({field: "2001:db8::%a;b/64"})
 
 
 def test_every_command_that_changes_something_has_json() -> None:

@@ -11,7 +11,7 @@ from tulle.cli import service
 from tulle.cli.command_line import run
 from tulle.cli.program_name import TULLE
 from tulle.errors import UserError
-from tulle.host import kernel_features
+from tulle.host import kernel_features, safeguards
 from tulle.host_keys.invitation import Invitation
 from tulle.mesh.peername import PeerName
 from tulle.runtimes.installed_files import InstalledFiles
@@ -67,6 +67,14 @@ def test_a_setting_is_removed() -> None:
     before = 'A=1\nTULLE_INVITATION="x"\nB=2\n'
     assert service.with_setting(before, "TULLE_INVITATION", None) == "A=1\nB=2\n"
     assert service.with_setting("A=1\n", "TULLE_INVITATION", None) == "A=1\n"
+
+
+def test_other_users_cannot_read_a_join_token(machine: Path) -> None:
+    settings = machine / "default"
+    settings.touch()
+    settings.chmod(0o644)
+    service.change_settings({"TULLE_INVITATION": "secret"})
+    assert settings.stat().st_mode & 0o777 == 0o600
 
 
 def test_a_full_disk_destroys_no_settings(machine: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -326,6 +334,22 @@ def test_set_restarts_only_for_a_change(
 def test_set_stores_lists_as_older_versions_read_them(systemd: Path) -> None:
     assert run(TULLE, ["set", "--published-ports", "80 443", "--published-ports", "1000-2000"]) == 0
     assert service.variables() == {"TULLE_PUBLISHED_PORTS": "80,443,1000-2000"}
+
+
+def test_set_stores_a_relative_path_in_full(systemd: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(systemd.parent)
+    Path("servers").touch()
+    assert run(TULLE, ["set", "--resolv-conf", "servers"]) == 0
+    assert service.variables() == {"TULLE_RESOLV_CONF": str(systemd.with_name("servers"))}
+
+
+def test_init_starts_no_second_cluster_after_a_loss_of_the_state(
+    machine: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    state = str(machine / "state")
+    safeguards.record_encryption(state)
+    assert run(TULLE, ["--state-dir", state, "--socket", str(machine / "s"), "init", "--if-needed"]) == 1
+    assert "has lost its state" in capsys.readouterr().err
 
 
 def test_set_refuses_a_missing_file(systemd: Path, capsys: pytest.CaptureFixture[str]) -> None:

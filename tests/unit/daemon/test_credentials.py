@@ -56,6 +56,14 @@ def test_a_password_that_a_revoked_host_knows_is_not_used_again(options: LaunchO
     assert credentials(options, []) == Credentials(b"current", from_file=True)
 
 
+def test_a_replaced_password_is_refused_in_the_state_directory_too(options: LaunchOptions) -> None:
+    """``join --password-file`` writes it there."""
+    safeguards.record_encryption(options.state_dir, {safeguards.digest(b"former")})
+    Path(options.state_dir, "password").write_text("former\n")
+    with pytest.raises(NoCredentials, match="has been replaced"):
+        credentials(options, [])
+
+
 def test_a_password_file_that_a_crash_has_filled_with_zeros(options: LaunchOptions) -> None:
     Path(options.state_dir, "password").write_bytes(bytes(25))
     with pytest.raises(UserError, match="not a text file"):

@@ -185,3 +185,28 @@ def test_a_token_stays_used_when_its_host_is_forgotten() -> None:
     wait(lab, 25 * HOUR)
     assert lab.hosts[2].own.public not in lab.hosts[1].view.hosts
     assert not accepts(lab, 1, invitation)
+
+
+def set_clock(lab: Lab, wall: float) -> None:
+    lab.now = Instant(lab.now.mono, wall)
+
+
+@pytest.mark.parametrize("rebooted", [1, 2])
+def test_an_expired_token_stays_expired_after_a_boot_with_an_old_clock(rebooted: int) -> None:
+    lab, invitation = lab_with_invitation(2)
+    wait(lab, 2 * HOUR)
+    set_clock(lab, 60.0)
+    lab.launch(rebooted)
+    lab.settle(1)
+    assert not accepts(lab, rebooted, invitation)
+
+
+def test_a_token_that_expired_during_an_outage_ends_when_the_clock_is_corrected() -> None:
+    lab, invitation = lab_with_invitation(1)
+    correct = lab.now.wall + 2 * HOUR
+    set_clock(lab, 60.0)
+    lab.launch(1)
+    lab.settle(1)
+    set_clock(lab, correct)
+    lab.settle(1)
+    assert not accepts(lab, 1, invitation)

@@ -36,10 +36,11 @@ def credentials(options: LaunchOptions, records: Sequence[Record]) -> Credential
     is_encrypted = safeguards.is_encrypted(options.state_dir) or any(
         (record.kind, record.key) == (IN_STATE.kind, IN_STATE.key) for record in records
     )
-    if (is_encrypted or not has_run(records)) and (found := _password_file(options)) is not None:
+    found = _password_file(options) if is_encrypted or not has_run(records) else None
+    if found is not None and not _was_replaced(found, options, records):
         return Credentials(found, from_file=True)
     if is_encrypted:
-        raise NoCredentials(_refusal(options, has_state=bool(records)))
+        raise NoCredentials(_refusal(options, has_state=bool(records), has_password=bool(given or found)))
     return None
 
 
@@ -67,8 +68,8 @@ def _password_file(options: LaunchOptions) -> bytes | None:
     return password.encode()
 
 
-def _refusal(options: LaunchOptions, has_state: bool) -> str:
-    lack = "its password has been replaced" if options.password else "it has no password"
+def _refusal(options: LaunchOptions, has_state: bool, has_password: bool) -> str:
+    lack = "its password has been replaced" if has_password else "it has no password"
     remedy = "Join it again with the command that `tulle host invite` prints on another host"
     if has_state:
         file = Path(options.state_dir, PASSWORD_FILE)

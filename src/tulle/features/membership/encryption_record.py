@@ -22,6 +22,8 @@ class EncryptionRecord:
     def __init__(self, runner: NodeRunner, members: MembersChannel, state_dir: str) -> None:
         self._runner, self._members, self._state_dir = runner, members, state_dir
         self._check = Check("the record of encryption", self._write)
+        self._seen: set[bytes] = set()
+        """The passwords that this daemon has used."""
         self.problem = ""
 
     async def start(self) -> None:
@@ -33,8 +35,10 @@ class EncryptionRecord:
         self._runner.spawn(self._check.run())
 
     async def _write(self) -> float | None:
+        current = self._members.changed_password
+        self._seen.update(filter(None, (self._members.given, current)))
         try:
-            await asyncio.to_thread(self._update, self._members.given, self._members.changed_password)
+            await asyncio.to_thread(self._update, current)
         except OSError as error:
             path = safeguards.path_of(self._state_dir, safeguards.ENCRYPTED)
             self.problem = (
@@ -45,10 +49,9 @@ class EncryptionRecord:
         self.problem = ""
         return None
 
-    def _update(self, given: bytes | None, current: bytes | None) -> None:
+    def _update(self, current: bytes | None) -> None:
         replaced = safeguards.replaced_passwords(self._state_dir)
-        if given is not None and current is not None:
-            replaced.add(safeguards.digest(given))
         if current is not None:
+            replaced.update(map(safeguards.digest, self._seen))
             replaced.discard(safeguards.digest(current))
         safeguards.record_encryption(self._state_dir, replaced)
