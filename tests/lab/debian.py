@@ -7,7 +7,7 @@ thrown away. It has no way to the internet.
 import errno
 import os
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -50,13 +50,27 @@ def _removed(group: Path) -> bool:
 class Debian:
     """A machine that runs. ``supervised``: by systemd; else there is nothing but a shell.
 
-    ``packages`` are installed in addition to those that every machine has.
+    ``packages`` are installed in addition to those that every machine has. ``files``, by path, are written
+    before it boots.
     """
 
-    def __init__(self, lab: "Lab", suite: str, supervised: bool = True, packages: Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        lab: "Lab",
+        suite: str,
+        supervised: bool = True,
+        packages: Sequence[str] = (),
+        files: Mapping[str, str] | None = None,
+    ) -> None:
         self.host: Host = lab.host()
         self.address = str(self.host.address)
         place = self.host.directory / "machine"
+        layer = self.host.directory / "files"
+        layer.mkdir()
+        for path, text in (files or {}).items():
+            file = layer / path.removeprefix("/")
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_text(text)
         init = "/lib/systemd/systemd" if supervised else "/bin/sleep infinity"
         isolated = ["unshare", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child"]
         self._cgroup = cgroups() / self.host.name
@@ -66,7 +80,7 @@ class Debian:
             self._process = self.host.start(
                 *isolated,
                 BOOT,
-                fresh_root(suite, *packages),
+                f"{layer}:{fresh_root(suite, *packages)}",
                 place,
                 self._cgroup,
                 self.host.short,

@@ -1,0 +1,93 @@
+"""The manual's Ansible playbook and cloud-init file, with the real tools."""
+
+import hashlib
+import json
+import re
+from collections.abc import Mapping
+from pathlib import Path
+
+import pytest
+
+from install.two_hosts import SSH, can_log_in, connect_containers
+from lab import Lab, wait_until
+from lab.debian import REPOSITORY, Debian
+
+EXAMPLES = REPOSITORY / "docs" / "examples"
+PACKAGES = (*SSH, "ansible-core", "cloud-init", "python3-apt")
+"""The same on all machines, so that they share one root file system."""
+SEED = "/var/lib/cloud/seed/nocloud"
+OFFLINE = {
+    # Any other data source would look for a metadata server.
+    "/etc/cloud/cloud.cfg.d/99-lab.cfg": "datasource_list: [NoCloud]\nnetwork: {config: disabled}\n",
+    "/etc/apt/sources.list": "",
+}
+
+
+def boot(lab: Lab, files: Mapping[str, str]) -> Debian:
+    machine = Debian(lab, "trixie", packages=PACKAGES, files={**OFFLINE, **files})
+    assert machine.sh("ip -4 route show default; ip -6 route show default").stdout == ""
+    return machine
+
+
+@pytest.mark.timeout(1800)
+def test_ansible_builds_a_cluster_and_cloud_init_adds_a_host(
+    lab: Lab, debian_packages: tuple[Path, Path]
+) -> None:
+    package = debian_packages[0]
+    one, two = (boot(lab, {"/etc/cloud/cloud-init.disabled": ""}) for _ in range(2))
+    can_log_in(one, one, two)
+    playbook = f"ansible-playbook -e package={one.put(package)} {one.put(EXAMPLES / 'playbook.yaml')}"
+
+    def play(*inventory: Debian) -> list[int]:
+        """The number of changes on each host."""
+        hosts = ",".join(machine.address for machine in inventory)
+        said = one.sh(f"LC_ALL=C.UTF-8 {playbook} -v -i {hosts} </dev/null", timeout=900).stdout
+        password = one.sh("cat /var/lib/tulle/password").stdout.strip()
+        assert password not in said + two.sh("journalctl").stdout
+        return [int(number) for number in re.findall(r"ok=\d+ +changed=(\d+)", said)]
+
+    assert play(one, two) == [5, 4]
+    connect_containers(one, two, transport="sleeve|wireguard")
+    assert two.sh("tulle report -f '{{.IPAM.Range}}'").stdout.strip() == "10.200.0.0/16"
+    daemons = [machine.sh("systemctl show -p MainPID tulle").stdout for machine in (one, two)]
+    assert play(one, two) == [0, 0]
+    one.sh("tulle cluster rotate")
+    assert play(two, one) == [0, 0]
+    assert [machine.sh("systemctl show -p MainPID tulle").stdout for machine in (one, two)] == daemons
+
+    check_cloud_init(lab, one, package)
+    check_lost_state(two)
+    assert play(one, two) == [0, 1]
+    assert two.sh("tulle report -f '{{.Router.Encryption}}'").stdout.strip() == "true"
+
+
+def check_cloud_init(lab: Lab, member: Debian, package: Path) -> None:
+    url = f"http://{member.address}:8000/{package.name}"
+    member.sh("systemd-run python3 -m http.server --directory /mnt 8000")
+    wait_until(lambda: member.sh("ss -Htln sport = 8000").stdout, 60, "the web server listens")
+    join = member.sh("tulle host invite --reusable --hours 720").stdout.strip()
+    user_data = (
+        (EXAMPLES / "cloud-init.yaml")
+        .read_text()
+        .replace("PACKAGE_URL", url)
+        .replace("CHECKSUM", hashlib.sha256(package.read_bytes()).hexdigest())
+        .replace("tulle join --invitation TOKEN 192.0.2.1", join)
+    )
+    new = boot(lab, {f"{SEED}/user-data": user_data, f"{SEED}/meta-data": "instance-id: new\n"})
+    status = json.loads(new.sh("cloud-init status --wait --format json", check=False).stdout)
+    log = new.sh("cat /var/log/cloud-init-output.log").stdout
+    assert (status["status"], status["datasource"], status["errors"]) == ("done", "nocloud", []), log
+    new.sh("cloud-init schema --system")
+    wait_until(lambda: new.sh("tulle status | grep '^3 hosts connected'"), 60, "it is in the cluster")
+    assert new.sh("systemctl is-enabled tulle").stdout == "enabled\n"
+    assert "tulle1" not in log + new.sh("cat /etc/default/tulle; journalctl -u tulle").stdout
+    (token,) = json.loads(member.sh("tulle token ls --json").stdout)["tokens"]
+    assert token["hosts"] == [new.host.short]
+
+
+def check_lost_state(machine: Debian) -> None:
+    machine.sh("systemctl stop tulle; rm -r /var/lib/tulle")
+    assert machine.sh("systemctl start tulle", check=False).returncode != 0
+    assert machine.sh("ss -Htln sport = 6783").stdout == ""
+    assert "belongs to an encrypted cluster" in machine.sh("tulle logs").stdout
+    assert "belongs to an encrypted cluster" in machine.sh("tulle init --if-needed", check=False).stderr
