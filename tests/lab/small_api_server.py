@@ -161,6 +161,9 @@ class SmallNode(PluginHost):
         addresses = [{"type": "InternalIP", "address": str(self.address)}]
         api.put(("nodes", "", self.short), status={"addresses": addresses})
 
+    def begin_as_node(self, *arguments: str) -> None:
+        self.begin_launch("--kubernetes", "--no-pm-qos", "--status-addr", "127.0.0.1:6782", *arguments)
+
     def passes_readiness_probe(self) -> bool:
         with self.socket(kind=socket.SOCK_STREAM) as probe:
             probe.connect(("127.0.0.1", 6782))
@@ -189,7 +192,7 @@ def start_nodes(lab: Lab, api: ApiServer, count: int) -> list[SmallNode]:
     for node in nodes:
         node.register(api)
     for node in nodes:
-        node.begin_launch("--kubernetes", "--no-pm-qos", "--status-addr", "127.0.0.1:6782")
+        node.begin_as_node()
     for node in nodes:
         node.wait_ready()
         wait_until(node.passes_readiness_probe, 60, f"{node.short} is ready")

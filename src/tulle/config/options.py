@@ -36,6 +36,8 @@ from tulle.networks.address_arguments import parse_subnet
 DEFAULT_RANGE = IPv4Network("10.32.0.0/12")
 DEFAULT_RESOLV_CONF = "/etc/resolv.conf"
 DEFAULT_BOOTSTRAP = Consensus()
+IPV4, DUAL_STACK = "ipv4", "ipv4,ipv6"
+"""The values of ``ip_families``."""
 _NEXT_SETTING = re.compile(r"\n\s*(export\s+)?[A-Za-z_]\w*=")
 RawValue = str | bool | Sequence[str]
 Raw = Mapping[str, RawValue | None]
@@ -50,6 +52,8 @@ class LaunchOptions(ProxyOptions):
     default socket, or with ``resume`` the last run's socket; "": do not use Docker. The password is not in
     the repr. ``cni`` None: the networks stay available to CNI if an earlier version has installed them.
     ``settings_problems``: the lines of the service's settings file that do not have their intended effect.
+    ``ip_families`` None: those of the Kubernetes cluster. ``chosen_range``, ``chosen_bootstrap``: what the
+    user has set, if anything; a Kubernetes node replaces the defaults.
     """
 
     peers: tuple[str, ...] = ()
@@ -90,12 +94,20 @@ class LaunchOptions(ProxyOptions):
     cni: bool | None = None
     kubernetes: bool = False
     no_network_policy: bool = False
+    ip_families: str | None = None
     published_addresses: tuple[IPv4Network | IPv6Network, ...] = ()
     published_ports: tuple[range, ...] = (range(80, 81), range(443, 444), range(1024, 65536))
     log_level: str = "info"
     state_dir: str = "/var/lib/tulle"
     socket: str = DEFAULT_SOCKET
     settings_problems: tuple[str, ...] = ()
+    chosen_range: IPv4Network | None = None
+    chosen_bootstrap: Bootstrap | None = None
+
+    @property
+    def has_ipv6(self) -> bool:
+        """Whether containers get IPv6 addresses where the kernel allows it."""
+        return self.ip_families != IPV4
 
     @property
     def default_subnet(self) -> IPv4Network | None:
@@ -163,6 +175,13 @@ def _password(text: str) -> str:
     return text
 
 
+def _families(text: str) -> str:
+    families = ",".join(sorted(set(split_list(text.lower()))))
+    if families not in (IPV4, DUAL_STACK):
+        raise UserError(f"pods cannot have the families {text!r}; use {IPV4} or {DUAL_STACK}")
+    return families
+
+
 def _number(low: int, high: int, what: str) -> Callable[[str], int]:
     return lambda text: flag_values.whole_number(text, low, high, what)
 
@@ -185,6 +204,7 @@ PARSERS: Mapping[str, Callable[[str], Any]] = {
     "interface": flag_values.interface_name,
     "plugin_name": flag_values.interface_name,
     "cni": flag_values.boolean,
+    "ip_families": _families,
     "published_addresses": flag_values.addresses_or_subnets,
     "published_ports": flag_values.port_ranges,
     "ipalloc_init": flag_values.bootstrap,
@@ -222,10 +242,16 @@ SWITCHES = tuple(field.name for field in fields(LaunchOptions) if field.type is 
 def parse_options(raw: Raw) -> LaunchOptions:
     """Parse flags; missing ones and None have their default value. Raises FlagError."""
     given = {flag: value for flag, value in raw.items() if value is not None}
-    unknown = given.keys() - {known.name for known in fields(LaunchOptions)}
+    unknown = given.keys() - {*PARSERS, *LISTS, *SWITCHES, "settings_problems"}
     if unknown:
         raise FlagError(min(unknown), "there is no such flag")
-    options = LaunchOptions(**{flag: _parse(flag, value) for flag, value in given.items()})
+    values = {flag: _parse(flag, value) for flag, value in given.items()}
+    if values.get("kubernetes"):
+        values |= {
+            "chosen_range": values.get("ipalloc_range"),
+            "chosen_bootstrap": values.get("ipalloc_init"),
+        }
+    options = LaunchOptions(**values)
     _check_together(options, given)
     return options
 
@@ -270,7 +296,7 @@ def _check_together(options: LaunchOptions, given: Raw) -> None:
         for flag in ("ipalloc_init", "ipalloc_default_subnet"):
             if flag in given:
                 raise FlagError(flag, "an empty --ipalloc-range turned address allocation off")
-    else:
+    elif "ipalloc_range" in given or not options.kubernetes:  # a node learns its range later
         _check_default_subnet(options.ipalloc_default_subnet, options.ipalloc_range)
     if options.cni and options.socket != DEFAULT_SOCKET:
         raise FlagError("cni", f"its plugin uses {DEFAULT_SOCKET}; leave --socket out")
@@ -282,10 +308,9 @@ def _check_together(options: LaunchOptions, given: Raw) -> None:
 
 def _check_kubernetes(options: LaunchOptions) -> None:
     if not options.kubernetes:
-        if options.no_network_policy:
-            raise FlagError(
-                "no_network_policy", "it applies to Kubernetes only; add --kubernetes or leave it out"
-            )
+        for flag in ("no_network_policy", "ip_families"):
+            if getattr(options, flag):
+                raise FlagError(flag, "it applies to Kubernetes only; add --kubernetes or leave it out")
         return
     in_secret = "the password of a Kubernetes cluster is in the Secret tulle"
     conflicts = {

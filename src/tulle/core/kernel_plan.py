@@ -40,7 +40,7 @@ def kernel_plan(
             mtu=options.mtu,
             resolver=resolver,
             resolver_mac=mac if resolver is not None else None,
-            ipv6=interfaces.uses_ipv6(options.mtu),
+            ipv6=options.has_ipv6 and interfaces.uses_ipv6(options.mtu),
         ),
         port=options.port,
         host=options.host or "",

@@ -58,6 +58,13 @@ async def check_range(allocation_range: IPv4Network, bridge: str, joins: bool = 
         raise UserError(f"{problem}; choose another range with --ipalloc-range, the same on all hosts", 409)
 
 
+async def hidden_part(allocation_range: IPv4Network, bridge: str) -> str | None:
+    """The route of this host that would hide containers in this range, as a clause; None if there is none."""
+    routes = await asyncio.to_thread(host_routes)
+    hiding = (route for route in routes if route.device != bridge and route.hides_part_of(allocation_range))
+    return find_overlap(allocation_range, hiding)
+
+
 def describe_hidden(allocation_range: IPv4Network, bridge: str, routes: Iterable[HostRoute]) -> str | None:
     """A warning about a route that covers addresses in the range; None if there is none."""
     others = (route for route in routes if route.device != bridge and route.hides_part_of(allocation_range))

@@ -128,6 +128,14 @@ class Allocator:
         """Wait until there is a ring, and start the IPAM bootstrap if needed. Done(None)."""
         self._begin_request(ticket, Prime(), now)
 
+    def adopt_ring(self, ring: Ring, now: Instant) -> None:
+        """Take a first ring that was agreed elsewhere, unless there is one. It must have our range."""
+        if not self._owned.has_ring:
+            before = self._owned.ring
+            self._owned.adopt(ring)
+            self._journal.send(Broadcast(STATE))
+            self._after_merge(before, now)
+
     def cancel(self, ticket: int) -> None:
         """Drop a request without a response."""
         self._pending.cancel(ticket)

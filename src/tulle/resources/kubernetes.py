@@ -188,6 +188,14 @@ class Pod(Object, frozen=True):
         return [port.container_port for port in ports if port.name == name and port.protocol == protocol]
 
 
+class ServiceCidrSpec(_Fields, frozen=True):
+    cidrs: tuple[str, ...] = ()
+
+
+class ServiceCidr(Object, frozen=True):
+    spec: ServiceCidrSpec = ServiceCidrSpec()
+
+
 class NodeAddress(_Fields, frozen=True):
     type: str
     address: str
@@ -203,7 +211,12 @@ class NodeStatus(_Fields, frozen=True):
     conditions: tuple[NodeCondition, ...] = ()
 
 
+class NodeSpec(_Fields, frozen=True):
+    pod_cidrs: tuple[str, ...] = field(name="podCIDRs", default=())
+
+
 class Node(Object, frozen=True):
+    spec: NodeSpec = NodeSpec()
     status: NodeStatus = NodeStatus()
 
     @property

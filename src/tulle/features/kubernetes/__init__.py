@@ -1,7 +1,8 @@
 """tulle as the pod network of Kubernetes: ``tulle daemon run --kubernetes`` in a DaemonSet.
 
 ``launch`` finds peers and password before the daemon starts. ``nodes`` then follows the Node objects and
-``password`` the Secret. ``pods`` connects pods, and ``policies`` enforces NetworkPolicy objects.
+``password`` the Secret. ``pod_range`` creates the first IPAM ring, for a range that fits ``cluster_ranges``.
+``pods`` connects pods, and ``policies`` enforces NetworkPolicy objects.
 
 The feature writes the Secret and the ConfigMap ``tulle``, its records in the state file (``stored``), the
 nftables tables ``tulle-pods``, and missing CNI plugins. It removes Weave Net's CNI network, and the state of

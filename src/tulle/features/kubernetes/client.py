@@ -39,7 +39,7 @@ _REQUEST_TIMEOUT = aiohttp.ClientTimeout(total=60, connect=5)
 MAX_SILENCE = 90
 """Seconds. Bookmarks arrive every minute, so a silent watch is probably dead."""
 _WATCH_TIMEOUT = aiohttp.ClientTimeout(connect=5, sock_read=MAX_SILENCE)
-NOT_FOUND, CONFLICT, EXPIRED, THROTTLED = 404, 409, 410, 429
+FORBIDDEN, NOT_FOUND, CONFLICT, EXPIRED, THROTTLED = 403, 404, 409, 410, 429
 
 
 class ApiError(UserError):
@@ -48,6 +48,10 @@ class ApiError(UserError):
     def __init__(self, text: str, code: int = 0, retry_after: float = 0.0) -> None:
         super().__init__(text, 503)
         self.code, self.retry_after = code, retry_after
+
+    @property
+    def is_forbidden(self) -> bool:
+        return self.code == FORBIDDEN
 
 
 class _ListMetadata(msgspec.Struct, rename="camel"):

@@ -17,6 +17,7 @@ from tulle.errors import UserError
 from tulle.features.kubernetes.client import Client, Watch
 from tulle.features.kubernetes.nodes import Nodes
 from tulle.features.kubernetes.password import PasswordSecret
+from tulle.features.kubernetes.pod_range import PodRange
 from tulle.features.kubernetes.pods import Pods, restore_names, sandboxes_of
 from tulle.features.kubernetes.policies import Policies
 from tulle.features.kubernetes.runtime import Runtime
@@ -52,13 +53,16 @@ class Kubernetes(Feature):
             raise UserError(f"a Kubernetes node needs eBPF: {core.kernel.path.reason}")
         self._core, self._client = core, Client.in_cluster()
         self._nodes = Nodes(core, self._client, restart)
+        self._range = PodRange(core, self._client, self._nodes, restart)
         self._secret = PasswordSecret(core, self._client, restart)
         self._watches: list[Watch[Any]] = [*self._nodes.watches, self._secret.watch]
         self._policies = None
         if not options.no_network_policy:
             self._policies = Policies(self._client, options.nickname, partial(sandboxes_of, core))
             self._watches += self._policies.watches
-        self._pods = Pods(core, self._policies, lambda: self._nodes.is_announced)
+        self._pods = Pods(
+            core, self._policies, lambda: self._nodes.is_announced, lambda: self._range.may_change
+        )
         self._runtime = Runtime(core, self._policies.local_pods if self._policies else tuple)
         core.rpc.serve("trace-policy", self._judge)
 
@@ -76,7 +80,7 @@ class Kubernetes(Feature):
         spawn = self._core.runner.spawn
         spawn(self._watch_cluster())
         spawn(self._runtime.check.run())
-        for check in (*self._nodes.checks, self._secret.check):
+        for check in (*self._nodes.checks, self._range.check, self._secret.check):
             spawn(check.run())
         spawn(Check("the address of this node", self._pods.expose_node).finish())
         if self._policies is None:
@@ -96,7 +100,8 @@ class Kubernetes(Feature):
             self._policies.check.request()
 
     def problems(self) -> list[str]:
-        found = [*self._nodes.problems(), *self._secret.problems(), *self._runtime.problems()]
+        parts = self._nodes, self._range, self._secret, self._runtime
+        found = [problem for part in parts for problem in part.problems()]
         if reason := next((watch.problem for watch in self._watches if watch.problem), ""):
             found.append(f"{reason}. Running pods keep their network and policies; new pods have to wait")
         settings = self._core.runner.node.settings

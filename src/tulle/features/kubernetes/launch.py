@@ -1,25 +1,31 @@
 """Completes the options and the stored state of a node before its daemon starts.
 
-The first start waits for the API server. Later starts ask it briefly, and otherwise use the stored state.
-State that belongs to a former Node is discarded: `kubeadm reset` leaves it on the disk.
+A node without an IPAM ring waits for the API server. Later starts ask it briefly, and otherwise use the
+stored state. State that belongs to a former Node is discarded: `kubeadm reset` leaves it on the disk.
 """
 
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
+from ipaddress import IPv4Network
 from pathlib import Path
 
-from tulle.config.options import LaunchOptions
+from tulle.config.options import DUAL_STACK, LaunchOptions
 from tulle.errors import UserError
 from tulle.events import Save
-from tulle.features.kubernetes import cni_files, password, registry, stored
+from tulle.features.kubernetes import cluster_ranges, cni_files, password, registry, stored
 from tulle.features.kubernetes.client import FIRST_PAUSE, MAX_PAUSE, NODES, ApiError, Client
 from tulle.features.kubernetes.nodes import may_bootstrap, peer_addresses
+from tulle.features.kubernetes.pod_range import requested_range
+from tulle.host import route_conflicts
 from tulle.host.host_key_file import FILE as HOST_KEY_FILE
 from tulle.host.netlink import interfaces
 from tulle.host.store import Record, Store
-from tulle.ipam.stored_addresses import RING, RING_KEY, ring_record
+from tulle.ipam.config import Observer, network_range
+from tulle.ipam.required_settings import written
+from tulle.ipam.ring import Ring
+from tulle.ipam.stored_addresses import RING, RING_KEY, restore, ring_record
 from tulle.mesh.peername import UNKNOWN_PEER
 from tulle.resources.kubernetes import KeyValues, Node
 
@@ -32,26 +38,33 @@ API_TIMEOUT = 2.0
 async def prepare_launch(
     options: LaunchOptions, store: Store, remove_from_kernel: Callable[[LaunchOptions], Awaitable[None]]
 ) -> LaunchOptions:
-    """The options with the peers and the password of the cluster. Raises UserError and StorageError."""
+    """The options with the cluster's peers, password and range. Raises UserError and StorageError."""
     if options.bridge != "weave" and interfaces.index_of("weave") is not None:
         raise UserError("the bridge of Weave Net still exists on this node; drain the node and reboot it")
     client = Client.in_cluster()
     try:
-        if await _is_of_former_node(client, options.nickname, store.load()):
-            log.warning("the state in %s belongs to a former Node; joining as a new host", options.state_dir)
+        reason = stored.read(store.load(), stored.DISCARD, str)
+        if not reason and await _is_of_former_node(client, options.nickname, store.load()):
+            reason = f"the state in {options.state_dir} belongs to a former Node"
+        if reason:
+            log.warning("%s; joining as a new host", reason)
             await remove_from_kernel(options)
             await asyncio.to_thread(Path(options.state_dir, HOST_KEY_FILE).unlink, missing_ok=True)
             store.commit([Save(kind, key, None) for kind, key, _ in store.load()])
-        store.commit(await _ask_cluster(client, options.nickname, store.load()))
+        options, changes = await _ask_cluster(client, options, store.load())
+        store.commit(changes)
     finally:
         await client.close()
     await asyncio.to_thread(cni_files.prepare)
     records = store.load()
     peers = stored.read(records, stored.PEERS, list[str]) or []
+    if (ring := restore(records, UNKNOWN_PEER).ring) is not None:
+        options = replace(options, ipalloc_range=_range_of(ring))
     return replace(
         options,
         peers=tuple(dict.fromkeys([*options.peers, *peers])),
         password=stored.read(records, stored.PASSWORD, str) or None,
+        ip_families=options.ip_families or stored.read(records, stored.FAMILIES, str) or DUAL_STACK,
         cni=True,
         no_host_access=True,  # the node has an address among the pods, which have no DNS names
         docker_api="",
@@ -73,39 +86,84 @@ async def _is_of_former_node(client: Client, name: str, records: Sequence[Record
     return node is not None and found is not None and registration.has_ended(node, found)
 
 
-async def _ask_cluster(client: Client, node: str, records: Sequence[Record]) -> list[Save]:
+async def _ask_cluster(
+    client: Client, options: LaunchOptions, records: Sequence[Record]
+) -> tuple[LaunchOptions, list[Save]]:
     known_password = stored.read(records, stored.PASSWORD, str)
+    can_start = known_password is not None and restore(records, UNKNOWN_PEER).ring is not None
     pause = FIRST_PAUSE
     while True:
         try:
-            async with asyncio.timeout(None if known_password is None else API_TIMEOUT):
-                return await _read_cluster(client, node, records, known_password)
+            async with asyncio.timeout(API_TIMEOUT if can_start else None):
+                return await _read_cluster(client, options, records, known_password)
         except (ApiError, TimeoutError) as error:
             reason = str(error) or "the API server is slow"
-            if known_password is not None:
+            if can_start:
                 log.warning("starting from the stored state, because %s", reason)
-                return []
+                return options, []
             log.warning("the first start of a node needs the API server; waiting, because %s", reason)
             await asyncio.sleep(max(pause, error.retry_after if isinstance(error, ApiError) else 0.0))
             pause = min(2 * pause, MAX_PAUSE)
 
 
 async def _read_cluster(
-    client: Client, node: str, records: Sequence[Record], known_password: str | None
-) -> list[Save]:
+    client: Client, options: LaunchOptions, records: Sequence[Record], known_password: str | None
+) -> tuple[LaunchOptions, list[Save]]:
     changes = [stored.record(stored.PASSWORD, await password.read_or_create(client, known_password))]
-    nodes: dict[str, Node] = {}
-    if stored.read(records, stored.PEERS, list[str]) is None:
-        nodes = {found.key: found async for page, _ in client.pages(NODES, Node, {}) for found in page}
-        if node not in nodes:
-            raise ApiError(f"there is no Node {node}; TULLE_NICKNAME must be the name of this node")
-        changes.append(stored.record(stored.PEERS, peer_addresses(nodes.values(), node)[0]))
-    if not any(record.kind == RING for record in records):
-        found = await client.get(f"{client.own('configmaps')}/{registry.NAME}", KeyValues)
-        if found is not None and (ring := registry.ring_in(found)) is not None:
-            changes.append(Save(RING, RING_KEY, ring_record(ring, UNKNOWN_PEER)))
-        elif not may_bootstrap(nodes.values(), node):
+    has_ring = restore(records, UNKNOWN_PEER).ring is not None
+    if has_ring and stored.read(records, stored.PEERS, list[str]) is not None:
+        return options, changes
+    nodes = [found async for page, _ in client.pages(NODES, Node, {}) for found in page]
+    if not any(node.key == options.nickname for node in nodes):
+        raise ApiError(f"there is no Node {options.nickname}; TULLE_NICKNAME must be the name of this node")
+    changes.append(stored.record(stored.PEERS, peer_addresses(nodes, options.nickname)[0]))
+    if has_ring:
+        return options, changes
+    options, addressing = await _choose_addressing(client, options, nodes)
+    return options, changes + addressing
+
+
+async def _choose_addressing(
+    client: Client, options: LaunchOptions, nodes: Sequence[Node]
+) -> tuple[LaunchOptions, list[Save]]:
+    """For a node without a ring: take the ring of the other nodes, or choose the range for the first ring."""
+    found = await client.get(f"{client.own('configmaps')}/{registry.NAME}", KeyValues) or KeyValues()
+    ring, requested = registry.ring_in(found), None
+    families = found.data.get(registry.FAMILIES_ENTRY, DUAL_STACK)
+    cluster = cluster_ranges.ClusterRanges()
+    if ring is None or registry.NEW_RANGE_ENTRY in found.data:
+        cluster = await cluster_ranges.read(client, nodes)
+    try:
+        requested = await requested_range(found, cluster, options)
+    except UserError as error:
+        log.warning("%s in the ConfigMap is ignored: %s", registry.NEW_RANGE_ENTRY, error)
+    changes = [stored.record(stored.FAMILIES, cluster.families if ring is None else families)]
+    if ring is not None and (requested is None or ring.range == network_range(requested)):
+        return options, [*changes, Save(RING, RING_KEY, ring_record(ring, UNKNOWN_PEER))]
+    if requested is None and await _has_other_peers(client, options):
+        if not may_bootstrap(nodes, options.nickname):
             raise ApiError(
                 "no other Node has an address yet, and the first Node by name has no IPAM ring yet"
             )
-    return changes
+        return options, changes
+    wanted = requested or options.chosen_range or cluster.best_range()
+    if overlap := await route_conflicts.hidden_part(wanted, options.bridge):
+        raise UserError(
+            f"{overlap}; reboot this node if a former pod network has left that route, or else set"
+            " TULLE_IPALLOC_RANGE and kube-proxy's clusterCIDR to another range"
+        )
+    return replace(options, ipalloc_range=wanted, ipalloc_init=Observer()), changes
+
+
+async def _has_other_peers(client: Client, options: LaunchOptions) -> bool:
+    """Whether peers that do not read the ConfigMap may have a ring: Weave Net, or hosts that the user has
+    specified. The node then keeps their default range, and takes part in their election."""
+    if options.peers or options.chosen_bootstrap is not None:
+        return True
+    query = {"fieldSelector": f"metadata.name={registry.WEAVE_NAME}"}
+    pages = [page async for page, _ in client.pages(client.own("configmaps"), KeyValues, query)]
+    return any(registry.weave_nodes(found) for page in pages for found in page)
+
+
+def _range_of(ring: Ring) -> IPv4Network:
+    return IPv4Network(written(ring.range))

@@ -6,9 +6,11 @@ ConfigMap reclaims them: nodes on both sides of a partition would choose differe
 """
 
 import logging
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Set
 
 from tulle.api.validation import check_target
+from tulle.config.options import DUAL_STACK
 from tulle.core.core import Core
 from tulle.core.node.runner import now
 from tulle.errors import UserError
@@ -18,6 +20,7 @@ from tulle.host.checks import Check
 from tulle.ipam.merge import RingMismatch, repairing_merge
 from tulle.ipam.ring import Ring
 from tulle.mesh.peername import PeerName, format_name
+from tulle.names.short_names import some_of
 from tulle.resources.kubernetes import KeyValues, Node, NodeCondition
 
 log = logging.getLogger(__name__)
@@ -29,6 +32,7 @@ CLAIM_REPORT_DELAY = 60.0
 _INTERVAL = 3.0
 _UNAVAILABLE = NodeCondition("NetworkUnavailable", "True")
 """Left by another pod network or a cloud provider. tulle has no right to change Nodes."""
+_READY = NodeCondition("Ready", "True")
 _AVAILABLE = '{"status":{"conditions":[{"type":"NetworkUnavailable","status":"False"}]}}'
 
 
@@ -44,8 +48,21 @@ def peer_addresses(nodes: Iterable[Node], own_name: str) -> tuple[list[str], lis
     return sorted(addresses), problems
 
 
+def shared_addresses(nodes: Iterable[Node]) -> list[str]:
+    """The problems with Nodes that have the same address, such as virtual machines behind their own NAT."""
+    names = defaultdict(list)
+    for node in nodes:
+        names[node.peer_address].append(node.key)
+    return [
+        f"the Nodes {some_of(sorted(sharing))} have the same address {address}, so other nodes cannot connect"
+        " to them; give each kubelet its own --node-ip, or each Node the annotation tulle/peer-address"
+        for address, sharing in sorted(names.items())
+        if address and len(sharing) > 1
+    ]
+
+
 def may_bootstrap(nodes: Collection[Node], own_name: str) -> bool:
-    """Whether this node may take part in creating the first IPAM ring.
+    """Whether this node may take part in an election of the first IPAM ring, with peers that are not nodes.
 
     Nodes have no address until a cloud controller gives them one. Only one of them may start without peers,
     or each would create a ring of its own.
@@ -75,21 +92,50 @@ class Nodes:
         self._departed_since: dict[PeerName, float] = {}
         self._stalled_since: dict[tuple[str, str], float] = {}
         self._compared: tuple[bytes, str] | None = None
-        self._invalid_addresses: list[str] = []
-        self._mismatch = ""
+        self._address_problems: list[str] = []
+        self._mismatch = False
         self._had_peer = False
         targets = Check("the list of nodes", self._connect)
         self._check = Check("the ConfigMap of the nodes", self._reconcile, _INTERVAL, pace=0.2)
         self.checks = targets, self._check
-        self._nodes = Watch(client, NODES, Node, targets.request)
+        self.listeners: list[Callable[[], None]] = [self._check.request]
+        """Called when the ConfigMap has changed, and when a watch has become current."""
+        self.place = f"the ConfigMap {client.namespace}/{registry.NAME}"
+        self._families = stored.read(core.records, stored.FAMILIES, str) or DUAL_STACK
+
+        def nodes_changed(keys: Set[str]) -> None:
+            targets.request()
+            if not keys:
+                self._notify(keys)
+
+        self._nodes = Watch(client, NODES, Node, nodes_changed)
         config_maps = client.own("configmaps")
-        self._registry = Watch(client, config_maps, KeyValues, self._check.request, registry.NAME)
-        self._weave = Watch(client, config_maps, KeyValues, self._check.request, registry.WEAVE_NAME)
-        self.watches = self._nodes, self._registry, self._weave
+        self.registry = Watch(client, config_maps, KeyValues, self._notify, registry.NAME)
+        self._weave = Watch(client, config_maps, KeyValues, self._notify, registry.WEAVE_NAME)
+        self.watches = self._nodes, self.registry, self._weave
+
+    def _notify(self, _keys: Set[str]) -> None:
+        for listener in self.listeners:
+            listener()
+
+    @property
+    def all(self) -> list[Node]:
+        return list(self._nodes.objects.values())
+
+    @property
+    def is_current(self) -> bool:
+        return all(watch.is_current for watch in self.watches)
+
+    @property
+    def others_have_network(self) -> bool:
+        """A Node is Ready only with a pod network."""
+        announced = registry.announced_nodes(self.registry.only or KeyValues()).values()
+        others = (node for node in self.all if node.key != self._name and node.key not in announced)
+        return any(_READY in node.status.conditions for node in others)
 
     @property
     def is_announced(self) -> bool:
-        found = self._registry.only
+        found = self.registry.only
         return found is not None and found.data.get(registry.peer_entry(self._mesh.self_name)) == self._name
 
     @property
@@ -99,9 +145,8 @@ class Nodes:
         return self._had_peer or not self._targets
 
     def problems(self) -> list[str]:
-        found = [*self._invalid_addresses]
-        place = f"the ConfigMap {self._client.namespace}/{registry.NAME}"
-        if self._registry.is_complete and self._registry.only is None:
+        found, place = [*self._address_problems], self.place
+        if self.registry.is_complete and self.registry.only is None:
             found.append(f"{place} is missing; apply tulle's manifest again")
         own = self._nodes.objects.get(self._name)
         if own is not None and _UNAVAILABLE in own.status.conditions:
@@ -110,7 +155,10 @@ class Nodes:
                 f" `kubectl patch node {self._name} --subresource=status -p '{_AVAILABLE}'`"
             )
         if self._mismatch:
-            found.append(f"{place} has an IPAM ring that does not fit this node's ring: {self._mismatch}")
+            found.append(
+                f"{place} has an IPAM ring that does not fit this node's ring; drain this node, remove its"
+                " /var/lib/tulle and reboot it"
+            )
         moment = now().mono
         found += [
             f"the addresses of the former node {former} are not reclaimed, because {claimant} has claimed"
@@ -123,10 +171,10 @@ class Nodes:
 
     def _stalled_claims(self) -> set[tuple[str, str]]:
         """The node of each departed owner that an unreachable node has claimed, and that claimant."""
-        found = self._registry.only
+        found = self.registry.only
         if found is None or not self._departed_since:
             return set()
-        announced, reachable = registry.announced_nodes(found), self._reachable()
+        announced, reachable = registry.announced_nodes(found), self.reachable()
         down = self._nodes.objects.keys() - {node for peer, node in announced.items() if peer in reachable}
         owners = self._addresses.allocator.ring.owners
         return {
@@ -139,7 +187,8 @@ class Nodes:
         """Targets that a user has added stay."""
         if not self._nodes.is_complete:
             return
-        wanted, self._invalid_addresses = peer_addresses(self._nodes.objects.values(), self._name)
+        wanted, invalid = peer_addresses(self.all, self._name)
+        self._address_problems = invalid + shared_addresses(self.all)
         if wanted != self._targets:
             node = self._runner.node
             node.forget(sorted({*self._targets} - {*wanted}), now())
@@ -149,8 +198,8 @@ class Nodes:
             self._runner.pump()
 
     async def _reconcile(self) -> None:
-        found, own = self._registry.only, self._nodes.objects.get(self._name)
-        if found is None or own is None or not all(watch.is_current for watch in self.watches):
+        found, own = self.registry.only, self._nodes.objects.get(self._name)
+        if found is None or own is None or not self.is_current:
             self._departed_since.clear()
             self._stalled_since.clear()
             return
@@ -179,25 +228,30 @@ class Nodes:
         if not ring.entries or self._compared == (ring.digest, version):
             return
         await self._runner.saved()  # like gossip, the copy may only have what is on disk
-        copy, self._mismatch = registry.ring_in(found), ""
+        copy, self._mismatch = registry.ring_in(found), False
         try:
             merged = ring if copy is None else repairing_merge(ring, copy).ring
-        except RingMismatch as error:
-            self._mismatch = str(error)
+        except RingMismatch:
+            self._mismatch = True
         else:
             if copy is None or _ownership(merged) != _ownership(copy):
-                await self._client.update(
-                    self._path, {registry.RING_ENTRY: registry.ring_text(merged)}, version
-                )
+                await self.write_ring(merged, found)
                 return
         self._compared = ring.digest, version
+
+    async def write_ring(self, ring: Ring, found: KeyValues) -> bool:
+        """False if the ConfigMap has changed since ``found``."""
+        entries = {registry.RING_ENTRY: registry.ring_text(ring)}
+        if registry.RING_ENTRY not in found.data:
+            entries[registry.FAMILIES_ENTRY] = self._families
+        return await self._client.update(self._path, entries, found.metadata.resource_version)
 
     async def _reclaim(self, found: KeyValues) -> None:
         of_tulle, owners = registry.announced_nodes(found), self._addresses.allocator.ring.owners
         of_weave = registry.weave_nodes(self._weave.only) if self._weave.only is not None else {}
         announced = {peer: node for peer, node in of_weave.items() if peer in owners} | of_tulle
         moment = now().mono
-        departed = departed_peers(announced, self._reachable(), self._nodes.objects.keys())
+        departed = departed_peers(announced, self.reachable(), self._nodes.objects.keys())
         self._departed_since = {peer: self._departed_since.get(peer, moment) for peer in departed}
         self._stalled_since = {
             claim: self._stalled_since.get(claim, moment) for claim in self._stalled_claims()
@@ -205,7 +259,7 @@ class Nodes:
         for peer in sorted(peer for peer, since in self._departed_since.items() if moment - since >= GRACE):
             # A watch can be stale without knowing it, so the API server is asked again.
             node = await self._client.get(f"{NODES}/{announced[peer]}", Node)
-            if peer in departed_peers(announced, self._reachable(), {node.key} if node else set()):
+            if peer in departed_peers(announced, self.reachable(), {node.key} if node else set()):
                 await self._remove(peer, announced[peer], found)
 
     async def _remove(self, peer: PeerName, node: str, found: KeyValues) -> None:
@@ -227,10 +281,10 @@ class Nodes:
                 node,
                 taken.addresses,
             )
-        elif owners <= self._reachable() and (copy is None or peer not in copy.owners):
+        elif owners <= self.reachable() and (copy is None or peer not in copy.owners):
             await self._client.update(self._path, {announcement: None, claim: None})
 
-    def _reachable(self) -> set[PeerName]:
+    def reachable(self) -> set[PeerName]:
         return {self._mesh.self_name, *self._mesh.routes.unicast_all}
 
 

@@ -75,8 +75,15 @@ def next_address(
 class Pods:
     """``policies`` None: another controller enforces them."""
 
-    def __init__(self, core: Core, policies: Policies | None, is_announced: Callable[[], bool]) -> None:
+    def __init__(
+        self,
+        core: Core,
+        policies: Policies | None,
+        is_announced: Callable[[], bool],
+        range_may_change: Callable[[], bool] = bool,
+    ) -> None:
         self._core, self._policies, self._is_announced = core, policies, is_announced
+        self._range_may_change = range_may_change
         self._last_address = stored.read(core.records, stored.LAST_ADDRESS, int) or 0
         self._reserved: set[int] = set()
         self.node_has_address = False
@@ -87,7 +94,7 @@ class Pods:
         if not self._is_announced() and not core.addresses.held_by(EXPOSED_HOST):
             return 0.2
         own = await core.exposures.expose(ExposeRequest())
-        if interfaces.uses_ipv6(core.options.mtu):
+        if core.options.has_ipv6 and interfaces.uses_ipv6(core.options.mtu):
             ipv6 = [Address(core.options.bridge, interface_with_prefix(address)) for address in own]
             await asyncio.to_thread(restore, ipv6)
             core.kernel.reconciler.add(KernelObjects(lambda: ipv6))
@@ -130,6 +137,8 @@ class Pods:
     def _obstacle(self, request: ConnectRequest) -> str:
         if not self.node_has_address:
             return "this node has no address on the pod network yet"
+        if self._range_may_change():
+            return "the pod range is being changed"
         if self._policies is not None and not self._policies.knows(request.pod, request.pod_uid):
             return f"the API server has not sent the pod {request.pod} and its network policies yet"
         return ""

@@ -18,6 +18,10 @@ from tulle.resources.kubernetes import KeyValues, Node
 
 NAME, WEAVE_NAME = "tulle", "weave-net"
 RING_ENTRY = "ring"
+FAMILIES_ENTRY = "families"
+"""Written with the first ring. Without it, pods have both families."""
+NEW_RANGE_ENTRY = "new-range"
+"""Written by users, to change the pod range."""
 _PEER = "peer."
 
 

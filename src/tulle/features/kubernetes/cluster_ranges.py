@@ -1,0 +1,161 @@
+"""The ranges that a cluster has for pods and Services, and which range and families tulle takes from them.
+
+Kubernetes has no object with the pod range. kube-proxy's configuration matters most: it masquerades
+connections to Services from outside that range, so policies would not recognize the clients.
+"""
+
+import os
+import re
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from ipaddress import IPv4Network, IPv6Network, ip_network
+
+import msgspec
+
+from tulle.config import flag_values
+from tulle.config.options import DEFAULT_RANGE, DUAL_STACK, IPV4
+from tulle.errors import UserError
+from tulle.features.kubernetes.client import NOT_FOUND, ApiError, Client
+from tulle.networks.ipv6 import PREFIX
+from tulle.resources.kubernetes import KeyValues, Node, ServiceCidr
+
+Network = IPv4Network | IPv6Network
+
+_CONFIG_MAPS = "/api/v1/namespaces/kube-system/configmaps"
+_SERVICE_CIDRS = "/apis/networking.k8s.io/v1/servicecidrs"
+_USUAL_PREFIX = 16
+"""Of a range of which only some addresses are known."""
+_FALLBACKS = (DEFAULT_RANGE, IPv4Network("10.244.0.0/16"), IPv4Network("172.20.0.0/16"))
+"""For a cluster without a pod range: the first one that is free of Services."""
+
+
+class ClusterRanges(msgspec.Struct, frozen=True, kw_only=True):
+    """``of_proxy``: what kube-proxy takes for pods; None if its configuration is not in the API server.
+    ``of_kubeadm``: the pod ranges given to kubeadm. ``of_nodes``: the ``podCIDRs`` of all Nodes.
+    ``api_server``: the address at which pods reach the API server, normally its ClusterIP.
+    """
+
+    of_proxy: tuple[Network, ...] | None = None
+    of_kubeadm: tuple[Network, ...] = ()
+    of_nodes: tuple[Network, ...] = ()
+    services: tuple[Network, ...] = ()
+    api_server: tuple[Network, ...] = ()
+
+    @property
+    def families(self) -> str:
+        """Pods always have IPv4, from which tulle derives their IPv6 addresses."""
+        known = (*(self.of_proxy or ()), *self.of_kubeadm, *self.of_nodes, *self.services, *self.api_server)
+        return DUAL_STACK if any(network.version == 6 for network in known) else IPV4
+
+    def best_range(self) -> IPv4Network:
+        """The range for a new installation."""
+        candidates = [*_ipv4(self.of_proxy or ()), *_ipv4(self.of_kubeadm), *self._around_pod_cidrs()]
+        for candidate in candidates:
+            if _is_valid(candidate) and not self.services_in(candidate):
+                return candidate
+        near_api = [address.supernet(new_prefix=_USUAL_PREFIX) for address in _ipv4(self.api_server)]
+        avoided = [*_ipv4(self.services), *near_api]
+        return next((free for free in _FALLBACKS if not any(map(free.overlaps, avoided))), DEFAULT_RANGE)
+
+    def services_in(self, pods: IPv4Network) -> str:
+        """The Service addresses that overlap this range; "" if there are none."""
+        overlapping = next(filter(pods.overlaps, _ipv4((*self.services, *self.api_server))), None)
+        return str(overlapping or "").removesuffix("/32")
+
+    def problems(self, pods: IPv4Network, has_ipv6: bool) -> list[str]:
+        """Why tulle's range does not fit this cluster."""
+        better, found = self.best_range(), []
+        if services := self.services_in(pods):
+            found.append(
+                f"the pod range {pods} overlaps the Services ({services}), which pods cannot reach;"
+                f" {how_to_change(better)}"
+            )
+        elif expected := self._other_range(pods):
+            change = "" if better == pods else f", or {how_to_change(better)}"
+            found.append(
+                f"the pod range is {pods}, but the cluster's is {expected}, so Services hide the addresses of"
+                f" clients from policies; set kube-proxy's clusterCIDR to {pods} and restart it{change}"
+            )
+        ipv6 = [network for network in self.of_proxy or () if isinstance(network, IPv6Network)]
+        if has_ipv6 and ipv6 and not any(map(PREFIX.subnet_of, ipv6)):
+            found.append(
+                f"pods have IPv6 addresses in {PREFIX}, not in {ipv6[0]}, so Services hide the addresses of"
+                f" clients from policies; set kube-proxy's clusterCIDR to {pods},{PREFIX} and restart it"
+            )
+        return found
+
+    def _other_range(self, pods: IPv4Network) -> IPv4Network | None:
+        """The range in which kube-proxy expects pods, if it is not this one."""
+        if self.of_proxy is not None:
+            return next((other for other in _ipv4(self.of_proxy) if not pods.subnet_of(other)), None)
+        guessed = _ipv4(self.of_kubeadm) or self._around_pod_cidrs()
+        return guessed[0] if guessed and not pods.overlaps(guessed[0]) else None
+
+    def _around_pod_cidrs(self) -> list[IPv4Network]:
+        """The ranges from which the Nodes may have their parts: the usual size first, then smaller ones."""
+        parts = _ipv4(self.of_nodes)
+        if not parts:
+            return []
+        smallest = parts[0]
+        while not all(part.subnet_of(smallest) for part in parts):
+            smallest = smallest.supernet()
+        lengths = range(min(_USUAL_PREFIX, smallest.prefixlen), smallest.prefixlen + 1)
+        return [smallest.supernet(new_prefix=length) for length in lengths]
+
+
+def how_to_change(new: IPv4Network) -> str:
+    return f'change the range to {new}, as "Changing the pod range" in the manual describes'
+
+
+async def read(client: Client, nodes: Iterable[Node]) -> ClusterRanges:
+    """Raises ApiError."""
+    proxy = await client.get(f"{_CONFIG_MAPS}/kube-proxy", KeyValues)
+    kubeadm = await client.get(f"{_CONFIG_MAPS}/kubeadm-config", KeyValues)
+    of_proxy = None
+    if proxy is not None:
+        detects_by_range = _setting(proxy, "detectLocalMode") in ([], ["ClusterCIDR"])
+        of_proxy = _networks(_setting(proxy, "clusterCIDR") if detects_by_range else ())
+    return ClusterRanges(
+        of_proxy=of_proxy,
+        of_kubeadm=_networks(_setting(kubeadm, "podSubnet")),
+        of_nodes=_networks(part for node in nodes for part in node.spec.pod_cidrs),
+        services=_networks([*await _service_cidrs(client), *_setting(kubeadm, "serviceSubnet")]),
+        api_server=_networks([os.environ.get("KUBERNETES_SERVICE_HOST", "")]),
+    )
+
+
+async def _service_cidrs(client: Client) -> list[str]:
+    try:
+        listed = [found async for page, _ in client.pages(_SERVICE_CIDRS, ServiceCidr, {}) for found in page]
+    except ApiError as error:
+        if error.code != NOT_FOUND:
+            raise
+        return []  # before Kubernetes 1.33
+    return [cidr for found in listed for cidr in found.spec.cidrs]
+
+
+def _setting(config_map: KeyValues | None, name: str) -> list[str]:
+    """The comma-separated items of a setting in the YAML or JSON files of a ConfigMap."""
+    files = "\n".join(config_map.data.values()) if config_map is not None else ""
+    found = re.search(rf"""^[^#\n]*\b{name}"?:[ \t]*["']?([\w.:/, ]*)""", files, re.MULTILINE)
+    return found[1].replace(",", " ").split() if found else []
+
+
+def _networks(texts: Iterable[str]) -> tuple[Network, ...]:
+    networks = []
+    for text in texts:
+        with suppress(ValueError):  # a host name or null says nothing about the ranges
+            networks.append(ip_network(text, strict=False))
+    return tuple(networks)
+
+
+def _ipv4(networks: Sequence[Network]) -> list[IPv4Network]:
+    return [network for network in networks if isinstance(network, IPv4Network)]
+
+
+def _is_valid(network: IPv4Network) -> bool:
+    try:
+        flag_values.allocation_range(str(network))
+    except UserError:
+        return False
+    return True

@@ -1,0 +1,142 @@
+"""Creates the first IPAM ring, and changes the pod range when the user asks for that in the ConfigMap.
+
+The API server accepts only one write for each version of the ConfigMap. So there is one first ring, even if
+the nodes cannot reach each other. A daemon proposes it only when it runs: a node that cannot start must not
+own the range.
+"""
+
+import logging
+from collections.abc import Callable
+from ipaddress import IPv4Network
+
+from tulle.config import flag_values
+from tulle.config.options import LaunchOptions
+from tulle.core.core import Core
+from tulle.core.node.runner import now
+from tulle.errors import UserError
+from tulle.features.kubernetes import cluster_ranges, registry, stored
+from tulle.features.kubernetes.client import ApiError, Client
+from tulle.features.kubernetes.cluster_ranges import ClusterRanges, how_to_change
+from tulle.features.kubernetes.nodes import Nodes
+from tulle.host import route_conflicts
+from tulle.host.checks import Check
+from tulle.ipam.config import Observer, network_range
+from tulle.ipam.ring import Ring
+from tulle.resources.kubernetes import KeyValues
+
+log = logging.getLogger(__name__)
+
+FORMER_RING_WAIT = 20.0
+"""Seconds for which a new node waits for a ring if other Nodes have a pod network. That may be tulle, whose
+ConfigMap was deleted and created again."""
+_INTERVAL, _PROBLEM_INTERVAL = 600.0, 20.0
+"""Seconds between two readings of the cluster's ranges, without and with a problem."""
+
+
+async def requested_range(
+    found: KeyValues, cluster: ClusterRanges, options: LaunchOptions
+) -> IPv4Network | None:
+    """The range that the user has written in the ConfigMap. Raises UserError if this node cannot use it."""
+    if not (text := found.data.get(registry.NEW_RANGE_ENTRY, "").strip()):
+        return None
+    wanted, subnet = flag_values.allocation_range(text), options.ipalloc_default_subnet
+    if services := cluster.services_in(wanted):
+        raise UserError(f"{wanted} overlaps the Services ({services})")
+    if subnet is not None and not subnet.subnet_of(wanted):
+        raise UserError(f"{wanted} does not contain TULLE_IPALLOC_DEFAULT_SUBNET")
+    if overlap := await route_conflicts.hidden_part(wanted, options.bridge):
+        raise UserError(overlap)
+    return wanted
+
+
+class PodRange:
+    """``restart`` starts the daemon again."""
+
+    def __init__(self, core: Core, client: Client, nodes: Nodes, restart: Callable[[], None]) -> None:
+        self._core, self._client, self._nodes, self._restart = core, client, nodes, restart
+        self._range = core.addresses.allocator.config.allocation_range
+        self._cluster: ClusterRanges | None = None
+        self._read_at = self._started = now().mono
+        self._unreadable = self._refusal = ""
+        self._request = ""
+        """The last request for a range that has been handled."""
+        self.check = Check("the pod range", self._reconcile, _PROBLEM_INTERVAL, expected=(ApiError,))
+        nodes.listeners.append(self.check.request)
+
+    @property
+    def may_change(self) -> bool:
+        """Whether a request for a range has not been handled yet."""
+        found = self._nodes.registry.only
+        return found is not None and found.data.get(registry.NEW_RANGE_ENTRY, "") != self._request
+
+    def problems(self) -> list[str]:
+        options, found = self._core.options, [*filter(None, [self._unreadable, self._refusal])]
+        if options.chosen_range is not None and options.chosen_range != self._range:
+            found.append(
+                f"TULLE_IPALLOC_RANGE has no effect, because the cluster uses {self._range} already; remove"
+                f" the variable, or {how_to_change(options.chosen_range)}"
+            )
+        if self._cluster is not None:
+            found += self._cluster.problems(self._range, options.has_ipv6)
+        return found
+
+    async def _reconcile(self) -> float | None:
+        found = self._nodes.registry.only
+        if found is None or not self._nodes.is_current:
+            return None
+        request = found.data.get(registry.NEW_RANGE_ENTRY, "")
+        interval = _PROBLEM_INTERVAL if self.problems() else _INTERVAL
+        if self._cluster is None or request != self._request or now().mono - self._read_at >= interval:
+            await self._read_cluster()
+        try:
+            wanted = await requested_range(found, self._cluster or ClusterRanges(), self._core.options)
+            self._refusal = ""
+        except UserError as error:
+            wanted = None
+            self._refusal = f"correct or remove {registry.NEW_RANGE_ENTRY} in {self._nodes.place}: {error}"
+        if wanted not in (None, self._range):
+            await self._start_afresh(f"the pod range changes from {self._range} to {wanted}")
+            return None
+        self._request = request
+        if self._core.addresses.allocator.ring.entries:
+            return None
+        return await self._bootstrap(found, may_replace=wanted is not None)
+
+    async def _read_cluster(self) -> None:
+        try:
+            self._cluster = await cluster_ranges.read(self._client, self._nodes.all)
+            self._read_at, self._unreadable = now().mono, ""
+        except ApiError as error:
+            if not error.is_forbidden:
+                raise
+            self._cluster, self._read_at = ClusterRanges(), now().mono
+            self._unreadable = f"the ranges of the cluster are unknown; apply tulle's manifest again: {error}"
+
+    async def _start_afresh(self, reason: str) -> None:
+        runner = self._core.runner
+        runner.node.keep(stored.record(stored.DISCARD, reason))
+        runner.pump()
+        await runner.saved()
+        self._restart()
+
+    async def _bootstrap(self, found: KeyValues, may_replace: bool) -> float | None:
+        """``may_replace``: a ring of another range is the ring from before the change."""
+        options, copy, whole = self._core.options, registry.ring_in(found), network_range(self._range)
+        if copy is not None and copy.range == whole:
+            self._core.addresses.adopt_ring(copy)
+            return None
+        if copy is not None and not may_replace:
+            log.info("another node has created the IPAM ring, with another range; starting again")
+            self._restart()
+            return None
+        if options.ipalloc_init != Observer() or options.chosen_bootstrap is not None:
+            return None  # the ring comes from hosts that do not read the ConfigMap
+        if not self._nodes.is_announced:
+            return None
+        remaining = self._started + FORMER_RING_WAIT - now().mono
+        if copy is None and remaining > 0 and self._nodes.others_have_network:
+            return remaining
+        ring = Ring(*whole).divide(self._nodes.reachable() & registry.announced_nodes(found).keys())
+        if await self._nodes.write_ring(ring, found):
+            log.info("created the IPAM ring for %s", self._range)
+        return None  # the watch brings the ring that has won

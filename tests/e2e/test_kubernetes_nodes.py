@@ -1,0 +1,94 @@
+"""Daemons of Kubernetes nodes with a small API server. ``tests/kubernetes`` has real clusters."""
+
+from ipaddress import ip_address, ip_network
+from typing import Any
+
+import pytest
+
+from lab import Lab, Namespace, wait_until
+from lab.small_api_server import ApiServer, SmallNode, start_nodes
+
+REGISTRY, PROXY = ("configmaps", "kube-system", "tulle"), ("configmaps", "kube-system", "kube-proxy")
+
+
+def warnings(node: SmallNode) -> str:
+    try:
+        return "\n".join(node.report()["Warnings"])
+    except OSError as error:  # the daemon restarts
+        raise AssertionError(error) from None
+
+
+def patch_registry(api: ApiServer, entries: dict[str, str]) -> None:
+    with api.changed:
+        api.put(REGISTRY, data=registry(api) | entries)
+
+
+def registry(api: ApiServer) -> Any:
+    return dict(api.history)[REGISTRY].get("data", {})
+
+
+def reaches(client: Namespace, address: str) -> bool:
+    return client.run("ping", "-c1", "-W1", address, check=False).returncode == 0
+
+
+def has_ipv6(pod: Namespace) -> bool:
+    return "fd74:" in pod.run("ip", "address").stdout
+
+
+def test_nodes_that_cannot_reach_each_other_share_the_range_of_the_cluster(lab: Lab) -> None:
+    with ApiServer(lab) as api:
+        api.put(PROXY, data={"config.conf": "clusterCIDR: 10.244.0.0/16"})
+        nodes = [lab.host(name, kind=SmallNode) for name in ("n1", "n2")]
+
+        def report_address(node: SmallNode, address: object) -> None:
+            addresses = [{"type": "InternalIP", "address": str(address)}]
+            api.put(("nodes", "", node.short), status={"addresses": addresses})
+
+        for node in nodes:
+            node.ip("address add 10.0.2.15/32 dev lo")
+            node.register(api)
+            report_address(node, "10.0.2.15")
+        for node in nodes:
+            node.begin_as_node()
+        for node in nodes:
+            node.wait_ready()
+            wait_until(lambda node=node: "n1, n2 have the same address 10.0.2.15" in warnings(node))
+            wait_until(lambda node=node: node.report()["IPAM"]["Entries"])
+        for node in nodes:
+            report_address(node, node.address)
+        (client, _), (server, address) = (node.pod(f"on-{node.short}") for node in nodes)
+        wait_until(lambda: reaches(client, address), 60)
+        assert ip_address(address) in ip_network("10.244.0.0/16")
+        assert not has_ipv6(server)
+
+
+@pytest.mark.long
+def test_an_installation_keeps_its_range_and_families_until_the_user_changes_them(lab: Lab) -> None:
+    with ApiServer(lab) as api:
+        first, second = nodes = start_nodes(lab, api, 2)
+        api.put(PROXY, data={"config.conf": "clusterCIDR: 10.244.0.0/16"})
+        first.stop()
+        first.begin_as_node("--ipalloc-range", "10.244.0.0/16", "--ip-families", "ipv6,ipv4")
+        first.wait_ready()
+        for problem in ("TULLE_IPALLOC_RANGE has no effect", "but the cluster's is 10.244.0.0/16"):
+            wait_until(lambda problem=problem: problem in warnings(first))
+        old, address = first.pod("old")
+        assert ip_address(address) in ip_network("10.32.0.0/12")
+        assert has_ipv6(old)
+
+        for wrong, reason in {"10.244.0.0/30": "too small", "10.99.0.0/16": "overlaps"}.items():
+            patch_registry(api, {"new-range": wrong})
+            wait_until(lambda reason=reason: reason in warnings(first))
+        wait_until(lambda: reaches(second, address))
+
+        second.stop()  # it follows when it returns
+        patch_registry(api, {"new-range": "10.244.0.0/16"})
+        wait_until(lambda: "10.244." in first.run("ip", "address").stdout, 60)
+        second.begin_as_node()
+        wait_until(lambda: "10.244." in second.run("ip", "address").stdout, 60)
+        (client, _), (server, address) = (node.pod(f"on-{node.short}") for node in nodes)
+        wait_until(lambda: reaches(client, address), 60)
+        assert ip_address(address) in ip_network("10.244.0.0/16")
+        assert not has_ipv6(server)
+        for node in nodes:
+            wait_until(lambda node=node: warnings(node) == "", 60)
