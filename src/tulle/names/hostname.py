@@ -17,6 +17,7 @@ ONE_OFF = "_oneoff"
 _OF_PORT = re.compile(r"_\d+-[\d-]+\._(tcp|udp)\.")
 _SHORT_ID = re.compile(r"[0-9a-f]{12}\.")
 _LABEL = re.compile(r"[A-Za-z0-9_-]{1,63}\Z")
+_LABELS = re.compile(r"(?:[A-Za-z0-9_-]{1,63}\.)+\Z")
 _REVERSE, _REVERSE_6 = b"\x07in-addr\x04arpa\0", b"\x03ip6\x04arpa\0"
 
 
@@ -66,8 +67,7 @@ def is_under(name: str, domain: str) -> bool:
 
 def is_hostname(full: str) -> bool:
     """Whether a fully qualified name from another host could also be registered here."""
-    plain = full[:-1]
-    return full.endswith(".") and len(plain) <= MAX_LENGTH and all(map(_LABEL.match, plain.split(".")))
+    return len(full) <= MAX_LENGTH + 1 and _LABELS.match(full) is not None
 
 
 def is_of_port(name: str) -> bool:
@@ -96,7 +96,7 @@ def wire_form(full: str) -> bytes:
 
     Names are looked up in this form, so the name in a query is compared without parsing it.
     """
-    return b"".join(bytes((len(label),)) + label.encode() for label in full.lower().split("."))
+    return b"".join([b"%c%b" % (len(label), label) for label in full.lower().encode().split(b".")])
 
 
 def parents(wire: bytes, domain: bytes) -> list[bytes]:
