@@ -15,7 +15,7 @@ import dns.opcode
 import dns.rcode
 import dns.rdataclass
 
-A, SOA, PTR, AAAA, ANY = 1, 6, 12, 28, 255
+A, SOA, PTR, MX, AAAA, ANY = 1, 6, 12, 15, 28, 255
 
 HEADER = 12
 PLAIN_UDP = 512

@@ -18,6 +18,7 @@ from tulle.names.question import (
     AAAA,
     ANY,
     HEADER,
+    MX,
     PTR,
     SOA,
     A,
@@ -114,6 +115,8 @@ class Resolver:
         self.balanced: set[bytes] = set()
         """The names in the domain for which clients have got several addresses."""
         self._single_address = names is not None and names.view.single_address
+        self._bridged = names.bridged if first and names and not names.view.undecided else frozenset()
+        """Queries for these names without the domain are left to the client's own server."""
         self._nameserver = nameserver
         self._directory = names if names is not None else nameserver.directory
         self._domain = wire_form(nameserver.domain)
@@ -148,6 +151,8 @@ class Resolver:
             self._clear_cache()
         limit = _MAX_TCP_SIZE if tcp else question.size
         name = question.name[:-1] + self._domain
+        if name in self._bridged:
+            return None
         if self._addresses_of(name, ipv6=False) is None:  # the host name a.example.com is not example.com
             return None
         result = self._find_name(question, name, limit)
@@ -168,9 +173,8 @@ class Resolver:
             complete = name[:at] + b"\0"
             if not is_inside(complete, self._domain):
                 complete = name[:at] + self._domain
-            if self._addresses_of(complete, ipv6=False) and (
-                reply := self._find_name(question, complete, limit)
-            ):
+            is_ours = complete not in self._bridged and self._addresses_of(complete, ipv6=False)
+            if is_ours and (reply := self._find_name(question, complete, limit)):
                 text = reply if isinstance(reply, bytes) else reply.next_answer()
                 candidates.append(Searched(dots, name[at:], query[:2] + text))
             dots += 1
@@ -230,9 +234,11 @@ class Resolver:
                 return Verdict.WAIT
             return result or self._replies.nxdomain(question, True)
         full = name[:-1] + self._domain
+        if full in self._bridged:
+            return Verdict.FORWARD
         if len(name) == name[0] + 2:
             return self._find_own(question, full, limit) or self._find_unknown_label(question)
-        if question.rtype in (A, AAAA) and self.names is not None and self.names.precedes_others(full):
+        if question.rtype in (A, AAAA, MX) and self.names is not None and self.names.precedes_others(full):
             return self._find_own(question, full, limit) or Verdict.FORWARD
         return self._find_address(question)
 
@@ -261,7 +267,8 @@ class Resolver:
         if addresses is not None and addresses.count and question.rtype in (A, AAAA, ANY):
             answer = AddressAnswer(question, addresses, limit, self._single_address and not is_tasks(name))
             return answer.next_answer() if addresses.count == 1 else answer
-        if addresses is not None or self._directory.is_parent(name):
+        # Without the domain, the name of a network may be that of a container on a bridge, or of a machine.
+        if addresses is not None or (name == question.name and self._directory.is_parent(name)):
             return self._replies.no_data(question, name == question.name)
         return None
 

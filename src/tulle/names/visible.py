@@ -44,7 +44,8 @@ class View(msgspec.Struct, frozen=True):
 
     ``internal_only``: all of them are internal. ``hidden``: the container's own addresses while others do not
     get them; it still finds itself. ``single_address``: it gets one address per answer.
-    ``undecided``: its project is not known yet.
+    ``undecided``: its project is not known yet. ``bridged``: the names that Docker's resolver answers for it,
+    or may answer if ``undecided``. ``links``: its own aliases for containers, each with the container's name.
     """
 
     zones: frozenset[Zone] = frozenset()
@@ -53,6 +54,8 @@ class View(msgspec.Struct, frozen=True):
     hidden: frozenset[IPv4Address] = frozenset()
     single_address: bool = False
     undecided: bool = False
+    bridged: frozenset[str] = frozenset()
+    links: tuple[tuple[str, str], ...] = ()
 
 
 class Found(NamedTuple):
@@ -85,8 +88,17 @@ class VisibleNames:
         self._zone_domains = [wire_form(zone.label) + domain for zone in self._zones]
         self._other_domains = dict(self._spellings())
         """The domain of each network, by other spellings of it."""
+        self.bridged = frozenset(filter(None, map(self._in_domain, view.bridged)))
+        self._links: dict[bytes, list[bytes]] = {}
+        for alias, target in (map(self._in_domain, link) for link in view.links):
+            if alias and target:
+                self._links.setdefault(alias, []).append(target)
         self._has_foreign_hosts = any(zone.foreign_hosts for zone in self._zones)
         self._starts, self._ends = _bounds(frozenset(isolated))
+
+    def _in_domain(self, name: str) -> bytes:
+        """Empty if no query can have this name."""
+        return wire_form(name) + self._domain if is_hostname(f"{name}.") else b""
 
     def _spellings(self) -> Iterator[tuple[bytes, bytes]]:
         """Docker resolves ``CONTAINER.NETWORK``, with the name that the network has in its engine."""
@@ -107,7 +119,18 @@ class VisibleNames:
         return self.find(name).addresses
 
     def find(self, name: bytes) -> Found:
-        """The addresses of a name under the domain, on the first network that has it."""
+        """The addresses of a name under the domain, on the first network that has it.
+
+        A link's alias comes first, unless the linked container has that name anyway: then all replicas do.
+        """
+        found = self._find_registered(name)
+        for target in self._links.get(name, ()):
+            if (linked := self._find_registered(target)).addresses:
+                members = {key.ip for key in self._members(found.registered, None)}
+                return found if members.intersection(linked.addresses) else linked
+        return found
+
+    def _find_registered(self, name: bytes) -> Found:
         for registered, subnet in self._candidates(name):
             if addresses := self._serving(registered, subnet):
                 return Found(registered, addresses)
@@ -162,7 +185,7 @@ class VisibleNames:
     def could_exist(self, name: bytes) -> bool:
         """Whether a name with dots, to which the domain was added, looks like a name of a container."""
         domains = (*self._zone_domains, *self._other_domains)
-        return is_tasks(name) or any(is_inside(name, domain) for domain in domains)
+        return is_tasks(name) or name in self._links or any(is_inside(name, domain) for domain in domains)
 
     def is_fallback(self, name: bytes) -> bool:
         """Whether a short name resolves outside the client's project, which could have this name too."""
@@ -172,7 +195,8 @@ class VisibleNames:
 
     def is_ambiguous(self, name: bytes) -> bool:
         """Whether several networks have this name."""
-        return sum(bool(self._serving(*candidate)) for candidate in self._candidates(name)) > 1
+        networks = sum(bool(self._serving(*candidate)) for candidate in self._candidates(name))
+        return networks + (name in self.bridged) > 1
 
     def _has_one_label(self, name: bytes) -> bool:
         return len(name) == 1 + name[0] + len(self._domain)
@@ -188,7 +212,7 @@ class VisibleNames:
     def _is_registered(self, name: bytes) -> bool:
         """Whether the directory has this name in any form. Quick, since most names do not exist."""
         registered = self._all.exists
-        if registered(name) or registered(_UNHEALTHY + name):
+        if registered(name) or registered(_UNHEALTHY + name) or name in self._links:
             return True
         start = name[: -len(self._domain)]
         for domain in self._zone_domains:

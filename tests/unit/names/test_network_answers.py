@@ -288,3 +288,42 @@ def test_a_reverse_lookup_gives_a_name_of_that_container_alone() -> None:
         back, full = str(dns.reversename.from_address(f"10.1.0.{number}")), f"{name}.shop.tulle.internal."
         assert ask(made, IN_SHOP, back, "PTR") == {full}
         assert ask(made, IN_SHOP, full) == {f"10.1.0.{number}"}
+
+
+def test_a_link_comes_first_unless_its_container_has_that_name_anyway() -> None:
+    links = ("db", "shop-pg-1"), ("test.pg", "shop-pg-1"), ("pg", "shop-pg-1"), ("web", "gone"), ("*", "web")
+    records = "shop-pg-1.shop 10.1.0.7", "pg.shop 10.1.0.7", "pg.shop 10.1.0.8", "web.shop 10.1.0.6"
+    _, made = with_names(View(ON_SHOP, links=(*links, ("up", "shop-pg-1"))), *MEMBERS, *records)
+    assert ask(made, IN_SHOP, "no.tulle.internal") is None  # now such answers come from a template
+    for name in ("db", "test.pg", "up.tulle.internal"):
+        assert ask(made, IN_SHOP, name) == {"10.1.0.7"}
+    assert ask(made, IN_SHOP, "pg") == {"10.1.0.7", "10.1.0.8"}
+    assert ask(made, IN_SHOP, "web") == {"10.1.0.6"}
+    assert ask(made, IN_SHOP, "db.shop") == {"10.1.0.1", "10.1.0.2"}
+
+
+def test_names_of_the_own_project_on_a_bridge_are_left_to_docker() -> None:
+    server, _ = with_names(View(), "db.shop 10.1.0.1", "a.b.shop 10.1.0.1", "web.shop 10.1.0.2")
+    made, bridged = NetworkAnswers(server, 1, Random(1), first=True), frozenset({"DB", "a.b", "cache"})
+    made.set_views([SHOP], {IN_SHOP: View(ON_SHOP, bridged=bridged)})
+
+    def query(name: str) -> tuple[bytes, bytes]:
+        return dns.message.make_query(name, "A").to_wire(), IN_SHOP.packed
+
+    for name in ("db", "a.b", "shop"):  # a container there may have the name of a tulle network
+        assert made.answer_udp(*query(name)) is Verdict.FORWARD
+        assert made.answer_relative(*query(name), tcp=False) is None
+        assert not made.answer_searched(*query(f"{name}.corp.example"), tcp=False)
+    assert ask(made, IN_SHOP, "db.shop") == ask(made, IN_SHOP, "db.tulle.internal") == {"10.1.0.1"}
+
+    made.update_views({IN_SHOP: View(ON_SHOP, bridged=bridged, undecided=True)})
+    assert made.answer_udp(*query("db")) is Verdict.WAIT
+    assert made.answer_udp(*query("cache")) is Verdict.FORWARD
+    assert ask(made, IN_SHOP, "web") == {"10.1.0.2"}
+
+
+def test_an_alias_hides_the_mail_servers_of_an_external_domain() -> None:
+    _, made = with_names(View(ON_SHOP), "example.org.shop 10.1.0.1")
+    reply = made.answer_udp(dns.message.make_query("example.org", "MX").to_wire(), IN_SHOP.packed)
+    message = dns.message.from_wire(reply)
+    assert (message.rcode(), message.answer) == (dns.rcode.NOERROR, [])

@@ -4,9 +4,9 @@ Each runtime has one writer (``runtimes/docker/inventory.py``, ``runtimes/podman
 published ports, DNS names and Traefik only read, and hear of each write through
 ``Feature.container_changed``. A container that is missing here is not known yet, or has no such runtime.
 
-On disk (kind ``container``) are the containers with labels or with an endpoint, without their run state. So
-which labels are a container's own is decided only once, although its image may be deleted later, and policy
-works while the runtime is unreachable.
+On disk (kind ``container``) are the containers with labels or with an endpoint, and running Compose
+services, without their run state. So which labels are a container's own is decided only once, although its
+image may be deleted later, and policy and DNS work while the runtime is unreachable.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -61,7 +61,8 @@ class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     ``healthy``: its health check has passed, or it has none. ``network_of``: the id of the container whose
     network namespace it uses. ``volumes``: the names of the volumes, and the host paths of the bind mounts,
     that it may write to. ``has_service_name``: it has the name of its Compose service as an alias.
-    ``disables_ipv6``: by a sysctl of its user.
+    ``disables_ipv6``: by a sysctl of its user. ``links``: the aliases that only it has for other containers,
+    each with that container's name.
     """
 
     id: str
@@ -79,6 +80,7 @@ class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     volumes: tuple[str, ...] = ()
     has_service_name: bool = False
     disables_ipv6: bool = False
+    links: tuple[tuple[str, str], ...] = ()
 
     @property
     def attachment_id(self) -> str:
@@ -216,7 +218,8 @@ class Inventory:
         before = self._unindex(container.id)
         self._index(container)
         labels = container.labels
-        if labels.own or labels.inherited or labels.undecided or self.endpoints_of(container):
+        has_labels = labels.own or labels.inherited or labels.undecided
+        if has_labels or self.endpoints_of(container) or (labels.project and container.interfaces):
             self._store(container.id, msgspec.structs.replace(container, state=RunState.UNKNOWN))
         else:
             self._store(container.id, None)

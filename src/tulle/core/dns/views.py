@@ -27,19 +27,27 @@ class Described(Protocol):
     @property
     def ready(self) -> bool: ...
 
+    @property
+    def links(self) -> tuple[tuple[str, str], ...]: ...
+
 
 class DnsViews:
     """Tells this host's resolver which networks each local container is on."""
 
     def __init__(
-        self, node: Node, endpoints: Endpoints, describe: Callable[[Endpoint], Described | None]
+        self,
+        node: Node,
+        endpoints: Endpoints,
+        describe: Callable[[Endpoint], Described | None],
+        bridged: Callable[[Endpoint], frozenset[str]],
     ) -> None:
+        """``bridged``: see ``View``; only for endpoints on Docker networks."""
         self._node = node
         self._endpoints = endpoints
         self._answers: list[NetworkAnswers] = []
         self._clients: Mapping[IPv4Address, Network] = {}
         self._started = False
-        self._describe = describe
+        self._describe, self._bridged = describe, bridged
         self._is_drained = False
 
     def answering(self, answers: NetworkAnswers) -> NetworkAnswers:
@@ -122,19 +130,24 @@ class DnsViews:
         return dict.fromkeys(_addresses(endpoints), view)
 
     def _view(self, endpoints: Sequence[Endpoint]) -> View:
-        container = next(filter(None, map(self._describe, endpoints)), None)
+        described = [endpoint for endpoint in endpoints if self._describe(endpoint)]
+        container = self._describe(described[0]) if described else None
         labels = container.labels if container is not None else Labels()
         networks = [endpoint.network for endpoint in endpoints]
         project = labels.project if len(networks) > 1 else ""  # so that more containers share a view
         is_hidden = self._is_drained or (container is not None and not container.ready)
-        awaits_docker = container is None and any(endpoint.engine.moves_interface for endpoint in endpoints)
+        of_docker = [endpoint for endpoint in endpoints if endpoint.engine.moves_interface]
+        is_unknown = labels.pending or (container is None and bool(of_docker))
+        bridged = self._bridged((described or of_docker)[0]) if of_docker else frozenset()
         return View(
             zones=frozenset(self._zone(network, project) for network in networks if network.isolated),
             shared=any(not network.isolated for network in networks),
             internal_only=all(network.internal for network in networks),
             hidden=frozenset(_addresses(endpoints) if is_hidden and not labels.one_off else ()),
             single_address=bool(labels.is_on(SINGLE_ADDRESS)),
-            undecided=len(networks) > 1 and (awaits_docker or labels.pending),
+            undecided=is_unknown and (len(networks) > 1 or bool(bridged)),
+            bridged=bridged,
+            links=container.links if container is not None else (),
         )
 
     def _zone(self, network: Network, project: str = "") -> Zone:

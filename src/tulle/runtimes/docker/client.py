@@ -125,6 +125,7 @@ class EndpointSettings(msgspec.Struct, frozen=True, rename="pascal"):
     address: str = msgspec.field(name="IPAddress", default="")
     mac: str = msgspec.field(name="MacAddress", default="")
     aliases: list[str] | None = None
+    links: list[str] | None = None
     driver_opts: dict[str, str] | None = None
     ipam_config: EndpointIpamConfig | None = msgspec.field(name="IPAMConfig", default=None)
 

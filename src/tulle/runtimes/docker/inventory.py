@@ -187,7 +187,15 @@ def describe(found: Inspected, labels: Labels) -> ContainerInfo:
         network_of=_network_of(found.host_config.network_mode),
         volumes=tuple(sorted(mount.name or mount.source for mount in mounts if mount.writable)),
         has_service_name=any(labels.service in interface.aliases for interface in interfaces),
+        links=_links(found.network_settings.networks or {}),
     )
+
+
+def _links(networks: Mapping[str, EndpointSettings]) -> tuple[tuple[str, str], ...]:
+    """Docker lists ``CONTAINER:ALIAS``, perhaps as ``/CONTAINER:/OWN-NAME/ALIAS``, or only the container."""
+    links = (link.partition(":") for settings in networks.values() for link in settings.links or ())
+    pairs = {(alias.rpartition("/")[2], target.lstrip("/")) for target, _, alias in links}
+    return tuple(sorted((alias, target) for alias, target in pairs if alias not in ("", target)))
 
 
 def is_short_id(name: str) -> bool:

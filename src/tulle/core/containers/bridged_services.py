@@ -1,0 +1,74 @@
+"""The Compose services that a container reaches only over one of Docker's own networks.
+
+A project can keep its bridge and put only its front end on a tulle network, where another project also has
+a ``db``. The project's own service comes first, so tulle leaves its names to Docker's resolver.
+"""
+
+from tulle.core.containers.inventory import ContainerInfo, Inventory
+from tulle.networks.endpoints import Endpoint, Endpoints
+
+
+class BridgedServices:
+    """This host's Compose containers that are on a network of another driver."""
+
+    def __init__(self, inventory: Inventory, endpoints: Endpoints) -> None:
+        self._inventory, self._endpoints = inventory, endpoints
+        self._projects: dict[str, dict[str, ContainerInfo]] = {}
+        """By project and container id."""
+
+    def start(self) -> None:
+        """All endpoints of the previous daemon are known."""
+        for container in self._inventory:
+            self.update(container, container)
+
+    def update(self, before: ContainerInfo | None, after: ContainerInfo | None) -> list[ContainerInfo]:
+        """Follow a change of the inventory. Returns the containers whose ``names_for`` may have changed."""
+        changed = after or before
+        if changed is None or not changed.labels.project:
+            return []
+        members = self._projects.pop(changed.labels.project, {})
+        old = members.pop(changed.id, None)
+        new = after if after is not None and self._bridges(after) else None
+        affected = list(members.values()) if _addressed_as(old) != _addressed_as(new) else []
+        if new is not None:
+            members[new.id] = new
+        if members:
+            self._projects[changed.labels.project] = members
+        return affected
+
+    def names_for(self, endpoint: Endpoint) -> frozenset[str]:
+        """The names of a client's own services that share a bridge with it, and no tulle network. Until
+        Docker has described the client, the names of all such services."""
+        client = self._inventory.of(endpoint)
+        if client is None or client.labels.pending:
+            return self._all_names()
+        members = self._projects.get(client.labels.project, {})
+        if client.id not in members:
+            return frozenset()
+        bridges = self._bridges(client)
+        ours = {interface.network_id for interface in client.interfaces} - bridges
+        names: set[str] = set()
+        for member in members.values():
+            networks = {interface.network_id for interface in member.interfaces}
+            if networks & bridges and not networks & ours:
+                names |= _names(member, bridges)
+                names.update(alias for alias, target in client.links if target == member.name)
+        return frozenset(names)
+
+    def _all_names(self) -> frozenset[str]:
+        members = (member for project in self._projects.values() for member in project.values())
+        return frozenset(name for member in members for name in _names(member, self._bridges(member)))
+
+    def _bridges(self, container: ContainerInfo) -> set[str]:
+        """The ids of its networks of other drivers."""
+        others = (interface for interface in container.interfaces if not self._endpoints.at(interface.veth))
+        return {interface.network_id for interface in others}
+
+
+def _addressed_as(container: ContainerInfo | None) -> object:
+    return container and (container.name, container.interfaces)
+
+
+def _names(container: ContainerInfo, networks: set[str]) -> set[str]:
+    there = (interface for interface in container.interfaces if interface.network_id in networks)
+    return {name for interface in there for name in (container.name, *interface.aliases)}
