@@ -95,6 +95,10 @@ def test_sites_follow_their_containers() -> None:
         wait_until(lambda: configuration(host).get("http", {}).get("services", {}).keys() == services)
         wait_until(lambda: configuration(host) and "none of the labels of typo" in two.host.log.read_text())
         expect(host, {"h1": first, "h2": second})
+        two.host.tulle("drain")
+        expect(host, {"h1": first})
+        two.host.tulle("drain", "--undo")
+        expect(host, {"h1": first, "h2": second})
         outside = two.host.run("curl", "-s", f"http://{host.address}:6782/proxy/traefik").stdout
         assert "ask on the host itself" in outside
         router = configuration(host)["http"]["routers"]["shop"]

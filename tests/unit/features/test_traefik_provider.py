@@ -1,0 +1,36 @@
+"""Traefik's list does not wait for a host that fails."""
+
+import asyncio
+from ipaddress import IPv4Address
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from tulle.features.traefik import provider
+from tulle.instant import Instant
+from tulle.mesh.peername import PeerName
+from tulle.names.nameserver import Nameserver
+from tulle.resources.traefik import Labelled
+
+HERE, THERE = PeerName(1), PeerName(2)
+
+
+def test_a_request_ends_when_the_silent_host_has_failed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(provider, "FAILURE_CHECK_INTERVAL", 0.001)
+    names = Nameserver(HERE, "tulle.internal")
+    names.add("web", "web", IPv4Address("10.32.0.1"), Instant(0, 0))
+    mesh = SimpleNamespace(self_name=HERE, routes=SimpleNamespace(unicast_all={THERE}))
+    node: Any = SimpleNamespace(names=names, mesh=mesh, failed=frozenset())
+
+    async def call_for(peer: PeerName, *_: object) -> list[Labelled]:
+        if peer == THERE:
+            node.failed = frozenset({THERE})
+            await asyncio.Event().wait()
+        return [Labelled("web", "10.32.0.1", {"traefik.http.routers.web.rule": "Host(`web`)"})]
+
+    rpc: Any = SimpleNamespace(serve=lambda *_: None, call_for=call_for)
+    unused: Any = None
+    traefik = provider.Traefik(node, rpc, unused, unused)
+    served = asyncio.run(asyncio.wait_for(traefik.configuration(), 30))
+    assert served["http"]["services"]["web"]["loadbalancer"]["servers"] == [{"url": "http://10.32.0.1:80"}]
