@@ -115,7 +115,7 @@ class Resolver:
         self.balanced: set[bytes] = set()
         """The names in the domain for which clients have got several addresses."""
         self._single_address = names is not None and names.view.single_address
-        self._bridged = names.bridged if first and names and not names.view.undecided else frozenset()
+        self._bridged = names.bridged if first and names is not None else frozenset()
         """Queries for these names without the domain are left to the client's own server."""
         self._nameserver = nameserver
         self._directory = names if names is not None else nameserver.directory
@@ -234,8 +234,8 @@ class Resolver:
                 return Verdict.WAIT
             return result or self._replies.nxdomain(question, True)
         full = name[:-1] + self._domain
-        if full in self._bridged:
-            return Verdict.FORWARD
+        if self.names is not None and full in self._bridged:
+            return Verdict.WAIT if self.names.view.undecided else Verdict.FORWARD
         if len(name) == name[0] + 2:
             return self._find_own(question, full, limit) or self._find_unknown_label(question)
         if question.rtype in (A, AAAA, MX) and self.names is not None and self.names.precedes_others(full):

@@ -44,8 +44,8 @@ class View(msgspec.Struct, frozen=True):
 
     ``internal_only``: all of them are internal. ``hidden``: the container's own addresses while others do not
     get them; it still finds itself. ``single_address``: it gets one address per answer.
-    ``undecided``: its project is not known yet. ``bridged``: the names that Docker's resolver answers for it,
-    or may answer if ``undecided``. ``links``: its own aliases for containers, each with the container's name.
+    ``undecided``: its project is not known yet. ``bridged``: the names that Docker's resolver answers for it;
+    if ``undecided``, they wait. ``links``: its own aliases for containers, each with the container's name.
     """
 
     zones: frozenset[Zone] = frozenset()
@@ -195,8 +195,7 @@ class VisibleNames:
 
     def is_ambiguous(self, name: bytes) -> bool:
         """Whether several networks have this name."""
-        networks = sum(bool(self._serving(*candidate)) for candidate in self._candidates(name))
-        return networks + (name in self.bridged) > 1
+        return sum(bool(self._serving(*candidate)) for candidate in self._candidates(name)) > 1
 
     def _has_one_label(self, name: bytes) -> bool:
         return len(name) == 1 + name[0] + len(self._domain)

@@ -317,8 +317,7 @@ def test_names_of_the_own_project_on_a_bridge_are_left_to_docker() -> None:
     assert ask(made, IN_SHOP, "db.shop") == ask(made, IN_SHOP, "db.tulle.internal") == {"10.1.0.1"}
 
     made.update_views({IN_SHOP: View(ON_SHOP, bridged=bridged, undecided=True)})
-    assert made.answer_udp(*query("db")) is Verdict.WAIT
-    assert made.answer_udp(*query("cache")) is Verdict.FORWARD
+    assert made.answer_udp(*query("db")) is made.answer_udp(*query("cache")) is Verdict.WAIT
     assert ask(made, IN_SHOP, "web") == {"10.1.0.2"}
 
 

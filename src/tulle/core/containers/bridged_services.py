@@ -15,6 +15,7 @@ class BridgedServices:
         self._inventory, self._endpoints = inventory, endpoints
         self._projects: dict[str, dict[str, ContainerInfo]] = {}
         """By project and container id."""
+        self._with_links: dict[str, ContainerInfo] = {}
 
     def start(self) -> None:
         """All endpoints of the previous daemon are known."""
@@ -24,7 +25,12 @@ class BridgedServices:
     def update(self, before: ContainerInfo | None, after: ContainerInfo | None) -> list[ContainerInfo]:
         """Follow a change of the inventory. Returns the containers whose ``names_for`` may have changed."""
         changed = after or before
-        if changed is None or not changed.labels.project:
+        if changed is None:
+            return []
+        self._with_links.pop(changed.id, None)
+        if after is not None and after.links:
+            self._with_links[after.id] = after
+        if not changed.labels.project:
             return []
         members = self._projects.pop(changed.labels.project, {})
         old = members.pop(changed.id, None)
@@ -38,7 +44,7 @@ class BridgedServices:
 
     def names_for(self, endpoint: Endpoint) -> frozenset[str]:
         """The names of a client's own services that share a bridge with it, and no tulle network. Until
-        Docker has described the client, the names of all such services."""
+        Docker has described the client, all names that depend on that: of such services, and of links."""
         client = self._inventory.of(endpoint)
         if client is None or client.labels.pending:
             return self._all_names()
@@ -57,7 +63,9 @@ class BridgedServices:
 
     def _all_names(self) -> frozenset[str]:
         members = (member for project in self._projects.values() for member in project.values())
-        return frozenset(name for member in members for name in _names(member, self._bridges(member)))
+        names = {name for member in members for name in _names(member, self._bridges(member))}
+        names.update(alias for container in self._with_links.values() for alias, _ in container.links)
+        return frozenset(names)
 
     def _bridges(self, container: ContainerInfo) -> set[str]:
         """The ids of its networks of other drivers."""
