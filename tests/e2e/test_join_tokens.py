@@ -81,6 +81,7 @@ def test_a_reusable_token_until_it_is_cancelled(lab: Lab) -> None:
     assert "is cancelled" in two.tulle("token", "rm", words[1])
     wait_until(lambda: not tokens(one), what="its creator knows that")
 
+    assert one.json("token", "rm", one.json("host", "invite")["id"])["modified"]
     ident = one.json("host", "invite")["id"]
     assert ident in one.tulle("host", "revoke", three.short)
     assert not tokens(one)

@@ -56,6 +56,7 @@ def test_a_replacement_with_the_same_name_and_address(lab: Lab) -> None:
     refused = one.refuses("host", "rm", "--force", two.short).stderr
     assert f"{dead} (unreachable)" in refused
     assert f"{new} (connected)" in refused
+    assert one.json("cluster", "rotate")["outdated"] == [f"{two.short} ({dead})"]
     one.tulle("host", "rm", "--force", dead)
     wait_until(lambda: dead not in one.tulle("host", "ls"), what="the lost host is gone")
 

@@ -1,14 +1,15 @@
-"""The manual's Ansible playbook and cloud-init file, with the real tools."""
+"""The manual's Ansible playbook and cloud-init file with the real tools, and ``join`` after a revocation."""
 
 import hashlib
 import json
 import re
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from install.two_hosts import SSH, can_log_in, connect_containers
+from install.two_hosts import PING, SSH, can_log_in, connect_containers
 from lab import Lab, wait_until
 from lab.debian import REPOSITORY, Debian
 
@@ -59,6 +60,41 @@ def test_ansible_builds_a_cluster_and_cloud_init_adds_a_host(
     check_lost_state(two)
     assert play(one, two) == [0, 1]
     assert two.sh("tulle report -f '{{.Router.Encryption}}'").stdout.strip() == "true"
+
+
+@pytest.mark.timeout(900)
+def test_join_admits_expelled_hosts_again(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
+    first, revoked, *expelled = machines = [Debian(lab, "bookworm") for _ in range(4)]
+    for machine in machines:
+        machine.sh(f"dpkg -i {machine.put(debian_packages[0])}")
+    first.sh("tulle init")
+    revoked.sh(first.sh("tulle host invite").stdout)
+    for machine in expelled:
+        machine.sh(revoked.sh("tulle host invite").stdout)
+    connect_containers(*expelled, transport="sleeve|wireguard")
+    old_password = first.sh("cat /var/lib/tulle/password").stdout.strip()
+    names = [machine.host.short for machine in expelled]
+    assert json.loads(first.sh(f"tulle host revoke --json {revoked.host.short}").stdout)["excluded"] == names
+    refused = f"tulle status connections | grep '{first.address}:.* failed .*password'"
+    for machine in expelled:
+        wait_until(partial(machine.sh, refused), 60, "it is refused")
+
+    by_token, by_password = expelled
+    with_password = f"tulle join --if-needed --password-file - {first.address}"
+    settings = by_password.sh("cat /etc/default/tulle").stdout
+    failed = by_password.sh(f"echo {old_password} | {with_password}", check=False)
+    assert "nothing has changed" in failed.stderr
+    assert by_password.sh("cat /etc/default/tulle").stdout == settings
+
+    password = first.sh("cat /var/lib/tulle/password").stdout.strip()
+    by_password.sh(f"echo {password} | {with_password}")
+    by_token.sh(first.sh("tulle host invite").stdout)
+    for machine in expelled:
+        settings = machine.sh("systemctl restart tulle; cat /etc/default/tulle").stdout
+        assert password not in settings
+        assert "tulle1" not in settings
+    wait_until(lambda: first.sh("tulle status | grep '^3 hosts connected'"), 60, "both are back")
+    wait_until(lambda: by_password.sh(f"{PING} -c 1 -W 1 web"), 60, "their containers are still attached")
 
 
 def check_cloud_init(lab: Lab, member: Debian, package: Path) -> None:

@@ -12,6 +12,7 @@ from tulle.cli import new_host, service
 from tulle.cli.flags import shared_options
 from tulle.cli.password_file import note_mistakes, read_password
 from tulle.cli.peers import PEER, is_connected_to
+from tulle.cli.readmission import is_refused_by_own_cluster, readmit
 from tulle.cli.running_cluster import differing_options, how_to_set, is_in_cluster_of, require_same_cluster
 from tulle.cli.session import Session, if_needed_option, inform, json_option, say_result, text_output
 from tulle.errors import UserError
@@ -49,7 +50,7 @@ def join(
 
     On a new host, this starts the service. A host that already runs alone moves to the other cluster: its
     containers stay connected and keep their DNS names and networks. They also keep their addresses, unless
-    one is in use there; the command lists those that change.
+    one is in use there; the command lists those that change. An expelled host is admitted again.
 
     With --password-file, the MTU, the address range and the DNS domain are taken from the cluster.
 
@@ -70,7 +71,10 @@ def join(
             if not _connected_peer(session.client, peers):
                 is_service = service.manages(session) and service.is_active()
                 _check_options(session, _completed(shared, peers, password if is_service else None))
-            changed = _move(session, peers, password, invitation)
+            if (password or invitation) and is_refused_by_own_cluster(session, peers, invitation):
+                readmit(session, peers, password, invitation)
+            else:
+                changed = _move(session, peers, password, invitation)
         elif Path(session.state_dir, "tulle.db").exists():
             raise UserError(new_host.STOPPED)
         else:

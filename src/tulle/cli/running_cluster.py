@@ -38,20 +38,16 @@ def how_to_set(session: Session, words: list[str]) -> str:
 
 
 def is_in_cluster_of(session: Session, peers: tuple[str, ...]) -> bool:
-    """Whether the daemon is connected to one of these peers, or has joined through one that is down now.
-
-    Raises UserError if it has other hosts, and one of these peers refuses it.
-    """
+    """Whether the daemon is connected to one of these peers, or has joined through one that is down now."""
     if not session.client.is_running():
         return False
     if any(is_connected_to(session.client, peer) for peer in peers):
         return True
+    if any(refusal_by(session.client, peer) for peer in peers):
+        return False
     report = session.client.get_json("report")
     router = report["Router"]
     knows_others = any(host["Name"] != router["Name"] for host in (*router["Peers"], *report["Members"]))
-    for peer in peers if knows_others else ():
-        if reason := refusal_by(session.client, peer):
-            raise UserError(f"this host is not in the cluster of {peer}: {reason}")
     targets = {parse_target(target).host for target in router["Targets"]}
     return knows_others and any(parse_target(peer).host in targets for peer in peers)
 

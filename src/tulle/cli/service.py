@@ -334,12 +334,12 @@ def _stored_settings() -> bytes:
 def change_settings(changes: Mapping[str, str | None]) -> None:
     """Change the settings file atomically, so that a full disk does not destroy it. Raises UserError.
 
-    None removes a setting. Only root can read a new file, or a file that gets a join token.
+    None removes a setting. Only root can read a new file, or a file that gets a secret.
     """
     text = _checked_settings(changes)
     file = SETTINGS.resolve()
     try:
-        keeps_mode = file.exists() and not changes.get("TULLE_INVITATION")
+        keeps_mode = file.exists() and not (changes.get("TULLE_INVITATION") or changes.get("TULLE_PASSWORD"))
         mode = file.stat().st_mode if keeps_mode else 0o600
         file.parent.mkdir(exist_ok=True)
         write_private(file, text)

@@ -14,6 +14,7 @@ from tulle.cli.session import (
     note,
     pass_session,
     say_json,
+    say_result,
     say_table,
 )
 from tulle.host_keys.invitation import parse_invitation, token_id
@@ -56,7 +57,7 @@ def remove(session: Session, token: str, as_json: bool) -> None:
         token = token_id(checked(parse_invitation, token).proof.public)
     response = json.loads(session.client.request("DELETE", ["join-tokens", token]).text)
     if as_json:
-        say_json(response)
+        say_result(True, response)
         return
     inform(f"the join token {response['id']} is cancelled")
     if response["unreachable"]:

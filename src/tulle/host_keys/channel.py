@@ -209,6 +209,8 @@ class MembersChannel:
     def invitation(self) -> Invitation | None:
         """The join token of this host, until it was admitted with it and knows the password."""
         invitation = self._me.invitation
+        if self.is_revoked(self.own.public):  # others would report the used token instead of the revocation
+            return None
         if invitation is None or (self.changed_password and self._was_admitted_with(invitation.proof.public)):
             return None
         return invitation

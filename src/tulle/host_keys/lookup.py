@@ -32,6 +32,16 @@ def find_member(view: View, text: str) -> PeerName | None:
     return matches.pop() if len(matches) == 1 else None
 
 
+def shown_name(view: View, key: bytes) -> str:
+    """The host name, with the peer ID if a member with another peer ID has that name too."""
+    host = view.hosts[key]
+    if not host.nickname:
+        return format_name(host.name)
+    members = (view.hosts[other] for other in view.present if other in view.hosts)
+    is_shared = any(other.nickname == host.nickname and other.name != host.name for other in members)
+    return f"{host.nickname} ({format_name(host.name)})" if is_shared else host.nickname
+
+
 def _names(view: View, key: bytes) -> tuple[str, str, str]:
     host = view.hosts[key]
     return host.nickname, format_name(host.name), fingerprint(key)

@@ -64,7 +64,9 @@ def _password_file(options: LaunchOptions) -> bytes | None:
     except (OSError, ValueError) as error:
         raise UserError(f"cannot read {path}: {getattr(error, 'strerror', None) or error}") from None
     if not password:
-        raise UserError(f"{path} has no password in its first line")
+        raise UserError(
+            f"{path} has no password in its first line; copy that file from another host of the cluster"
+        )
     return password.encode()
 
 

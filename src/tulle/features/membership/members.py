@@ -23,11 +23,11 @@ from tulle.host.waiting import wait_until
 from tulle.host_keys.channel import NOT_JOINED, MembersChannel
 from tulle.host_keys.host_key import PUBLIC_SIZE
 from tulle.host_keys.invitation import token_id
-from tulle.host_keys.lookup import find_host
+from tulle.host_keys.lookup import find_host, shown_name
 from tulle.host_keys.owner_key import parse_owner_key
 from tulle.host_keys.password_manager import new_password
 from tulle.host_keys.weak_password import COMMENT_AS_PASSWORD, is_comment
-from tulle.mesh.peername import PeerName, format_name
+from tulle.mesh.peername import PeerName
 from tulle.node.node_events import NewPassword
 
 log = logging.getLogger(__name__)
@@ -214,8 +214,7 @@ class Members:
         return PasswordChange(password_file=str(self._file), outdated=outdated, disconnected=disconnected)
 
     def _names(self, keys: Iterable[bytes]) -> list[str]:
-        hosts = self.channel.view.hosts
-        return sorted(hosts[key].nickname or format_name(hosts[key].name) for key in keys)
+        return sorted(shown_name(self.channel.view, key) for key in keys)
 
     def _is_pending(self, members: MembersChannel) -> bool:
         """Whether a reachable host does not have the change yet."""

@@ -1,0 +1,63 @@
+"""``join`` on a host that its own cluster refuses, as after ``host revoke`` of the host that admitted it.
+
+The service restarts once with the new credentials. The host keeps its key, its addresses and its containers.
+"""
+
+import time
+
+from tulle.cli import service
+from tulle.cli.admission import TIMEOUT
+from tulle.cli.peers import is_connected_to, refusal_by
+from tulle.cli.session import Session
+from tulle.errors import UserError
+from tulle.host_keys.invitation import parse_invitation
+from tulle.mesh.peername import format_name
+
+_PAUSE = 0.2
+
+
+def is_refused_by_own_cluster(session: Session, peers: tuple[str, ...], invitation: str | None) -> bool:
+    """A join token of an unknown host may belong to another cluster, whose members must not be merged."""
+    report = session.client.get_json("report")
+    others = {member["Name"] for member in report["Members"]} - {report["Router"]["Name"]}
+    if not others or (invitation and format_name(parse_invitation(invitation).inviter) not in others):
+        return False
+    return not _is_connected(session, peers) and bool(_refusal(session, peers))
+
+
+def readmit(session: Session, peers: tuple[str, ...], password: str | None, invitation: str | None) -> None:
+    """Wait until one of the peers has admitted this host again. Raises UserError."""
+    if not (service.manages(session) and service.is_active()):
+        raise UserError(
+            f"the cluster refuses this host ({_refusal(session, peers)}); restart the daemon with the join"
+            " token in --invitation, or with the current password in --password-file"
+        )
+    before = service.variables()
+    credentials = {"TULLE_INVITATION": invitation, "TULLE_PASSWORD": password, "TULLE_PASSWORD_FILE": None}
+    service.change_settings({**credentials, "TULLE_PEERS": " ".join(peers)})
+    try:
+        service.restart()
+        _wait_until_connected(session, peers)
+    except BaseException:
+        service.restore_settings(before)
+        service.restart()
+        raise
+    service.change_settings(dict.fromkeys(credentials))  # it is known by its key again
+
+
+def _wait_until_connected(session: Session, peers: tuple[str, ...]) -> None:
+    """A connection to another host proves nothing, because that host may be expelled too."""
+    deadline, reason = time.monotonic() + TIMEOUT, "no response"
+    while not _is_connected(session, peers):
+        reason = _refusal(session, peers) or reason
+        if time.monotonic() > deadline:
+            raise UserError(f"no host has admitted this host again, so nothing has changed: {reason}")
+        time.sleep(_PAUSE)
+
+
+def _is_connected(session: Session, peers: tuple[str, ...]) -> bool:
+    return any(is_connected_to(session.client, peer) for peer in peers)
+
+
+def _refusal(session: Session, peers: tuple[str, ...]) -> str:
+    return next(filter(None, (refusal_by(session.client, peer) for peer in peers)), "")
