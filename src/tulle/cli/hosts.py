@@ -103,6 +103,10 @@ def upgrade(session: Session, targets: tuple[str, ...], as_json: bool) -> int:
 
     file = Path(targets[0]) if targets[0].endswith(".deb") or Path(targets[0]).is_file() else None
     hosts = targets if file is None else targets[1:]
+    if any(host.endswith(".deb") for host in hosts):  # a wildcard matched all packages of a release
+        raise click.UsageError(
+            "specify one package, before the hosts; other architectures get theirs from the same directory"
+        )
     with _package(file) as package, _connected(hosts) as remote:
         if len(remote) < len(set(hosts)):
             raise UserError("no host was upgraded, because some cannot be reached")
@@ -161,8 +165,8 @@ def _package(file: Path | None) -> Generator["Package"]:
         return
     if not package.is_packaged():
         raise UserError(
-            "this host was not installed from the package, so it has nothing to send: run `make deb` in a"
-            " checkout, and give the file with --package"
+            "this host was not installed from the package, so it has nothing to send: specify the .deb file"
+            " of a release with --package, or run `make deb` in a checkout to build one"
         )
     with tempfile.TemporaryDirectory(prefix="tulle-") as directory:
         yield package.installed(Path(directory, "tulle.deb"))

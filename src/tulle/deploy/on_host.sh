@@ -46,7 +46,9 @@ dpkg_install() { # as soon as no other program installs anything
 	until said=$(dpkg --install "$1" 2>&1); do
 		case $said in *"locked by another process"*) tries=$((tries + 1)) ;; *) tries=1000 ;; esac
 		if [ $tries -gt 150 ]; then
-			echo "$said" | grep 'No space left' >&2 || echo "$said" | grep -E 'error|depends on' | tail -n 1 >&2
+			# The reason why an archive is refused is in the line after the error.
+			echo "$said" | grep 'No space left' >&2 ||
+				echo "$said" | sed '/error processing archive/{N;s/.*\n */dpkg: error: /;}' | grep -E 'error|depends on' | tail -n 1 >&2
 			return 1
 		fi
 		sleep 2

@@ -83,8 +83,8 @@ def _how_to_get(package: Package, machine: str) -> str:
     if machine not in MACHINES.values():
         return "there is no package for it, so install the Python package there (docs/install.md)"
     return (
-        f"it needs {package.name_for(machine)}, which `make release` writes to dist/. Install that there and"
-        " repeat this command, or give the file to `host add --package` or `host upgrade`"
+        f"it needs {package.name_for(machine)} of the same release. Give that file to `host add --package`,"
+        " or install it there and repeat this command"
     )
 
 

@@ -33,6 +33,12 @@ def test_a_checkout_has_no_package_to_send(tulle: Run, daemon: FakeDaemon, tmp_p
     assert missing.err.endswith("missing.deb: no such file or directory\n")
 
 
+def test_an_upgrade_takes_one_package(tulle: Run, daemon: FakeDaemon) -> None:
+    refused = tulle("host", "upgrade", "tulle_1_amd64.deb", "tulle_1_arm64.deb", "root@192.0.2.7")
+    assert refused.status == 2
+    assert "specify one package" in refused.err
+
+
 def test_a_move_to_another_network(tulle: Run, daemon: FakeDaemon, tmp_path: Path) -> None:
     password = tmp_path / "password"
     password.write_text("secret\n")

@@ -61,6 +61,18 @@ def test_it_says_what_it_needs(installed: Path, tmp_path: Path) -> None:
     assert (found.version, found.machine, found.libc) == ("1.2~rc1", "x86_64", "2.34")
 
 
+def test_another_architecture_gets_its_package_from_the_same_directory(
+    installed: Path, tmp_path: Path
+) -> None:
+    package.make(tmp_path / "given.deb", installed)
+    given = package.read(tmp_path / "given.deb")
+    assert given.for_machine("aarch64") == given
+    (installed / "usr/lib/tulle/package/control").write_text(CONTROL.replace("amd64", "arm64"))
+    package.make(tmp_path / "tulle_1.2~rc1_arm64.deb", installed)
+    assert given.for_machine("aarch64").architecture == "arm64"
+    assert given.for_machine("x86_64") == given.for_machine("riscv64") == given
+
+
 def test_a_missing_file_is_named(installed: Path, tmp_path: Path) -> None:
     (installed / "usr/lib/tulle/link").unlink()
     with pytest.raises(UserError, match="usr/lib/tulle/link is missing"):
