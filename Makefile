@@ -9,7 +9,7 @@ INSTALL ?= tests/install
 KERNELS ?=
 
 .PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-long test-docker test-compose test-install test-lowest test-kernels test-faults unit lint format docs openapi screenshot bench \
-  kubernetes demo-kubernetes test-kubernetes test-kubernetes-wireguard deb wheel image plugin fuzz lock clean
+  kubernetes demo-kubernetes test-kubernetes test-kubernetes-wireguard deb wheel image plugin release test-release fuzz lock clean
 
 help: ## this text
 	@awk -F ':.*## ' '/^##@/ { printf "\n%s\n", substr($$0, 5) } /^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -31,7 +31,7 @@ demo-engines: ## one application on hosts with Docker, Podman 5, and Podman 4 wi
 
 demo-kubernetes: ## a Kubernetes cluster of three nodes, a NetworkPolicy and a lost API server, shown live (as root)
 	@scripts/setup test
-	@programs=$$(scripts/kubernetes-programs); scripts/build-image; \
+	@programs=$$(scripts/kubernetes-programs); $(VENV_PYTHON) scripts/build-image; \
 	  PATH="$$programs:$$PATH" $(VENV_PYTHON) demo/kubernetes_demo.py
 
 ##@ Before a commit
@@ -65,7 +65,7 @@ test-long: ## the end-to-end cases that take long or need large downloads (as ro
 	@$(VENV_PYTHON) -m pytest -q -n 2 -m long tests
 
 test-fresh: ## the last commit as `make test` finds it on a fresh Debian 12 (as root)
-	@scripts/setup package
+	@scripts/setup test
 	@scripts/test-fresh
 
 test-docker: ## the Docker tests with the installed engine and those of newer Debian releases (as root)
@@ -81,13 +81,17 @@ test-install: ## the Debian package, the Python package and the image on fresh D
 	@scripts/setup systems
 	@$(VENV_PYTHON) -m pytest -q $(INSTALL)
 
+test-release: ## build a release, install it on a fresh Debian 13, and follow the changelog's upgrades and downgrades (as root)
+	@scripts/setup all
+	@$(VENV_PYTHON) -m pytest -q tests/release
+
 test-lowest: ## the commands and a small cluster with the oldest Python packages that pyproject.toml allows (as root)
 	@scripts/setup test
 	@scripts/test-lowest-versions
 
 test-kubernetes: ## tulle as the network of a real Kubernetes cluster; CASES=core for the main cases only (as root)
 	@scripts/setup test
-	@programs=$$(scripts/kubernetes-programs); scripts/build-image; \
+	@programs=$$(scripts/kubernetes-programs); $(VENV_PYTHON) scripts/build-image; \
 	  PATH="$$programs:$$PATH" $(VENV_PYTHON) -m pytest -q tests/kubernetes $(if $(CASES),-m '$(CASES)')
 
 test-kubernetes-wireguard: ## Services and a NetworkPolicy between nodes with kernel WireGuard, under Linux 5.10
@@ -112,6 +116,10 @@ fuzz: ## coverage-guided fuzzing of everything that parses network bytes, MINUTE
 
 ##@ Packages
 
+release: ## all packages for amd64 and arm64 and an apt repository in dist/, signed with KEY=GPG-KEY; REGISTRY=
+	@scripts/setup release
+	@scripts/build-release
+
 deb: ## the Debian package for this machine's architecture, in build/
 	@scripts/setup package
 	@scripts/build-deb
@@ -122,14 +130,14 @@ wheel: ## the Python package, in build/
 
 image: ## the OCI image build/tulle-image.tar, for docker load and podman load
 	@scripts/setup package
-	@scripts/build-image
+	@$(VENV_PYTHON) scripts/build-image
 
 kubernetes: image ## the image, and the manifest build/tulle.yaml for REGISTRY=registry.example.com/team
 	@scripts/kubernetes-manifest '$(REGISTRY)'
 
 plugin: ## the managed Docker plugin for swarms: a directory for docker plugin create
 	@scripts/setup package
-	@scripts/plugin build/plugin
+	@$(VENV_PYTHON) scripts/plugin build/plugin
 
 ##@ Documentation and measurements
 

@@ -65,6 +65,7 @@ nav:
       - Protocol: dev/protocol.md
       - Formats: dev/formats.md
       - Simulate a cluster: dev/simulate.md
+      - Releasing: dev/releasing.md
 hooks:
   - docs/dev/redirects.py
 extra:

@@ -1,0 +1,34 @@
+"""The settings of the tested release, and the Debian packages of released versions."""
+
+import re
+import subprocess
+from pathlib import Path
+
+from lab.debian import REPOSITORY
+from lab.namespace import run
+
+KEY = "tulle releases"
+REGISTRY = "registry.example.com/team"
+ARCHITECTURES = ("amd64", "arm64")
+NATIVE = run(["dpkg", "--print-architecture"]).stdout.strip()
+(FOREIGN,) = set(ARCHITECTURES) - {NATIVE}
+MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}
+CHANGELOG = (REPOSITORY / "CHANGELOG.md").read_text()
+VERSIONS: list[str] = re.findall(r"^## \[([\d.]+)\]", CHANGELOG, re.MULTILINE)
+"""Newest first."""
+
+
+def released_package(version: str) -> Path:
+    """Built once, by that version's own script."""
+    source = REPOSITORY / "build" / "released" / version
+    package = source / "build" / f"tulle_{version}_{NATIVE}.deb"
+    if package.exists():
+        return package
+    page = (REPOSITORY / "docs" / "compatibility.md").read_text()
+    (commit,) = re.findall(rf"^\| {re.escape(version)} \| `(\w+)` \|$", page, re.MULTILINE)
+    source.mkdir(parents=True, exist_ok=True)
+    archive = subprocess.check_output(["git", "archive", commit], cwd=REPOSITORY)
+    subprocess.run(["tar", "--extract", "--directory", source], input=archive, check=True)
+    run(["ln", "-sfn", REPOSITORY / ".venv", source / ".venv"])
+    run([source / "scripts" / "build-deb"], timeout=1800)
+    return package

@@ -1,0 +1,30 @@
+"""A release of this checkout, signed with a temporary key."""
+
+import os
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from lab.debian import REPOSITORY
+from release.build import KEY, REGISTRY
+
+
+@pytest.fixture(scope="session")
+def keyring(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
+    """An environment in which GnuPG has only the secret key ``KEY``."""
+    environment = os.environ | {"GNUPGHOME": str(tmp_path_factory.mktemp("gnupg"))}
+    generate = ["gpg", "--batch", "--passphrase=", "--quick-generate-key", KEY, "ed25519", "sign", "never"]
+    subprocess.run(generate, env=environment, check=True, capture_output=True)
+    yield environment
+    subprocess.run(["gpgconf", "--kill", "gpg-agent"], env=environment, check=True)
+
+
+@pytest.fixture(scope="session")
+def release(keyring: dict[str, str], tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The directory that `make release` writes."""
+    directory = tmp_path_factory.mktemp("release") / "dist"
+    environment = keyring | {"KEY": KEY, "REGISTRY": REGISTRY}
+    subprocess.run([REPOSITORY / "scripts/build-release", directory], env=environment, check=True)
+    return directory
