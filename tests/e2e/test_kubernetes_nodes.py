@@ -92,3 +92,45 @@ def test_an_installation_keeps_its_range_and_families_until_the_user_changes_the
         assert not has_ipv6(server)
         for node in nodes:
             wait_until(lambda node=node: warnings(node) == "", 60)
+
+
+def test_a_policy_admits_starting_pods_and_nodes_by_their_internal_ip(lab: Lab) -> None:
+    with ApiServer(lab) as api:
+        first, second = start_nodes(lab, api, 2)
+        (_, server), (denied, _) = second.pod("server"), first.pod("denied")
+        wait_until(lambda: reaches(denied, server))
+
+        def allow(peer: object) -> None:
+            subject = {"podSelector": {"matchLabels": {"name": "server"}}, "policyTypes": ["Ingress"]}
+            api.put(("networkpolicies", "default", "only"), spec=subject | {"ingress": [{"from": [peer]}]})
+
+        allow({"podSelector": {"matchLabels": {"name": "client"}}})
+        wait_until(lambda: "default/only" in second.run("nft", "list", "ruleset").stdout)
+        client, _ = first.pod("client", is_reported=False)
+        wait_until(lambda: reaches(client, server))
+        assert not reaches(first, server)
+
+        allow({"ipBlock": {"cidr": f"{first.address}/32"}})
+        wait_until(lambda: reaches(first, server))
+        assert not reaches(denied, server)
+
+        first.stop()
+        wait_until(lambda: "kubectl -n kube-system get pods" in second.tulle("status"), 60, interval=0.5)
+        assert "tulle up" not in second.tulle("status")
+
+
+def test_a_node_is_ready_only_while_it_can_connect_pods_and_follows_a_new_ca(lab: Lab) -> None:
+    with ApiServer(lab) as api:
+        (node,) = start_nodes(lab, api, 1)
+        plugin = {"cniVersion": "1.1.0", "name": "tulle", "type": "tulle"}
+        node.cni("STATUS", plugin)
+        api.renew_certificate()
+        api.end_watches()
+        wait_until(lambda: "certificate" in warnings(node))
+        wait_until(lambda: not node.passes_readiness_probe())
+        assert node.cni_error("STATUS", plugin)["code"] == 50
+
+        (node.account / "ca.crt").write_text(api.certificate.read_text())
+        wait_until(node.passes_readiness_probe, 60)
+        node.pod("web")
+        node.cni("STATUS", plugin)

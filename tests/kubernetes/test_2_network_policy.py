@@ -81,6 +81,21 @@ def test_generated_policies_do_what_the_model_says(scene: Scene, pods: list[Pod]
             api("DELETE", f"{path}/{policy['metadata']['name']}")
 
 
+def test_a_post_start_hook_and_the_control_plane_are_admitted(scene: Scene) -> None:
+    """kubelet reports the address of a pod only after its hook."""
+    cluster, c = scene.cluster, scene.c
+    control_plane = {"ipBlock": {"cidr": f"{cluster.first.address}/32"}}
+    with scene.policy("early", "c", ingress=[{"from": [named("hooked"), control_plane]}]):
+        scene.wait_enforced("early", c.node)
+        wait_until(lambda: is_open(cluster.first, c.addresses[4], PORT))
+        assert not is_open(scene.b, c.addresses[4], PORT)
+        hook = ["sh", "-c", f"until ping -c 1 -W 1 {c.addresses[4]}; do sleep 1; done"]
+        lifecycle = {"postStart": {"exec": {"command": hook}}}
+        pod = cluster.pod("hooked", cluster.first, container={"lifecycle": lifecycle})
+        cluster.wait_running(pod)
+        cluster.delete(pod)
+
+
 @core
 def test_policies_see_through_services_and_let_the_node_in(scene: Scene) -> None:
     a, b, c, outside = scene.a, scene.b, scene.c, scene.cluster.outside

@@ -14,7 +14,7 @@ from scene import PORT, Scene, named
 
 from lab import Host, wait_until
 from lab.echo import ask, is_open, serve
-from lab.kubernetes import DAEMONSET, Node, Pod
+from lab.kubernetes import DAEMONSET, ROOT, Node, Pod
 
 core = pytest.mark.core
 SECRET = "/api/v1/namespaces/kube-system/secrets/tulle"
@@ -208,3 +208,16 @@ def test_replacing_all_nodes_at_once_does_not_split_the_address_space(scene: Sce
     wait_until(lambda: is_open(pod, scene.a.addresses[4], PORT))
     wait_until(lambda: {*first.owners()} == {*fresh.owners()} == {"n1", "fresh"}, 60, interval=1)
     assert not first.report()["IPAM"]["Incompatible"]
+
+
+def test_changing_the_pod_range_as_the_manual_says(scene: Scene) -> None:
+    cluster = scene.cluster
+    section = (ROOT / "docs/kubernetes.md").read_text().partition("### Changing the pod range\n")[2]
+    cluster.shell(section.split("```")[1].removeprefix("sh"))
+    client, server = (scene.start(f"moved-{node.short}", node) for node in cluster.nodes)
+    assert server.addresses[4].startswith("10.244.")
+    for version, address in server.addresses.items():
+        seen = wait_until(lambda address=address: ask(client, address, PORT), 60)
+        assert seen == [server.name, client.addresses[version]]
+    for node in cluster.nodes:
+        wait_until(lambda node=node: node.report()["Warnings"] == [], 90, interval=1)

@@ -10,6 +10,7 @@ import socket
 import ssl
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
@@ -28,30 +29,37 @@ class ApiServer(ThreadingHTTPServer):
 
     def __init__(self, lab: Lab) -> None:
         super().__init__(("", 0), _Request, bind_and_activate=False)
-        self.host, key = lab.host("control"), lab.directory / "api.key"
-        self.certificate = lab.directory / "api.crt"
-        run(["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes",
-             "-subj", "/CN=lab", "-addext", f"subjectAltName=IP:{self.host.address}",
-             "-keyout", key, "-out", self.certificate])  # fmt: skip
-        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        tls.load_cert_chain(self.certificate, key)
+        self.host, self.certificate = lab.host("control"), lab.directory / "api.crt"
+        self._tls = tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        self.renew_certificate()
         self.socket.close()
         plain = listen(self.host, TCP, _PORT)
         self.socket = tls.wrap_socket(plain, server_side=True, do_handshake_on_connect=False)
         self.history: list[tuple[Key, Any]] = []
         """Each version of each object. Its position is its resource version."""
-        self.changed, self.is_closed = threading.Condition(), False
+        self.changed, self.epoch = threading.Condition(), 0
         for name in ("default", "kube-system"):
             self.put(("namespaces", "", name))
         for kind in ("secrets", "configmaps"):
             self.put((kind, "kube-system", "tulle"))
         background(self.serve_forever)
 
+    def renew_certificate(self) -> None:
+        """For new connections. It is its own CA."""
+        key = self.certificate.with_suffix(".key")
+        run(["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes",
+             "-subj", "/CN=lab", "-addext", f"subjectAltName=IP:{self.host.address}",
+             "-keyout", key, "-out", self.certificate])  # fmt: skip
+        self._tls.load_cert_chain(self.certificate, key)
+
+    def end_watches(self) -> None:
+        with self.changed:
+            self.epoch += 1
+            self.changed.notify_all()
+
     def server_close(self) -> None:
         self.shutdown()
-        with self.changed:
-            self.is_closed = True
-            self.changed.notify_all()
+        self.end_watches()
         super().server_close()
 
     def put(self, key: Key, **fields: Any) -> Any:
@@ -114,7 +122,7 @@ class _Request(BaseHTTPRequestHandler):
                 if key == (kind, namespace or key[1], selected or key[2])
             ]
 
-        history = self.server.history.copy()
+        history, epoch = self.server.history.copy(), self.server.epoch
         if name:
             found = matching(history)
             self._respond(*((200, found[0]) if found else (404, {"message": "not found"})))
@@ -125,7 +133,7 @@ class _Request(BaseHTTPRequestHandler):
         else:
             self._respond(200)
             sent = int(query["resourceVersion"])
-            while not self.server.is_closed:
+            while epoch == self.server.epoch:
                 with self.server.changed:
                     if len(self.server.history) <= sent:
                         self.server.changed.wait(1)
@@ -139,6 +147,7 @@ class SmallNode(PluginHost):
     places = (*PluginHost.places, "/run/secrets")
     uses_cni = False
     api: ApiServer
+    account: Path
 
     def environment(self) -> dict[str, str]:
         server = {
@@ -150,6 +159,7 @@ class SmallNode(PluginHost):
 
     def register(self, api: ApiServer) -> None:
         self.api, account = api, self.private("/run/secrets") / "kubernetes.io/serviceaccount"
+        self.account = account
         account.mkdir(parents=True)
         for name, text in {
             "token": "lab",
@@ -170,7 +180,7 @@ class SmallNode(PluginHost):
             probe.sendall(b"GET /ready HTTP/1.0\r\nHost: 127.0.0.1:6782\r\n\r\n")
             return b" 200 " in probe.recv(100)
 
-    def pod(self, name: str, **capabilities: Any) -> tuple[Container, str]:
+    def pod(self, name: str, is_reported: bool = True, **capabilities: Any) -> tuple[Container, str]:
         """A sandbox and its IPv4 address. The chain of the node's network is called with ``capabilities``."""
         sandbox, key = self.container(name), ("pods", "default", name)
         uid = self.api.put(key, spec={"nodeName": self.short}, status={"phase": "Pending"})["metadata"]["uid"]
@@ -183,7 +193,8 @@ class SmallNode(PluginHost):
             result = self.cni("ADD", call, f"/usr/lib/cni/{plugin['type']}", **variables)
         assert result is not None
         addresses = [entry["address"].partition("/")[0] for entry in result["ips"]]
-        self.api.put(key, status={"phase": "Running", "podIPs": [{"ip": address} for address in addresses]})
+        if is_reported:  # kubelet does that after the postStart hooks
+            self.api.put(key, status={"phase": "Running", "podIPs": [{"ip": ip} for ip in addresses]})
         return sandbox, addresses[0]
 
 

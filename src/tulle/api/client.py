@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
+from tulle.advice import DAEMON_PODS, by_place
 from tulle.api.unix_http import DEFAULT_SOCKET, MAX_URL, URL_TOO_LONG, send_request
 from tulle.errors import UserError
 from tulle.host.system_calls import pidfd_open
@@ -157,6 +158,7 @@ class Client:
             advice = "start it with `tulle up`; a new host needs `tulle init` or `tulle join`"
             if self._command != "tulle":
                 advice = f"start it with `{self._command} launch`, or `systemctl start tulle` for a service"
+            advice = by_place(advice, f"the log of its pod says why: see {DAEMON_PODS}")
             return NotRunning(f"the daemon is not running (nothing answers on {self.path}); {advice}")
         if isinstance(error, PermissionError):
             return UserError(

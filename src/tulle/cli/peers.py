@@ -10,6 +10,7 @@ from typing import Any
 
 import click
 
+from tulle.advice import DELETE_NODE, by_place
 from tulle.api.client import Client
 from tulle.api.validation import check_target
 from tulle.cli.program_name import WEAVE
@@ -272,7 +273,8 @@ def _checked_hosts(client: Client, peers: Sequence[str]) -> list[str]:
             which = f"several hosts are called {peer}" if hosts else f"there is no host {peer!r}"
             raise UserError(f"{which}; `status ipam` lists all with their names. Nothing was changed")
         if hosts[0] == report["Router"]["Name"]:
-            raise UserError(f"{peer} is this host, which only `cluster leave` removes. Nothing was changed")
+            how = by_place("`cluster leave` removes", f"{DELETE_NODE} remove")
+            raise UserError(f"{peer} is this host, which only {how}. Nothing was changed")
         found.setdefault(hosts[0], peer)
     return [*found.values()]
 

@@ -17,6 +17,7 @@ from pathlib import Path
 import click
 
 from tulle import __version__
+from tulle.advice import DAEMON_PODS, by_place
 from tulle.api.unix_http import DEFAULT_SOCKET
 from tulle.cli.admission import UNAUTHENTICATED, wait_for_admission
 from tulle.cli.flags import shared_options
@@ -116,8 +117,11 @@ def install(
     need_root("enable")
     if not SYSTEMD.exists():
         raise UserError(
-            "this machine does not use systemd: `tulle init` or `tulle join` starts a new host; after that,"
-            " use `tulle daemon run`, or let your supervisor run `tulle daemon run --foreground`"
+            by_place(
+                "this machine does not use systemd: `tulle init` or `tulle join` starts a new host; after"
+                " that, use `tulle daemon run`, or let your supervisor run `tulle daemon run --foreground`",
+                f"on a Kubernetes node, the DaemonSet starts the daemon; see {DAEMON_PODS}",
+            )
         )
     changes = _changed_settings(peers, cni, invitation, given)
     _checked_settings(changes)

@@ -31,6 +31,7 @@ from tulle.node.direct_paths import DirectPaths
 from tulle.node.keys import PublicKeys
 from tulle.node.node import Parts
 from tulle.node.records import restored_known_peers, restored_short_id
+from tulle.node.starting_pods import StartingPods
 from tulle.node.versions import WITHOUT_EBPF, PeerVersions
 from tulle.node.wireguard_direct_paths import WireguardDirectPaths
 from tulle.resources.channel import SettingsChannel
@@ -63,6 +64,7 @@ def create_node_parts(
         settings=SettingsChannel(records),
         ports=ClosedPorts(name, uid, [*range(options.port, options.port + 3), *closed_ports(options)]),
         addresses=None if options.no_discovery else AnnouncedAddresses(name, uid, options.port),
+        starting_pods=StartingPods(name) if options.kubernetes else None,
         wireguard=wireguard,
         wireguard_keys=wireguard_keys,
         no_tunnels="turned off here" if kernel.path.in_kernel else NO_EBPF,

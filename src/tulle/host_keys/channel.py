@@ -10,6 +10,7 @@ from random import Random
 
 import msgspec
 
+from tulle.advice import RESET_NODE, by_place
 from tulle.errors import UserError
 from tulle.host_keys.admission_chain import chain
 from tulle.host_keys.admitted_by import Origin, origins
@@ -50,21 +51,27 @@ uses the same key, because each replaces the other's description."""
 MAX_EVIDENCE, MAX_SIGNED = 24 * 1024, 200
 """Maximum bytes of revocations in the evidence, and the overhead of a statement besides its body."""
 
-OLD_PASSWORD = (
-    "the password that this host was launched with is not the current one and is ignored: the host is known"
-    " by its key. To change the password of all hosts, run `tulle cluster rotate --password-file FILE`. To"
-    " move this host to another cluster, run `tulle cluster leave` first"
-)
-
-READMIT = (
-    "to admit it again, run `tulle cluster leave --force` on it, and join it with the current password or"
-    " a join token"
-)
-
 NOT_JOINED = (
     "this host has not reached the cluster that invited it: `tulle host connect HOST` connects it to a host"
     " of that cluster, and `tulle status connections` shows why"
 )
+
+
+def _old_password() -> str:
+    move = by_place(". To move this host to another cluster, run `tulle cluster leave` first", "")
+    return (
+        "the password that this host was launched with is not the current one and is ignored: the host is"
+        " known by its key. To change the password of all hosts, run `tulle cluster rotate --password-file"
+        f" FILE`{move}"
+    )
+
+
+def _readmit() -> str:
+    return by_place(
+        "to admit it again, run `tulle cluster leave --force` on it, and join it with the current password or"
+        " a join token",
+        f"to admit a node again, {RESET_NODE}",
+    )
 
 
 class ThisHost(msgspec.Struct, frozen=True):
@@ -109,7 +116,7 @@ class MembersChannel:
         if me.invitation is not None and me.invitation.key not in self.view.sets.known:
             self.admit(me.invitation.inviter, me.invitation.key)
         if me.password is not None and self.view.password is not None and me.password != self.password:
-            self._store.log("info", OLD_PASSWORD)
+            self._store.log("info", _old_password())
 
     @property
     def view(self) -> View:
@@ -156,8 +163,8 @@ class MembersChannel:
         own = self.own.public
         if self.is_revoked(own):
             return (
-                f"this host was revoked by {self._revoker(own)}: {READMIT}. Until then other hosts refuse it"
-                f"{self._answer}"
+                f"this host was revoked by {self._revoker(own)}: {_readmit()}. Until then other hosts"
+                f" refuse it{self._answer}"
             )
         if own in self.view.present or self._left:
             return ""
@@ -170,12 +177,12 @@ class MembersChannel:
         """Why a host with this peer ID and key may not connect; "" if it may."""
         view = self.view
         if key in view.sets.revoked:
-            return f"{self._store.label(key)} was revoked by {self._revoker(key)}: {READMIT}"
+            return f"{self._store.label(key)} was revoked by {self._revoker(key)}: {_readmit()}"
         self._damaged_revocations = {
             place for place in self._damaged_revocations if place not in self._store.statements.all
         }
         if any(place.slot == key for place in self._damaged_revocations):
-            return f"{self._store.label(key)} was revoked, according to a damaged record: {READMIT}"
+            return f"{self._store.label(key)} was revoked, according to a damaged record: {_readmit()}"
         host = view.descriptions.get(key)
         if host is not None and host.name != name and host.name in self._passwords.peers:
             return (
@@ -186,9 +193,10 @@ class MembersChannel:
         known, rank = view.keys.get(name, key), self._store.seniority.rank
         if known == key or rank(key) < rank(known):
             return ""
+        reset = by_place("run `tulle cluster leave` on the copy", RESET_NODE)
         return (
             f"the name {format_name(name)} belongs to a host with the key {fingerprint(known)}, and this one"
-            f" has {fingerprint(key)}. If it is a copy of that host, run `tulle cluster leave` on the copy."
+            f" has {fingerprint(key)}. If it is a copy of that host, {reset}."
             " If it is the same host and has lost its key, run `tulle host forget --key"
             f" {format_name(name)}` on another host, and start this host with the current password"
         )

@@ -7,6 +7,7 @@ their rings can never be merged. So they refuse each other in the handshake.
 from hashlib import blake2b
 from ipaddress import IPv4Address, summarize_address_range
 
+from tulle.advice import RESET_NODE, by_place
 from tulle.ipam.ring import Range, Ring
 from tulle.mesh.links.required_settings import RequiredSetting
 
@@ -17,11 +18,16 @@ OTHER_RANGE = (
     "its address range is {theirs} but ours is {ours}: the two hosts were started with different ranges;"
     " restart the wrong one with the same --ipalloc-range as the others"
 )
-OTHER_BOOTSTRAP = (
-    "its address range was divided separately from ours: both clusters began alone. `tulle join HOST` moves"
-    " a host that is alone to the other cluster, with its containers; otherwise `tulle cluster leave` those"
-    " of one"
-)
+
+
+def other_bootstrap() -> str:
+    """The error message for a ring with different seeds."""
+    remedy = by_place(
+        "`tulle join HOST` moves a host that is alone to the other cluster, with its containers; otherwise"
+        " `tulle cluster leave` those of one",
+        f"If `tulle status` on a node says that its IPAM ring does not fit, {RESET_NODE}",
+    )
+    return f"its address range was divided separately from ours: both clusters began alone. {remedy}"
 
 
 def required_settings(ring: Ring) -> tuple[RequiredSetting, ...]:
@@ -30,7 +36,7 @@ def required_settings(ring: Ring) -> tuple[RequiredSetting, ...]:
     of_range = RequiredSetting(RANGE_FEATURE, ours, OTHER_RANGE.replace("{ours}", ours))
     if not ring.seeds:
         return (of_range,)
-    return of_range, RequiredSetting(BOOTSTRAP_FEATURE, _digest(ring), OTHER_BOOTSTRAP)
+    return of_range, RequiredSetting(BOOTSTRAP_FEATURE, _digest(ring), other_bootstrap())
 
 
 def other_range(mine: Range, theirs: Range) -> str:

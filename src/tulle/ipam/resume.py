@@ -1,5 +1,6 @@
 """Continues from the stored state after a restart."""
 
+from tulle.advice import RESET_NODE, by_place
 from tulle.ipam.config import IpamConfig, Seed
 from tulle.ipam.journal import Journal
 from tulle.ipam.owned_ranges import OwnedRanges
@@ -17,10 +18,11 @@ def resume(previous: Restored, config: IpamConfig, owned: OwnedRanges, journal: 
         journal.log("error", problem)
     stored = previous.ring
     if previous.ring_unreadable:
+        reset = by_place("run `tulle cluster leave` and `tulle init`", RESET_NODE)
         journal.log(
             "error",
             "the stored division of the address range cannot be read: addresses are allocated again after a"
-            " peer has sent it; if this is the only host, run `tulle cluster leave` and `tulle init`",
+            f" peer has sent it; if this is the only host, {reset}",
         )
     elif stored is not None and stored.range != owned.allocation_range:
         journal.log(

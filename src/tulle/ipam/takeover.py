@@ -24,6 +24,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
+from tulle.advice import DELETE_NODE, by_place
 from tulle.errors import UserError
 from tulle.instant import Instant
 from tulle.ipam.journal import Journal
@@ -89,9 +90,8 @@ class Takeovers:
     def start(self, ticket: int, peer: PeerName, force: bool, now: Instant) -> None:
         """Begin; the response comes through the journal."""
         if peer == self._owned.me:
-            self._journal.refuse(
-                ticket, UserError("this host cannot remove itself; use `tulle cluster leave` on it")
-            )
+            how = by_place("`tulle cluster leave` on it", DELETE_NODE)
+            self._journal.refuse(ticket, UserError(f"this host cannot remove itself; use {how}"))
             return
         if self._closed is not None:
             self._journal.refuse(ticket, self._closed)
@@ -111,8 +111,9 @@ class Takeovers:
             return ""
         who = self._label(peer)
         if peer in self._reachable:
+            how = by_place("run `tulle cluster leave` there", f"remove a node with {DELETE_NODE}")
             return (
-                f"{who} is reachable now, so its addresses are in use: run `tulle cluster leave` there, or,"
+                f"{who} is reachable now, so its addresses are in use: {how}, or,"
                 " if another host pretends to be it, add --force"
             )
         text = (

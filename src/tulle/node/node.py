@@ -82,6 +82,7 @@ class Node:
         self.ipam, self.names, self.networks = parts.ipam, parts.names, parts.networks
         self.members, self.keys = parts.members, parts.keys
         self.settings, self.versions = parts.settings, parts.versions
+        self.starting_pods = parts.starting_pods
         self._events: list[NodeEvent] = []
         self._state = SharedState(parts, write, self._events)
         self._datapath = NodeDatapath(parts, self._state.names, self._events, now, adopted, keep_cleartext)
@@ -108,6 +109,7 @@ class Node:
             self._departures,
             self.rpc,
             parts.settings,
+            parts.starting_pods,
             *parts.values,
         ):
             if channel is not None:

@@ -16,6 +16,7 @@ from tulle.node.closed_ports import ClosedPorts
 from tulle.node.direct_paths import DirectPaths
 from tulle.node.keys import PublicKeys
 from tulle.node.peer_values import PeerValues
+from tulle.node.starting_pods import StartingPods
 from tulle.node.versions import PeerVersions
 from tulle.node.wireguard_keys import WireguardKeys
 from tulle.resources.channel import SettingsChannel
@@ -42,6 +43,7 @@ class Parts(msgspec.Struct, frozen=True):
     versions: PeerVersions | None = None
     ports: ClosedPorts | None = None
     addresses: AnnouncedAddresses | None = None
+    starting_pods: StartingPods | None = None
     wireguard: WireguardTransport | None = None
     wireguard_keys: WireguardKeys | None = None
     members: MembersChannel | None = None

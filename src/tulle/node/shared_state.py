@@ -36,17 +36,17 @@ class SharedState:
         self._ipam, self._settings = parts.ipam, parts.settings
         self.names = parts.names or Nameserver(mesh.self_name, "invalid.")
         self._networks = parts.networks or NetworkChannel(mesh.self_name)
-        self._values = parts.values
+        self._values, self._pods = parts.values, parts.starting_pods
         by_peer = [
             channel
-            for channel in (parts.names, parts.advertisements, parts.members, *self._values)
+            for channel in (parts.names, parts.advertisements, parts.members, self._pods, *self._values)
             if channel
         ]
         self._timed = [channel for channel in (parts.ipam, *by_peer) if channel]
         self.write_ahead = WriteAhead(write, parts.ipam, parts.names, parts.settings)
         self._events = events
         self._networks_seen = () if parts.networks else self._networks.generation
-        self._services_seen = -1, -1
+        self._services_seen = -1, -1, -1
         self._ipv6_seen = 0
         self._owners = parts.ipam.ring.owners if parts.ipam else frozenset()
         for part in by_peer:
@@ -87,7 +87,12 @@ class SharedState:
         if self._settings.generation != self._services_seen[0]:
             drained = frozenset(PeerName(drain.host) for drain in self._settings.of_kind(Drain))
             self.names.directory.set_drained(drained)
-        if (services := (self._settings.generation, self.names.generation)) != self._services_seen:
+        services = (
+            self._settings.generation,
+            self.names.generation,
+            self._pods.generation if self._pods else 0,
+        )
+        if services != self._services_seen:
             self._services_seen = services
             self._events.append(ServicesChanged())
         if blocks := self._networks.hosts.changed_blocks():
@@ -121,6 +126,8 @@ class SharedState:
             self._ipam.peers_gone(names, now)
         self.names.peers_gone(names, now)
         self._networks.hosts.peers_gone(names)
+        if self._pods is not None:
+            self._pods.peers_gone(names)
         for values in self._values:
             values.peers_gone(names)
 

@@ -3,6 +3,7 @@
 from collections import Counter
 from ipaddress import IPv4Address, IPv4Network
 
+from tulle.advice import DAEMON_PODS, by_place
 from tulle.mesh.views import DialFailure
 from tulle.names.catalog import Owner, owner_of
 from tulle.names.short_names import some_of
@@ -282,7 +283,7 @@ def _missing(report: Report, ipam: IpamReport, share: Share, unique: bool) -> st
     failed = [connection for connection in report.router.connections if connection.peer == share.peer]
     rejected = next((connection for connection in failed if connection.failure == DialFailure.REJECTED), None)
     reason = next((f" ({connection.reason})" for connection in failed if connection.reason), "")
-    start = "Start it with `tulle up`"
+    start = by_place("Start it with `tulle up`", f"For a node, see {DAEMON_PODS}")
     if unique and any(
         unreachable.name == share.peer and unreachable.forwarding for unreachable in report.router.unreachable
     ):

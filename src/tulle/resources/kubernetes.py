@@ -224,6 +224,10 @@ class Node(Object, frozen=True):
         return self.metadata.labels.get("kubernetes.io/os", "linux") == "linux"
 
     @property
+    def internal_ips(self) -> list[str]:
+        return [entry.address for entry in self.status.addresses if entry.type == "InternalIP"]
+
+    @property
     def peer_address(self) -> str:
         """Where other nodes connect to it; "" if it has no address yet, or cannot run tulle."""
         if not self.runs_linux:

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 from enum import Enum, auto
 
+from tulle.advice import DELETE_NODE, by_place
 from tulle.mesh.mesh_events import Address
 from tulle.mesh.peer_addresses import format_address
 
@@ -44,16 +45,14 @@ def describe_probe(address: Address | None, state: PortState) -> str:
     if address is None:
         return "Its last address is not known."
     where = format_address(address)
+    on_node = f"If it is a node, use {DELETE_NODE} instead."
     match state:
         case PortState.OPEN:
-            return (
-                f"A process listens at {where}, but has not connected with this peer ID. Only if `tulle"
-                " status -v` there shows this ID, run `tulle cluster leave` there instead."
-            )
+            leave = "Only if `tulle status -v` there shows this ID, run `tulle cluster leave` there instead."
+            remedy = by_place(leave, on_node)
+            return f"A process listens at {where}, but has not connected with this peer ID. {remedy}"
         case PortState.CLOSED:
-            return (
-                f"A machine answers at {where}, but no daemon. If it is still that host, run `tulle up` and"
-                " then `tulle cluster leave` there instead."
-            )
+            leave = "If it is still that host, run `tulle up` and then `tulle cluster leave` there instead."
+            return f"A machine answers at {where}, but no daemon. {by_place(leave, on_node)}"
         case PortState.SILENT:
             return f"Nothing answers at {where}."

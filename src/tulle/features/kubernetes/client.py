@@ -1,18 +1,22 @@
 """A client for the Kubernetes API, with the service account of the daemon's pod.
 
-It follows the API's documentation: lists are paged, a watch resumes at its last version or bookmark and lists
-again when that has expired, throttled requests wait for ``Retry-After``, and the token is read for each
-request because kubelet rotates it. The generated client libraries build an object for each field of each pod;
-msgspec skips the fields that tulle does not need, and aiohttp is loaded anyway.
+Lists are paged, and a watch resumes at its last version or bookmark. It lists again after an error, after
+silence, and when the server's versions have gone back: after a restore of etcd, the server accepts a watch
+from the future, and sends nothing. All requests wait for ``Retry-After``. The token and the CA are read for
+each request, because kubelet rotates them.
+
+The generated client libraries build an object for each field of each pod; msgspec skips the fields that tulle
+does not need, and aiohttp is loaded anyway.
 """
 
 import asyncio
 import logging
+import math
 import os
 import random
 import ssl
 from collections.abc import AsyncIterator, Callable, Mapping, Set
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Generic, TypeVar
 
@@ -34,7 +38,13 @@ WATCH_SECONDS = 300
 """The server ends a watch after one to two times as long."""
 FIRST_PAUSE, MAX_PAUSE = 0.25, 8.0
 """Seconds between attempts, which double."""
-_MAX_RETRY_AFTER = 60.0
+STABLE = 5.0
+"""Seconds. A watch that lasts this long has worked, and the pauses begin again."""
+_MAX_SHORT_WATCHES = 3
+"""More in a row are reported, even if none has an error."""
+_MAX_RETRY_AFTER, _MAX_RETRIES = 60.0, 3
+_KEEPALIVE = 2.0
+"""Seconds. An idle connection may be dead, for example because the node has another address."""
 _REQUEST_TIMEOUT = aiohttp.ClientTimeout(total=60, connect=5)
 MAX_SILENCE = 90
 """Seconds. Bookmarks arrive every minute, so a silent watch is probably dead."""
@@ -45,13 +55,21 @@ FORBIDDEN, NOT_FOUND, CONFLICT, EXPIRED, THROTTLED = 403, 404, 409, 410, 429
 class ApiError(UserError):
     """A request has failed. ``code`` is its HTTP status; 0 if there was no valid response."""
 
-    def __init__(self, text: str, code: int = 0, retry_after: float = 0.0) -> None:
+    def __init__(self, text: str, code: int = 0) -> None:
         super().__init__(text, 503)
-        self.code, self.retry_after = code, retry_after
+        self.code = code
 
     @property
     def is_forbidden(self) -> bool:
         return self.code == FORBIDDEN
+
+
+class WatchError(ApiError):
+    """A watch has failed after its response began."""
+
+
+class _Details(msgspec.Struct, rename="camel"):
+    retry_after_seconds: int = 0
 
 
 class _ListMetadata(msgspec.Struct, rename="camel"):
@@ -66,6 +84,7 @@ class _Envelope(msgspec.Struct):
     items: list[msgspec.Raw] | None = None
     message: str = ""
     code: int = 0
+    details: _Details | None = None
 
 
 class _Event(msgspec.Struct):
@@ -76,18 +95,20 @@ class _Event(msgspec.Struct):
 class Client:
     """Requests raise ApiError."""
 
-    def __init__(self, server: str, account: Path, tls: ssl.SSLContext | bool = True) -> None:
-        self._server, self._token = server, account / "token"
+    def __init__(self, server: str, account: Path) -> None:
+        self._server, self._account = server, account
+        self._authorities = ""
+        self._context: ssl.SSLContext | bool = True
+        self._not_before = 0.0
         self.namespace = (account / "namespace").read_text().strip()
-        self._session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=tls))
+        self._session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(keepalive_timeout=_KEEPALIVE))
 
     @classmethod
     def in_cluster(cls) -> "Client":
         """Raises UserError outside of a pod."""
         try:
             host, port = os.environ["KUBERNETES_SERVICE_HOST"], os.environ["KUBERNETES_SERVICE_PORT"]
-            tls = ssl.create_default_context(cafile=ACCOUNT / "ca.crt")
-            return cls(f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}", ACCOUNT, tls)
+            return cls(f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}", ACCOUNT)
         except (KeyError, OSError):
             raise UserError(
                 "--kubernetes works only in a pod with a service account; install tulle with"
@@ -136,12 +157,16 @@ class Client:
             except ApiError as error:
                 if error.code != THROTTLED or "continue" not in paging:
                     raise
-                await asyncio.sleep(error.retry_after or FIRST_PAUSE)  # starting again would only add load
-                continue
+                continue  # starting again would only add load
             yield items, page.metadata.resource_version
             if not page.metadata.next_page:
                 return
             paging["continue"] = page.metadata.next_page
+
+    async def version(self, path: str, query: Mapping[str, str]) -> str:
+        """The present version of a list."""
+        async with self._request("GET", path, {**query, "limit": "1"}) as response:
+            return msgspec.json.decode(await response.read(), type=_Envelope).metadata.resource_version
 
     async def watch(
         self, path: str, query: Mapping[str, str], version: str, connected: Callable[[], None]
@@ -156,15 +181,13 @@ class Client:
         }
         async with self._request("GET", path, query, timeout=_WATCH_TIMEOUT) as response:
             connected()
-            rest = b""
-            async for chunk in response.content.iter_any():
-                *lines, rest = (rest + chunk).split(b"\n")
-                for line in lines:
-                    event = msgspec.json.decode(line, type=_Event)
-                    envelope = msgspec.json.decode(event.object, type=_Envelope)
-                    if event.type == "ERROR":  # a new list cures all of them
-                        raise ApiError(f"the API server ended a watch: {envelope.message}", EXPIRED)
-                    yield event.type, event.object, envelope.metadata.resource_version
+            async for line in _lines(response):
+                event = msgspec.json.decode(line, type=_Event)
+                envelope = msgspec.json.decode(event.object, type=_Envelope)
+                if event.type == "ERROR":
+                    self._hold_back(envelope.details.retry_after_seconds if envelope.details else 0)
+                    raise WatchError(f"the API server ended a watch: {envelope.message}", envelope.code)
+                yield event.type, event.object, envelope.metadata.resource_version
 
     @asynccontextmanager
     async def _request(
@@ -175,18 +198,64 @@ class Client:
         body: bytes | None = None,
         timeout: aiohttp.ClientTimeout = _REQUEST_TIMEOUT,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
+        """A throttled request is repeated a few times."""
         try:
-            headers = {"Authorization": f"Bearer {self._token.read_text().strip()}", "User-Agent": "tulle"}
-            if body is not None:
-                headers["Content-Type"] = "application/merge-patch+json"
-            async with self._session.request(
-                method, self._server + path, params=query, data=body, headers=headers, timeout=timeout
-            ) as response:
-                if response.status >= 300:
-                    raise await _refusal(response)
-                yield response
+            for retries_left in reversed(range(1 + _MAX_RETRIES)):
+                await asyncio.sleep(self._not_before - asyncio.get_running_loop().time())
+                async with self._session.request(
+                    method,
+                    self._server + path,
+                    params=query,
+                    data=body,
+                    headers=self._headers(has_body=body is not None),
+                    timeout=timeout,
+                    ssl=self._tls(),
+                ) as response:
+                    if response.status < 300:
+                        yield response
+                        return
+                    seconds = response.headers.get("Retry-After", "")
+                    if seconds.isdecimal():
+                        self._hold_back(int(seconds))
+                    elif response.status == THROTTLED:
+                        self._hold_back(4 * FIRST_PAUSE)
+                    if response.status != THROTTLED or not retries_left:
+                        raise await _refusal(response)
         except (aiohttp.ClientError, OSError, msgspec.MsgspecError) as error:
             raise ApiError(f"the API server is unreachable: {str(error) or 'timed out'}") from None
+
+    def _hold_back(self, seconds: float) -> None:
+        """Delay all requests, and by a little more, so that the nodes do not return together."""
+        delay = min(seconds, _MAX_RETRY_AFTER) * random.uniform(1, 1.25)
+        self._not_before = max(self._not_before, asyncio.get_running_loop().time() + delay)
+
+    def _headers(self, has_body: bool) -> dict[str, str]:
+        token = (self._account / "token").read_text().strip()
+        headers = {"Authorization": f"Bearer {token}", "User-Agent": "tulle"}
+        if has_body:
+            headers["Content-Type"] = "application/merge-patch+json"
+        return headers
+
+    def _tls(self) -> ssl.SSLContext | bool:
+        """Raises OSError."""
+        if self._server.startswith("https:"):
+            file = self._account / "ca.crt"
+            authorities = file.read_text(errors="replace")
+            if self._context is True or authorities != self._authorities:
+                self._context, self._authorities = ssl.create_default_context(cafile=file), authorities
+        return self._context
+
+
+async def _lines(response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
+    """Unlike aiohttp's, they may have any length."""
+    rest = b""
+    try:
+        async for chunk in response.content.iter_any():
+            *lines, rest = (rest + chunk).split(b"\n")
+            for line in lines:
+                yield line
+    except TimeoutError:
+        raise WatchError(f"the API server was silent for {MAX_SILENCE} seconds", EXPIRED) from None
 
 
 async def _refusal(response: aiohttp.ClientResponse) -> ApiError:
@@ -194,9 +263,11 @@ async def _refusal(response: aiohttp.ClientResponse) -> ApiError:
         reason = msgspec.json.decode(await response.read(), type=_Envelope).message
     except msgspec.MsgspecError:  # a proxy has responded
         reason = response.reason or ""
-    seconds = response.headers.get("Retry-After", "")
-    retry_after = min(float(seconds), _MAX_RETRY_AFTER) if seconds.isdecimal() else 0.0
-    return ApiError(f"the API server responds {response.status}: {reason}", response.status, retry_after)
+    return ApiError(f"the API server responds {response.status}: {reason}", response.status)
+
+
+def _is_older(version: str, other: str) -> bool:
+    return version.isdecimal() and other.isdecimal() and int(version) < int(other)
 
 
 class Watch(Generic[T]):
@@ -216,7 +287,24 @@ class Watch(Generic[T]):
         """Whether all objects were listed once."""
         self.is_current = False
         """Whether changes arrive now."""
-        self.problem = ""
+        self.on_restore: Callable[[], None] = lambda: None
+        """Called when the server has lost changes. The other watches may not notice that."""
+        self._failure = ""
+        self._short_watches = 0
+        self._connected_at = math.inf
+        self._interruption: asyncio.Timeout | None = None
+
+    @property
+    def problem(self) -> str:
+        """Why changes do not arrive. After several short watches, the next one must first prove stable."""
+        is_recovered = self.is_current and (self._short_watches < 2 or self._is_stable())
+        return "" if is_recovered else self._failure
+
+    def list_again(self) -> None:
+        """The objects are stale, although the watch may not have failed."""
+        self._version = ""
+        if self._interruption is not None and not self._interruption.expired():
+            self._interruption.reschedule(0)
 
     @property
     def only(self) -> T | None:
@@ -226,25 +314,55 @@ class Watch(Generic[T]):
     async def run(self) -> None:
         pause = FIRST_PAUSE
         while True:
-            retry_after = 0.0
-            try:
-                if not self._version:
-                    await self._list()
-                await self._follow()
-            except ApiError as error:
-                retry_after = error.retry_after
-                if error.code == EXPIRED:
-                    self._version = ""
-                elif not self.is_current:  # a broken stream alone is routine
-                    if not self.problem:
-                        log.warning("%s cannot be read; trying again: %s", self._path, error)
-                    self.problem = str(error)
-            except Exception as error:  # a watch that ended would leave the policies stale without notice
-                log_error(f"{self._path} cannot be followed", error)
-                self._version, self.problem = "", f"{self._path} cannot be followed, as the log explains"
-            pause = FIRST_PAUSE if self.is_current else min(2 * pause, MAX_PAUSE)
-            self.is_current = False
-            await asyncio.sleep(max(retry_after, random.uniform(pause / 2, pause)))
+            failure = await self._attempt()
+            if self._is_stable():
+                pause, self._short_watches, self._failure = FIRST_PAUSE, 0, ""
+            else:
+                pause = min(2 * pause, MAX_PAUSE)
+                self._short_watches += self.is_current
+            if self.is_current and self._short_watches > _MAX_SHORT_WATCHES:
+                failure = failure or "the API server ends each watch immediately"
+            if failure and not self._failure:
+                log.warning("%s cannot be read; trying again: %s", self._path, failure)
+            if failure or self.is_current:
+                self._failure = failure
+            self.is_current, self._connected_at = False, math.inf
+            await asyncio.sleep(random.uniform(pause / 2, pause))
+
+    async def _attempt(self) -> str:
+        """List if necessary, and follow one watch. Returns its failure; "" for a routine end."""
+        try:
+            if self._version:
+                await self._check_version()
+            if not self._version:
+                await self._list()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(None) as self._interruption:
+                    await self._follow()
+                return ""
+            self._version = ""  # by ``list_again``; an event may have arrived since
+        except ApiError as error:
+            is_in_stream = isinstance(error, WatchError)
+            if error.code == EXPIRED or (is_in_stream and error.code != THROTTLED):
+                self._version = ""
+            is_routine = error.code == EXPIRED if is_in_stream else self.is_current  # or a broken stream
+            return "" if is_routine else str(error)
+        except Exception as error:  # a watch that ended would leave the policies stale without notice
+            log_error(f"{self._path} cannot be followed", error)
+            self._version = ""
+            return f"{self._path} cannot be followed, as the log explains"
+        finally:
+            self._interruption = None
+        return ""
+
+    def _is_stable(self) -> bool:
+        return asyncio.get_running_loop().time() - self._connected_at >= STABLE
+
+    async def _check_version(self) -> None:
+        if _is_older(await self._client.version(self._path, self._query), self._version):
+            log.warning("the API server has lost changes, as after a restore of etcd; listing again")
+            self._version = ""
+            self.on_restore()
 
     async def _list(self) -> None:
         """Compares page by page, so that the last step, which replaces all objects together, is short."""
@@ -270,12 +388,12 @@ class Watch(Generic[T]):
                 try:
                     found = msgspec.json.decode(raw, type=self._kind)
                 except msgspec.MsgspecError as error:
-                    raise ApiError(f"an object cannot be read: {error}", EXPIRED) from None
+                    raise WatchError(f"an object cannot be read: {error}") from None
                 self._store(found.key, None if kind == "DELETED" else found)
             self._version = version
 
     def _connected(self) -> None:
-        self.is_current, self.problem = True, ""
+        self.is_current, self._connected_at = True, asyncio.get_running_loop().time()
         self._changed(set())
 
     def _store(self, key: str, found: T | None) -> None:

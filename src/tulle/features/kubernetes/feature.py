@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
+from tulle.advice import DELETE_NODE
 from tulle.api.responses import text
 from tulle.core.core import Core
 from tulle.core.feature import Feature, Routes
@@ -20,6 +21,7 @@ from tulle.features.kubernetes.password import PasswordSecret
 from tulle.features.kubernetes.pod_range import PodRange
 from tulle.features.kubernetes.pods import Pods, restore_names, sandboxes_of
 from tulle.features.kubernetes.policies import Policies
+from tulle.features.kubernetes.policy_peers import PolicyPeers
 from tulle.features.kubernetes.runtime import Runtime
 from tulle.host.checks import Check
 from tulle.host.firewall.pods import remove_policy_tables
@@ -27,7 +29,7 @@ from tulle.networks.endpoints import Change, Endpoint
 from tulle.resources.channel import Gateway
 from tulle.trace.facts import PolicyQuery, PolicyVerdict
 
-_LEAVING = "a Kubernetes node leaves the cluster with `kubectl drain` and `kubectl delete node`"
+_LEAVING = f"a Kubernetes node leaves the cluster with {DELETE_NODE}"
 _NOT_FOR_PODS = {
     "POST /rules": "`tulle policy add` does not apply to pods; write a NetworkPolicy",
     "POST /published-ports": "published ports do not apply to pods; use a NodePort Service or a hostPort",
@@ -56,12 +58,19 @@ class Kubernetes(Feature):
         self._range = PodRange(core, self._client, self._nodes, restart)
         self._secret = PasswordSecret(core, self._client, restart)
         self._watches: list[Watch[Any]] = [*self._nodes.watches, self._secret.watch]
-        self._policies = None
+        self._policies = self._peers = None
         if not options.no_network_policy:
             self._policies = Policies(self._client, options.nickname, partial(sandboxes_of, core))
+            self._peers = PolicyPeers(core, self._nodes, self._policies)
             self._watches += self._policies.watches
+        for watch in self._watches:
+            watch.on_restore = self._list_again
         self._pods = Pods(
-            core, self._policies, lambda: self._nodes.is_announced, lambda: self._range.may_change
+            core,
+            self._policies,
+            lambda: self._nodes.is_announced,
+            lambda: self._range.may_change,
+            self._list_again,
         )
         self._runtime = Runtime(core, self._policies.local_pods if self._policies else tuple)
         core.rpc.serve("trace-policy", self._judge)
@@ -75,6 +84,13 @@ class Kubernetes(Feature):
     async def around_connect(self, request: ConnectRequest, proceed: Connect) -> Endpoint:
         return await self._runtime.connect(request, partial(self._pods.connect, attach=proceed))
 
+    def unavailable(self) -> str:
+        return self._pods.unavailable()
+
+    def _list_again(self) -> None:
+        for watch in self._watches:
+            watch.list_again()
+
     async def start(self) -> None:
         restore_names(self._core)
         spawn = self._core.runner.spawn
@@ -83,10 +99,11 @@ class Kubernetes(Feature):
         for check in (*self._nodes.checks, self._range.check, self._secret.check):
             spawn(check.run())
         spawn(Check("the address of this node", self._pods.expose_node).finish())
-        if self._policies is None:
+        if self._policies is None or self._peers is None:
             await asyncio.to_thread(remove_policy_tables)
         else:
-            spawn(self._policies.run())
+            for part in (self._policies, self._peers.announcing, self._peers.learning):
+                spawn(part.run())
             self._core.kernel.reconciler.add(self._policies)
 
     async def _watch_cluster(self) -> None:
@@ -98,6 +115,10 @@ class Kubernetes(Feature):
     def endpoint_changed(self, change: Change) -> None:
         if self._policies is not None:
             self._policies.check.request()
+
+    def shared_state_changed(self) -> None:
+        if self._peers is not None:
+            self._peers.learning.request()
 
     def problems(self) -> list[str]:
         parts = self._nodes, self._range, self._secret, self._runtime
@@ -111,12 +132,10 @@ class Kubernetes(Feature):
 
     async def _ready(self, request: web.Request) -> web.Response:
         """For the readiness probe: whether this daemon can connect pods."""
-        if not self._pods.node_has_address:
-            raise UserError("this node has no address on the pod network yet", 503)
+        if reason := self.unavailable():
+            raise UserError(reason, 503)
         if not self._nodes.has_joined:
             raise UserError("this node has not reached another node yet", 503)
-        if self._policies is not None and not self._policies.is_in_force:
-            raise UserError("the network policies are not in force yet", 503)
         return text("ready\n")
 
     async def _judge(self, body: object) -> PolicyVerdict:

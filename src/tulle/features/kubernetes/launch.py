@@ -6,6 +6,7 @@ stored state. State that belongs to a former Node is discarded: `kubeadm reset` 
 
 import asyncio
 import logging
+import random
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from ipaddress import IPv4Network
@@ -102,7 +103,7 @@ async def _ask_cluster(
                 log.warning("starting from the stored state, because %s", reason)
                 return options, []
             log.warning("the first start of a node needs the API server; waiting, because %s", reason)
-            await asyncio.sleep(max(pause, error.retry_after if isinstance(error, ApiError) else 0.0))
+            await asyncio.sleep(random.uniform(pause / 2, pause))
             pause = min(2 * pause, MAX_PAUSE)
 
 

@@ -9,6 +9,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Set
 
+from tulle.advice import RESET_NODE
 from tulle.api.validation import check_target
 from tulle.config.options import DUAL_STACK
 from tulle.core.core import Core
@@ -19,9 +20,12 @@ from tulle.features.kubernetes.client import NODES, Client, Watch
 from tulle.host.checks import Check
 from tulle.ipam.merge import RingMismatch, repairing_merge
 from tulle.ipam.ring import Ring
+from tulle.mesh.peer_addresses import parse_ip_address
 from tulle.mesh.peername import PeerName, format_name
 from tulle.names.short_names import some_of
+from tulle.networks.container_reference import EXPOSED_HOST
 from tulle.resources.kubernetes import KeyValues, Node, NodeCondition
+from tulle.resources.network_policy.ruleset import Address
 
 log = logging.getLogger(__name__)
 
@@ -99,14 +103,13 @@ class Nodes:
         self._check = Check("the ConfigMap of the nodes", self._reconcile, _INTERVAL, pace=0.2)
         self.checks = targets, self._check
         self.listeners: list[Callable[[], None]] = [self._check.request]
-        """Called when the ConfigMap has changed, and when a watch has become current."""
+        """Called when a Node or the ConfigMap has changed, and when a watch has become current."""
         self.place = f"the ConfigMap {client.namespace}/{registry.NAME}"
         self._families = stored.read(core.records, stored.FAMILIES, str) or DUAL_STACK
 
         def nodes_changed(keys: Set[str]) -> None:
             targets.request()
-            if not keys:
-                self._notify(keys)
+            self._notify(keys)
 
         self._nodes = Watch(client, NODES, Node, nodes_changed)
         config_maps = client.own("configmaps")
@@ -121,6 +124,10 @@ class Nodes:
     @property
     def all(self) -> list[Node]:
         return list(self._nodes.objects.values())
+
+    def internal_addresses(self) -> dict[str, tuple[Address, ...]]:
+        """The InternalIPs of each Node."""
+        return {node.key: tuple(filter(None, map(parse_ip_address, node.internal_ips))) for node in self.all}
 
     @property
     def is_current(self) -> bool:
@@ -155,10 +162,7 @@ class Nodes:
                 f" `kubectl patch node {self._name} --subresource=status -p '{_AVAILABLE}'`"
             )
         if self._mismatch:
-            found.append(
-                f"{place} has an IPAM ring that does not fit this node's ring; drain this node, remove its"
-                " /var/lib/tulle and reboot it"
-            )
+            found.append(f"{place} has an IPAM ring that does not fit this node's ring; {RESET_NODE}")
         moment = now().mono
         found += [
             f"the addresses of the former node {former} are not reclaimed, because {claimant} has claimed"
@@ -212,6 +216,7 @@ class Nodes:
             await self._client.update(self._path, {registry.peer_entry(self._mesh.self_name): self._name})
             return
         await self._publish_ring(found)
+        await self._publish_address(found)
         await self._reclaim(found)
 
     async def _register(self, own: Node) -> None:
@@ -238,6 +243,13 @@ class Nodes:
                 await self.write_ring(merged, found)
                 return
         self._compared = ring.digest, version
+
+    async def _publish_address(self, found: KeyValues) -> None:
+        """For policies that admit a node by its InternalIP."""
+        key = registry.address_entry(self._mesh.self_name)
+        address = next((str(held.ip) for held in self._addresses.held_by(EXPOSED_HOST)), None)
+        if found.data.get(key) != address:
+            await self._client.update(self._path, {key: address})
 
     async def write_ring(self, ring: Ring, found: KeyValues) -> bool:
         """False if the ConfigMap has changed since ``found``."""
@@ -282,7 +294,9 @@ class Nodes:
                 taken.addresses,
             )
         elif owners <= self.reachable() and (copy is None or peer not in copy.owners):
-            await self._client.update(self._path, {announcement: None, claim: None})
+            await self._client.update(
+                self._path, dict.fromkeys([announcement, claim, registry.address_entry(peer)])
+            )
 
     def reachable(self) -> set[PeerName]:
         return {self._mesh.self_name, *self._mesh.routes.unicast_all}

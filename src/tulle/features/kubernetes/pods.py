@@ -5,6 +5,7 @@ at all while they lack the API server or their daemon. Their policies must not t
 """
 
 import asyncio
+import logging
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from dataclasses import replace
@@ -14,7 +15,6 @@ from tulle.core.core import Core
 from tulle.core.requests import Connect, ConnectRequest, ExposeRequest
 from tulle.errors import UserError
 from tulle.features.kubernetes import stored
-from tulle.features.kubernetes.client import MAX_SILENCE
 from tulle.features.kubernetes.policies import Policies
 from tulle.host.netlink import interfaces
 from tulle.host.reconcile.objects import Address, restore
@@ -26,15 +26,18 @@ from tulle.networks.endpoints import CNI, Endpoint
 from tulle.networks.ipv6 import interface_with_prefix
 from tulle.resources.network_policy.pod_index import Sandbox
 
+log = logging.getLogger(__name__)
+
 MAX_WAIT, _POLL = 20.0, 0.05
 """Seconds that a new pod waits for this node. After that, kubelet tries again."""
 _LIST_PAUSE = 1.0
 """Seconds between two requests for a namespace's policies while the watch lags."""
+PATIENCE, _RELIST_PAUSE = 3.0, 10.0
+"""Seconds for which a watch may lag before all watches list again, and between two such lists."""
 _SPARE = "kubernetes:spare"
 _SEE_STATUS = "`tulle status` on this node says why"
 _WATCH_LAGS = (
-    f"kubelet tries again, and tulle reconnects a watch that is silent for {MAX_SILENCE} seconds. If the pod"
-    " waits longer, check the API server and this node's connection to it"
+    "kubelet tries again. If the pod waits longer, check the API server and this node's connection to it"
 )
 
 
@@ -73,17 +76,19 @@ def next_address(
 
 
 class Pods:
-    """``policies`` None: another controller enforces them."""
+    """``policies`` None: another controller enforces them. ``list_again`` is for stale watches."""
 
     def __init__(
         self,
         core: Core,
         policies: Policies | None,
         is_announced: Callable[[], bool],
-        range_may_change: Callable[[], bool] = bool,
+        range_may_change: Callable[[], bool],
+        list_again: Callable[[], None],
     ) -> None:
         self._core, self._policies, self._is_announced = core, policies, is_announced
-        self._range_may_change = range_may_change
+        self._range_may_change, self._list_again = range_may_change, list_again
+        self._next_list = 0.0
         self._last_address = stored.read(core.records, stored.LAST_ADDRESS, int) or 0
         self._reserved: set[int] = set()
         self.node_has_address = False
@@ -114,10 +119,7 @@ class Pods:
         has_policies = False
         try:
             async with asyncio.timeout(MAX_WAIT):
-                while self._obstacle(request):  # noqa: ASYNC110 - it depends on four sources
-                    await asyncio.sleep(_POLL)
-                while self._policies and await self._policies.is_behind(request.pod):  # noqa: ASYNC110
-                    await asyncio.sleep(_LIST_PAUSE)
+                await self._wait_for_cluster(request)
                 has_policies = True
                 address = await self._choose_address()
         except TimeoutError:
@@ -134,11 +136,47 @@ class Pods:
         finally:
             self._reserved.discard(int(address))
 
-    def _obstacle(self, request: ConnectRequest) -> str:
+    async def _wait_for_cluster(self, request: ConnectRequest) -> None:
+        """A watch that the API server contradicts is dead, or from before a restore of etcd."""
+        clock, policies = asyncio.get_running_loop().time, self._policies
+        doubt_at = clock() + PATIENCE
+        while self._obstacle(request):
+            if policies is not None and clock() >= doubt_at:
+                doubt_at = clock() + PATIENCE
+                if await policies.misses(request.pod, request.pod_uid):
+                    self._refresh(f"the pod {request.pod}")
+            await asyncio.sleep(_POLL)
+        while policies is not None and await policies.is_behind(request.pod):
+            if clock() >= doubt_at:
+                self._refresh(f"a network policy for {request.pod}")
+            await asyncio.sleep(_LIST_PAUSE)
+
+    def _refresh(self, missing: str) -> None:
+        if (moment := asyncio.get_running_loop().time()) >= self._next_list:
+            log.warning("no watch has sent %s; listing again", missing)
+            self._next_list = moment + _RELIST_PAUSE
+            self._list_again()
+
+    def unavailable(self) -> str:
+        """Why no new pod can get a network here; "" if pods can."""
+        if reason := self._node_obstacle():
+            return reason
+        if self._policies is not None and (self._policies.failure or not self._policies.is_in_force):
+            return self._policies.failure or "the network policies are not in force yet"
+        allocator = self._core.addresses.allocator
+        subnet = allocator.config.default_subnet
+        if not allocator.has_free(subnet) and allocator.is_out_of_reach(subnet):
+            return "this node has no free address, and reaches no node that has one"
+        return ""
+
+    def _node_obstacle(self) -> str:
         if not self.node_has_address:
             return "this node has no address on the pod network yet"
-        if self._range_may_change():
-            return "the pod range is being changed"
+        return "the pod range is being changed" if self._range_may_change() else ""
+
+    def _obstacle(self, request: ConnectRequest) -> str:
+        if reason := self._node_obstacle():
+            return reason
         if self._policies is not None and not self._policies.knows(request.pod, request.pod_uid):
             return f"the API server has not sent the pod {request.pod} and its network policies yet"
         return ""
@@ -147,7 +185,7 @@ class Pods:
         if has_policies:
             return f"no address could be allocated in time; {_SEE_STATUS}"
         obstacle = self._obstacle(request) or "the API server has not sent the newest network policies yet"
-        is_lag = self.node_has_address and self._policies is not None and not self._policies.has_failure
+        is_lag = not self._node_obstacle() and self._policies is not None and not self._policies.failure
         return f"{obstacle}; {_WATCH_LAGS if is_lag else _SEE_STATUS}"
 
     def _is_avoided(self, address: int) -> bool:

@@ -14,16 +14,20 @@ from functools import partial
 from ipaddress import IPv4Address
 from typing import Any
 
+from msgspec.structs import replace
+
 from tulle.features.kubernetes.client import Client, Watch
 from tulle.host.checks import Check
 from tulle.host.firewall.pods_policy import PolicyTables
 from tulle.host.netlink import interfaces
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.tasks import uncancelled
-from tulle.resources.kubernetes import NetworkPolicy, Object, Pod
+from tulle.node.starting_pods import StartingPod
+from tulle.resources.kubernetes import NetworkPolicy, Object, Pod, PodIp
 from tulle.resources.network_policy.compiler import PolicyCompiler
 from tulle.resources.network_policy.pod_index import Sandbox
 from tulle.resources.network_policy.ruleset import Ruleset
+from tulle.resources.network_policy.translation import NodeAddresses
 
 _GROUP = "/apis/networking.k8s.io/v1"
 _IPVS_LINK = "kube-ipvs0"
@@ -45,6 +49,12 @@ class Policies:
         self._compiler, self._tables, self._lock = PolicyCompiler(node), PolicyTables(), asyncio.Lock()
         self._pending: defaultdict[Setter, set[str]] = defaultdict(set)
         self._starting: dict[int, Sandbox] = {}
+        self._gossiped: Mapping[tuple[str, str], StartingPod] = {}
+        self._node_addresses: NodeAddresses = {}
+        self.connected_pods: Mapping[StartingPod, bool] = {}
+        """The pods of this node, and whether their Pod objects still lack the address."""
+        self.listeners: list[Callable[[], None]] = []
+        """Called when ``connected_pods`` has changed."""
         self._problems: list[str] = []
         self._write_error = ""
         self.ruleset: Ruleset | None = None
@@ -88,9 +98,17 @@ class Policies:
         return self.ruleset is not None and not self._write_error
 
     @property
-    def has_failure(self) -> bool:
-        """Whether the status has a reason why new pods wait. A watch that only lags has not failed."""
-        return bool(self._write_error) or any(watch.problem for watch in self.watches)
+    def failure(self) -> str:
+        """The reason in the status why new pods wait. A watch that only lags has not failed."""
+        return self._write_error or next((watch.problem for watch in self.watches if watch.problem), "")
+
+    def set_peers(self, gossiped: Mapping[tuple[str, str], StartingPod], nodes: NodeAddresses) -> None:
+        """``gossiped``: the starting pods of other nodes, by the name of the node and the key of the pod."""
+        changed = {key for (_, key), _ in gossiped.items() ^ self._gossiped.items()}
+        if changed or nodes != self._node_addresses:
+            self._gossiped, self._node_addresses = gossiped, nodes
+            self._pending[self._compiler.set_pod] |= changed
+            self.check.request()
 
     def local_pods(self) -> Iterator[Pod]:
         return (pod for pod in self._pods.objects.values() if pod.spec.node_name == self._node)
@@ -108,6 +126,16 @@ class Policies:
         if self.ruleset is None or pod.metadata.namespace not in self._namespaces.objects:
             return False
         return bool(pod.addresses) or all(watch.is_current for watch in self.watches)
+
+    async def misses(self, key: str, uid: str) -> bool:
+        """Whether the watches seem current, but lack a pod that the API server has. Raises ApiError."""
+        if self.ruleset is None or not all(watch.is_current for watch in self.watches):
+            return False
+        namespace, _, name = key.partition("/")
+        path, query = f"/api/v1/namespaces/{namespace}/pods", {"fieldSelector": f"metadata.name={name}"}
+        listed = [pod async for page, _ in self._client.pages(path, Pod, query) for pod in page]
+        exists = any(pod.spec.node_name == self._node and uid in ("", pod.runtime_uid) for pod in listed)
+        return exists and not self.knows(key, uid)
 
     async def is_behind(self, key: str) -> bool:
         """Whether the API server has a policy for a new pod's namespace that the watch has not sent yet.
@@ -139,13 +167,14 @@ class Policies:
             if not all(watch.is_complete for watch in self.watches):
                 return
             changes = {
-                setter: dict(zip(keys, map(self._watch_of[setter].objects.get, keys), strict=True))
+                setter: {key: self._completed(self._watch_of[setter].objects.get(key)) for key in keys}
                 for setter, keys in self._pending.items()
             }
             self._pending.clear()
             sandboxes = {**self._starting, **self._sandboxes()}
+            apply = partial(self._apply, changes, sandboxes, self._node_addresses, from_scratch)
             try:
-                await uncancelled(asyncio.to_thread(self._apply, changes, sandboxes, from_scratch))
+                await uncancelled(asyncio.to_thread(apply))
             except OSError as error:
                 self._write_error = (
                     f"the kernel rejects the network policies ({error.strerror}), so no pod starts here; it"
@@ -153,13 +182,36 @@ class Policies:
                 )
                 raise
             self._write_error = ""
+            self._note_connected_pods()
+
+    def _completed(self, found: Object | None) -> Object | None:
+        """A pod gets the address that its node has gossiped."""
+        if not isinstance(found, Pod):
+            return found
+        starting = self._gossiped.get((found.spec.node_name, found.key))
+        if starting is None or starting.uid != found.metadata.uid:
+            return found
+        status = replace(found.status, addresses=(PodIp(str(IPv4Address(starting.address))),))
+        return replace(found, status=status)
+
+    def _note_connected_pods(self) -> None:
+        connected = {
+            StartingPod(pod.key, pod.metadata.uid, address): str(IPv4Address(address)) not in pod.addresses
+            for address, pod in self._compiler.connected_pods().items()
+        }
+        if connected != self.connected_pods:
+            self.connected_pods = connected
+            for listener in self.listeners:
+                listener()
 
     def _apply(
         self,
         changes: Mapping[Setter, Mapping[str, Object | None]],
         sandboxes: Mapping[int, Sandbox],
+        nodes: NodeAddresses,
         from_scratch: bool,
     ) -> None:
+        self._compiler.set_nodes(nodes)
         for setter, objects in changes.items():
             for key, value in objects.items():
                 setter(key, value)

@@ -8,6 +8,7 @@ once, even if all nodes are replaced at the same time. The copy may be behind; r
 """
 
 from contextlib import suppress
+from ipaddress import IPv4Address
 
 import msgspec
 
@@ -60,6 +61,21 @@ def peer_entry(peer: PeerName) -> str:
 def claim_entry(peer: PeerName) -> str:
     """The key whose value is the name of the node that reclaims the peer's addresses."""
     return "reclaim." + peer_entry(peer)
+
+
+def address_entry(peer: PeerName) -> str:
+    """The key whose value is the node's own address on the pod network."""
+    return "address." + peer_entry(peer)
+
+
+def node_address(registry: KeyValues, peer: PeerName) -> IPv4Address | None:
+    """None if the peer has announced none, or if its addresses are being reclaimed."""
+    if claim_entry(peer) in registry.data:
+        return None
+    try:
+        return IPv4Address(registry.data.get(address_entry(peer), ""))
+    except ValueError:
+        return None
 
 
 def announced_nodes(registry: KeyValues) -> dict[PeerName, str]:

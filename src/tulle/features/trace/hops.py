@@ -7,6 +7,7 @@ from itertools import takewhile
 
 import msgspec
 
+from tulle.advice import DAEMON_PODS, RESET_NODE, by_place
 from tulle.core.node.rpc import Rpc
 from tulle.errors import UserError
 from tulle.host.firewall.drops import find_drops
@@ -96,7 +97,8 @@ class Hops:
         if out is not None:
             name = there if out == peer else here
             problem = f"{name} was expelled from the cluster with `host revoke`"
-            before = f"run `tulle cluster leave --force` on {name}, and " if states[out] == "revoked" else ""
+            reset = by_place(f"run `tulle cluster leave --force` on {name}", RESET_NODE)
+            before = f"{reset}, and " if states[out] == "revoked" else ""
             advice = f"if {name} should return, {before}launch it with the current password or a join token"
         elif rejected:
             problem, advice = f"{there} answers, but the two do not connect: {reason}", ""
@@ -127,7 +129,8 @@ class Hops:
 
 def _start(report: Report, host: str) -> str:
     """How to start the daemon of a host. Where hosts have keys, none can run Weave Net."""
-    return f"run `tulle up` on {host}" + ("" if report.members else ", or `weave launch` for Weave Net")
+    on_host = f"run `tulle up` on {host}" + ("" if report.members else ", or `weave launch` for Weave Net")
+    return by_place(on_host, f"if {host} is a node, see {DAEMON_PODS}")
 
 
 async def _knock(address: Address) -> tuple[bool, PortAnswer]:

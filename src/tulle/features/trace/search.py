@@ -10,6 +10,7 @@ from ipaddress import IPv4Address, IPv6Address
 
 import msgspec
 
+from tulle.advice import DAEMON_PODS, by_place
 from tulle.api.validation import parse_port
 from tulle.core.containers.lookup import has_name
 from tulle.features.trace.rpc import TraceRpc
@@ -188,7 +189,10 @@ def _owner(report: Report, text: str) -> Location | None:
 def _alone(report: Report) -> Hop:
     """Hosts that were launched without a peer each form a cluster of their own."""
     here = report.router.nick_name
-    advice = f"if there are others, run `tulle join HOST` on {here}, with the address of one of them"
+    advice = by_place(
+        f"if there are others, run `tulle join HOST` on {here}, with the address of one of them",
+        f"if there are other nodes, see {DAEMON_PODS}",
+    )
     return Hop(at=here, to="other hosts", problem=f"{here} is the only host of its network", advice=advice)
 
 

@@ -6,7 +6,13 @@ from collections.abc import Iterable, Mapping
 from tulle.resources.kubernetes import NetworkPolicy, Object, Pod
 from tulle.resources.network_policy.pod_index import PodIndex, Sandbox
 from tulle.resources.network_policy.ruleset import DIRECTIONS, CompiledPolicy, Ruleset, port_member
-from tulle.resources.network_policy.translation import PortName, Selection, SetDefinition, Translation
+from tulle.resources.network_policy.translation import (
+    NodeAddresses,
+    PortName,
+    Selection,
+    SetDefinition,
+    Translation,
+)
 
 MAX_SINGLE_UPDATES = 200
 """If more addresses change together, it is quicker to compute all sets again."""
@@ -18,6 +24,7 @@ class PolicyCompiler:
     def __init__(self, node: str) -> None:
         self._index = PodIndex(node)
         self._translations: dict[str, Translation] = {}
+        self._nodes: NodeAddresses = {}
         self._changed: set[int] = set()
         self._selections: dict[str, tuple[Selection, frozenset[int]]] = {}
         self._port_names: dict[str, tuple[PortName, frozenset[int]]] = {}
@@ -38,7 +45,19 @@ class PolicyCompiler:
         if policy is None:
             self._translations.pop(key, None)
         else:
-            self._translations[key] = Translation(policy)
+            self._translations[key] = Translation(policy, self._nodes)
+
+    def set_nodes(self, nodes: NodeAddresses) -> None:
+        if nodes != self._nodes:
+            self._nodes = nodes
+            for key, translation in self._translations.items():
+                if translation.depends_on_nodes:
+                    self._translations[key] = Translation(translation.source, nodes)
+
+    def connected_pods(self) -> dict[int, Pod]:
+        """The pods of this node's sandboxes, by address."""
+        holders = self._index.holders
+        return {address: holders[address] for address in self._index.sandboxes if address in holders}
 
     def is_listed(self, address: int) -> bool:
         """Whether a Pod object has this address. Another thread may ask while changes are made."""

@@ -22,6 +22,9 @@ class AddressRange(Struct, frozen=True, gc=False):
     first: Address
     last: Address
 
+    def __contains__(self, address: Address) -> bool:
+        return self.first.version == address.version and int(self.first) <= int(address) <= int(self.last)
+
 
 class PortRange(Struct, frozen=True, gc=False):
     """``protocol`` is "tcp", "udp" or "sctp"."""
@@ -94,7 +97,7 @@ class Ruleset(NamedTuple):
             if isinstance(peer, str):
                 if _pod_number(address) in self.pod_sets[peer]:
                     return True
-            elif peer.first.version == address.version and int(peer.first) <= int(address) <= int(peer.last):
+            elif address in peer:
                 return True
         return False
 

@@ -3,11 +3,13 @@
 What cannot be understood allows nothing, and is reported.
 """
 
+from collections.abc import Mapping
 from hashlib import blake2b
-from ipaddress import ip_address, ip_network
+from ipaddress import IPv4Address, ip_address, ip_network
 
 import msgspec
 
+from tulle.networks.ipv6 import with_prefix
 from tulle.resources.kubernetes import (
     Direction,
     IpBlock,
@@ -19,6 +21,7 @@ from tulle.resources.kubernetes import (
 )
 from tulle.resources.network_policy.ruleset import (
     DIRECTIONS,
+    Address,
     AddressRange,
     AllowRule,
     CompiledPolicy,
@@ -29,6 +32,9 @@ from tulle.resources.network_policy.ruleset import (
 _EVERYWHERE = tuple(AddressRange(net[0], net[-1]) for net in map(ip_network, ("0.0.0.0/0", "::/0")))
 _PROTOCOLS = ("TCP", "UDP", "SCTP")
 _MAX_PORT = 65535
+
+NodeAddresses = Mapping[IPv4Address, tuple[Address, ...]]
+"""The ``InternalIP``s of nodes, by the address on the pod network from which each node connects to pods."""
 
 
 class Selection(msgspec.Struct, frozen=True, gc=False):
@@ -52,7 +58,8 @@ SetDefinition = Selection | PortName
 class Translation:
     """``policies`` has an entry for each direction of the policy, by a name that follows from its content."""
 
-    def __init__(self, policy: NetworkPolicy) -> None:
+    def __init__(self, policy: NetworkPolicy, nodes: NodeAddresses) -> None:
+        self.source, self._nodes, self.depends_on_nodes = policy, nodes, False
         self._key, self._namespace = policy.key, policy.metadata.namespace
         self.sets: dict[str, SetDefinition] = {}
         self.problems: list[str] = []
@@ -69,8 +76,24 @@ class Translation:
     def _rule(self, rule: PolicyRule, direction: Direction) -> AllowRule | None:
         written = rule.sources if direction == "Ingress" else rule.destinations
         peers = tuple(part for peer in written for part in self._peer(peer)) if written else _EVERYWHERE
+        if written and direction == "Ingress":
+            peers += self._nodes_in([peer for peer in peers if isinstance(peer, AddressRange)])
         ports = tuple(port for source in rule.ports if (port := self._port(source)))
         return AllowRule(peers, ports) if peers and (ports or not rule.ports) else None
+
+    def _nodes_in(self, blocks: list[AddressRange]) -> tuple[AddressRange, ...]:
+        """The pod network addresses of the nodes whose ``InternalIP`` is allowed."""
+        if not blocks:
+            return ()
+        self.depends_on_nodes = True
+        sources = {
+            source if internal.version == 4 else with_prefix(source)
+            for source, addresses in self._nodes.items()
+            for internal in addresses
+            if any(internal in block for block in blocks)
+        }
+        missing = (source for source in sources if not any(source in block for block in blocks))
+        return tuple(AddressRange(source, source) for source in sorted(missing, key=int))
 
     def _peer(self, peer: PolicyPeer) -> list[AddressRange] | list[str]:
         if peer.ip_block is not None:

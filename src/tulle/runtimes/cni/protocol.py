@@ -22,6 +22,7 @@ from tulle.runtimes.connecting import Connecting
 from tulle.runtimes.engine_files import second_name
 
 WRONG_VERSION, WRONG_ENVIRONMENT, UNREADABLE, WRONG_CONFIGURATION, TRY_AGAIN = 1, 4, 6, 7, 11
+NOT_AVAILABLE = 50
 """Error codes of CNI."""
 FAILED, MISSING = 100, 101
 """Error codes of this plugin: the request failed; CHECK found a difference."""
@@ -131,6 +132,8 @@ class Cni:
                         CNI, asked.network, lambda place: place not in valid and _copy_of(place[0]) == copy
                     )
             case "STATUS":
+                if reason := self._connecting.unavailable():
+                    raise CniError(NOT_AVAILABLE, reason)
                 if asked.network:
                     self._connecting.networks.get(asked.network)
             case _:

@@ -75,6 +75,9 @@ class FakeApi:
             listed += [found for found in everywhere if found.metadata.namespace == namespace]
         yield listed, str(len(self._events))
 
+    async def version(self, path: str, query: Mapping[str, str]) -> str:
+        return str(len(self._events))
+
     async def watch(
         self, path: str, query: Mapping[str, str], version: str, connected: Callable[[], None]
     ) -> AsyncIterator[tuple[str, msgspec.Raw, str]]:

@@ -1,13 +1,15 @@
 """The client follows the API's protocol. A scripted server produces what a real one rarely does."""
 
 import asyncio
+import contextlib
 import json
+import math
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from aiohttp import web
+from aiohttp import ClientTimeout, web
 from aiohttp.test_utils import TestServer as Server
 
 from tulle.features.kubernetes import client as module
@@ -85,7 +87,8 @@ async def test_a_watch_resumes_at_its_bookmark_and_lists_again_when_that_expires
     await script.next()
     await script.next(page(1, "a", "b"))
     changes = events(("ADDED", item("c", 2)), ("DELETED", item("a", 3)), ("BOOKMARK", item("", 9)))
-    assert (await script.next(changes)).query["resourceVersion"] == "9"
+    assert (await script.next(changes)).query["limit"] == "1"
+    assert (await script.next(page(12))).query["resourceVersion"] == "9"
     assert "watch" not in (await script.next(events(("ERROR", {"code": 410, "message": "too old"})))).query
     assert script.watch.objects.keys() == {"b", "c"}
     await script.next(page(20, "c"))
@@ -101,4 +104,57 @@ async def test_a_rotated_token_is_used_and_a_refusal_is_reported(script: Script)
     assert script.watch.problem == "the API server responds 401: Unauthorized"
     await script.next(page(1))
     await script.next(events())
+    assert not script.watch.problem
+
+
+async def test_versions_that_have_gone_back_cause_a_list(script: Script) -> None:
+    """As after a restore of etcd."""
+    restores = []
+    script.watch.on_restore = lambda: restores.append(True)
+    await script.next()
+    await script.next(page(200, "lost"))
+    await script.next(events())
+    assert "watch" not in (await script.next(page(100))).query
+    assert (await script.next(page(101, "new"))).query["resourceVersion"] == "101"
+    assert (script.watch.objects.keys(), restores) == ({"new"}, [True])
+
+
+async def test_silence_causes_a_list(script: Script, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "_WATCH_TIMEOUT", ClientTimeout(sock_read=0.5))
+    await script.next()
+    while True:
+        watch = await script.next(page(1))
+        with contextlib.suppress(ConnectionError):
+            await web.StreamResponse().prepare(watch)
+        request = await script.next()
+        if request.query["limit"] != "1":  # otherwise even the headers were late, and the watch resumes
+            break
+    assert "watch" not in request.query
+
+
+async def test_failing_watches_back_off_and_are_reported(
+    script: Script, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pauses = []
+    monkeypatch.setattr(module, "STABLE", math.inf)
+    monkeypatch.setattr(module.random, "uniform", lambda low, high: pauses.append(high) or low)
+    await script.next()
+    for _ in range(4):
+        await script.next(page(1))
+        assert (
+            "watch" not in (await script.next(events(("ERROR", {"code": 500, "message": "no leader"})))).query
+        )
+        assert script.watch.problem == "the API server ended a watch: no leader"
+    assert [pause for pause in pauses if pause < 1] == [0.002, 0.004, 0.008, 0.016]
+    await script.next(page(1))
+    throttled = events(("ERROR", {"code": 429, "message": "too many requests"}))
+    assert (await script.next(throttled)).query["limit"] == "1", "it resumes without a list"
+
+
+async def test_each_request_waits_for_retry_after(script: Script) -> None:
+    await script.next()
+    clock = asyncio.get_running_loop().time
+    refused_at = clock()
+    await script.next(web.Response(status=429, headers={"Retry-After": "1"}))
+    assert clock() >= refused_at + 1
     assert not script.watch.problem

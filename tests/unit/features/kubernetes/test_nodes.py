@@ -57,7 +57,7 @@ class Cluster:
             allocator.ring = replace(allocator.ring, entries=entries)
             return Mock(addresses=100)
 
-        core.addresses.takeover = takeover
+        core.addresses.takeover, core.addresses.held_by = takeover, lambda _: []
         nodes = Nodes(core, self.api, Mock())
         for part in (*nodes.watches, *nodes.checks):
             self._tasks.add(self._runner.get_loop().create_task(part.run()))

@@ -27,21 +27,26 @@ def deny_all(namespace: str) -> NetworkPolicy:
 
 
 class Node:
-    """The node n1, whose watches are current."""
+    """The node n1, whose watches are current. ``can_list``: whether a new list cures a lagging watch."""
 
     def __init__(self, runner: asyncio.Runner) -> None:
-        self._runner = runner
+        self._runner, self.lists, self.can_list = runner, 0, False
         self.api: Any = FakeApi()
         self.api.put("/api/v1/namespaces", Object(metadata=Metadata(name="shop")))
         self._policies = Policies(self.api, "n1", dict)
         core = Mock(records=[])
         core.addresses.allocator.config.default_subnet = IPv4Network("10.32.0.0/24")
         core.addresses.allocator.first_free = lambda within: within.start
-        self._pods = Pods(core, self._policies, lambda: True)
+        self._pods = Pods(core, self._policies, lambda: True, lambda: False, self._list_again)
         self._pods.node_has_address = True
         parts = (*self._policies.watches, self._policies.check)
         self._tasks = [runner.get_loop().create_task(part.run()) for part in parts]
         self.advance(1)
+
+    def _list_again(self) -> None:
+        self.lists += 1
+        for watch in self._policies.watches if self.can_list else ():
+            watch.list_again()
 
     def advance(self, seconds: float) -> None:
         self._runner.run(asyncio.sleep(seconds))
@@ -99,9 +104,27 @@ def test_the_error_explains_a_lagging_watch_which_the_status_does_not_show(
     node.api.put(POLICIES, deny_all("shop"))
     starting = node.start_pod()
     node.advance(MAX_WAIT + 1)
-    with pytest.raises(UserError, match=f"has not sent {missing}.*silent for 90 seconds") as raised:
+    with pytest.raises(UserError, match=f"has not sent {missing}.*check the API server") as raised:
         starting.result()
     assert "tulle status" not in str(raised.value)
+
+
+@pytest.mark.parametrize("path", [POLICIES, PODS])
+def test_a_watch_that_the_server_contradicts_lists_again(node: Node, path: str) -> None:
+    node.can_list = True
+    node.api.lag(path)
+    node.api.put(POLICIES, deny_all("shop"))
+    starting = node.start_pod()
+    node.advance(MAX_WAIT / 2)
+    assert (starting.result(), node.lists) == (True, 1)
+
+
+def test_a_pod_that_the_server_does_not_have_causes_no_list(node: Node) -> None:
+    starting = node.start_pod()
+    node.api.delete(PODS, POD.key)
+    node.advance(MAX_WAIT + 1)
+    assert isinstance(starting.exception(), UserError)
+    assert node.lists == 0
 
 
 def test_the_error_points_to_the_status_if_a_watch_has_failed(node: Node) -> None:

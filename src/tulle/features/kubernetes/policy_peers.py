@@ -1,0 +1,58 @@
+"""Gives the policies the addresses that Pod objects lack: those of starting pods, and of the nodes.
+
+Starting pods come by gossip (``node.starting_pods``). A peer is believed only about the pods of its own Node.
+"""
+
+import math
+
+from tulle.core.core import Core
+from tulle.core.node.runner import now
+from tulle.features.kubernetes import registry
+from tulle.features.kubernetes.nodes import Nodes
+from tulle.features.kubernetes.policies import Policies
+from tulle.host.checks import Check
+from tulle.node.starting_pods import StartingPod
+from tulle.resources.kubernetes import KeyValues
+
+LINGER = 30.0
+"""Seconds for which a reported address is still gossiped, because the watches of other nodes may lag."""
+_PACE = 0.05
+
+
+class PolicyPeers:
+    def __init__(self, core: Core, nodes: Nodes, policies: Policies) -> None:
+        assert core.runner.node.starting_pods is not None
+        self._runner, self._channel = core.runner, core.runner.node.starting_pods
+        self._nodes, self._policies = nodes, policies
+        self._unreported_at: dict[StartingPod, float] = {}
+        self.announcing = Check("the announcement of starting pods", self._announce)
+        self.learning = Check("the addresses of other nodes and their pods", self._learn, pace=_PACE)
+        policies.listeners.append(self.announcing.request)
+        nodes.listeners.append(self.learning.request)
+
+    def _announce(self) -> float | None:
+        moment, connected = now(), self._policies.connected_pods
+        self._unreported_at = {
+            pod: moment.mono if is_unreported else self._unreported_at[pod]
+            for pod, is_unreported in connected.items()
+            if is_unreported or moment.mono < self._unreported_at.get(pod, -math.inf) + LINGER
+        }
+        self._channel.announce(self._unreported_at, moment)
+        self._runner.pump()
+        return LINGER / 2 if self._unreported_at else None
+
+    def _learn(self) -> None:
+        found = self._nodes.registry.only or KeyValues()
+        announced, internal = registry.announced_nodes(found), self._nodes.internal_addresses()
+        starting = {
+            (announced[peer], pod.key): pod
+            for peer, pods in self._channel.of_others().items()
+            for pod in pods
+            if peer in announced
+        }
+        of_nodes = {
+            address: internal[node]
+            for peer, node in announced.items()
+            if node in internal and (address := registry.node_address(found, peer)) is not None
+        }
+        self._policies.set_peers(starting, of_nodes)
