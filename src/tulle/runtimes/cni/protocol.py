@@ -178,9 +178,8 @@ def connect_request(environment: Mapping[str, str], asked: Configuration) -> Con
     ident = environment.get("CNI_CONTAINERID", "")
     name = given.get("K8S_POD_NAME") or given.get("NOMAD_GROUP_NAME") or ident
     aliases = [alias for names in asked.runtime.aliases.values() for alias in names]
-    names = [
-        candidate for candidate in (name, *aliases) if not (_NAMELESS.match(candidate) and candidate in ident)
-    ]
+    is_id = _NAMELESS.match(name) and name in ident
+    names = aliases if is_id else [name, *aliases]
     return ConnectRequest(
         container=parse_container(visible_namespace(environment)),
         engine=CNI,

@@ -125,7 +125,7 @@ def connect_request(namespace: str, call: Call, network: str | None) -> ConnectR
         interface=options.interface_name,
         network=network,
         attachment=call.container_id,
-        names=tuple(dict.fromkeys(name for name in names if name != call.container_id[:12])),
+        names=tuple(dict.fromkeys(names)),
         addresses=tuple(options.static_ips or ()),
         mac=options.static_mac or "",
         published=tuple(call.port_mappings or ()),

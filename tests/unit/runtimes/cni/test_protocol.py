@@ -41,5 +41,5 @@ def test_what_the_runtime_passes() -> None:
         "CNI_ARGS": "K8S_POD_NAME=web;IP=10.32.0.9;MAC=02:00:00:00:00:01",
     }
     made = connect_request(environment, msgspec.json.decode(text, type=Configuration))
-    assert made.names == ("web", "www")
+    assert made.names == ("web", "www", "0123456789ab")
     assert (made.addresses, made.mac, made.publishes) == (("10.32.0.9",), "02:00:00:00:00:01", True)

@@ -16,9 +16,9 @@ CALL = """{"container_id": "%s", "container_name": "web", "port_mappings": null,
   "static_mac": null}}"""
 
 
-def test_aliases_that_look_like_a_part_of_the_id_are_names() -> None:
+def test_aliases_and_the_short_id_are_names() -> None:
     call = msgspec.json.decode(CALL % (IDENT, IDENT[:12]), type=Call)
-    assert connect_request("/run/netns/a", call, "").names == ("web", "db", "c")
+    assert connect_request("/run/netns/a", call, "").names == ("web", "db", "c", IDENT[:12])
 
 
 def test_unknown_options_of_a_container_are_refused() -> None:
