@@ -253,9 +253,14 @@ def shut_down(session: Session) -> int:
 
 def uninstall() -> None:
     """Stop the service, and do not start it at boot, unless it belongs to another installation."""
+    from tulle.runtimes.docker.plugin import fail_fast_file
+
     program = _own_executable()
     if _executable_of_unit() == program:
-        _systemctl("disable", "--quiet", "--now", _UNIT, _FOR_DOCKER)
+        _systemctl("disable", "--quiet", "--now", _UNIT)
+        # Docker hangs without a driver for its networks, so the responder then stays until the next boot.
+        now = [] if fail_fast_file.exists("tulle") else ["--now"]
+        _systemctl("disable", "--quiet", *now, _FOR_DOCKER)
         if program != str(PACKAGED):
             _remove_written_units()
             _systemctl("daemon-reload")

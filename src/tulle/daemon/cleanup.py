@@ -31,6 +31,7 @@ from tulle.host.store import STATE_FILE, Store
 from tulle.host.vxlan.device import remove_device
 from tulle.host.wireguard.device import remove_wireguard
 from tulle.host.wireguard.vpn import remove_client_rules
+from tulle.runtimes.docker import runtime as docker
 from tulle.runtimes.plugins import installed_files
 
 log = logging.getLogger(__name__)
@@ -38,7 +39,9 @@ log = logging.getLogger(__name__)
 
 async def remove_everything(options: LaunchOptions) -> None:
     """Remove interfaces, firewall table and saved state. Raises UserError if a daemon uses the state."""
-    await _remove_network(options)
+    with _locked_store(options) as store:
+        await remove_from_kernel(options)
+        await docker.remove_networks(options, store.load())
     remove_state(options)
 
 
@@ -63,13 +66,14 @@ async def remove_unused(options: LaunchOptions) -> int:
         return 0
     connected = len(await list_endpoints(options.bridge))
     if not connected:
-        await _remove_network(options)
+        with _locked_store(options):
+            await remove_from_kernel(options)
     return connected
 
 
-async def _remove_network(options: LaunchOptions) -> None:
-    with closing(Store(Path(options.state_dir) / STATE_FILE)):  # its lock keeps a daemon from starting
-        await remove_from_kernel(options)
+def _locked_store(options: LaunchOptions) -> closing[Store]:
+    """Its lock keeps a daemon from starting."""
+    return closing(Store(Path(options.state_dir) / STATE_FILE))
 
 
 async def remove_from_kernel(options: LaunchOptions) -> None:

@@ -67,6 +67,22 @@ class NetworkAddresses:
         await self._note(ident, held, found, had)
         return found
 
+    async def allocate_again(self, network: Network, ident: str, wanted: IPv4Interface) -> bool:
+        """Allocate an address that ``allocate`` once returned. False if this host no longer has it free."""
+        allocator = self._addresses.allocator
+        held = wanted
+        if network.isolated:
+            window = self._window(network)
+            if not window.deals(wanted.ip):
+                return await self._allocate_share(network, ident, wanted.ip) is not None
+            held = window.in_ring(wanted.ip)
+        is_ours = allocator.ring.owner(int(held.ip)) == allocator.config.peer
+        if not is_ours or allocator.holder(held.ip) or allocator.holder(wanted.ip):
+            return False
+        await self._addresses.claim(ident, held)
+        await self._note(ident, held, wanted, had=())
+        return True
+
     async def _obtain_share(self, network: Network, ident: str) -> IPv4Interface | None:
         """Get another share from a reachable host, and return its address; None if there is none to get."""
         shares = Shares.of(network, self._addresses.allocator.config.allocation_range)
@@ -80,13 +96,15 @@ class NetworkAddresses:
                 return address
         return None
 
-    async def _allocate_share(self, network: Network, ident: str) -> IPv4Interface | None:
-        """An address from this host's shares of the network; None if none is free."""
+    async def _allocate_share(
+        self, network: Network, ident: str, wanted: IPv4Address | None = None
+    ) -> IPv4Interface | None:
+        """An address from this host's shares of the network, or only ``wanted``; None if none is free."""
         allocator = self._addresses.allocator
         shares = Shares.of(network, allocator.config.allocation_range)
         reserved = {*network.shared_addresses, *map(IPv4Address, filter(None, [network.gateway]))}
         owned = shares.of_owner(allocator.ring.owned_ranges(allocator.config.peer))
-        for address in allocator.released_last(address for address, _ in owned):
+        for address in allocator.released_last(address for address, _ in owned if wanted in (None, address)):
             piece = shares.piece(address)
             if (
                 piece is None

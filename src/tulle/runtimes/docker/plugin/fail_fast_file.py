@@ -30,15 +30,19 @@ def write(driver: str, directory: Path = DIRECTORY) -> None:
         log.info("Docker will wait for tulle at boot: %s", error)
 
 
+def exists(driver: str, directory: Path = DIRECTORY) -> bool:
+    """Whether tulle has written the file. After a daemon has stopped, that means that Docker has networks."""
+    try:
+        return bool(json.loads((directory / f"{driver}.json").read_text())["Addr"].startswith(_NO_PROTOCOL))
+    except (OSError, ValueError, LookupError, TypeError, AttributeError):
+        return False  # there is none, or it describes a driver in another way
+
+
 def remove(driver: str, directory: Path = DIRECTORY) -> None:
-    """Remove the file if it was written here."""
+    """Remove the file if tulle has written it."""
     path = directory / f"{driver}.json"
     try:
-        if json.loads(path.read_text())["Addr"].startswith(_NO_PROTOCOL):
+        if exists(driver, directory):
             path.unlink()
-    except FileNotFoundError:
-        return
-    except (ValueError, LookupError, TypeError, AttributeError):
-        return  # it describes a driver in another way
     except OSError as error:
         log.warning("%s could not be removed: %s", path, error)

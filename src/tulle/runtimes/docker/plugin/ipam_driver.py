@@ -20,8 +20,9 @@ from tulle.core.requests import NameRequest
 from tulle.errors import Kind, UserError
 from tulle.networks.container_reference import DOCKER_HOLDER
 from tulle.networks.endpoints import Endpoint
-from tulle.networks.network import Network
+from tulle.networks.network import SHARED, Network
 from tulle.runtimes.docker.plugin import ipv6_addresses, plugin_messages
+from tulle.runtimes.docker.plugin.former_addresses import FormerAddresses
 from tulle.runtimes.docker.plugin.ipv6_addresses import Ipv6Addresses
 from tulle.runtimes.docker.plugin.plugin_messages import AddressRelease, AddressRequest, PoolRequest
 from tulle.runtimes.docker.plugin.pools import SPACE, Pool, choose_pool, parse_pool
@@ -51,7 +52,8 @@ class Ipam:
     """The handlers of the driver. ``whole`` is the range of the cluster; None: tulle allocates no addresses.
 
     ``on_idle`` is called when a chosen address is no longer used; it must cause a call of ``free_idle``.
-    Without it such addresses are freed immediately.
+    Without it such addresses are freed immediately. Without ``former``, a restarted container gets a new
+    address.
     """
 
     def __init__(
@@ -59,6 +61,7 @@ class Ipam:
         containers: Containers,
         whole: IPv4Network | None,
         on_idle: Callable[[], None] | None = None,
+        former: FormerAddresses | None = None,
     ) -> None:
         self._addresses, self._names = containers.addresses, containers.names
         self._networks, self._veths = containers.networks, containers.veths
@@ -67,7 +70,7 @@ class Ipam:
         """The isolated network that we are creating in the engine, which requests its pool."""
         self.idle: set[IPv4Address] = set()
         """Chosen addresses that Docker has released."""
-        self._on_idle = on_idle
+        self._on_idle, self._former = on_idle, former
         self.ipv6 = Ipv6Addresses()
         self._offers = 0
         """Responses with the default subnet since Docker last created a network."""
@@ -120,11 +123,15 @@ class Ipam:
         if (request.options or {}).get(plugin_messages.ADDRESS_KIND) == plugin_messages.GATEWAY:
             return _address(await self._gateway(wanted, pool), pool)
         address = await self._allocate(pool, wanted)
+        if self._former is not None:
+            self._former.forget(address)
         self.ipv6.starts(pool, address)
         return _address(address, pool)
 
     async def _allocate(self, pool: Pool, wanted: IPv4Address | None) -> IPv4Address:
         ident = DOCKER_HOLDER + secrets.token_hex(8)
+        if wanted is None and (former := await self._allocate_former(pool, ident)) is not None:
+            return former
         if pool.isolated:
             network = self._networks.get(pool.isolated)
             if wanted is None:
@@ -135,6 +142,19 @@ class Ipam:
         else:
             await self.claim(wanted, pool.subnet)
         return wanted
+
+    async def _allocate_former(self, pool: Pool, ident: str) -> IPv4Address | None:
+        """The address that a container had before it stopped; None for a new or unidentified container."""
+        if self._former is None:
+            return None
+        network = self._networks.get(pool.isolated) if pool.isolated else SHARED
+        holders = self._former.holders(network, pool.part)
+        free = {holder: address for holder, address in holders.items() if self.holder(address) is None}
+        if (requester := await self._former.requester(list(free))) is None:
+            return None
+        wanted = IPv4Interface((free[requester], pool.part.prefixlen))
+        is_allocated = await in_time(self._networks.addresses.allocate_again(network, ident, wanted))
+        return wanted.ip if is_allocated else None
 
     async def claim_isolated(self, network: Network, address: IPv4Address) -> None:
         """Allocate an address of an isolated network that a user or Docker chose. UserError if it is in use.

@@ -17,7 +17,7 @@ from tulle.host.store import Change, Record
 from tulle.networks import options as network_options
 from tulle.networks.options import CLOSED, IPV6
 from tulle.runtimes.docker.plugin import plugin_messages
-from tulle.runtimes.docker.plugin.plugin_messages import IpamData, NetworkCreation
+from tulle.runtimes.docker.plugin.plugin_messages import NetworkCreation
 from tulle.runtimes.docker.plugin.pools import SPACE
 
 KIND = "docker-network"
@@ -162,9 +162,11 @@ class NetworkRecords:
 
 def make_network(request: NetworkCreation, largest_mtu: int, multicast: bool = True) -> NetworkRecord:
     """The network that a request describes; ``multicast`` is the default. Raises UserError."""
-    if len(request.ipv4 or ()) != 1:
+    if not request.ipv4:
+        raise UserError("a tulle network needs an IPv4 subnet; leave out --ipv4=false (enable_ipv4: false)")
+    if len(request.ipv4) > 1:
         raise UserError("a tulle network has one subnet; give one --subnet, or none for the default one")
-    data = (request.ipv4 or [IpamData()])[0]
+    data = request.ipv4[0]
     options: Mapping[str, Any] = request.options or {}
     given = _driver_options(options.get(plugin_messages.GENERIC) or {})
     subnet = plugin_messages.subnet(data.pool or "")

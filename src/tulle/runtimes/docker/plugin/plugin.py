@@ -26,17 +26,19 @@ from tulle.host.checks import RETRY_DELAY
 from tulle.host.store import Record
 from tulle.networks.endpoints import DOCKER_NETWORK, Change, Endpoint
 from tulle.resources.unapplied import Unapplied
-from tulle.runtimes.docker.client import DockerClient, EngineRefused, Event, Summary
+from tulle.runtimes.docker.client import DockerClient, Event, Summary
 from tulle.runtimes.docker.plugin import fail_fast_file, unapplied_options
 from tulle.runtimes.docker.plugin.container_repair import ContainerRepair
 from tulle.runtimes.docker.plugin.driver_server import DriverServer
 from tulle.runtimes.docker.plugin.endpoint_names import EndpointNames
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork, list_networks
+from tulle.runtimes.docker.plugin.former_addresses import FormerAddresses
 from tulle.runtimes.docker.plugin.ipam_driver import Ipam
 from tulle.runtimes.docker.plugin.isolated_network_sync import IsolatedNetworkSync
 from tulle.runtimes.docker.plugin.leftovers import Leftovers
 from tulle.runtimes.docker.plugin.network_driver import Driver, InterfaceOptions
 from tulle.runtimes.docker.plugin.network_records import NetworkRecords, RecordStore
+from tulle.runtimes.docker.plugin.removal import remove_all_networks, remove_network
 from tulle.runtimes.docker.plugin.socket_lease import Lease, borrow
 from tulle.runtimes.docker.rechecks import Rechecks
 
@@ -86,7 +88,8 @@ class Plugin:
         """Ids of networks that the engine may have deleted while no events were received."""
         self._rechecks = Rechecks("Docker's network driver")
         self._containers, isolated = containers, containers.networks
-        self._ipam = Ipam(containers, options.whole, lambda: self._rechecks.request(self._free_idle))
+        former = FormerAddresses(engine, containers.inventory, containers.endpoints)
+        self._ipam = Ipam(containers, options.whole, lambda: self._rechecks.request(self._free_idle), former)
         self._isolated = None
         if containers.addresses.default_subnet is not None:
             self._isolated = IsolatedNetworkSync(engine, isolated, self._networks, self._ipam, options.name)
@@ -224,7 +227,7 @@ class Plugin:
         if not ours and subnet is not None:
             await self._create_network(subnet)
         while len(ours) > 1:  # Docker accepts two of one name that are created at the same time
-            await self._remove_network(ours.pop())
+            await remove_network(self._engine, ours.pop())
         if self._isolated is None or self._is_leaving():
             return False
         await self._isolated.restore_needed()
@@ -330,22 +333,17 @@ class Plugin:
         For these, the responder must stay, or Docker would wait for the driver again and again.
         """
         try:
+            if self._is_leaving():
+                return not await remove_all_networks(self._engine, self._options.name)
             used = {
                 place.network_id
                 for container in await self._engine.containers()
                 for place in container.networks.values()
             }
             for listed_network in await self._list():
-                unused = listed_network.name == self._options.name and listed_network.id not in used
-                if unused or self._is_leaving():
-                    await self._remove_network(listed_network)
+                if listed_network.name == self._options.name and listed_network.id not in used:
+                    await remove_network(self._engine, listed_network)
             return bool(await self._list())
         except UserError as error:
             log.info("Docker did not list its networks: %s", error)
             return True
-
-    async def _remove_network(self, network: ListedNetwork) -> None:
-        try:
-            await self._engine.request("DELETE", f"/networks/{network.id}")
-        except EngineRefused as error:
-            log.warning("Docker keeps the network %s: %s", network.name, error)
