@@ -1,5 +1,6 @@
 """A project on two hosts, with the current Docker Compose. `make test-compose` runs these tests."""
 
+import re
 import subprocess
 from collections.abc import Generator
 from pathlib import Path
@@ -8,7 +9,9 @@ import pytest
 
 from lab import Lab, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
+from lab.namespace import CommandFailed
 
+PAGE = Path(__file__).parents[2] / "docs" / "docker.md"
 FILE = """
 services:
   db:
@@ -22,6 +25,12 @@ networks:
 """
 
 
+def compose(program: str, engine: Engine, project: str, text: str, *words: str) -> None:
+    """Run a command with the Compose file ``text``. CommandFailed if it fails."""
+    command = program, "--project-name", project, "--file", "-", *words
+    engine.host.run(*command, text=text, env=engine.host.environment(), timeout=120)
+
+
 class Project:
     """A Compose file on all hosts. ``settings`` are those of its network."""
 
@@ -31,9 +40,8 @@ class Project:
 
     def compose(self, engine: Engine, *words: str) -> None:
         """Run a command. CommandFailed if it fails."""
-        command = self.program, "--project-name", self.name, "--file", "-", *words
         text = FILE.format(image=IMAGE, project=self.name, settings=self.settings)
-        engine.host.run(*command, text=text, env=engine.host.environment(), timeout=120)
+        compose(self.program, engine, self.name, text, *words)
 
     def start(self, first: Engine, second: Engine) -> None:
         self.compose(first, "up", "--detach", "db")
@@ -126,3 +134,69 @@ def test_a_network_that_is_created_again_is_not_replaced(joined: list[Engine]) -
     first.run("client", options=["--network", "again"])
     wait_until(lambda: first.inside("client", "ping", "-c1", "-W1", "server"))
     assert first.api("GET", "/networks/again")[1]["Id"] == created
+
+
+STORAGE = f"""
+x-service: &service {{image: "{IMAGE}", command: sleep 1000, stop_signal: SIGKILL}}
+services:
+  db: {{<<: *service, volumes: [/var/lib/data]}}
+  files: {{<<: *service, volumes: ["DIRECTORY:/srv"]}}
+  web: {{<<: *service, volumes: ["DIRECTORY:/srv:ro"], depends_on: [db]}}
+networks:
+  default: {{driver: tulle}}
+"""
+
+
+def test_a_second_database_is_reported(program: str, joined: list[Engine], tmp_path: Path) -> None:
+    """The manual's command for a migration starts none."""
+    first, second = joined
+    text = STORAGE.replace("DIRECTORY", str(tmp_path))
+    compose(program, first, "store", text, "up", "--detach")
+    second.wait_network("store_default")
+    (migration,) = re.findall(r"run a migration.*?`docker compose (run .*?) COMMAND`", PAGE.read_text())
+    compose(program, second, "store", text, *migration.split(), "true")
+    assert second.api("GET", "/containers/store-db-1/json")[0] == 404
+
+    compose(program, second, "store", text, "up", "--detach")
+    evidence = "an anonymous volume", f"the writable bind mount {tmp_path}"
+    for engine in joined:
+        wait_until(lambda: all(each in engine.host.view("status") for each in evidence))  # noqa: B023
+        assert "the service web of store" not in engine.host.view("status")
+    for engine in joined:
+        compose(program, engine, "store", text, "down")
+
+
+PRIORITY = f"""
+services:
+  client:
+    image: {IMAGE}
+    command: sleep 1000
+    stop_signal: SIGKILL
+    networks:
+      back: {{interface_name: back}}
+      vpn: {{interface_name: vpn7, gw_priority: 100}}
+networks:
+  back: {{driver: tulle}}
+  vpn: {{driver: tulle}}
+"""
+
+
+def test_gw_priority_chooses_the_egress_gateway(program: str, joined: list[Engine]) -> None:
+    """Only the second host reaches the site. Docker connects the networks in a random order."""
+    first, second = joined
+    site = second.host.lab.container("site")
+    second.host.ip(
+        f"link add site type veth peer name eth0 netns {site.name}",
+        "address add 192.168.8.1/24 dev site",
+        "link set site up",
+    )
+    site.ip("address add 192.168.8.7/24 dev eth0", "link set eth0 up")
+    compose(program, first, "egress", PRIORITY, "up", "--detach")
+    first.host.tulle("gateway", "add", "192.168.8.0/24", second.host.short, "--network", "egress_vpn")
+    for _ in range(4):
+        assert first.inside("egress-client-1", "ls", "/sys/class/net").split() == ["back", "lo", "vpn7"]
+        assert " dev vpn7 " in first.inside("egress-client-1", "ip", "route", "get", "192.168.8.7")
+        wait_until(lambda: first.inside("egress-client-1", "ping", "-c1", "-W1", "192.168.8.7"))
+        first.docker("restart", "egress-client-1")
+    with pytest.raises(CommandFailed, match="cannot be the name of an interface"):
+        compose(program, first, "egress", PRIORITY.replace("vpn7", "v" * 16), "up", "--detach")

@@ -279,3 +279,16 @@ def test_what_is_not_in_effect_is_reported(pair: list[Engine]) -> None:
     one.docker("rm", "-f", "slip", "lonely", "ledger")
     one.host.tulle("publish", "--remove", "8601")
     wait_until(lambda: not any(text in line for text in expected for line in one.host.report()["Warnings"]))
+
+
+def test_a_container_that_stops_is_not_reported(pair: list[Engine]) -> None:
+    """Docker takes its networks away before it reports that the container has exited."""
+    one = pair[0]
+    serve(one, "brief", "--label", f"{LABEL}=8610:8080", "--stop-signal=KILL")
+    for _ in range(3):
+        wait_until(lambda: read(one.host, one.host, 8610) == "brief")
+        with one.start_docker("stop", "brief") as stop:
+            while stop.poll() is None:
+                assert "is on no tulle network" not in one.host.http("GET", "/report")[1]
+        one.docker("start", "brief")
+    one.docker("rm", "-f", "brief")
