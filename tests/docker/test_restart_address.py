@@ -24,7 +24,12 @@ def test_only_the_same_container_gets_the_address(joined: list[Engine], network:
     assert before not in {address(second, name, network) for name in ("other", "guest")}
     second.docker("start", "web")
     assert address(second, "web", network) == before
+    second.docker("restart", "web")
+    assert address(second, "web", network) == before
     second.inside("other", "ping", "-c", "1", "-w", "20", before)
+    for change in "disconnect", "connect":
+        second.docker("network", change, network, "web")
+    assert address(second, "web", network) != before, "that is how a container gets rid of an address"
 
     names = "web", "other", "guest"
     former = {address(second, name, network): name for name in names}

@@ -138,7 +138,7 @@ def test_chosen_addresses_aliases_and_isolated_networks(hosts: list[PluginHost])
     assert result["interfaces"][0]["mac"] == "02:11:22:33:44:55"
     assert [str(each.ip) for each in box.addresses()] == [wanted]
     assert {str(each) for each in one.knows("www")} == {wanted}
-    assert not one.knows("abcdef012345")
+    assert one.knows("abcdef012345"), "Podman passes the short ID as an alias"
     other = two.container("other")
     plugin = {**Runtime(two).description["plugins"][0], "cniVersion": "1.0.0", "name": "tulle"}
     place = {"NETNS": f"/run/netns/{other.name}", "CONTAINERID": "other", "IFNAME": "eth0"}

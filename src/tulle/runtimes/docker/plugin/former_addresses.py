@@ -72,10 +72,12 @@ class FormerAddresses:
         locked = await _pending(inspections, CROWD_TIMEOUT, at_most=1)
         if len(locked) != 1:
             return None
+        (candidate,) = locked
         for summary in await self._engine.containers():
+            if summary.id == candidate and summary.alive:
+                return None  # it is connected again, which is how it gets rid of an address
             if summary.id not in inspections:
                 inspections[summary.id] = asyncio.create_task(self._inspect(summary.id))
-        (candidate,) = locked
         return candidate if await _pending(inspections, None, at_most=1) == {candidate} else None
 
     async def _inspect(self, container_id: str) -> None:
