@@ -100,7 +100,8 @@ def declared_addresses(site: Site) -> Iterator[Question]:
     else:
         options += ["--opt", "mtu=1200"]
     network = site.network("declared", *options)
-    site.there.start(peer, "--network", network, "--ip", f"{prefix}.11")
+    # For an address in the lowest quarter, tulle would replace the first host's network meanwhile.
+    site.there.start(peer, "--network", network, "--ip", f"{prefix}.77")
     settings = ["--ip", f"{prefix}.10", "--add-host", "printer:192.0.2.9", "--hostname", "box"]
     settings += ["--publish", f"808{site.number}:80"]
     if site.is_docker:
@@ -108,7 +109,7 @@ def declared_addresses(site: Site) -> Iterator[Question]:
     site.here.start(client, "--network", network, *settings)
     ask = _asker(site, client, SUBNET=prefix, NAME=peer)
     yield "`ipv4_address`", ask(f"ip -o -4 address show | grep -o '{prefix}.10/24'")
-    yield "A peer's `ipv4_address`", ask(f"timeout 5 wget -qO- {prefix}.11")
+    yield "A peer's `ipv4_address`", ask(f"timeout 5 wget -qO- {prefix}.77")
     if site.is_docker:
         yield "`gateway`", ask(_pings(f"{prefix}.1"))
     yield "MTU option", ask("cat /sys/class/net/eth0/mtu")
