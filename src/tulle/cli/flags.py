@@ -151,7 +151,7 @@ FLAGS = (
     Flag("tlscert", "FILE", "Proxy: certificate of the proxy."),
     Flag("tlskey", "FILE", "Proxy: private key of the proxy."),
     Flag("bridge", "NAME", "Name of the bridge.", "{bridge}"),
-    Flag("interface", "NAME", "Interface in containers. Docker networks have eth0 by default.", "{interface}"),
+    Flag("interface", "NAME", "Interface in containers; by default eth0 on Docker networks.", "{interface}"),
     Flag("log_level", "LEVEL", "debug, info, warning or error.", "info"),
 )
 
