@@ -60,8 +60,8 @@ class Site:
         return f"{role}{self.number}"
 
     def prefix(self, subnet: int) -> str:
-        """The first three bytes of one of the site's subnets."""
-        return f"192.168.{self.number}{subnet}"
+        """The first three bytes of one of the site's subnets, which are outside of the engines' pools."""
+        return f"10.60.{self.number}{subnet}"
 
     def network(self, role: str, *options: object) -> str:
         """Create a network, and return its name when both engines have it."""
