@@ -105,7 +105,7 @@ def declared_addresses(site: Site) -> Iterator[Question]:
     settings = ["--ip", f"{prefix}.10", "--add-host", "printer:192.0.2.9", "--hostname", "box"]
     settings += ["--publish", f"808{site.number}:80"]
     if site.is_docker:
-        settings += ["--link-local-ip", "169.254.8.8", "--domainname", "corp"]
+        settings += ["--link", f"{peer}:other", "--domainname", "corp"]
     site.here.start(client, "--network", network, *settings)
     ask = _asker(site, client, SUBNET=prefix, NAME=peer)
     yield "`ipv4_address`", ask(f"ip -o -4 address show | grep -o '{prefix}.10/24'")
@@ -126,10 +126,13 @@ def declared_addresses(site: Site) -> Iterator[Question]:
         lambda: site.here("network", "inspect", "--format", "{{.Labels.team}}", network).stdout.strip(),
     )
     if site.is_docker:
-        yield "`link_local_ips`", ask("ip -o -4 address show | grep -c 169.254.8.8")
+        yield "`links`", ask("timeout 5 wget -qO- other")
         yield "`domainname`", ask("hostname -f")
         dynamic = site.name("dynamic")
-        site.here.start(dynamic, "--network", network)
+        site.here.start(dynamic, "--network", network, "--link-local-ip", "169.254.8.8")
+        ask = _asker(site, dynamic)
+        yield "`link_local_ips`", ask("ip -o -4 address show | grep -c 169.254.8.8")
+        yield "Names resolve with `link_local_ips`", ask(_succeeds(f"timeout 3 wget -qO- {peer}"))
         is_spared = site.here.endpoint(dynamic, network)["IPAddress"] != f"{prefix}.2"
         yield "`aux_addresses`", _fixed("yes" if is_spared else "no")
 
