@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import yaml
 
-from lab import helm
+from lab import helm, run
 from lab.kubernetes import ROOT
 from tulle.config.options import parse_options
 
@@ -39,10 +39,12 @@ def test_the_chart_is_valid_and_has_the_version_of_tulle() -> None:
     assert chart["version"] == chart["appVersion"] == VERSION
 
 
-def test_the_manifest_equals_the_chart() -> None:
-    rendered = render(image={"pullPolicy": "IfNotPresent"})
-    assert pod_of(rendered)["metadata"]["labels"].pop("app.kubernetes.io/version") == VERSION
-    assert rendered == objects_in((ROOT / "packaging/kubernetes/tulle.yaml").read_text())
+@pytest.mark.parametrize(("registry", "repository"), [("lab.invalid", "lab.invalid/tulle"), ("", "")])
+def test_the_manifest_equals_the_chart(registry: str, repository: str) -> None:
+    run([ROOT / "scripts/kubernetes-manifest", registry])
+    manifest = objects_in((ROOT / "build/tulle.yaml").read_text())
+    assert manifest == render(image={"repository": repository})
+    assert pod_of(manifest)["metadata"]["labels"]["app.kubernetes.io/version"] == VERSION
 
 
 @pytest.mark.parametrize(
@@ -61,6 +63,7 @@ def test_only_an_image_with_a_repository_is_pulled(image: dict[str, str], name: 
 def test_values_become_options_of_the_daemon() -> None:
     objects = render(
         podRange="10.8.0.0/16",
+        ipFamilies=["ipv4", "ipv6"],
         mtu=8916,
         trustedSubnets=["192.0.2.0/24", "2001:db8::/64"],
         env=[{"name": "TULLE_LOG_LEVEL", "value": "debug"}],
@@ -70,6 +73,7 @@ def test_values_become_options_of_the_daemon() -> None:
         {entry["name"].removeprefix("TULLE_").lower(): entry.get("value") for entry in container["env"]}
     )
     assert (str(options.ipalloc_range), options.mtu, options.log_level) == ("10.8.0.0/16", 8916, "debug")
+    assert options.ip_families == "ipv4,ipv6"
     assert list(map(str, options.trusted_subnets)) == ["192.0.2.0/24", "2001:db8::/64"]
 
 
@@ -104,6 +108,7 @@ def test_values_of_the_pod_and_the_pod_monitor() -> None:
     [
         ("--set=podrange=10.8.0.0/16", "podrange"),
         ("--set=podRange=10.8.0.0", "podRange"),
+        ("--set=ipFamilies={ipv6}", "ipFamilies"),
         ("--set=mtu=100", "mtu"),
         ("--set=trustedSubnets=192.0.2.0/24", "trustedSubnets"),
         ("--set=image.repo=tulle", "repo"),

@@ -8,8 +8,10 @@ image:
 # Such as [{name: registry}].
 imagePullSecrets: []
 
-# The IPv4 range of pods. Empty: the cluster's range. Set it before the first start.
+# The IPv4 range of pods. Empty: the cluster's range. To change it later, see "Changing the pod range" in the manual.
 podRange: ""
+# [ipv4] or [ipv4, ipv6]. Empty: the cluster's address families.
+ipFamilies: []
 # The MTU of pods. 0: tulle's default.
 mtu: 0
 # Traffic between nodes in these subnets is not encrypted, and uses kernel VXLAN.

@@ -37,6 +37,9 @@ spec:
             {{- with .Values.podRange }}
             - {name: TULLE_IPALLOC_RANGE, value: {{ quote . }}}
             {{- end }}
+            {{- with .Values.ipFamilies }}
+            - {name: TULLE_IP_FAMILIES, value: {{ join "," . | quote }}}
+            {{- end }}
             {{- with .Values.mtu }}
             - {name: TULLE_MTU, value: {{ quote . }}}
             {{- end }}
