@@ -1,6 +1,7 @@
 """What must not work, and what is said about it."""
 
 import re
+from collections import Counter
 
 import pytest
 
@@ -25,8 +26,8 @@ def test_a_password_that_differs_is_the_reason_at_both_ends_each_time(
     lab: Lab, theirs: tuple[str, ...], reasons: tuple[str, str]
 ) -> None:
     one, two = lab.make_hosts(2)
-    one.launch("--password", "correct")
-    two.launch(*theirs, one)
+    one.launch("--password", "correct", "--log-level", "debug")
+    two.launch(*theirs, "--log-level", "debug", one)
     shown = set()
 
     def refused(host: Host, reason: str) -> bool:
@@ -38,6 +39,9 @@ def test_a_password_that_differs_is_the_reason_at_both_ends_each_time(
             lambda host=host, reason=reason: refused(host, reason), what="four refusals with the reason"
         )
         assert "reset by peer" not in host.log.read_text()
+        lines = [line for line in host.log.read_text().splitlines() if reason in line]
+        said = Counter(line.partition(": ")[2] for line in lines if " INFO " in line)
+        assert set(said.values()) == {1}, "repetitions are only logged at debug level"
     assert all(reasons[1] in text for text in shown - {""}), shown
     assert len(one.report()["Router"]["Peers"]) == 1
 

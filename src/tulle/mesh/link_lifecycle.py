@@ -31,6 +31,7 @@ from tulle.mesh.links.handshake import (
 )
 from tulle.mesh.links.peer_timeouts import PeerTimeouts
 from tulle.mesh.links.problems import RENAME, ProblemKind, Problems
+from tulle.mesh.links.repeated_failures import Failure, RepeatedFailures
 from tulle.mesh.links.required_settings import Disagreement, RequiredSetting, as_features, check_settings
 from tulle.mesh.links.table import LinkTable, Survivor, choose_survivor
 from tulle.mesh.mesh_events import Address, CloseLink, LinkDown, LinkId, LinkUp, Log, MeshEvent
@@ -84,6 +85,7 @@ class LinkLifecycle:
         self.channel_names: list[str] = []
         """The gossip channels that the handshake announces."""
         self._peer_timeouts = PeerTimeouts()
+        self._failures = RepeatedFailures()
         self._wake_at = math.inf
         self._conn_ids: dict[LinkId, int] = {}
 
@@ -167,6 +169,8 @@ class LinkLifecycle:
     def ended(self, link: Link, reason: str, now: Instant, failure: DialFailure) -> None:
         """Remove a connection that was closed by either end. A duplicate takes its place, if there is one."""
         was_up = self._remove(link, reason, now)
+        if reason != DUPLICATE:
+            self._log_end(link, Failure(link.remote[0], reason, was_up), failure, now)
         self._record(link, was_up, reason, now, failure)
         peer = link.peer
         duplicates = self._links.duplicates(peer) if was_up and peer is not None else []
@@ -352,7 +356,8 @@ class LinkLifecycle:
             )
         )
         link.session.forget_session_key()
-        self._emit(Log("info", f"{describe(link)}: connected"))
+        is_retry = self._failures.expects_refusal(link.remote[0], now.mono)
+        self._emit(Log("debug" if is_retry else "info", f"{describe(link)}: connected"))
         self._connector.connected(link, now)
         self._on_up(link, now)
 
@@ -402,9 +407,16 @@ class LinkLifecycle:
             self.terminations += 1
             self._emit(LinkDown(link.id, link.peer, reason))
             self._on_down(link, now)
-        if reason != DUPLICATE:
-            self._emit(Log("info", f"{describe(link)}: {reason}"))
         return was_up
+
+    def _log_end(self, link: Link, end: Failure, kind: DialFailure, now: Instant) -> None:
+        """Log why a connection has ended. Repeated failures are logged at debug level."""
+        text = f"{describe(link)}: {end.reason}"
+        if end.was_up and kind is not DialFailure.REJECTED:
+            self._failures.forget(end.ip)
+            self._emit(Log("info", text))
+        else:
+            self._emit(Log("info" if self._failures.is_new(end, now.mono) else "debug", text))
 
     def _last_words(self, link: Link, reason: str) -> bytes | None:
         hello = link.hello

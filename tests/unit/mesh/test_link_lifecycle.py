@@ -5,10 +5,10 @@ from ipaddress import ip_network
 import pytest
 
 from mesh.builders import summary
-from mesh.stage import Stage
-from tulle.errors import BadMessage
+from mesh.stage import RecordingChannel, Stage
+from tulle.errors import BadMessage, Incompatible
 from tulle.mesh.links.connection import DUPLICATE_SECONDS, NAME_CHECK_SECONDS, WEAVE_NAME_CHECK_SECONDS
-from tulle.mesh.links.problems import ProblemKind
+from tulle.mesh.links.problems import MEMORY_SECONDS, ProblemKind
 from tulle.mesh.mesh_events import CloseLink, Dial, LinkDown, LinkId, LinkUp, Log, MeshEvent, TransportControl
 from tulle.mesh.peername import PeerName
 from tulle.mesh.views import LinkState, TargetState
@@ -417,3 +417,50 @@ def test_a_dial_that_is_not_wanted_any_more_is_closed() -> None:
     stage = Stage()
     link = stage.dialled(TARGET)
     assert _of(CloseLink, stage.mesh.collect()) == [CloseLink(link, "this target is not wanted any more")]
+
+
+def _logged(stage: Stage) -> list[str]:
+    """The messages since the last call, without those at debug level and without the sender."""
+    lines = [event for event in stage.mesh.collect() if isinstance(event, Log) and event.level != "debug"]
+    return [line.text.partition(": ")[2] for line in lines]
+
+
+def test_a_host_that_is_refused_again_and_again_is_logged_once() -> None:
+    stage = Stage()
+
+    def attempt(port: int) -> list[str]:
+        link = stage.accept(("10.0.0.2", port))
+        assert link is not None
+        stage.receive_hello(link, 1, uid=77)  # with our peer ID
+        return _logged(stage)
+
+    (reason,) = attempt(40000)
+    for port in range(40001, 40100):
+        stage.pass_time(30)
+        assert attempt(port) == []
+    stage.pass_time(MEMORY_SECONDS)
+    assert attempt(40000) == [reason]
+
+
+def test_so_is_a_host_that_is_refused_for_its_gossip() -> None:
+    channel = RecordingChannel()
+    stage = Stage(channels=(channel,))
+
+    def attempt() -> LinkId:
+        stage.pass_time(30)
+        link = stage.meet(2)
+        stage.give(link, GossipMessage(channel.name, PeerName(2), b"red"))
+        return link
+
+    channel.error = Incompatible("another ring")
+    attempt()
+    assert _logged(stage) == ["connected", "another ring"]
+    attempt()
+    assert _logged(stage) == []
+
+    channel.error = None
+    stage.mesh.closed(attempt(), "it has stopped", stage.now)
+    assert _logged(stage) == ["it has stopped"]
+    channel.error = Incompatible("another ring")
+    attempt()
+    assert _logged(stage) == ["connected", "another ring"], "after a working link, a refusal is news again"
