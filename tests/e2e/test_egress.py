@@ -1,8 +1,12 @@
 """Containers of all hosts leave through the hosts that a user chose."""
 
+import ctypes
+import errno
+import os
 import re
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,6 +15,7 @@ from e2e.test_published_ports import Answering, ask
 from e2e.test_released_version import ROOT, released_host
 from lab import Container, Host, Lab, wait_until
 from lab.reach import RESET, attempt
+from tulle.host.bpf.libbpf import libbpf
 
 ROUTER, ROUTER_6 = "192.168.8.7", "fd08::7"
 FAR, FAR_6 = "198.51.100.1", "2001:db8:99::a9fe:3535"
@@ -277,3 +282,26 @@ def test_ports_rules_and_gateways_together(lab: Lab) -> None:
         post(one, "/gateways", subnet="198.51.100.0/24", hosts=["h1"])
         boxes[0].ip("route add default via 169.254.53.53 dev tulle0 onlink")
         leaves(boxes[0], FAR, one)
+
+
+def freeze_prefix_maps(host: Host) -> None:
+    """Let the kernel refuse the daemon's writes to its eBPF maps of prefixes, such as ``gateways``."""
+    assert host.process is not None
+    for descriptor in Path(f"/proc/{host.process.pid}/fdinfo").iterdir():
+        with suppress(FileNotFoundError):  # it has just been closed
+            if found := re.search(r"map_type:\s+11\n.*map_id:\s+(\d+)", descriptor.read_text(), re.DOTALL):
+                opened = libbpf().call("bpf_map_get_fd_by_id", int(found[1]))
+                assert ctypes.CDLL("libbpf.so.1").bpf_map_freeze(opened) in (0, -errno.EPERM)  # or frozen
+                os.close(opened)
+
+
+def test_commands_fail_if_the_kernel_refuses_the_routes(lab: Lab, servers: ExitStack) -> None:
+    (host,) = lab.cluster(1)
+    site_behind(host, servers)
+    host.tulle("gateway", "add", "192.168.20.0/24", "h1")
+    freeze_prefix_maps(host)
+    assert "nothing was changed" in host.refuses("gateway", "add", "192.168.21.0/24", "h1").stderr
+    assert list(gateways(host)) == ["192.168.20.0/24"]
+    assert "the kernel refused" not in warnings(host)
+    assert "kernel may still have its routes" in host.refuses("gateway", "rm", "192.168.20.0/24").stderr
+    assert "the kernel refused the routes" in warnings(host)

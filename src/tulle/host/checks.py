@@ -51,6 +51,8 @@ class Check:
         """The callers of ``catch_up`` that no call has served yet."""
         self.was_requested = False
         """Whether a request has caused the present call, and not only a timer."""
+        self.error = ""
+        """Why the last call failed; "" if it succeeded."""
 
     def request(self, *_cause: object) -> None:
         """Something may have changed."""
@@ -90,8 +92,9 @@ class Check:
             try:
                 result = self._work()
                 pause = await result if isinstance(result, Awaitable) else result
-                failure, retry = "", RETRY_DELAY
+                failure, retry, self.error = "", RETRY_DELAY, ""
             except Exception as error:
+                self.error = str(error) or repr(error)
                 if repr(error) != failure:
                     self._log(error)
                 failure, pause, retry = repr(error), retry, min(2 * retry, self._longest)

@@ -58,6 +58,13 @@ class GatewayReport(msgspec.Struct, frozen=True):
     problem: str = ""
 
 
+class GatewayChange(msgspec.Struct, frozen=True):
+    """A gateway that was set, and the settings that it replaced."""
+
+    new: Gateway
+    former: Sequence[Gateway]
+
+
 class _Choice(msgspec.Struct, frozen=True):
     """The active host of a gateway. ``through`` is its name; "" if it is unreachable."""
 
@@ -97,7 +104,9 @@ class EgressGateways:
 
     # -- cluster settings
 
-    async def set(self, subnet: str, hosts: Sequence[str], network: str = "", machine: str = "") -> None:
+    async def set(
+        self, subnet: str, hosts: Sequence[str], network: str = "", machine: str = ""
+    ) -> GatewayChange:
         """Route the containers of a network to a subnet through the first of these hosts that works.
 
         ``machine``: the address that the health check pings. Raises UserError and StorageError.
@@ -126,6 +135,15 @@ class EgressGateways:
         for gateway in former:
             if gateway != new:
                 self._node.settings.remove(gateway)
+        await self._runner.saved()
+        return GatewayChange(new, former)
+
+    async def undo(self, change: GatewayChange) -> None:
+        """Restore the settings before ``set``. Raises UserError and StorageError."""
+        for gateway in change.former:
+            self._node.settings.add(secrets.token_bytes(ID_SIZE), gateway)
+        if change.new not in change.former:
+            self._node.settings.remove(change.new)
         await self._runner.saved()
 
     async def remove(self, subnet: str, network: str = "") -> None:
