@@ -33,6 +33,7 @@ def test_a_full_disk(lab: Lab) -> None:
     one.tulle("gateway", "192.168.8.0/24", one.short)
     one.tulle("network", "create", "shop")
     filler = fill(one)
+    wait_until(lambda: "the disk is full" in one.view("status"), what="it is reported before a write fails")
     late = one.container("late")
     failed = one.refuses("attach", late.reference)
     assert "written" in failed.stderr or "full" in failed.stderr, failed

@@ -17,6 +17,7 @@ import errno
 import fcntl
 import logging
 import os
+import shutil
 import sqlite3
 import tempfile
 import threading
@@ -201,6 +202,15 @@ class Store:
                 os.posix_fallocate(trial.fileno(), 0, size)
         except OSError as error:
             raise StorageError(self._explain(error)) from error
+
+    def check_free_space(self) -> None:
+        """Like ``check_room``, but writes only if the disk looks full: root may have reserved blocks."""
+        try:
+            free = shutil.disk_usage(self.path.parent).free
+        except OSError as error:
+            raise StorageError(self._explain(error)) from error
+        if free < _ROOM:
+            self.check_room()
 
     def close(self) -> None:
         """Close the file and release the lock. May be called twice."""

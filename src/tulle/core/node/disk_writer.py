@@ -50,10 +50,11 @@ class DiskWriter:
         await self._thread.run(self.store.check_room)
 
     async def _check_files(self) -> None:
-        """Find out whether the state file was deleted or made read-only."""
+        """Find out whether the state file was deleted or made read-only, or the disk is full."""
         try:
             for repaired in await self._thread.run(self.store.check_files):
                 log.error("%s", repaired)
+            await self._thread.run(self.store.check_free_space)
         except StorageError as error:
             if str(error) != self.problem:
                 log.error("%s", error)
