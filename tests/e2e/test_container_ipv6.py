@@ -1,11 +1,15 @@
 """IPv6 between containers: each has an address beside its IPv4 address, on every network."""
 
 import socket
+from contextlib import suppress
 from ipaddress import IPv6Address
 
 from lab import Container, Host, Lab, wait_until
+from lab.wiretap import Wiretap
 
 PORT = 8006
+IPV6 = socket.htons(0x86DD)
+"""A packet socket for one protocol gets only incoming frames."""
 
 
 def ipv6(address: object) -> IPv6Address:
@@ -49,6 +53,25 @@ def test_containers_find_and_reach_each_other(pair: list[Host]) -> None:
     wait_until(lambda: client.resolve_ipv6("six") == [ipv6(address)], what="the name has it again")
     two.tulle("detach", server.reference)
     wait_until(lambda: client.resolve_ipv6("six") == [])
+
+
+def test_a_container_does_not_receive_its_own_announcement(pair: list[Host]) -> None:
+    """The kernel would log "advertised our address", like an address conflict."""
+    host = pair[0]
+    box, neighbour = host.container("announced"), host.container("hearing")
+    host.attach(neighbour)
+
+    def announcements(wire: Wiretap) -> int:
+        advertisements = [frame for frame in wire.frames if frame[20:21] + frame[54:55] == bytes([58, 136])]
+        return sum(frame[0] & 1 and frame[62:78] == address.packed for frame in advertisements)
+
+    with Wiretap(neighbour, "tulle0") as heard, box.socket(socket.AF_PACKET, socket.SOCK_RAW, IPV6) as own:
+        address = ipv6(host.attach(box).ip)
+        wait_until(lambda: announcements(heard), what="the other container gets the announcement")
+        own.settimeout(0.2)
+        with suppress(TimeoutError):
+            while frame := own.recv(2000):
+                assert (frame[54], frame[62:78]) != (136, address.packed)
 
 
 def test_nobody_takes_the_address_of_another(pair: list[Host]) -> None:

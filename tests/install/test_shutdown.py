@@ -19,6 +19,20 @@ systemctl daemon-reload
 systemctl start docker
 """
 """Only the order of the units matters. This one holds up the shutdown at the moment when containers stop."""
+QUADLET = r"""
+cat >/etc/systemd/system/web.service <<END
+[Unit]
+After=tulle.service
+[Service]
+ExecStart=/bin/sleep infinity
+ExecStop=/bin/touch /run/web-stops
+[Install]
+WantedBy=default.target
+END
+systemctl daemon-reload
+systemctl enable --now web
+"""
+"""With the dependencies of a Quadlet unit, as tulle's and Podman's manuals show them."""
 MAIN_PROCESS = "systemctl show --property=MainPID --value tulle"
 
 
@@ -27,7 +41,7 @@ def test_a_shutdown_drains_and_a_restart_does_not(lab: Lab, debian_packages: tup
     (observer,) = lab.cluster(1)
     machine = Debian(lab, "bookworm")
     machine.sh(f"dpkg --install {machine.put(debian_packages[0])}; tulle enable {observer.address}")
-    machine.sh(ENGINE)
+    machine.sh(ENGINE + QUADLET)
 
     def drains() -> list[dict[str, object]]:
         return list(json.loads(observer.http("GET", "/drains")[1])["drains"])
@@ -48,7 +62,13 @@ def test_a_shutdown_drains_and_a_restart_does_not(lab: Lab, debian_packages: tup
     wait_connected()
     assert drains() == []
 
-    machine.sh("systemctl start --no-block poweroff.target")
-    wait_until(lambda: machine.sh("test -e /run/engine-stops", check=False).returncode == 0, 120)
+    daemon = machine.sh(MAIN_PROCESS).stdout.strip()  # paused, it holds up the drain
+    machine.sh(f"kill -STOP {daemon}; systemctl start --no-block poweroff.target")
+    is_draining = "systemctl show --property=SubState --value tulle-drain"
+    wait_until(lambda: machine.sh(is_draining).stdout == "stop\n", 120, "the drain begins")
+    assert machine.sh("systemctl is-active web docker").stdout.split() == ["active", "active"]
+    machine.sh(f"kill -CONT {daemon}")
+    have_stopped = "test -e /run/engine-stops -a -e /run/web-stops"
+    wait_until(lambda: machine.sh(have_stopped, check=False).returncode == 0, 120)
     assert drains() == [{"host": machine.host.short, "for_shutdown": True}]
     machine.sh("systemctl is-active tulle")
