@@ -28,7 +28,10 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class RejectTable:
-    """The nftables table for packets from a bridge: a ``KernelObject``. The rules need Linux 5.11."""
+    """The nftables table for packets from a bridge: a ``KernelObject``.
+
+    The rules need Linux 5.11 with ``CONFIG_NFT_REJECT_NETDEV``, which Debian 12 and 13 lack.
+    """
 
     bridge: str
     kind: ClassVar[str] = "firewall"
