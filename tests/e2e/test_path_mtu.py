@@ -145,3 +145,11 @@ def test_containers_soon_forget_that_it_was_narrow(pair: Pair, flow: Flow) -> No
 def told(box: Container, address: str) -> str:
     """What the container's kernel knows of the way."""
     return box.run("ip", "route", "get", address).stdout
+
+
+@pytest.mark.parametrize(("options", "is_advised"), [((), True), (("--mtu", "1340"), False)])
+def test_init_says_which_mtu_fits_the_uplink(lab: Lab, options: tuple[str, ...], is_advised: bool) -> None:
+    host = lab.host(mtu=1450)
+    host.ip("route add default via 10.99.0.200")
+    assert ("tulle set --mtu 1340" in host.tulle("init", *options)) == is_advised
+    host.tulle("stop")

@@ -61,6 +61,9 @@ def test_metrics_and_json_of_a_connection_that_works_and_then_does_not(lab: Lab)
 
     wait_until(reason, what="the reason")  # there is none while it tries again
     wait_until(lambda: "it may be restarting" in one.view("status"), what="no advice to remove it")
+    one.stop()
+    one.relaunch()
+    wait_until(lambda: "has not been reached since this daemon started" in one.view("status"))
 
 
 def test_a_group_may_look_but_change_nothing(lab: Lab) -> None:

@@ -30,7 +30,8 @@ def test_containers_reach_each_other_through_user_space(lab: Lab) -> None:
         "status"
     )
     assert "DataPath: user space (slower): eBPF is missing: allow the bpf system call" in two.view("status")
-    assert "DataPath: kernel\n" in three.view("status")
+    assert three.report()["Router"]["DataPath"] == "kernel"
+    wait_until(lambda: "DataPath: sleeve (slower) between hosts" in three.view("status"))
 
     boxes = [host.container("box") for host in hosts]
     addresses = [host.attach(box, "--hostname", "box").ip for host, box in zip(hosts, boxes, strict=True)]

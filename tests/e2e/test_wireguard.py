@@ -62,6 +62,39 @@ def test_the_kernel_encrypts(lab: Lab) -> None:
     for host in hosts:
         wait_until(lambda host=host: transports(host) == {"wireguard"}, 60, "WireGuard carries")  # type: ignore[misc]
     wait_until(lambda: here.pings(address, size=FULL_SIZE, whole=True), what="a ping of full size")
+    assert f" mtu={1376 if one.address.version == 4 else 1358} path-mtu=1500 " in one.view("connections")
+
+
+def fragmented(host: Host) -> int:
+    """How many IPv4 packets the host has fragmented."""
+    names, values = (line.split() for line in host.run("head", "-n2", "/proc/net/snmp").stdout.splitlines())
+    return int(values[names.index("FragOKs")])
+
+
+def test_status_gives_the_mtu_that_fits_the_underlay(lab: Lab) -> None:
+    one, two = hosts = [lab.host(mtu=1450) for _ in range(2)]
+
+    def launch(*options: str) -> None:
+        one.begin_launch("--password", PASSWORD, *options)
+        two.begin_launch("--password", PASSWORD, *options, one)
+        for host in hosts:
+            host.wait_ready()
+        wait_until(lambda: transports(one) == transports(two) == {"wireguard"}, 60, "WireGuard is used")
+
+    launch()
+    assert " mtu=1326 path-mtu=1450 " in one.view("connections")
+    assert "run `tulle set --mtu 1340` on all hosts" in one.view("status")
+
+    for host in hosts:
+        host.stop()
+    launch("--mtu", "1340")
+    here, there = one.container("a"), two.container("b")
+    one.attach(here)
+    address, before = two.attach(there).ip, fragmented(one)
+    wait_until(lambda: here.pings(address, size=1340 - 28, whole=True), what="a ping of full size")
+    assert fragmented(one) == before
+    assert " mtu=1340 path-mtu=1450 " in one.view("connections")
+    assert "fragmented" not in one.view("status")
 
 
 def test_a_new_daemon_recognizes_a_host_without_one(lab: Lab) -> None:

@@ -1,5 +1,6 @@
 """The command ``init``, which starts an encrypted cluster."""
 
+import os
 import secrets
 from collections.abc import Mapping
 from pathlib import Path
@@ -10,10 +11,13 @@ from tulle.cli import new_host, service
 from tulle.cli.flags import shared_options
 from tulle.cli.password_file import read_new_password, read_password
 from tulle.cli.running_cluster import require_same_cluster
+from tulle.cli.service_options import current_options
 from tulle.cli.session import Session, if_needed_option, inform, json_option, say_result, text_output
 from tulle.cli.settings_file import PASSWORD, PEERS, SETTINGS, is_set
+from tulle.cli.uplink_mtu import uplink_note
 from tulle.errors import UserError
 from tulle.host import safeguards
+from tulle.mtu import DEFAULT_MTU
 
 
 @click.command()
@@ -70,6 +74,14 @@ def _start(
     chosen = secrets.token_urlsafe(18) if password_file is None else read_new_password(password_file)
     new_host.start(ctx, shared, password=chosen)
     inform("only hosts that you add or invite can join: `tulle host add root@HOST`, or `tulle host invite`")
+    if note := uplink_note(_chosen_mtu(session, shared)):
+        inform(note)
+
+
+def _chosen_mtu(session: Session, shared: Mapping[str, str | None]) -> int:
+    """The MTU with which the daemon has started, and which is therefore a number."""
+    variables = service.variables() if service.manages(session) else os.environ
+    return int(str(shared.get("mtu") or current_options(variables).get("mtu") or DEFAULT_MTU))
 
 
 def _check_settings() -> None:

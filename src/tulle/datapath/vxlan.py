@@ -40,15 +40,10 @@ from tulle.datapath.watch import Watch
 from tulle.errors import BadMessage
 from tulle.instant import Instant
 from tulle.mesh.mesh_events import LinkId
+from tulle.mtu import IPV6_OVERHEAD, VXLAN_OVERHEAD
 
 ACKNOWLEDGE = 0
 """The tag of the control message "your heartbeats arrive"."""
-
-OVERHEAD = 50
-"""Bytes that a tunnel adds to a packet: headers of IP, UDP, VXLAN and the inner Ethernet."""
-
-IPV6_OVERHEAD = 20
-"""Additional bytes over IPv6."""
 
 
 class _Path(msgspec.Struct):
@@ -158,7 +153,7 @@ class VxlanTransport:
         path = self._paths.get(link)
         if path is None or path.established or not path.echoes.small_passes:
             return None
-        return self._mtu + OVERHEAD + IPV6_OVERHEAD * (":" in path.neighbour.remote_ip)
+        return self._mtu + VXLAN_OVERHEAD + IPV6_OVERHEAD * (":" in path.neighbour.remote_ip)
 
     def check_now(self, link: LinkId, now: Instant) -> None:
         path = self._paths.get(link)

@@ -19,7 +19,7 @@ from tulle.datapath.due_times import DueTimes
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.datapath.tables import Hop, ShortId
 from tulle.datapath.transport import Neighbour, TransportState, TransportStatus
-from tulle.datapath.vxlan import OVERHEAD, VxlanTransport
+from tulle.datapath.vxlan import VxlanTransport
 from tulle.instant import Instant
 from tulle.mesh.mesh_events import LinkId
 from tulle.mesh.peername import PeerName
@@ -35,10 +35,6 @@ RENEWAL = 30.0
 """Seconds between attempts with a peer that does not reply. For each, the kernel forgets the peer and begins
 anew: it refuses handshakes with an earlier time than the last handshake, so two hosts whose clocks were set
 back by a day would not connect for a day."""
-
-_OVERHEAD_6, _BLOCK = 80, 16
-"""Bytes that WireGuard adds to a packet over IPv6, after padding it to a multiple of the second number."""
-_USUAL_MTU = 1500
 
 
 def inside_address(key: bytes) -> str:
@@ -195,13 +191,8 @@ class WireguardTransport(VxlanTransport):
         return None
 
     def status(self, link: LinkId) -> TransportStatus:
-        """See ``VxlanTransport``. Over IPv6, the MTU applies to packets that are not fragmented."""
         status = super().status(link)
-        works = status.state is TransportState.ESTABLISHED
-        mtu = status.mtu
-        if works and ":" in self._known[link].neighbour.remote_ip:
-            mtu = min(self._mtu, (_USUAL_MTU - _OVERHEAD_6) // _BLOCK * _BLOCK - OVERHEAD)
-        return replace(status, encrypted=works, mtu=mtu)
+        return replace(status, encrypted=status.state is TransportState.ESTABLISHED)
 
     def _inside(self, neighbour: Neighbour) -> Neighbour:
         """The neighbour with its address inside WireGuard, where no NAT changes addresses."""

@@ -153,7 +153,7 @@ def _each_connection(report: Report, links: list[ConnectionReport]) -> Iterator[
     )
     yield family(
         "tulle_connection_path_mtu_bytes",
-        "Underlay MTU that the transport in use has measured.",
+        "Underlay MTU, if the transport in use knows it.",
         [link.attrs.path_mtu for link in links],
     )
     yield family(

@@ -5,10 +5,12 @@ from ipaddress import IPv4Address, IPv4Network
 
 from tulle.advice import DAEMON_PODS, by_place
 from tulle.mesh.views import DialFailure
+from tulle.mtu import fitting_mtu
 from tulle.names.catalog import Owner, owner_of
 from tulle.names.short_names import some_of
 from tulle.report.schema import (
     ConnectionReport,
+    DirectPathReport,
     IpamReport,
     Report,
     label,
@@ -32,6 +34,7 @@ def find_problems(report: Report) -> list[str]:
         # this host is not a member, so the missing connections are not the other hosts' problem
         return problems
     problems += _about_connections(report)
+    problems += _about_fragments(report)
     problems += _about_members(report)
     problems += _about_domains(report)
     if report.ipam is not None:
@@ -201,6 +204,28 @@ def about_paths(report: Report) -> list[str]:
     return problems
 
 
+def _about_fragments(report: Report) -> list[str]:
+    """Paths on which WireGuard fragments every full-size packet."""
+    known = nicknames(report)
+    paths: list[ConnectionReport | DirectPathReport] = [
+        *report.router.connections,
+        *report.router.direct_paths,
+    ]
+    fitting = {
+        known.get(path.peer) or path.address: fitting_mtu(path.attrs.path_mtu, ipv6="[" in path.address)
+        for path in paths
+        if path.attrs.name == "wireguard" and path.attrs.path_mtu is not None
+    }
+    too_small = [host for host, mtu in fitting.items() if mtu < report.mtu]
+    if not too_small:
+        return []
+    return [
+        f"full-size packets to {some_of(too_small)} are fragmented, which is slow: the MTU {report.mtu} does"
+        f" not fit the underlay; run `tulle set --mtu {min(fitting.values())}` on all hosts, and restart the"
+        " containers"
+    ]
+
+
 def _main_reason(reasons: list[str]) -> str:
     """The most common reason among these connections, or where to find all reasons."""
     reason, number = Counter(reasons).most_common(1)[0]
@@ -300,6 +325,8 @@ def _missing(report: Report, ipam: IpamReport, share: Share, unique: bool) -> st
     if any(connection.failure == DialFailure.CLOSED for connection in failed):
         return f"peer {who} owns {owned}, and its host responds, but no daemon runs there. {start}"
     if share.peer in report.router.awaited:
+        if all(unreachable.name != share.peer for unreachable in report.router.unreachable):
+            return f"peer {who} has not been reached since this daemon started, and owns {owned}{reason}"
         return (
             f"peer {who} has been unreachable for a short time and owns {owned}{reason}; it may be restarting"
         )

@@ -75,7 +75,7 @@ class TransportAttempt(msgspec.Struct, frozen=True, kw_only=True):
 class ConnectionAttrs(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Details of an established connection. ``name`` is the transport in use, ``mtu`` the containers' MTU.
 
-    New: ``path_mtu`` (of the underlay, if measured), ``rtt`` in milliseconds, ``loss`` (share of lost
+    New: ``path_mtu`` (of the underlay, if known), ``rtt`` in milliseconds, ``loss`` (share of lost
     packets, 0 to 1), ``reason`` (why no better transport is in use) and ``transports``.
     """
 

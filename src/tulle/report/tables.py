@@ -148,11 +148,18 @@ def _router_section(report: Report) -> list[tuple[str, str]]:
 
 
 def _data_path(router: RouterReport) -> str:
-    if not router.data_path_reason:
-        return router.data_path
-    return (
-        f"{router.data_path}{'' if router.data_path == 'kernel' else ' (slower)'}: {router.data_path_reason}"
-    )
+    reason = f": {router.data_path_reason}" if router.data_path_reason else ""
+    if router.data_path != "kernel":
+        return f"{router.data_path} (slower){reason}"
+    transports = [
+        connection.attrs.name for connection in router.connections if connection.state == "established"
+    ]
+    transports += [path.attrs.name for path in router.direct_paths if path.state == "direct"]
+    if "sleeve" not in transports:
+        return f"kernel{reason}"
+    if set(transports) == {"sleeve"}:
+        return f"sleeve (slower) between hosts, kernel within this host{reason}"
+    return f"sleeve (slower) to {transports.count('sleeve')} of {len(transports)} hosts, else kernel{reason}"
 
 
 def _direct_path_rows(direct_paths: Sequence[DirectPathReport]) -> list[tuple[str, str]]:

@@ -119,14 +119,6 @@ def test_only_encrypted_links_use_wireguard() -> None:
     assert (book.transport.hop(LINK), book.transport.changed_peers()) == (None, frozenset())
 
 
-def test_over_ipv6_the_largest_packets_are_fragmented() -> None:
-    """1358 and the headers are 1488 bytes; one more, and WireGuard fills up to 1504."""
-    book = Book()
-    book.transport.link_up(replace(SECRET, remote_ip="fd00::2"), NOW)
-    assert book.answer() == [Established(LINK, 1376)]
-    assert book.transport.status(LINK).mtu == 1358
-
-
 def test_a_host_behind_nat_speaks_first() -> None:
     for outbound, endpoint in ((False, None), (True, UdpAddress("10.0.0.2", 7000))):
         book = Book()

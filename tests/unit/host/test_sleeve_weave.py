@@ -23,10 +23,11 @@ from tulle.datapath.sleeve.weave import heartbeat
 from tulle.datapath.sleeve.weave_packet import WeaveFrame, decode_frames, encode_frame, overlay_mtu, sender_of
 from tulle.datapath.tables import ShortId
 from tulle.datapath.tap_frame import DATA
+from tulle.host.path_mtu import path_mtu
 from tulle.host.sleeve.msghdr import Vectors
 from tulle.host.sleeve.udp import Buffer, UdpSocket
 from tulle.host.sleeve.vnet_header import TAP_HEADER, VNET
-from tulle.host.sleeve.weave import WeaveFormat, WeaveTraffic, path_mtu
+from tulle.host.sleeve.weave import WeaveFormat, WeaveTraffic
 from tulle.mesh.peername import PeerName
 
 A, B, C = (PeerName(0x020000000000 + number) for number in (1, 2, 3))
@@ -216,7 +217,7 @@ def test_messages_arrive_whatever_their_source(ends: tuple[End, End]) -> None:
 def test_a_refused_message_tells_what_passes(ends: tuple[End, End]) -> None:
     here, _ = ends
     here.path.message(SendMessage(PathId(1), THERE, bytes(60000)))
-    assert here.net.reports == [SendRefused(PathId(1), path_mtu(THERE) or 0)]
+    assert here.net.reports == [SendRefused(PathId(1), path_mtu(THERE.ip) or 0)]
     here.path.message(SendMessage(PathId(1), THERE, bytes(60001), df=False))
     assert len(here.net.reports) == 1
     assert [df for _, df in here.net.sent] == [False]
@@ -300,8 +301,8 @@ def test_recorded_datagrams_give_their_frames(run: str) -> None:
 
 
 def test_what_the_kernel_knows_of_paths() -> None:
-    assert path_mtu(UdpAddress("127.0.0.1", 6783)) == 65535
-    assert path_mtu(UdpAddress("no address", 6783)) is None
+    assert path_mtu("127.0.0.1") == 65535
+    assert path_mtu("no address") is None
 
 
 def test_frames_fill_datagrams(ends: tuple[End, End]) -> None:

@@ -166,13 +166,44 @@ def test_a_host_that_answers_is_not_gone(failure: str, state: str, told: str) ->
 
 def test_a_host_that_may_be_restarting_is_not_removed() -> None:
     report = recorded("peer-dead")
-    router = msgspec.structs.replace(report.router, awaited=["02:00:00:00:00:03"])
+    lost = UnreachableReport(name="02:00:00:00:00:03", last_reached="2026-01-01T00:00:00Z")
+    router = msgspec.structs.replace(report.router, awaited=[lost.name], unreachable=[lost])
     report = msgspec.structs.replace(report, router=router)
     (line,) = find_problems(report)
     assert line.endswith(
         "(h3) has been unreachable for a short time and owns 25.0% of the addresses; it may be restarting"
     )
     assert "host rm" not in ipam_status(report)
+
+
+def test_a_new_daemon_does_not_know_how_long_a_host_has_been_away() -> None:
+    report = recorded("peer-dead")
+    router = msgspec.structs.replace(report.router, awaited=["02:00:00:00:00:03"], unreachable=[])
+    (line,) = find_problems(msgspec.structs.replace(report, router=router))
+    assert line.endswith(
+        "(h3) has not been reached since this daemon started, and owns 25.0% of the addresses"
+    )
+
+
+@pytest.mark.parametrize(
+    ("transport", "address", "path_mtu", "advised"),
+    [
+        ("wireguard", "192.0.2.2:6783", 1450, 1340),
+        ("wireguard", "[2001:db8::2]:6783", 1500, 1370),
+        ("wireguard", "192.0.2.2:6783", 1486, None),
+        ("sleeve", "192.0.2.2:6783", 1450, None),
+    ],
+)
+def test_an_mtu_that_wireguard_fragments(
+    transport: str, address: str, path_mtu: int, advised: int | None
+) -> None:
+    attrs = ConnectionAttrs(name=transport, path_mtu=path_mtu)
+    connection = ConnectionReport(address=address, outbound=True, state="established", info="", attrs=attrs)
+    report = recorded("three-peers")
+    router = msgspec.structs.replace(report.router, connections=[connection])
+    lines = find_problems(msgspec.structs.replace(report, router=router, mtu=1376))
+    assert len(lines) == (advised is not None)
+    assert all(f"run `tulle set --mtu {advised}` on all hosts" in line for line in lines)
 
 
 def test_too_few_peers_for_an_election() -> None:

@@ -64,7 +64,25 @@ def test_who_was_refused_for_its_addresses_is_in_the_views() -> None:
 )
 def test_the_status_says_what_the_kernel_lacks(path: str, line: str) -> None:
     report = recorded("three-peers")
-    router = msgspec.structs.replace(report.router, data_path=path, data_path_reason="why")
+    router = msgspec.structs.replace(report.router, data_path=path, data_path_reason="why", connections=[])
+    assert f"DataPath: {line}\n" in status_tables.status(msgspec.structs.replace(report, router=router))
+
+
+@pytest.mark.parametrize(
+    ("transports", "line"),
+    [
+        (["fastdp", "wireguard"], "kernel"),
+        (["sleeve", "wireguard"], "sleeve (slower) to 1 of 2 hosts, else kernel"),
+        (["sleeve", "sleeve"], "sleeve (slower) between hosts, kernel within this host"),
+    ],
+)
+def test_the_data_path_includes_the_sleeve(transports: list[str], line: str) -> None:
+    report = recorded("three-peers")
+    connections = [
+        msgspec.structs.replace(connection, attrs=msgspec.structs.replace(connection.attrs, name=name))
+        for connection, name in zip(report.router.connections, transports, strict=True)
+    ]
+    router = msgspec.structs.replace(report.router, connections=connections)
     assert f"DataPath: {line}\n" in status_tables.status(msgspec.structs.replace(report, router=router))
 
 

@@ -7,12 +7,15 @@ from msgspec import structs
 
 from tulle.datapath.tables import ShortId
 from tulle.datapath.transport import TransportState, TransportStatus
+from tulle.datapath.wireguard import WireguardTransport
+from tulle.host.path_mtu import path_mtu
 from tulle.host.userspace.path import DataPath
 from tulle.host.vxlan.device import KernelPath
 from tulle.mesh.mesh import Mesh
 from tulle.mesh.peer_addresses import format_address
 from tulle.mesh.peername import PeerName, format_name
 from tulle.mesh.views import LinkState, LinkView, TargetState, TargetView
+from tulle.mtu import largest_unfragmented
 from tulle.node.direct_paths import DirectPathView
 from tulle.node.nat_traversal.encounter import Path
 from tulle.node.node import Node
@@ -48,6 +51,7 @@ def link_report(node: Node, path: DataPath, link: LinkView, now: float) -> Conne
     encrypted = link.encrypted and not link.both_trusted
     shown = encrypted if node.mesh.config.password is not None else None
     attrs = _attributes(best, dict(statuses).get(best), encrypted, reason, _attempts(best, statuses))
+    attrs = _with_path_mtu(attrs, link.remote[0])
     return ConnectionReport(
         address=address,
         outbound=link.outbound,
@@ -121,6 +125,9 @@ def _direct_path(node: Node, path: DataPath, view: DirectPathView, now: float) -
     encrypted, retry_at = mesh.config.password is not None, encounter.retry_at
     peer = mesh.peers().get(encounter.peer)
     short_id = peer.short_id if peer and direct else None
+    attrs = _attributes(view.transport, view.status, encrypted)
+    if view.endpoint is not None:
+        attrs = _with_path_mtu(attrs, view.endpoint[0])
     return DirectPathReport(
         peer=format_name(encounter.peer),
         nick_name=mesh.nickname(encounter.peer),
@@ -131,7 +138,7 @@ def _direct_path(node: Node, path: DataPath, view: DirectPathView, now: float) -
         reason=encounter.reason,
         tries=encounter.tries,
         retry_in=None if retry_at is None else max(0.0, round(retry_at - now, 1)),
-        attrs=_with_fast_path(_attributes(view.transport, view.status, encrypted), path, short_id),
+        attrs=_with_fast_path(attrs, path, short_id),
         traffic=_traffic(path, short_id),
     )
 
@@ -162,6 +169,15 @@ def _attributes(
         loss=None if status.loss is None else round(status.loss, 5),
         reason=reason,
         transports=list(transports),
+    )
+
+
+def _with_path_mtu(attrs: ConnectionAttrs, address: str) -> ConnectionAttrs:
+    """WireGuard's probes pass in fragments, so only the kernel's route shows which packets fit the path."""
+    if attrs.name != WireguardTransport.name or attrs.mtu is None or (found := path_mtu(address)) is None:
+        return attrs
+    return structs.replace(
+        attrs, mtu=largest_unfragmented(attrs.mtu, found, ipv6=":" in address), path_mtu=found
     )
 
 

@@ -5,7 +5,6 @@ Its datagrams contain ordinary Ethernet frames, so superframes are split and che
 """
 
 import errno
-import socket
 from collections.abc import Callable
 from itertools import chain, groupby
 
@@ -35,12 +34,12 @@ from tulle.datapath.sleeve.weave_packet import (
 )
 from tulle.datapath.tables import ShortId
 from tulle.errors import BadMessage
+from tulle.host.path_mtu import path_mtu
 from tulle.host.sleeve.paths import PathOutputs
 from tulle.host.sleeve.segmentation import packets
 from tulle.host.sleeve.vnet_header import read_tap_header
 from tulle.mesh.peername import PeerName, name_bytes
 
-_IP_MTU = 14
 _NO_ADDRESSES = bytes(ETHERNET_HEADER)
 """The Ethernet header of messages."""
 
@@ -117,7 +116,7 @@ class WeaveTraffic:
         self._sent += 1
         problem = self._outlets.socket.send((datagram,), order.endpoint, order.df)
         if problem == errno.EMSGSIZE and order.df:
-            mtu = path_mtu(order.endpoint)
+            mtu = path_mtu(order.endpoint.ip)
             if mtu is not None:
                 self._outlets.report(SendRefused(self._path, mtu))
 
@@ -199,13 +198,3 @@ class WeaveTraffic:
             return
         for length, some in groupby(datagrams, lambda pieces: len(pieces[0]) + len(pieces[1])):
             self._outlets.socket.send_alike(b"".join(chain.from_iterable(some)), length, self._endpoint)
-
-
-def path_mtu(endpoint: UdpAddress) -> int | None:
-    """The kernel's path MTU for an address; None if there is no route."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as asking:
-        try:
-            asking.connect(endpoint)
-            return asking.getsockopt(socket.IPPROTO_IP, _IP_MTU)
-        except OSError:
-            return None

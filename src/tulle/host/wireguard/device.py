@@ -17,7 +17,6 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from tulle.datapath.vxlan import OVERHEAD
 from tulle.datapath.wireguard import INSIDE, PORT_OFFSET, WireguardPeer, inside_address
 from tulle.errors import UserError
 from tulle.host.netlink import interfaces
@@ -26,6 +25,7 @@ from tulle.host.netlink.requests import KernelRefused, Request, Rtnl
 from tulle.host.reconcile.objects import Address, KernelObject, Route, restore
 from tulle.host.reconcile.routing_rules import RoutingRules, Rule
 from tulle.host.wireguard.netlink import Device, Peer, WireguardSocket
+from tulle.mtu import VXLAN_OVERHEAD
 from tulle.node.nat_traversal.agreement import public_key
 
 NO_MODULE = "this host's kernel has no WireGuard"
@@ -59,7 +59,7 @@ class Wireguard:
         self.name = device_name(bridge)
         self._private = private
         self._port = mesh_port + PORT_OFFSET
-        self._mtu = mtu + OVERHEAD
+        self._mtu = mtu + VXLAN_OVERHEAD
         self._peers: dict[bytes, Peer] = {}
         self._attempts: dict[bytes, int] = {}
 
