@@ -9,6 +9,20 @@ from lab.debian import Debian
 
 ROUTER = "10.99.0.254"
 OF_THE_LAN = f"resolvectl dns eth0 {ROUTER}"
+CLIENT = r"""
+import socket, sys, time
+query = b"id\1\0\0\1\0\0\0\0\0\0\2db\5tulle\10internal\0\0\1\0\1"
+while True:
+    with socket.socket(type=socket.SOCK_DGRAM) as client:
+        client.settimeout(0.5)
+        client.sendto(query, (sys.argv[1], 53))
+        try:
+            reply = client.recv(512)
+            print(socket.inet_ntoa(reply[-4:]) if reply[7] else f"rcode {reply[3] & 15}", flush=True)
+        except TimeoutError:
+            print("no reply", flush=True)
+    time.sleep(0.1)
+"""
 
 
 @pytest.mark.timeout(1800)
@@ -45,3 +59,42 @@ def test_curl_on_the_host(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
     assert one.sh(others).stdout == before, "without the daemon"
     one.sh("tulle reset --force")
     assert "tulle" not in one.sh("resolvectl status").stdout
+
+
+@pytest.mark.timeout(1800)
+def test_no_name_is_denied_while_the_service_restarts(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
+    """Neither to a container, whose own DNS server denies all names, nor to a process of the host."""
+    one, two = Debian(lab, "trixie", packages=["systemd-resolved", "curl", "dbus"]), lab.host()
+    router = lab.container("router")
+    lab.switch.plug(router, "eth0", "prouter")
+    router.ip(f"address add {ROUTER}/24 dev eth0")
+    router.start("dnsmasq", "--keep-in-foreground", "--conf-file=", "--pid-file=", "--local=/#/", "-R")
+    one.sh(f"ip route add default via {ROUTER}; {OF_THE_LAN}")
+    one.sh(f"apt-get install -y {one.put(debian_packages[0])}; tulle enable")
+    two.launch(one.address)
+    address = str(two.attach(two.container("db"), "--hostname", "db").ip)
+    one.sh("ip netns add client; tulle container attach netns:client")
+    logs = {server: lab.directory / server for server in (ROUTER, "127.0.0.53")}
+    for (server, log), place in zip(logs.items(), (("ip", "netns", "exec", "client"), ()), strict=True):
+        command = one.words(*place, "/usr/lib/tulle/bin/python3", "-c", CLIENT, server)
+        with log.open("w") as output:
+            one.host.start(*command, output=output)
+
+    def wait_for_answers() -> None:
+        for log in logs.values():
+            seen = len(log.read_text())
+            wait_until(lambda log=log, seen=seen: address in log.read_text()[seen:], 30, f"{log.name} answers")
+
+    wait_for_answers()
+    since = {log: len(log.read_text()) for log in logs.values()}
+    for restart in (
+        "systemctl restart tulle",
+        "tulle set --dns-ttl 2",
+        f"apt-get install -y {one.put(debian_packages[1])}",
+        "systemctl kill --signal KILL tulle; sleep 1",
+        "systemctl stop tulle; sleep 5; systemctl start tulle",
+    ):
+        one.sh(restart)
+        wait_for_answers()
+        for log, start in since.items():
+            assert "rcode 3" not in log.read_text()[start:], f"NXDOMAIN from {log.name} after {restart}"
