@@ -157,6 +157,12 @@ def compose_labels(service: str, one_off: bool = False) -> list[str]:
     return [f"--label=com.docker.compose.{label}" for label in labels]
 
 
+def listed_as(host: Host, name: str) -> list[tuple[list[str], str, str]]:
+    """The DNS names, state and reason of the containers with this name, on all hosts."""
+    rows = host.json("container", "ls", "--all-hosts")["containers"]
+    return [(sorted(row["dns_names"]), row["state"], row["reason"]) for row in rows if row["name"] == name]
+
+
 def test_one_off_and_stopping_containers_are_clients_but_no_backends(pair: list[Engine]) -> None:
     one, two = pair
     serve(two, "store", "--label", "tulle.allow=app:8080")
@@ -168,6 +174,9 @@ def test_one_off_and_stopping_containers_are_clients_but_no_backends(pair: list[
     wait_until(lambda: backends(two.host, 8550) == 2)
     wait_until(lambda: len(two.host.knows("app")) == 2)
 
+    serve(one, "shell", *compose_labels("app", one_off=True), "--network-alias=app")
+    wait_until(lambda: listed_as(two.host, "shell") == [(["app", "shell"], "not ready", "one-off")])
+
     one.docker("kill", "--signal", "HUP", "shop-app-2")
     one.docker("kill", "--signal", "TERM", "shop-app-1")
     wait_until(lambda: {read(two.host, two.host, 8550) for _ in range(12)} == {"shop-app-2"})
@@ -176,7 +185,7 @@ def test_one_off_and_stopping_containers_are_clients_but_no_backends(pair: list[
     one.docker("kill", "--signal", "TERM", "shop-app-2")
     wait_until(lambda: not read(two.host, two.host, 8550), what="both are stopping")
     wait_until(lambda: read(two.host, two.host, 8550) == "shop-app-2", what="it has survived")
-    one.docker("rm", "-f", "task", "shop-app-1", "shop-app-2")
+    one.docker("rm", "-f", "task", "shell", "shop-app-1", "shop-app-2")
 
 
 def test_a_rule_names_a_container_behind_a_sidecar(pair: list[Engine]) -> None:
@@ -244,6 +253,10 @@ def test_replicas_keep_their_port_on_further_networks_and_lose_it_while_paused(p
     one.docker("pause", "shop-cart-1")
     wait_until(lambda: backends(two.host, 8560) == 1 and len(two.host.knows("cart")) == 1)
     wait_until(lambda: served() == {"shop-cart-2"})
+    names = ["cart", "shop-cart-1", "shop-cart-1.aisle"]
+    wait_until(lambda: listed_as(two.host, "shop-cart-1") == [(names, "not ready", "paused")])
+    records = [row for row in two.host.json("dns", "ls")["records"] if row["container_name"] == "shop-cart-1"]
+    assert [(row["name"], row["reason"]) for row in records] == [(name, "paused") for name in names]
     one.docker("unpause", "shop-cart-1")
     wait_until(lambda: served() == both)
 

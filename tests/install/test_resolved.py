@@ -83,7 +83,9 @@ def test_no_name_is_denied_while_the_service_restarts(lab: Lab, debian_packages:
     def wait_for_answers() -> None:
         for log in logs.values():
             seen = len(log.read_text())
-            wait_until(lambda log=log, seen=seen: address in log.read_text()[seen:], 30, f"{log.name} answers")
+            wait_until(
+                lambda log=log, seen=seen: address in log.read_text()[seen:], 30, f"{log.name} answers"
+            )
 
     wait_for_answers()
     since = {log: len(log.read_text()) for log in logs.values()}
