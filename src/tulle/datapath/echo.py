@@ -125,7 +125,11 @@ class EchoMonitor:
         self.next_probe = self._next_regular = at
 
     def due_probes(self, now: float) -> list[tuple[int, bool]]:
-        """Evaluate replies when ``next_probe`` has come. Returns probes to send as (sequence, full size)."""
+        """Evaluate replies when ``next_probe`` has come. Returns probes to send as (sequence, full size).
+
+        Only the probes of full size decide about the path. The caller may send one smaller if it knows that
+        the size is no obstacle.
+        """
         if now + TIMER_SLACK < self.next_probe:
             return []
         if now - self.next_probe > _MAX_DELAY:

@@ -3,6 +3,9 @@
 Paths to Weave Net's peers are tested with its heartbeats. Paths to tulle peers are tested with echoes that
 the kernel at the other end answers. This detects a lost path within two seconds, and does not depend on the
 other daemon. Heartbeats then only help to find the reason. The kernel transports the frames themselves.
+
+Only an echo of full size shows that the path MTU is large enough. Hosts pay for their traffic, so a working
+path that carries nothing mostly gets small echoes.
 """
 
 import math
@@ -13,7 +16,7 @@ import msgspec
 
 from tulle.datapath import heartbeat
 from tulle.datapath.due_times import DueTimes
-from tulle.datapath.echo import OVERLOADED, SMALL, Echo, EchoMonitor, decode_reply
+from tulle.datapath.echo import INTERVAL, OVERLOADED, SMALL, Echo, EchoMonitor, decode_reply
 from tulle.datapath.heartbeat import Heartbeats
 from tulle.datapath.tables import ShortId, TransportKind, stand_in
 from tulle.datapath.tap_frame import (
@@ -45,6 +48,12 @@ from tulle.mtu import IPV6_OVERHEAD, VXLAN_OVERHEAD
 ACKNOWLEDGE = 0
 """The tag of the control message "your heartbeats arrive"."""
 
+IDLE_SIZE_CHECK = 60.0
+"""Seconds between full-size echoes on a working path without traffic."""
+
+IN_USE_FOR = 1.5 * INTERVAL
+"""Seconds after a report of traffic for which a path is in use: long enough for its next regular echo."""
+
 
 class _Path(msgspec.Struct):
     neighbour: Neighbour
@@ -53,6 +62,9 @@ class _Path(msgspec.Struct):
     established: bool = False
     was_established: bool = False
     silent: bool = False
+    in_use_until: float = -math.inf
+    size_checked_at: float = -math.inf
+    """When the last reply to a full-size echo arrived."""
 
     @property
     def link(self) -> LinkId:
@@ -60,6 +72,12 @@ class _Path(msgspec.Struct):
 
     def healthy(self, now: float) -> bool:
         return self.echoes.healthy if self.neighbour.native else self.heartbeats.healthy(now)
+
+    def needs_size_check(self, now: float) -> bool:
+        """Whether the next echo must have full size."""
+        if not self.echoes.healthy or self.echoes.is_suspect:
+            return True
+        return now < self.in_use_until or now >= self.size_checked_at + IDLE_SIZE_CHECK
 
     def due(self) -> float:
         """When to send or evaluate something."""
@@ -141,6 +159,12 @@ class VxlanTransport:
     ) -> None:
         """Send echoes to these peers without a route from now on: see ``Watch.set_targets``."""
         self._watch.set_targets(targets, suspects, now.mono)
+
+    def used(self, next_hops: Set[str], now: Instant) -> None:
+        """The paths to the neighbours with these addresses carry traffic."""
+        for path in self._paths.values():
+            if path.neighbour.remote_ip in next_hops:
+                path.in_use_until = now.mono + IN_USE_FOR
 
     def control(self, link: LinkId, tag: int, payload: bytes, now: Instant) -> None:
         """The other end has received our heartbeats."""
@@ -227,11 +251,12 @@ class VxlanTransport:
         path = self._path_of(frame.src)
         if path is None or echo.uid != path.neighbour.conn_uid:
             return
-        if frame.remote_ip == _sender(
-            path.neighbour
-        ):  # it came neither over a relay nor by another transport
-            path.echoes.answered(echo.sequence, now)
-            self._review(path, now)
+        if frame.remote_ip != _sender(path.neighbour):  # it came over a relay, or by another transport
+            return
+        if echo.size == self._full_size:
+            path.size_checked_at = now
+        path.echoes.answered(echo.sequence, now)
+        self._review(path, now)
 
     # Sent frames
 
@@ -253,7 +278,7 @@ class VxlanTransport:
 
     def _send_echoes(self, path: _Path, now: float) -> None:
         for sequence, full in path.echoes.due_probes(now):
-            size = self._full_size if full else SMALL
+            size = self._full_size if full and path.needs_size_check(now) else SMALL
             self._send(path, ECHO_ETHERTYPE, Echo(path.neighbour.conn_uid, sequence, size).encode())
 
     def _probe_watched(self, now: float) -> None:

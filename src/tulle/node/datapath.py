@@ -188,6 +188,11 @@ class NodeDatapath:
                     self._events.append(RunSleeveCommand(event))
         return concern_others
 
+    def kernel_paths_used(self, next_hops: Set[str], now: Instant) -> None:
+        """The kernel has forwarded frames by the next hops with these addresses."""
+        self._vxlan.used(next_hops, now)
+        self._wireguard.used(next_hops, now)
+
     def _transport_changed(self, chosen: TransportChanged, now: Instant) -> None:
         who, transport, before = self._mesh.label(chosen.peer), chosen.transport, chosen.before
         if transport is None:

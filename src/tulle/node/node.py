@@ -133,6 +133,10 @@ class Node:
         """Set the traffic of the sleeve's paths since the last call. Call this before ``tick``."""
         self._sleeve.counted(counts, now)
 
+    def kernel_paths_used(self, next_hops: Set[str], now: Instant) -> None:
+        """The kernel has forwarded frames by these next hops (addresses). Call this before ``tick``."""
+        self._datapath.kernel_paths_used(next_hops, now)
+
     def relayed(self, pairs: Set[tuple[ShortId, ShortId]], now: Instant) -> None:
         """The sleeve has sent frames over relays, with these pairs of source and destination."""
         self._others_due = -math.inf

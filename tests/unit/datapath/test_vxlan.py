@@ -84,6 +84,11 @@ class World:
             self.settle()
         self.now = Instant(end, 0.0)
 
+    def run_with_traffic(self, seconds: int) -> None:
+        for _ in range(seconds):
+            self.transport.used({self.neighbour.remote_ip}, self.now)
+            self.run(1)
+
     def news(self) -> list[TransportEvent]:
         events, self.events = self.events, []
         return events
@@ -116,13 +121,43 @@ def test_a_native_peer_is_established_by_its_kernel_alone() -> None:
     assert status.rtt == 0
 
 
-def test_probes_have_full_size_and_name_the_peer() -> None:
+def test_probes_of_a_path_in_use_have_full_size_and_name_the_peer() -> None:
     w = world()
-    w.run(8)
+    w.run_with_traffic(8)
     echoes = [frame for frame in w.sent if frame.ethertype == ECHO_ETHERTYPE]
     assert all((frame.dst, frame.src, frame.delivery) == (OTHER, ME, Delivery.DIRECT) for frame in echoes)
     assert len([frame for frame in echoes if len(frame.payload) + 14 == FULL]) >= 10
     assert len(echoes) <= 14
+
+
+def test_an_idle_path_gets_one_full_size_probe_a_minute() -> None:
+    w = world()
+    w.run_with_traffic(5)
+    w.run(5)
+    w.sent.clear()
+    w.transport.used({"10.0.0.3"}, w.now)
+    w.run(600)
+    sizes = [len(frame.payload) + 14 for frame in w.sent]
+    assert (sizes.count(FULL), sizes.count(SMALL)) == (10, 590)
+
+
+def test_a_smaller_mtu_is_detected_within_two_seconds_of_the_first_traffic() -> None:
+    w = world()
+    w.run(10)
+    w.largest = FULL - 1
+    w.run(10)
+    assert w.state is TransportState.ESTABLISHED
+    w.run_with_traffic(2)
+    assert w.state is TransportState.LOST
+
+
+def test_a_smaller_mtu_of_an_idle_path_is_detected_within_a_minute() -> None:
+    w = world()
+    w.run(10)
+    w.largest = FULL - 1
+    w.run(60)
+    assert w.state is TransportState.LOST
+    assert w.transport.needed_path_mtu(LINK) == MTU + 50
 
 
 def test_answers_over_another_path_are_ignored() -> None:
