@@ -166,7 +166,7 @@ def _package(file: Path | None) -> Generator["Package"]:
     if not package.is_packaged():
         raise UserError(
             "this host was not installed from the package, so it has nothing to send: specify the .deb file"
-            " of a release with --package, or run `make deb` in a checkout to build one"
+            " of a release (for `host add` with --package), or run `make deb` in a checkout to build one"
         )
     with tempfile.TemporaryDirectory(prefix="tulle-") as directory:
         yield package.installed(Path(directory, "tulle.deb"))
