@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import shutil
 import subprocess
 from collections.abc import Iterator
 from functools import partial
@@ -117,8 +116,6 @@ def build_of_0_7(tmp_path_factory: pytest.TempPathFactory) -> Path:
     archive = subprocess.run(["git", "archive", VERSION_0_7], cwd=ROOT, capture_output=True, check=True)
     subprocess.run(["tar", "--extract", "--directory", directory], input=archive.stdout, check=True)
     (directory / ".venv").symlink_to(ROOT / ".venv")
-    if (ROOT / "build/deb/archives").exists():
-        shutil.copytree(ROOT / "build/deb/archives", directory / "build/deb/archives")
     for script in ("build-image", "kubernetes-manifest"):
         run([directory / "scripts" / script], timeout=900)
     return directory / "build"

@@ -55,17 +55,19 @@ def test_upgrade_and_downgrade(new: str, old: str, lab: Lab, release: Path, tmp_
     pings = Pings(two, tmp_path / "upgrade")
     follow(f"Upgrade from {old}", one, two)
     check_cluster(new, one, two)
-    assert pings.lost() == 0
+    lost = {"upgrade": pings.lost()}
     wait_until(lambda: one.sh("nft list table inet tulle-uplinks"), 60, "the rules for source routing")
 
     pings = Pings(two, tmp_path / "downgrade")
     follow(f"Downgrade to {old}", one, two)
     follow(f"Downgrade to {old}", two, one)
     check_cluster(old, one, two)
-    assert pings.lost() == 0
+    lost["downgrade"] = pings.lost()
 
     # The old version can remove all that the steps have left of the new version.
     for machine, state in zip(machines, before, strict=True):
         machine.sh("tulle reset --force; apt purge tulle")
         assert machine.sh(KERNEL_STATE).stdout == state
         assert machine.sh("find / -xdev -iname '*tulle*' ! -path '/mnt/*'").stdout == ""
+
+    assert lost == {"upgrade": 0, "downgrade": 0}  # last, so that a lost ping hides no broken step
