@@ -45,14 +45,14 @@ def create_node_parts(
     uid = new_uid(rng)
     mesh = _mesh(options, identity, uid, records, rng, _transports(options, kernel))
     sleeve = SleeveTransport(name, options.mtu, options.port)
-    wireguard, wireguard_keys = wireguard_parts(options, name, members, use.key, rng)
+    wireguard, wireguard_keys = wireguard_parts(options, name, members, use.key, rng, sleeve.schedule)
     encrypted = WireguardDirectPaths(wireguard, rng) if wireguard and wireguard_keys else None
     password, subnet = options.password, options.ipalloc_range
     return Parts(
         mesh=mesh,
         ipam=new_allocator(options, name, uid, records, rng),
         names=None if options.no_dns else Nameserver(name, options.dns_domain, records),
-        vxlan=VxlanTransport(None, options.mtu, options.port + 1, rng.getrandbits(64)),
+        vxlan=VxlanTransport(None, options.mtu, options.port + 1, rng.getrandbits(64), sleeve.schedule),
         sleeve=sleeve,
         direct_paths=None
         if options.no_discovery

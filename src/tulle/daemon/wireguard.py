@@ -6,6 +6,7 @@ from random import Random
 
 from tulle.config.options import LaunchOptions
 from tulle.core.kernel import NO_EBPF, NO_WIREGUARD, WireguardUse
+from tulle.datapath.probe_schedule import ProbeSchedule
 from tulle.datapath.wireguard import WireguardTransport
 from tulle.host.netlink import interfaces
 from tulle.host.wireguard.device import NO_MODULE, device_name, is_available
@@ -28,7 +29,12 @@ async def choose_wireguard(options: LaunchOptions, host_key: HostKey, *, in_kern
 
 
 def wireguard_parts(
-    options: LaunchOptions, name: PeerName, members: MembersChannel | None, key: bytes | None, rng: Random
+    options: LaunchOptions,
+    name: PeerName,
+    members: MembersChannel | None,
+    key: bytes | None,
+    rng: Random,
+    schedule: ProbeSchedule,
 ) -> tuple[WireguardTransport | None, WireguardKeys | None]:
     """The transport, and the keys of all hosts. Without ``key`` the transport only reports why it is not
     used."""
@@ -40,4 +46,6 @@ def wireguard_parts(
             b"", options.mtu, options.port, watch_uid, lambda _: "turned off here"
         ), None
     keys = WireguardKeys(name, key, members)
-    return WireguardTransport(keys.public, options.mtu, options.port, watch_uid, keys.identify), keys
+    return WireguardTransport(
+        keys.public, options.mtu, options.port, watch_uid, keys.identify, schedule
+    ), keys

@@ -10,12 +10,11 @@ import struct
 
 import msgspec
 
+from tulle.datapath.probe_schedule import INTERVAL, ProbeSchedule
 from tulle.datapath.tap_frame import ETHERNET_HEADER
 from tulle.datapath.transport import TIMER_SLACK
 from tulle.errors import BadMessage
 
-INTERVAL = 1.0
-"""Seconds between probes of a path that works."""
 FIRST_RETRY, RETRY = 0.05, 0.5
 """Seconds between probes of a path that does not work. The time starts short, because the other end may learn
 of a new path a moment later, and doubles with each probe up to the second figure."""
@@ -33,10 +32,6 @@ MAX_PROBE_INTERVAL = 30.0
 OVERLOADED = "the last answers came late: this host or the peer is overloaded"
 """The reason for a path that does not work, if there were replies."""
 
-_PATHS_PER_SLOT = 16
-"""Paths that are probed together: waking up costs more than a probe, but a large burst delays packets."""
-_SLOTS = 8
-"""Time slots in an interval."""
 _MAX_DELAY = 0.25
 _SLACK = 0.05
 _MIN_TIMEOUT = 0.3
@@ -93,9 +88,10 @@ class EchoMonitor:
     small frames, to find out the reason.
     """
 
-    def __init__(self, now: float, ordinal: int = 0) -> None:
-        """``ordinal`` is the number of the path on this host. It selects the time slot for probes."""
-        self._slot = ordinal // _PATHS_PER_SLOT % _SLOTS * INTERVAL / _SLOTS
+    def __init__(self, now: float, schedule: ProbeSchedule | None = None) -> None:
+        self._host_schedule = schedule or ProbeSchedule()
+        self.min_retry = 0.0
+        """Minimum seconds between probes while the path does not work."""
         self.healthy = False
         self.rtt: float | None = None
         self._slowest = 0.0
@@ -107,7 +103,7 @@ class EchoMonitor:
         self._next_regular = now
         """Time of the next probe if all replies arrive."""
         self._loss_rate, self._probes_counted = 0.0, 0
-        self._intervals = 1
+        self._interval = INTERVAL
         self._probed_at = now
         self._suspected = False
         self._sequence = 0
@@ -171,18 +167,19 @@ class EchoMonitor:
         """A probe was repeated: its time limit starts again."""
         probe = self._waiting.get(sequence)
         if probe is not None:
-            probe.sent, probe.expires_at = now, now + self._timeout()
+            probe.sent, probe.expires_at = now, now + self.timeout()
 
-    def set_interval(self, pace: int, now: float) -> None:
-        """Probe only every ``pace`` intervals while replies arrive. Failures are detected as fast."""
-        self._intervals = pace
-        self._next_regular = min(self._next_regular, now + pace * INTERVAL)
-        self.next_probe = min(self.next_probe, self._next_regular)
+    def set_interval(self, seconds: float, now: float) -> None:
+        """Set the time between probes while replies arrive. A probe that is overdue by it is sent now."""
+        if seconds < self._interval:
+            self._next_regular = min(self._next_regular, max(now, self._probed_at + seconds))
+            self.next_probe = min(self.next_probe, self._next_regular)
+        self._interval = seconds
 
     def rest(self, now: float) -> None:
         """The other end has just proved that the path works. Probe when its next proof is overdue."""
         if self.healthy and not self.is_suspect and now < self._probed_at + MAX_PROBE_INTERVAL:
-            self._next_regular = now + self._intervals * INTERVAL + _SLACK
+            self._next_regular = now + self._interval + _SLACK
             self.next_probe = self._next_check()
 
     def check_now(self, now: float) -> None:
@@ -190,6 +187,11 @@ class EchoMonitor:
         if not self.is_suspect:
             self._suspected = self.healthy
             self.next_probe = min(self.next_probe, now)
+
+    def retry_now(self, now: float) -> None:
+        """A path that does not work may have recovered."""
+        if not self.healthy:
+            self.next_probe = min(self.next_probe, max(now, self._probed_at + RETRY))
 
     @property
     def loss(self) -> float | None:
@@ -213,23 +215,20 @@ class EchoMonitor:
 
     def _schedule(self, now: float) -> float:
         """The time of the next turn."""
-        self._next_regular = self._next_slot(now + (self._intervals - 0.5) * INTERVAL)
+        self._next_regular = self._host_schedule.next_round(now + self._interval - INTERVAL / 2)
         if not self.healthy:
             pause, self._retry = self._retry, min(2 * self._retry, RETRY)
-            return now + pause
-        return now + self._timeout() / PROBES_PER_TIMEOUT if self.is_suspect else self._next_check()
+            return self._host_schedule.reserve_retry(now + max(pause, self.min_retry), now)
+        return now + self.timeout() / PROBES_PER_TIMEOUT if self.is_suspect else self._next_check()
 
     def _next_check(self) -> float:
-        """The regular time in the slot of this path, or earlier, when a reply becomes overdue."""
+        """The regular time of the next probe, or earlier, when a reply becomes overdue."""
         due = (probe.expires_at for probe in self._waiting.values() if probe.full)
         return min(self._next_regular, *due, math.inf)
 
-    def _next_slot(self, time: float) -> float:
-        return math.ceil((time - self._slot) / INTERVAL) * INTERVAL + self._slot
-
     def _send(self, full: bool, now: float) -> tuple[int, bool]:
         self._sequence += 1
-        self._waiting[self._sequence] = _Probe(full, now, now + self._timeout())
+        self._waiting[self._sequence] = _Probe(full, now, now + self.timeout())
         return self._sequence, full
 
     def _evaluate(self, now: float) -> None:
@@ -251,9 +250,10 @@ class EchoMonitor:
     def _extend_timeouts(self, now: float) -> None:
         """This daemon was delayed and may have missed replies, so the open probes get more time."""
         for probe in self._waiting.values():
-            probe.expires_at = max(probe.expires_at, now + self._timeout())
+            probe.expires_at = max(probe.expires_at, now + self.timeout())
 
-    def _timeout(self) -> float:
+    def timeout(self) -> float:
+        """Seconds that a reply may take."""
         if self.rtt is None:
             return _MIN_TIMEOUT
         return min(max(_MIN_TIMEOUT, 3 * self.rtt, 2 * self._slowest), _MAX_TIMEOUT)

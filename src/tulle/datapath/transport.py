@@ -72,6 +72,16 @@ class TransportStatus:
     loss: float | None = None
 
 
+class Activity(msgspec.Struct, frozen=True):
+    """The peers whose paths are probed every second (``node.monitoring``). ``monitored`` None: all."""
+
+    in_use: frozenset[PeerName] = frozenset()
+    monitored: frozenset[PeerName] | None = None
+
+    def is_idle(self, peer: PeerName) -> bool:
+        return not (self.monitored is None or peer in self.monitored or peer in self.in_use)
+
+
 class Established(msgspec.Struct, frozen=True):
     """The transport reaches the peer of this link, with packets of up to ``mtu`` bytes."""
 
@@ -171,8 +181,11 @@ class Transport(Protocol):
     def needed_path_mtu(self, link: LinkId) -> int | None:
         """The path MTU that a link needs for this transport, if nothing else blocks it; else None."""
 
+    def set_activity(self, activity: Activity, now: Instant) -> None:
+        """Set which paths are idle."""
+
     def check_now(self, link: LinkId, now: Instant) -> None:
-        """Another path to this link's peer does not reply: test ours immediately."""
+        """Something indicates that the state of this link's path has changed: test it immediately."""
 
     def frame(self, data: bytes, now: Instant) -> None:
         """Handle a frame from the TAP device. Frames for others are ignored."""

@@ -16,8 +16,9 @@ import msgspec
 
 from tulle.datapath import heartbeat
 from tulle.datapath.due_times import DueTimes
-from tulle.datapath.echo import INTERVAL, OVERLOADED, SMALL, Echo, EchoMonitor, decode_reply
+from tulle.datapath.echo import OVERLOADED, SMALL, Echo, EchoMonitor, decode_reply
 from tulle.datapath.heartbeat import Heartbeats
+from tulle.datapath.probe_schedule import IDLE_INTERVAL, INTERVAL, LONG_FAILURE, ProbeSchedule
 from tulle.datapath.tables import ShortId, TransportKind, stand_in
 from tulle.datapath.tap_frame import (
     ECHO_ETHERTYPE,
@@ -29,6 +30,7 @@ from tulle.datapath.tap_frame import (
 )
 from tulle.datapath.transport import (
     TIMER_SLACK,
+    Activity,
     Established,
     Lost,
     Neighbour,
@@ -48,7 +50,7 @@ from tulle.mtu import IPV6_OVERHEAD, VXLAN_OVERHEAD
 ACKNOWLEDGE = 0
 """The tag of the control message "your heartbeats arrive"."""
 
-IDLE_SIZE_CHECK = 60.0
+IDLE_SIZE_CHECK = 600.0
 """Seconds between full-size echoes on a working path without traffic."""
 
 IN_USE_FOR = 1.5 * INTERVAL
@@ -59,6 +61,8 @@ class _Path(msgspec.Struct):
     neighbour: Neighbour
     heartbeats: Heartbeats
     echoes: EchoMonitor
+    changed_at: float
+    """When the path was opened, established or lost."""
     established: bool = False
     was_established: bool = False
     silent: bool = False
@@ -75,7 +79,7 @@ class _Path(msgspec.Struct):
 
     def needs_size_check(self, now: float) -> bool:
         """Whether the next echo must have full size."""
-        if not self.echoes.healthy or self.echoes.is_suspect:
+        if not self.echoes.healthy or self.echoes.unanswered:
             return True
         return now < self.in_use_until or now >= self.size_checked_at + IDLE_SIZE_CHECK
 
@@ -97,7 +101,16 @@ class VxlanTransport:
     name = "fastdp"
     kind = TransportKind.VXLAN
 
-    def __init__(self, self_id: ShortId | None, mtu: int, port: int, watch_uid: int) -> None:
+    def __init__(
+        self,
+        self_id: ShortId | None,
+        mtu: int,
+        port: int,
+        watch_uid: int,
+        schedule: ProbeSchedule | None = None,
+    ) -> None:
+        self._schedule = schedule or ProbeSchedule()
+        self._activity = Activity()
         self._self_id = self_id
         self._mtu = mtu
         self._port = port
@@ -114,7 +127,7 @@ class VxlanTransport:
 
     def link_up(self, neighbour: Neighbour, now: Instant) -> None:
         """A link is up: start probing."""
-        path = _Path(neighbour, Heartbeats(now.mono), EchoMonitor(now.mono, len(self._paths)))
+        path = _Path(neighbour, Heartbeats(now.mono), EchoMonitor(now.mono, self._schedule), now.mono)
         self._paths[neighbour.link] = path
         if neighbour.short_id is not None:
             self._by_id[neighbour.short_id] = neighbour.link
@@ -147,7 +160,8 @@ class VxlanTransport:
             path.established = False
             self._events.append(Lost(link, reason))
         path.neighbour = neighbour
-        path.heartbeats, path.echoes = Heartbeats(now.mono), EchoMonitor(now.mono)
+        path.heartbeats, path.echoes = Heartbeats(now.mono), EchoMonitor(now.mono, self._schedule)
+        path.changed_at = now.mono
         self._probe(path, now.mono)
 
     def own_short_id(self, short_id: ShortId, now: Instant) -> None:
@@ -155,13 +169,25 @@ class VxlanTransport:
         self._self_id = short_id
 
     def watch(
-        self, targets: Mapping[ShortId, bool], now: Instant, suspects: Set[ShortId] = frozenset()
+        self,
+        targets: Mapping[ShortId, bool],
+        now: Instant,
+        suspects: Set[ShortId] = frozenset(),
+        has_routes: bool = True,
     ) -> None:
         """Send echoes to these peers without a route from now on: see ``Watch.set_targets``."""
         self._watch.set_targets(targets, suspects, now.mono)
+        self._watch.has_routes = has_routes
+
+    def set_activity(self, activity: Activity, now: Instant) -> None:
+        self._activity = activity
+        for path in self._paths.values():
+            if not self._unusable_reason(path.neighbour):
+                self._set_intervals(path, now.mono)
+                self._due_times.plan(path.link, path.due())
 
     def used(self, next_hops: Set[str], now: Instant) -> None:
-        """The paths to the neighbours with these addresses carry traffic."""
+        """The paths to the neighbours with these addresses carry enough traffic for the MTU to matter."""
         for path in self._paths.values():
             if path.neighbour.remote_ip in next_hops:
                 path.in_use_until = now.mono + IN_USE_FOR
@@ -183,6 +209,7 @@ class VxlanTransport:
         path = self._paths.get(link)
         if path is not None and path.neighbour.native:
             path.echoes.check_now(now.mono)
+            path.echoes.retry_now(now.mono)
             self._due_times.plan(link, path.due())
 
     def frame(self, data: bytes, now: Instant) -> None:
@@ -276,7 +303,18 @@ class VxlanTransport:
         """Whether to send heartbeats. If a native peer answers no echoes, they show which direction fails."""
         return not path.neighbour.native or path.echoes.unanswered
 
+    def _set_intervals(self, path: _Path, now: float) -> None:
+        """A path may be blocked for ever, while the sleeve carries its frames and monitors its peer."""
+        peer, echoes = path.neighbour.peer, path.echoes
+        echoes.set_interval(IDLE_INTERVAL if self._activity.is_idle(peer) else INTERVAL, now)
+        if now > path.changed_at + LONG_FAILURE and peer not in self._activity.in_use:
+            echoes.min_retry = 0.0 if echoes.healthy else IDLE_INTERVAL
+        elif echoes.min_retry:
+            echoes.min_retry = 0.0
+            echoes.retry_now(now)
+
     def _send_echoes(self, path: _Path, now: float) -> None:
+        self._set_intervals(path, now)
         for sequence, full in path.echoes.due_probes(now):
             size = self._full_size if full and path.needs_size_check(now) else SMALL
             self._send(path, ECHO_ETHERTYPE, Echo(path.neighbour.conn_uid, sequence, size).encode())
@@ -308,14 +346,14 @@ class VxlanTransport:
 
     def _update_state(self, path: _Path, now: float) -> None:
         """Report if a path works now, has failed, or does not reply at the moment."""
-        silent = path.established and path.echoes.is_suspect
+        silent = path.established and path.echoes.unanswered
         if silent and not path.silent:
             self._events.append(Silent(path.link))
         path.silent = silent
         healthy = path.healthy(now) and not self._unusable_reason(path.neighbour)
         if healthy == path.established:
             return
-        path.established = healthy
+        path.established, path.changed_at = healthy, now
         if healthy:
             path.was_established = True
             self._events.append(Established(path.link, self._mtu))

@@ -22,6 +22,8 @@ RETRY = 0.1
 """Seconds between echoes while a reply is missing."""
 FAILED_INTERVAL = 2.0
 """Seconds between echoes to a host that has failed."""
+MAX_FAILED_ECHOES = 5.0
+"""Echoes per second to all failed hosts together."""
 FAILED_AFTER = 13
 """Unanswered echoes in a row after which a host has failed. They outlast an interruption of one second."""
 SUSPECT_FAILED_AFTER = 5
@@ -40,6 +42,11 @@ class _Target(msgspec.Struct):
     probed_at: float = -math.inf
     reported_at: float = -math.inf
 
+    @property
+    def can_relay(self) -> bool:
+        """Whether this is a neighbour whose kernel answers."""
+        return not self.over_relays and not self.failed and self.reported_at > -math.inf
+
 
 class Watch:
     """Decides when each host gets an echo, and what its replies mean. Times are monotonic seconds."""
@@ -47,6 +54,8 @@ class Watch:
     def __init__(self) -> None:
         self._targets: dict[ShortId, _Target] = {}
         self._due = DueTimes[ShortId]()
+        self.has_routes = True
+        """Whether the mesh has a route to any host."""
         self._events: list[Answered | Unanswered] = []
 
     def set_targets(self, targets: Mapping[ShortId, bool], suspects: Set[ShortId], now: float) -> None:
@@ -64,16 +73,23 @@ class Watch:
 
     def due_echoes(self, now: float) -> list[tuple[ShortId, bool]]:
         """The hosts that get an echo now, and whether over relays."""
+        due = self._due.take(now + TIMER_SLACK)
+        if not due:
+            return []
+        # A host that is cut off would send echoes to the whole cluster, through relays that it cannot reach.
+        has_relay = self.has_routes or any(target.can_relay for target in self._targets.values())
+        failed_interval = max(FAILED_INTERVAL, len(self._targets) / MAX_FAILED_ECHOES)
         echoes = []
-        for short_id in self._due.take(now + TIMER_SLACK):
+        for short_id in due:
             target = self._targets[short_id]
             if target.missed >= target.limit and not target.failed:
                 target.failed = True
                 self._events.append(Unanswered(short_id))
             target.missed += 1
             target.probed_at = now
-            self._due.plan(short_id, now + (FAILED_INTERVAL if target.failed else RETRY))
-            echoes.append((short_id, target.over_relays))
+            self._due.plan(short_id, now + (failed_interval if target.failed else RETRY))
+            if has_relay or not target.over_relays:
+                echoes.append((short_id, target.over_relays))
         return echoes
 
     def answered(self, short_id: ShortId, now: float) -> None:

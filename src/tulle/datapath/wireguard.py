@@ -16,6 +16,7 @@ from ipaddress import IPv4Address, IPv4Network
 import msgspec
 
 from tulle.datapath.due_times import DueTimes
+from tulle.datapath.probe_schedule import ProbeSchedule
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.datapath.tables import Hop, ShortId
 from tulle.datapath.transport import Neighbour, TransportState, TransportStatus
@@ -86,8 +87,9 @@ class WireguardTransport(VxlanTransport):
         mesh_port: int,
         uid: int,
         identify: Callable[[PeerName], bytes | str],
+        schedule: ProbeSchedule | None = None,
     ) -> None:
-        super().__init__(None, mtu, mesh_port + 1, uid)
+        super().__init__(None, mtu, mesh_port + 1, uid, schedule)
         self._reported_port = mesh_port
         self._own_address = inside_address(own_key)
         self._identify = identify

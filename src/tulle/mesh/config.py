@@ -8,6 +8,7 @@ from tulle.mesh.mesh_events import Address
 from tulle.mesh.peername import PeerName
 
 DEFAULT_PORT = 6783
+FULL_MESH_LIMIT = 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,6 +20,7 @@ class MeshConfig:
     - ``short_id``: None to choose one at random.
     - ``conn_limit``: the maximum number of links.
     - ``discovery``: also connect to peers that are known only from gossip.
+    - ``full_mesh_limit``: the number of hosts up to which discovery connects to all (``dialing.link_plan``).
     - ``trusted_subnets``: where frames are not encrypted if the other end agrees.
     - ``known_peers``: addresses of peers from the previous run.
     - ``host_key``: the public key of this host, empty if it has none.
@@ -38,6 +40,7 @@ class MeshConfig:
     known_peers: Mapping[PeerName, Address] = field(default_factory=dict)
     host_key: bytes = b""
     cluster_options: str = ""
+    full_mesh_limit: int = FULL_MESH_LIMIT
 
     def trusts(self, ip: str) -> bool:
         """Whether this address is in a trusted subnet."""

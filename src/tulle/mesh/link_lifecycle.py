@@ -46,6 +46,9 @@ SessionFactory = Callable[[bool, Mapping[str, str], bytes | None, bytes], Sessio
 
 DUPLICATE = "there is another connection to the same peer"
 
+IDLE = "idle"
+"""The code in the closing message of a link that is not needed. It is part of the protocol."""
+
 _LATE_SECONDS = 1.0
 """If ``tick`` is this late, the host is overloaded, and data from peers may be waiting unread."""
 
@@ -164,7 +167,10 @@ class LinkLifecycle:
     def closed_by_peer(self, link: Link, reason: str, now: Instant) -> None:
         """The other end sent a closing message with this reason."""
         self._emit(CloseLink(link.id, reason))
-        self.ended(link, f"refused by the peer: {reason}", now, DialFailure.REJECTED)
+        if reason == IDLE:
+            self.ended(link, IDLE, now, DialFailure.SILENT)
+        else:
+            self.ended(link, f"refused by the peer: {reason}", now, DialFailure.REJECTED)
 
     def ended(self, link: Link, reason: str, now: Instant, failure: DialFailure) -> None:
         """Remove a connection that was closed by either end. A duplicate takes its place, if there is one."""
@@ -404,14 +410,14 @@ class LinkLifecycle:
         was_up = self._links.remove(link)
         self._conn_ids.pop(link.id, None)
         if was_up and link.peer is not None:
-            self.terminations += 1
+            self.terminations += reason != IDLE
             self._emit(LinkDown(link.id, link.peer, reason))
             self._on_down(link, now)
         return was_up
 
     def _log_end(self, link: Link, end: Failure, kind: DialFailure, now: Instant) -> None:
         """Log why a connection has ended. Repeated failures are logged at debug level."""
-        text = f"{describe(link)}: {end.reason}"
+        text = f"{describe(link)}: {'closed until traffic needs it' if end.reason == IDLE else end.reason}"
         if end.was_up and kind is not DialFailure.REJECTED:
             self._failures.forget(end.ip)
             self._emit(Log("info", text))
@@ -427,12 +433,14 @@ class LinkLifecycle:
     def _record(self, link: Link, was_up: bool, reason: str, now: Instant, failure: DialFailure) -> None:
         """Update the state of the dialled address after its connection has closed."""
         self._connector.refresh_soon(now)
-        if was_up and not link.outbound and link.peer is not None and reason != DUPLICATE:
+        if reason == IDLE and link.peer is not None:
+            self._connector.link_retired(link.peer)
+        elif was_up and not link.outbound and link.peer is not None and reason != DUPLICATE:
             self._connector.lost_inbound(link.peer, reason, failure)
         dial_target = self._connector.dial_target(link.remote) if link.outbound else None
         if dial_target is None or dial_target.link is not link:
             return
-        if reason == DUPLICATE:
+        if reason in (DUPLICATE, IDLE):
             dial_target.superseded(self._rng, now.mono)
         elif was_up:
             dial_target.lost(reason, failure, link.up_since, self._rng, now.mono)

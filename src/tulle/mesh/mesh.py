@@ -4,6 +4,7 @@ The caller reports connections and received bytes, calls ``pull`` when a socket 
 ``next_deadline``, and carries out the events from ``collect`` after each call.
 """
 
+import math
 from collections.abc import Callable, Mapping, Sequence, Set
 from ipaddress import ip_address
 from random import Random
@@ -12,9 +13,10 @@ from tulle.instant import Instant
 from tulle.mesh.channel import Channel
 from tulle.mesh.config import MeshConfig
 from tulle.mesh.dialing.connector import Connector
+from tulle.mesh.dialing.link_plan import Need
 from tulle.mesh.gossip.router import GossipRouter
 from tulle.mesh.inbound import Inbound
-from tulle.mesh.link_lifecycle import DUPLICATE, LinkLifecycle, SessionFactory
+from tulle.mesh.link_lifecycle import DUPLICATE, IDLE, LinkLifecycle, SessionFactory
 from tulle.mesh.links.accept_limit import AcceptLimit
 from tulle.mesh.links.connection import Link
 from tulle.mesh.links.problems import ProblemKind, Problems
@@ -46,6 +48,9 @@ MAX_FROM_ONE = MAX_HANDSHAKES // 2
 PULL_BYTES = 64 * 1024
 """``pull`` stops encoding at this size, so it may return slightly more."""
 
+REVIEW_SECONDS = 10.0
+"""How often a partial mesh looks for links to close."""
+
 __all__ = ["Mesh", "MeshConfig"]
 
 
@@ -76,6 +81,7 @@ class Mesh:
             emit,
             wake,
             send_description=topology_gossip.send_now,
+            is_partial_mesh=lambda: self._connector.plan.is_partial,
         )
         self._connector = Connector(config, rng, self._topology, self._links, emit)
         self._topology_updates = TopologyUpdates(
@@ -108,6 +114,10 @@ class Mesh:
         )
         self._accept_limit = AcceptLimit()
         self._local_ips: frozenset[str] = frozenset()
+        self._plan = self._connector.plan
+        self._review_at = -math.inf
+        self.links_in_use: Set[PeerName] = frozenset()
+        """The neighbours whose links carry container frames at the moment, and so must stay open."""
 
     def set_required_settings(self, required_settings: Callable[[], Sequence[RequiredSetting]]) -> None:
         """Connect only to peers that agree on these settings. They are read for each connection."""
@@ -199,6 +209,8 @@ class Mesh:
         self._gossip.tick(now, CHANNEL)
         self._topology_updates.tick(now)
         self._connector.tick(now)
+        if self._plan.is_partial and now.mono >= self._review_at:
+            self._close_idle_links(now)
 
     def next_deadline(self) -> float:
         """When to call ``tick`` next, on the monotonic clock."""
@@ -207,6 +219,7 @@ class Mesh:
             self._gossip.next_deadline(),
             self._topology_updates.next_deadline(),
             self._connector.next_deadline(),
+            self._review_at if self._plan.is_partial else math.inf,
         )
 
     def collect(self) -> list[MeshEvent]:
@@ -231,6 +244,13 @@ class Mesh:
         if not established:
             self._lifecycle.probe(known, now)
         self._topology_updates.established(known.peer, established, now)
+
+    def note_traffic(self, peers: Set[PeerName], now: Instant) -> bool:
+        """Containers here exchange packets with these peers. Returns whether that needs further links."""
+        needs_more = self._plan.note_traffic(peers, now.mono)
+        if needs_more:
+            self._connector.refresh_soon(now)
+        return needs_more
 
     def send_control(self, link: LinkId, transport: int, tag: int, payload: bytes, now: Instant) -> None:
         """Send a message to the transport at the other end. Ignored if the link has closed."""
@@ -367,6 +387,20 @@ class Mesh:
         """Peer ID and host name, for display."""
         return label(name, self.nickname(name))
 
+    @property
+    def neighbours(self) -> Set[PeerName]:
+        """The peers with a link."""
+        return self._links.up.keys()
+
+    def neighbours_without(self, channel: str) -> set[PeerName]:
+        """The neighbours whose version lacks this channel."""
+        links = self._links.up.items()
+        return {peer for peer, link in links if link.hello is None or channel not in link.hello.channels}
+
+    def needs_link(self, peer: PeerName) -> bool:
+        """Whether this host should reach this peer directly. If not, it will when there is traffic."""
+        return self._plan.need(peer) is Need.LINK
+
     def natives(self) -> frozenset[PeerName]:
         """The neighbours that run tulle."""
         return frozenset(self._links.natives())
@@ -390,6 +424,12 @@ class Mesh:
         for link in links:
             if link.id in self._links.all:
                 self._lifecycle.close(link, reason, now)
+
+    def _close_idle_links(self, now: Instant) -> None:
+        self._review_at = now.mono + REVIEW_SECONDS
+        if self._plan.expire(now.mono):
+            self._connector.refresh_soon(now)
+        self._close_all(self._plan.surplus_links(self.links_in_use, now.mono), IDLE, now)
 
     def _unfinished_by_source(self) -> dict[str, list[Link]]:
         """Inbound connections that are not links yet, oldest first; none if there are only a few."""

@@ -6,6 +6,7 @@ if it is link-local (``fe80::7%eth0``). An IPv4-mapped address becomes the IPv4 
 
 import re
 from dataclasses import dataclass
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from tulle.errors import UserError
@@ -59,6 +60,7 @@ def parse_target(text: str) -> Target:
     return Target(text, str(ip or host), int(port) if port is not None else None)
 
 
+@lru_cache(maxsize=1 << 14)  # discovery reads the same addresses after each change of the topology
 def parse_address(text: str) -> Address | None:
     """Parse an IP address and port from gossip; None if it is invalid."""
     host, port = split_port(text)

@@ -95,6 +95,8 @@ class TopologyUpdates:
         """Container frames pass on the link to this peer, or no longer do."""
         if self._topology.set_established(peer, established):
             self._self_changed(now)
+            if not established:
+                self._topology_gossip.hurry(now)
 
     def receive(self, link: Link, payload: bytes, native_format: bool, now: Instant) -> None:
         """Process descriptions from a neighbour, in the ``native_format`` or Weave Net's format. Raises

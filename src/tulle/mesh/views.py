@@ -40,7 +40,7 @@ class LinkView(msgspec.Struct, frozen=True):
 
 class TargetState(StrEnum):
     """The state of an address that we connect to. ``IGNORED``: its host has left the cluster, or is reached
-    only through other peers, because this host lacks its IP version."""
+    only through other peers, because this host lacks its IP version or needs no link to it."""
 
     WAITING = "waiting"
     CONNECTING = "connecting"

@@ -16,6 +16,7 @@ from tulle.datapath.sleeve.commands import (
     UsePath,
 )
 from tulle.datapath.tables import ShortId, Tables, TransportKind
+from tulle.datapath.traffic_report import TrafficReport
 from tulle.datapath.transport import (
     Answered,
     DirectPathDown,
@@ -24,6 +25,7 @@ from tulle.datapath.transport import (
     Lost,
     SendControl,
     SendFrame,
+    Silent,
     Unanswered,
 )
 from tulle.datapath.wireguard import WireguardTransport, is_inside
@@ -39,6 +41,7 @@ from tulle.names.nameserver import Nameserver
 from tulle.node.direct_paths import DirectPaths
 from tulle.node.mesh_view import hop_of
 from tulle.node.missed_time import MissedTime
+from tulle.node.monitoring import Monitoring
 from tulle.node.node_events import (
     ForgetPathMtus,
     Frame,
@@ -87,6 +90,7 @@ class NodeDatapath:
         self.transport_changes = Counter(dict.fromkeys([transport.name for transport in transports], 0))
         forwarding = Forwarding(now, adopted, self._is_allowed, keep_cleartext)
         self.routing = Routing(parts, forwarding, self.transports, self.direct_paths, names, events)
+        self.monitoring = Monitoring(mesh, self.transports, parts.sleeve.schedule)
         self.missed_time = MissedTime(now.mono)
         self._events = events
         self.frames: list[NodeEvent] = []
@@ -129,7 +133,8 @@ class NodeDatapath:
             self.routing.stale |= self.transports.short_id_changed(link, short_id, now)
         self._update_short_ids()
         self.direct_paths.topology_changed(self._short_ids, now)
-        self.routing.topology_changed()
+        self.monitoring.topology_changed(now)
+        self.routing.topology_changed(now)
 
     def short_id_of(self, peer: PeerName) -> ShortId | None:
         """The short id of a peer, unless another peer with a lower peer ID uses the same id."""
@@ -168,6 +173,8 @@ class NodeDatapath:
                 case NoTransportYet(link):
                     self._try_announced_addresses(link, now)
                     self._mesh.set_established(link, False, now)
+                case Silent(link):
+                    self.monitoring.probe_missed(self.transports.choices[link].neighbour.peer, now)
                 case PathMtuIncreased():
                     self._events.append(ForgetPathMtus())
                 case Answered(short_id):
@@ -188,15 +195,27 @@ class NodeDatapath:
                     self._events.append(RunSleeveCommand(event))
         return concern_others
 
-    def kernel_paths_used(self, next_hops: Set[str], now: Instant) -> None:
-        """The kernel has forwarded frames by the next hops with these addresses."""
-        self._vxlan.used(next_hops, now)
-        self._wireguard.used(next_hops, now)
+    def traffic_seen(self, report: TrafficReport, now: Instant) -> bool:
+        """Probe the paths that carry this traffic. Returns whether it needs further links."""
+        addresses = self.routing.next_hop_addresses(report.bulk)
+        self._vxlan.used(addresses, now)
+        self._wireguard.used(addresses, now)
+        partners = self._peers_of(report.partners)
+        routes, direct = self._mesh.routes.unicast, self.direct_paths.hops()
+        destinations = partners | self._peers_of(report.bulk)
+        relays = {routes[peer] for peer in destinations if peer in routes and peer not in direct}
+        self.monitoring.used(destinations | relays, now)
+        return self._mesh.note_traffic(partners, now)
+
+    def _peers_of(self, short_ids: Set[ShortId]) -> set[PeerName]:
+        peers = self._peers_by_short_id
+        return {peers[short_id] for short_id in short_ids if short_id in peers}
 
     def _transport_changed(self, chosen: TransportChanged, now: Instant) -> None:
         who, transport, before = self._mesh.label(chosen.peer), chosen.transport, chosen.before
         if transport is None:
             self._try_announced_addresses(chosen.link, now)
+            self.monitoring.link_failed(now)
             self.missed_time.frames_lost(chosen.peer, now.mono)
             self._events.append(Log("warning", f"no frames get through to {who}: {chosen.reason}"))
         else:

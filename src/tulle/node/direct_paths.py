@@ -71,6 +71,8 @@ class DirectPaths:
         self._paths: dict[PeerName, _DirectPath] = {}
         self._encrypted = encrypted
         self._linked: Set[PeerName] = frozenset()
+        self._unneeded: Set[PeerName] = frozenset()
+        """The peers of a partial mesh that get a direct path only when there is traffic."""
         self._former_members: frozenset[PeerName] = frozenset()
         self._is_on = is_on
         if is_on:
@@ -102,8 +104,10 @@ class DirectPaths:
         linked = {link.name for link in me.connections if link.established}
         pending = {link.name for link in me.connections} - linked
         reachable = self._mesh.routes.unicast_all.keys() - self._former_members
-        self._rendezvous.set_peers(reachable, linked, pending, now)
-        self._linked = linked | pending
+        unneeded = {peer for peer in reachable if not self._mesh.needs_link(peer)}
+        self._rendezvous.set_peers(reachable, linked | unneeded, pending, now)
+        self._rendezvous.request_offers(self._unneeded - unneeded, now)
+        self._linked, self._unneeded = linked | pending, unneeded
         if self._encrypted is not None:
             for peer in self._linked:
                 self._encrypted.end(peer, now)
@@ -200,7 +204,7 @@ class DirectPaths:
     def keep(self, peers: Set[PeerName], now: Instant) -> None:
         """Close unused WireGuard paths to all other peers."""
         if self._encrypted is not None:
-            self._encrypted.keep(peers, now)
+            self._encrypted.keep(peers, now, self._unneeded)
 
     def hops(self) -> dict[PeerName, Hop]:
         """The hops of all direct paths that work."""

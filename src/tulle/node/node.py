@@ -18,6 +18,7 @@ from tulle.datapath.sleeve.commands import (
     SendRefused,
 )
 from tulle.datapath.tables import ShortId, Tables
+from tulle.datapath.traffic_report import TrafficReport
 from tulle.datapath.transport import (
     TransportStatus,
 )
@@ -89,6 +90,7 @@ class Node:
         self._write_ahead = self._state.write_ahead
         self._sleeve, self._transports = parts.sleeve, self._datapath.transports
         self._direct_paths, self._routing = self._datapath.direct_paths, self._datapath.routing
+        self._monitoring = self._datapath.monitoring
         self.multicast = self._routing.multicast
         self.transport_changes = self._datapath.transport_changes
         """How often a neighbour was switched to each transport from a different transport."""
@@ -133,9 +135,10 @@ class Node:
         """Set the traffic of the sleeve's paths since the last call. Call this before ``tick``."""
         self._sleeve.counted(counts, now)
 
-    def kernel_paths_used(self, next_hops: Set[str], now: Instant) -> None:
-        """The kernel has forwarded frames by these next hops (addresses). Call this before ``tick``."""
-        self._datapath.kernel_paths_used(next_hops, now)
+    def traffic_seen(self, report: TrafficReport, now: Instant) -> None:
+        """The data path has carried this traffic. Call this before ``tick``."""
+        if self._datapath.traffic_seen(report, now):
+            self._others_due = -math.inf
 
     def relayed(self, pairs: Set[tuple[ShortId, ShortId]], now: Instant) -> None:
         """The sleeve has sent frames over relays, with these pairs of source and destination."""
@@ -159,6 +162,7 @@ class Node:
     def tick(self, now: Instant) -> None:
         """Do what is due in every part."""
         self._handle_transport_events(now)  # a path that works by now needs no replacement
+        self._monitoring.tick(now)
         self._transports.tick(now)
         self._routing.renew_direct_paths(now)
         if self._direct_paths.tick(now) or now.mono >= self._others_due:
@@ -168,7 +172,7 @@ class Node:
 
     def next_deadline(self) -> float:
         """When to call ``tick`` next, on the monotonic clock. Call ``collect`` before."""
-        return min(self._others_due, self._transports.next_deadline())
+        return min(self._others_due, self._transports.next_deadline(), self._monitoring.next_deadline())
 
     def connect(self, targets: Sequence[str], replace: bool, now: Instant) -> None:
         """Connect to these peers; with ``replace``, only to these. Raises UserError."""
@@ -205,6 +209,11 @@ class Node:
     def transport_status(self, link: LinkId, now: float) -> list[tuple[str, TransportStatus]]:
         """The status of each transport for a link, best first. ``now`` is monotonic."""
         return self._transports.statuses(link, now)
+
+    def is_idle(self, peer: PeerName) -> bool:
+        """Whether this reachable peer has no link only because no traffic needs one."""
+        mesh = self.mesh
+        return peer in mesh.routes.unicast and peer not in mesh.neighbours and not mesh.needs_link(peer)
 
     def direct_paths(self) -> list[DirectPathView]:
         """How each peer without a working link is reached."""
@@ -319,7 +328,7 @@ class Node:
         # Former members are refused before the mesh reports their links, and transports hear of closed links
         # before they are asked, because their messages need the link.
         moved = self._handle_member_events(now) + self._handle_mesh_events(now)
-        moved += self._handle_transport_events(now)
+        moved += self._monitoring.check_suspects(now) + self._handle_transport_events(now)
         return moved + self._datapath.update_direct_paths(now) + self._routing.learn_outages(now)
 
     def _handle_member_events(self, now: Instant) -> int:

@@ -5,7 +5,7 @@ decides which hosts have failed, so that DNS, published ports and egress gateway
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 
 from tulle.datapath.forwarding import Forwarding
@@ -67,6 +67,8 @@ class Routing:
         """Whether something of this host has changed, so that the tables must be computed again."""
         self.reachable: frozenset[PeerName] = frozenset()
         """The other hosts that frames reach, with or without a daemon."""
+        self._routed: frozenset[PeerName] = frozenset()
+        """The hosts with a route in the mesh when the tables were computed."""
         self._unanswered: set[ShortId] = set()
         """The hosts without a route in the mesh whose kernels reply to no echoes either."""
         self._saved_peers = _by_address(parts)
@@ -78,10 +80,15 @@ class Routing:
 
     # -- the tables ----------------------------------------------------------------------------------------
 
-    def topology_changed(self) -> None:
-        """Something has changed elsewhere in the mesh."""
-        interval = MIN_TABLES_INTERVAL + TABLES_INTERVAL_PER_PEER * len(self._mesh.peers())
-        self._schedule(min(interval, MAX_TABLES_INTERVAL))
+    def topology_changed(self, now: Instant) -> None:
+        """Something has changed elsewhere in the mesh. Failover waits for the tables, so the loss of a host
+        is as urgent as a change of our own links."""
+        peers = len(self._mesh.peers())
+        self.stale |= not self._routed <= self._mesh.routes.unicast.keys()
+        interval = min(MIN_TABLES_INTERVAL + TABLES_INTERVAL_PER_PEER * peers, MAX_TABLES_INTERVAL)
+        # In a large mesh, one event arrives as several changes, so even the first change waits.
+        since = self._done if peers <= PEERS_WITHOUT_DELAY else now.mono
+        self._due = min(self._due, since + interval)
 
     def update(self, now: Instant) -> None:
         """Compute the tables if that is due, and prune their trees for multicast."""
@@ -109,12 +116,18 @@ class Routing:
         hop = self._forwarding.tables.routes.get(short_id)
         return hop is not None and hop.transport is TransportKind.SLEEVE
 
+    def next_hop_addresses(self, hosts: Iterable[ShortId]) -> set[str]:
+        """The addresses at which the routes to these hosts begin, if they use a kernel transport."""
+        hops = map(self._forwarding.tables.routes.get, hosts)
+        return {hop.remote_ip for hop in hops if hop is not None and hop.transport is TransportKind.VXLAN}
+
     def _schedule(self, interval: float) -> None:
         """Compute the tables this many seconds after the last time, unless it is scheduled earlier."""
         self._due = min(self._due, self._done + interval)
 
     def _compute(self, now: Instant) -> None:
         self.stale, self._done, self._due = False, now.mono, math.inf
+        self._routed = frozenset(self._mesh.routes.unicast)
         recent = dict(self.former_neighbours.values)
         view = view_of(self._mesh, self._transports, recent, self._direct_paths.hops(), self.former_members)
         if direct := self._direct_paths.direct():
@@ -142,7 +155,7 @@ class Routing:
         """A host that gossip still reaches has lost its route by missing probes, not by closing its links."""
         watched, connected = self._forwarding.watched(), self._mesh.routes.unicast_all
         suspects = {host.short_id for host in self._forwarding.without_daemon() if host.name in connected}
-        self._vxlan.watch(watched, now, suspects)
+        self._vxlan.watch(watched, now, suspects, has_routes=bool(self._routed or self._direct_paths.hops()))
         self._unanswered &= watched.keys()
         self._find_failed()
 

@@ -5,7 +5,7 @@ used. A link is established while there is one. Every change is reported with it
 """
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from dataclasses import replace
 
 import msgspec
@@ -14,6 +14,7 @@ from tulle.datapath.due_times import DueTimes
 from tulle.datapath.sleeve.commands import SleeveCommand
 from tulle.datapath.tables import Hop, ShortId, TransportKind
 from tulle.datapath.transport import (
+    Activity,
     Answered,
     DirectPathDown,
     DirectPathUp,
@@ -70,6 +71,7 @@ TransportsEvent = (
     | PathMtuIncreased
     | Established
     | Lost
+    | Silent
     | SendFrame
     | Answered
     | Unanswered
@@ -91,6 +93,7 @@ class Transports:
         self._reviews = DueTimes[LinkId]()
         self._chosen: list[tuple[str, TransportChanged | NoTransportYet]] = []
         self._next_mtu_check = 0.0
+        self._activity = Activity()
 
     def link_up(self, event: LinkUp, short_id: ShortId | None, now: Instant) -> None:
         """A link is up: every transport that both ends offer starts testing."""
@@ -141,6 +144,20 @@ class Transports:
         choice = self.choices.get(link)
         if choice is not None and index < len(choice.offered) and choice.offered[index] in self._transports:
             self._transports[choice.offered[index]].control(link, tag, payload, now)
+
+    def set_activity(self, in_use: frozenset[PeerName], monitored: frozenset[PeerName], now: Instant) -> None:
+        """Set the peers whose paths are probed every second."""
+        if (activity := Activity(in_use, monitored)) != self._activity:
+            self._activity = activity
+            for transport in self._transports.values():
+                transport.set_activity(activity, now)
+
+    def check_now(self, peers: Set[PeerName], now: Instant) -> None:
+        """Probe the working links to these peers immediately."""
+        for link, choice in self.choices.items():
+            if choice.neighbour.peer in peers and choice.chosen is not None:
+                for transport in self._of(choice.offered):
+                    transport.check_now(link, now)
 
     def index(self, link: LinkId, transport: str) -> int:
         """The index of a transport on this link, which is the same at both ends."""
@@ -208,6 +225,8 @@ class Transports:
                     self._update_choice(name, event, now)
                 elif isinstance(event, Silent):
                     self._check_others(name, event.link, now)
+                    if self.chosen(event.link) == name:
+                        events.append((name, event))
                 elif not (isinstance(event, SendControl) and event.link not in self.choices):
                     events.append((name, event))
         chosen, self._chosen = self._chosen, []
@@ -222,6 +241,8 @@ class Transports:
         if choice is None:
             return
         if isinstance(event, Established):
+            if choice.is_cut_off:
+                self._check_others(name, event.link, now)
             choice.works(name, now.mono)
             self._choose(event.link, f"full-size frames pass (mtu {event.mtu})", now)
         else:
@@ -249,8 +270,8 @@ class Transports:
         )
 
     def _check_others(self, name: str, link: LinkId, now: Instant) -> None:
-        """Let the other transports test this link immediately, as they may have failed for the same
-        reason."""
+        """Let the other transports test this link immediately, as they may have failed or recovered for the
+        same reason."""
         choice = self.choices.get(link)
         for transport in self._of(choice.offered) if choice is not None else ():
             if transport.name != name:

@@ -77,10 +77,11 @@ class WireguardDirectPaths:
             self._begin(peer, _Path(short_id, False, now.mono + INHERITED_LIFETIME), endpoint, now)
         return self.direct().get(peer)
 
-    def keep(self, peers: Container[PeerName], now: Instant) -> None:
-        """Close unused paths to all other peers."""
+    def keep(self, peers: Container[PeerName], now: Instant, unneeded: Container[PeerName] = ()) -> None:
+        """Close unused paths to all other peers, and to the ``unneeded`` peers."""
         for peer in [peer for peer, path in self._paths.items() if not path.found]:
-            if peer not in peers or not self._is_useful(peer, now):
+            is_idle = peer in unneeded and now.mono >= self._paths[peer].kept_until
+            if peer not in peers or is_idle or not self._is_useful(peer, now):
                 self.end(peer, now)
 
     def end(self, peer: PeerName, now: Instant) -> None:

@@ -26,6 +26,7 @@ from tulle.mesh.mesh import Mesh, MeshConfig
 from tulle.mesh.mesh_events import Address, CloseLink, Dial, LinkId, Resolve, Writable
 from tulle.mesh.peer_addresses import is_ipv6
 from tulle.mesh.peername import PeerName
+from tulle.mesh.topology.topology import MAX_PEERS
 from tulle.mesh.views import DialFailure
 from tulle.mesh.wire_protocol.weave.session import WeaveSession
 from tulle.mtu import DEFAULT_MTU
@@ -248,6 +249,7 @@ class Daemon:
             password=self._machine.password,
             conn_limit=settings.conn_limit,
             discovery=settings.discovery,
+            full_mesh_limit=MAX_PEERS if number in settings.weave_net else settings.full_mesh_limit,
             transports=("fastdp", "sleeve") if settings.sleeve else ("fastdp",),
             short_id=short_id,
             known_peers=restored_known_peers(records),
@@ -256,10 +258,12 @@ class Daemon:
         bootstrap = Consensus(len(self._machine.targets) + 1) if is_weave_net else settings.bootstrap(number)
         reserve = None if is_weave_net else reserve_of(settings.universe)
         ipam_config = IpamConfig(self.name, uid, settings.universe, settings.universe, bootstrap, reserve)
-        transport = self.reach or VxlanTransport(None, DEFAULT_MTU, PORT + 1, rng.getrandbits(64))
+        sleeve = SleeveTransport(self.name, DEFAULT_MTU, PORT)
+        transport = self.reach or VxlanTransport(
+            None, DEFAULT_MTU, PORT + 1, rng.getrandbits(64), sleeve.schedule
+        )
         session = WeaveNetSession if is_weave_net else WeaveSession
         mesh = Mesh(mesh_config, rng, host_key_sessions(members) if members is not None else session)
-        sleeve = SleeveTransport(self.name, DEFAULT_MTU, PORT)
         has_direct_paths = settings.sleeve and settings.discovery
         parts = Parts(
             mesh=mesh,

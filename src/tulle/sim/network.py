@@ -46,6 +46,8 @@ class Network:
         """A hash of all arrivals with their times, in order."""
         self.internet = Internet(self.clock, self.paths, self.trace)
         self.bytes_sent: Counter[str] = Counter()
+        self.writes = 0
+        """How often hosts have written to streams."""
         self.pieces = 0
         """Number of writes to streams."""
         self._hosts: dict[str, Host] = {}
@@ -166,6 +168,7 @@ class Network:
             return
         self.pieces += 1
         self.bytes_sent[end.host.addresses[0]] += len(data)
+        self.writes += 1
         end.peer.unread += len(data)
         self._transmit(end, data)
 

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Network
 
 from tulle.ipam.config import Bootstrap, Consensus, Observer, Seed
+from tulle.mesh.config import FULL_MESH_LIMIT
 from tulle.mesh.peername import PeerName
 from tulle.sim.nat import Kind
 from tulle.sim.paths import Quality
@@ -36,7 +37,7 @@ class Settings:
     ``sleeve``: hosts also have the userspace UDP transport, with all its datagrams. ``sites``: hosts behind
     NAT. With a ``password`` hosts have keys, except the ``keyless`` hosts, which have only the password.
     ``weave_net`` hosts run Weave Net. Hosts have IPv4; hosts in ``ipv6`` have only IPv6, and hosts in
-    ``both`` are dual-stack.
+    ``both`` are dual-stack. A cluster above ``full_mesh_limit`` is a partial mesh.
     """
 
     hosts: int = 3
@@ -59,6 +60,7 @@ class Settings:
     weave_net: tuple[int, ...] = ()
     ipv6: tuple[int, ...] = ()
     both: tuple[int, ...] = ()
+    full_mesh_limit: int = FULL_MESH_LIMIT
 
     def addresses(self, number: int, families: str = "46") -> tuple[str, ...]:
         """The addresses of host ``number`` that belong to these families."""

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from tulle.datapath.due_times import DueTimes
 from tulle.datapath.tables import ShortId, TransportKind
 from tulle.datapath.transport import (
+    Activity,
     Established,
     Lost,
     Neighbour,
@@ -67,8 +68,19 @@ class SimulatedTransport:
     def own_short_id(self, short_id: ShortId, now: Instant) -> None:
         """Ignored: this transport uses no short ids."""
 
-    def watch(self, targets: Mapping[ShortId, bool], now: Instant, suspects: Set[ShortId]) -> None:
+    def watch(
+        self, targets: Mapping[ShortId, bool], now: Instant, suspects: Set[ShortId], has_routes: bool
+    ) -> None:
         """Ignored: vanished peers never reply here, and are forgotten in time."""
+
+    def set_activity(self, activity: Activity, now: Instant) -> None:
+        """Ignored: there are no probes."""
+
+    def used(self, next_hops: Set[str], now: Instant) -> None:
+        """Ignored: there are no probes."""
+
+    def check_now(self, link: LinkId, now: Instant) -> None:
+        """Ignored: ``paths_changed`` reports every change."""
 
     def control(self, link: LinkId, tag: int, payload: bytes, now: Instant) -> None:
         """Ignored: the other end sends nothing."""

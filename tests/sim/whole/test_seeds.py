@@ -4,10 +4,12 @@ TULLE_SEED=N selects other seeds. ``tulle simulate NAME --seed N`` shows a failu
 """
 
 import os
+from dataclasses import replace
 
 import pytest
 from election_orders import explore
 
+from tulle.sim.plan import Plan
 from tulle.sim.run import run
 from tulle.sim.scenarios import SCENARIOS
 
@@ -27,6 +29,16 @@ RUNS = [
 @pytest.mark.parametrize(("name", "seed"), RUNS)
 def test_scenarios_succeed(name: str, seed: int) -> None:
     assert run(SCENARIOS[name], seed).failure == ""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", [name for name in SCENARIOS if name not in ON_REQUEST])
+def test_scenarios_succeed_in_a_partial_mesh(name: str) -> None:
+    def write(plan: Plan) -> None:
+        SCENARIOS[name].write(plan)
+        plan.settings = replace(plan.settings, full_mesh_limit=1)
+
+    assert run(replace(SCENARIOS[name], write=write), int(CHOSEN_SEED or 0)).failure == ""
 
 
 @pytest.mark.parametrize(

@@ -1,44 +1,46 @@
-"""Finds out which kernel paths carry traffic, so that only those get full-size probes every second.
+"""Finds out which hosts get container traffic, so that probes and links follow it.
 
-The daemon sees no frames of the kernel's data path, so it reads the byte counters of the routes.
+The daemon sees no frames of the kernel's data path. The data path marks the hosts that it serves, and only
+their counters are read: an idle host reads one map entry per second, whatever the size of the cluster.
 """
 
 import math
 from collections.abc import Callable
 
-from tulle.datapath.echo import INTERVAL
-from tulle.datapath.tables import ShortId, Tables, TransportKind
-from tulle.host.bpf.layout import Traffic
+from tulle.datapath.probe_schedule import INTERVAL
+from tulle.datapath.tables import ShortId
+from tulle.datapath.traffic_report import TrafficReport
+from tulle.host.bpf.layout import PeerUse
+from tulle.host.userspace.path import DataPath
 
 LARGE_PACKET = 1000
-"""Bytes after which a route counts as used. A few small packets, such as ARP, do not depend on the MTU."""
+"""Bytes after which traffic is bulk. A few small packets, such as ARP, do not depend on the MTU."""
 
 
 class PathUse:
-    """``traffic`` returns the kernel's counters for a peer. Times are monotonic seconds."""
+    """``data_path`` returns the current data path, which a repair replaces. Times are monotonic seconds."""
 
-    def __init__(self, traffic: Callable[[ShortId], Traffic]) -> None:
-        self._traffic = traffic
-        self._next_hops: dict[ShortId, str] = {}
-        self._bytes_at_last_use: dict[ShortId, int] = {}
+    def __init__(self, data_path: Callable[[], DataPath]) -> None:
+        self._data_path = data_path
+        self._bytes: dict[ShortId, int] = {}
+        self._bulk: frozenset[ShortId] = frozenset()
         self._next_poll = -math.inf
 
-    def set_tables(self, tables: Tables) -> None:
-        """Follow the routes of these tables that begin with a kernel transport."""
-        self._next_hops = {
-            peer: hop.remote_ip for peer, hop in tables.routes.items() if hop.transport is TransportKind.VXLAN
-        }
-
-    def poll(self, now: float) -> set[str]:
-        """The addresses of the next hops that were used since the last poll. Call it as often as you like."""
+    def poll(self, now: float) -> TrafficReport | None:
+        """The traffic since the last poll, if any. Call it as often as you like."""
         if now < self._next_poll:
-            return set()
-        self._next_poll = now + 0.9 * INTERVAL  # not a whole one: the probes' timer may be a little early
-        used = set()
-        for peer, next_hop in self._next_hops.items():
-            traffic = self._traffic(peer)
-            total = traffic.tx_bytes + traffic.rx_bytes + traffic.relay_bytes
-            if abs(total - self._bytes_at_last_use.get(peer, 0)) >= LARGE_PACKET:  # counters may restart
-                self._bytes_at_last_use[peer] = total
-                used.add(next_hop)
-        return used
+            return None
+        self._next_poll = now + INTERVAL / 2  # ticks come at other times than the probes, too
+        marks = self._data_path().take_peer_use()
+        # A cached flow renews its mark only every few seconds.
+        self._bulk = frozenset(filter(self._has_carried_bulk, self._bulk | marks.keys()))
+        partners = frozenset(peer for peer, use in marks.items() if PeerUse.OWN_UNICAST in use)
+        return TrafficReport(partners, self._bulk) if partners or self._bulk else None
+
+    def _has_carried_bulk(self, peer: ShortId) -> bool:
+        traffic = self._data_path().traffic(peer)
+        total = traffic.tx_bytes + traffic.rx_bytes + traffic.relay_bytes
+        if abs(total - self._bytes.get(peer, 0)) < LARGE_PACKET:  # counters may restart
+            return False
+        self._bytes[peer] = total
+        return True

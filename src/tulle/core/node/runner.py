@@ -82,7 +82,7 @@ class NodeRunner:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_set_at = 0.0
         self.overload = Overload()
-        self._path_use = PathUse(lambda peer: kernel.path.traffic(peer))  # a repair replaces kernel.path
+        self._path_use = PathUse(lambda: kernel.path)
         self._soon: asyncio.Handle | None = None
         self._called = True
         """See ``Node.collect``."""
@@ -96,7 +96,7 @@ class NodeRunner:
             Resolve: lambda event: self.spawn(self._resolve(event.host)),
             Frame: lambda event: kernel.path.tap.write(event.data),
             RunSleeveCommand: lambda event: kernel.sleeve.do(event.order),
-            UseTables: self._use_tables,
+            UseTables: lambda event: kernel.use_tables(event.tables),
             RefuseSenders: lambda event: kernel.refuse_senders(event.addresses),
             UseGroups: lambda event: kernel.path.groups.apply(event.tables),
             UseWireguard: lambda event: kernel.use_wireguard(event.peers, event.members),
@@ -264,10 +264,6 @@ class NodeRunner:
         self._called = True
         return self.node.mesh.pull(link, now())
 
-    def _use_tables(self, event: UseTables) -> None:
-        self._kernel.use_tables(event.tables)
-        self._path_use.set_tables(event.tables)
-
     def _withdraw(self, ticket: int) -> None:
         self.node.rpc.cancel(ticket)
         if self.node.ipam is not None:
@@ -307,8 +303,8 @@ class NodeRunner:
             if self._soon is not None:
                 self._execute_all()  # send pending messages before the counters are read
             self.node.counted(self._kernel.sleeve.changed_counts(), now())
-            if used := self._path_use.poll(now().mono):
-                self.node.kernel_paths_used(used, now())
+            if (traffic := self._path_use.poll(now().mono)) is not None:
+                self.node.traffic_seen(traffic, now())
             if relayed := self._kernel.sleeve.relayed():
                 self.node.relayed(relayed, now())
             self.node.tick(now())

@@ -20,9 +20,9 @@ COMMON_SIZES = (652, 1232, 1352, 1372, 1392, 1400, 1412, 1422, 1444, 1452, 1464,
 """UDP payloads for common MTUs: jumbo frames, Ethernet, PPPoE, tunnels, the minimum of IPv6."""
 
 CONFIRM = 0.5
-CONFIRM_IDLE = 20.0
+CONFIRM_IDLE = 600.0
 SEARCH_AGAIN = 10.0
-SEARCH_AGAIN_IDLE = 60.0
+SEARCH_AGAIN_IDLE = 600.0
 SHRUNK_AFTER = 3
 """Consecutive probes of the size in use without a reply, after which the MTU is measured again."""
 

@@ -15,11 +15,12 @@ from collections.abc import Iterable
 
 import msgspec
 
-from tulle.datapath.echo import INTERVAL, OVERLOADED, EchoMonitor
+from tulle.datapath.echo import OVERLOADED, EchoMonitor
+from tulle.datapath.probe_schedule import IDLE_INTERVAL, INTERVAL, LONG_FAILURE, NAT_INTERVAL, ProbeSchedule
 from tulle.datapath.sleeve.commands import PathCounters, ReceivedMessage, SendMessage, UdpAddress, UsePath
 from tulle.datapath.sleeve.loss_meter import LossMeter
 from tulle.datapath.sleeve.mtu_search import PathSizeSearch
-from tulle.datapath.sleeve.path_monitor import PathDown, PathEvent, PathUp, Setup
+from tulle.datapath.sleeve.path_monitor import PathDown, PathEvent, PathSilent, PathUp, Setup
 from tulle.datapath.sleeve.peer_addresses import PeerAddresses
 from tulle.datapath.sleeve.probe_messages import ProbeReply, ProbeRequest, decode
 from tulle.datapath.tables import ShortId
@@ -28,15 +29,10 @@ from tulle.errors import BadMessage
 from tulle.instant import Instant
 from tulle.mesh.token_bucket import TokenBucket
 
-STANDBY_INTERVAL = 10
-"""Intervals between two probes while frames take another path; NATs keep a mapping for longer."""
 FIRST_DELAY, STANDBY_DELAY = 1.0, 30.0
 """Seconds before the first probe of a new path: while another path is being tested, and when that works. This
 reduces the load when many links are new. The initiator always uses the shorter time, because the other end
 may not know its address before."""
-IDLE_INTERVAL = 2
-"""The same without traffic, on all but the first paths."""
-PROMPT_PATHS = 32
 _RECENT = 5.0
 """Seconds since the peer's last message for which it counts as reachable from its side."""
 BUSY_FOR = 5.0
@@ -45,10 +41,11 @@ BUSY_FOR = 5.0
 _REPEATS, _REPEAT_PAUSE = 5, 0.05
 """The other end may learn of the link a moment later. If frames wait for the path, the first probe is
 repeated a few times, and the pause doubles each time."""
-_LONG_FAILURE, _LONG_PAUSE = 60.0, 2.0
-"""A path that has failed for this time, or that is not needed now, is probed only at this interval."""
+_LONG_PAUSE = 2.0
+"""A path that has failed for a long time, or that is not needed now, is probed only at this interval."""
 _COPIES = 3
-"""Copies of each probe while replies are missing, so that a path with much loss is not given up."""
+"""Copies of each probe while replies are missing, so that a path with much loss is not given up. They
+come out of the retry budget, because missing replies can also mean overload."""
 _CHALLENGE_PAUSE = 0.1
 _REPLIES_PER_SECOND = 200.0
 _MAX_WAITING = 256
@@ -66,11 +63,13 @@ class _Asked(msgspec.Struct, frozen=True):
 class NativePathMonitor:
     """See ``path_monitor.PathMonitor``."""
 
-    def __init__(self, setup: Setup, now: Instant) -> None:
+    def __init__(self, setup: Setup, now: Instant, schedule: ProbeSchedule | None = None) -> None:
         self._setup = setup
+        self._schedule = schedule or ProbeSchedule()
+        self._is_idle = self._is_silent = False
         self._short_id = setup.short_id
         self._addresses = PeerAddresses(setup.candidates)
-        self._echoes = EchoMonitor(now.mono, setup.ordinal)
+        self._echoes = EchoMonitor(now.mono, self._schedule)
         self._size = PathSizeSearch(now.mono)
         self._loss = LossMeter(now.mono)
         self._count = PathCounters(0, 0, 0, 0)
@@ -133,6 +132,11 @@ class NativePathMonitor:
         self._echoes.check_now(now.mono)
         self.tick(now)
 
+    def set_idle(self, is_idle: bool, now: Instant) -> None:
+        """Set whether the path is neither in use nor monitored."""
+        self._is_idle = is_idle
+        self._set_probe_interval(now.mono)
+
     def stand_by(self, standing_by: bool, now: Instant) -> None:
         """Probe less often while frames take another path, and measure the MTU only when they take this path.
 
@@ -171,7 +175,7 @@ class NativePathMonitor:
         self._probe_if_due(now.mono)
         self._review(now.mono)
         if self._measures and self._addresses.current is not None:
-            alive = not self._echoes.unanswered
+            alive = not (self._echoes.unanswered or self._echoes.replies_late)
             for number, size in self._size.due_probes(self._echoes.rtt, alive, now.mono):
                 self._ask(_Asked(self._addresses.current, size=number), now.mono, size)
 
@@ -226,30 +230,32 @@ class NativePathMonitor:
         self._asked_at = now
         if not self._addresses.known:
             return
+        probes_slowly = self._standing_by or now - self._down_since > LONG_FAILURE
+        self._echoes.min_retry = _LONG_PAUSE if probes_slowly else 0.0
         for number in [number for number, full in self._echoes.due_probes(now) if full]:
             self._echo = number
             self._send_probe(now)
-            probes_slowly = self._standing_by or now - self._down_since > _LONG_FAILURE
-            if probes_slowly and not self._echoes.healthy:
-                self._echoes.next_probe = now + _LONG_PAUSE
         if now + TIMER_SLACK >= self._repeat_at:
             self._echoes.asked_again(self._echo, now)
             self._send_probe(now)
 
     def _send_probe(self, now: float) -> None:
-        for endpoint in self._probe_addresses():
+        for endpoint in self._probe_addresses(now):
             self._ask(_Asked(endpoint, echo=self._echo), now)
         needed = not (self._standing_by or self._echoes.healthy or self._heard_at >= self._down_since)
-        again = needed and self._repeats < _REPEATS
+        again = needed and self._repeats < _REPEATS and self._schedule.take_retry(now)
         self._repeat_at = now + _REPEAT_PAUSE * 2**self._repeats if again else math.inf
         self._repeats += again
 
-    def _probe_addresses(self) -> list[UdpAddress]:
+    def _probe_addresses(self, now: float) -> list[UdpAddress]:
         """The current address; all addresses if it does not reply, and several times if it did before."""
         everywhere = self._addresses.all()
         if not self._echoes.healthy:
             return everywhere
-        return everywhere * _COPIES if self._echoes.unanswered else everywhere[:1]
+        if not self._echoes.unanswered:
+            return everywhere[:1]
+        is_lossy = not self._echoes.replies_late and self._schedule.take_retry(now)
+        return everywhere * _COPIES if is_lossy else everywhere
 
     def _ask(self, asked: _Asked, now: float, size: int = 0) -> None:
         self._number = (self._number + 1) & 0xFFFFFFFF
@@ -267,10 +273,10 @@ class NativePathMonitor:
         self._events.append(SendMessage(self._setup.path, endpoint, message, size, local=local))
 
     def _set_probe_interval(self, now: float) -> None:
-        busy = now < self._busy_until
-        idle = STANDBY_INTERVAL if self._standing_by else IDLE_INTERVAL
-        prompt = self._setup.ordinal < PROMPT_PATHS and not self._standing_by
-        self._echoes.set_interval(1 if busy or prompt else idle, now)
+        # On standby, the sleeve still carries the frames that its peer relays in an encrypted cluster.
+        is_idle = now >= self._busy_until if self._standing_by else self._is_idle
+        idle_interval = NAT_INTERVAL if self._setup.through_nat else IDLE_INTERVAL
+        self._echoes.set_interval(idle_interval if is_idle else INTERVAL, now)
         self._size.busy(now < self._large_until, now)
 
     # Answering
@@ -332,6 +338,10 @@ class NativePathMonitor:
     # Judging
 
     def _review(self, now: float) -> None:
+        is_silent = self._measures and self._echoes.unanswered
+        if is_silent and not self._is_silent:
+            self._events.append(PathSilent())
+        self._is_silent = is_silent
         works = self._echoes.healthy and self._addresses.current is not None and self._short_id is not None
         if works == self._established:
             return

@@ -28,8 +28,7 @@ class Setup(msgspec.Struct, frozen=True):
     ``conn_uid`` is the number of the link at both ends (0 without a link). ``is_initiator``: this end opened
     the connection, so it sends first. ``encrypted``: the path has keys. ``candidates`` are possible addresses
     of the other end; without any, this end waits for its first datagram. ``mtu`` is the overlay's; ``port``
-    is our UDP port, for messages. ``ordinal`` is the number of paths before this path, by which probes are
-    spread over time.
+    is our UDP port, for messages. ``through_nat``: probes must keep a NAT mapping open.
     """
 
     path: PathId
@@ -40,7 +39,7 @@ class Setup(msgspec.Struct, frozen=True):
     short_id: ShortId | None
     mtu: int
     port: int
-    ordinal: int
+    through_nat: bool = False
 
 
 class PathUp(msgspec.Struct, frozen=True):
@@ -55,6 +54,10 @@ class PathDown(msgspec.Struct, frozen=True):
     reason: str
 
 
+class PathSilent(msgspec.Struct, frozen=True):
+    """A reply is overdue on a path that carries the frames to its peer."""
+
+
 class SendControlMessage(msgspec.Struct, frozen=True):
     """Send a control message to the other end, over TCP."""
 
@@ -62,7 +65,7 @@ class SendControlMessage(msgspec.Struct, frozen=True):
     payload: bytes
 
 
-PathEvent = SendMessage | UsePath | PathUp | PathDown | SendControlMessage
+PathEvent = SendMessage | UsePath | PathUp | PathDown | PathSilent | SendControlMessage
 """``OpenPath`` and ``ClosePath`` come from the transport."""
 
 

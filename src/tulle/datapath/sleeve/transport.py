@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 import msgspec
 
 from tulle.datapath.due_times import DueTimes
+from tulle.datapath.probe_schedule import ProbeSchedule
 from tulle.datapath.sleeve.commands import (
     ClosePath,
     NativePath,
@@ -25,6 +26,7 @@ from tulle.datapath.sleeve.path_monitor import (
     PathDown,
     PathEvent,
     PathMonitor,
+    PathSilent,
     PathUp,
     SendControlMessage,
     Setup,
@@ -33,12 +35,14 @@ from tulle.datapath.sleeve.weave import WeavePathMonitor
 from tulle.datapath.tables import ShortId, TransportKind
 from tulle.datapath.transport import (
     TIMER_SLACK,
+    Activity,
     DirectPathDown,
     DirectPathUp,
     Established,
     Lost,
     Neighbour,
     SendControl,
+    Silent,
     TransportEvent,
     TransportStatus,
 )
@@ -62,6 +66,9 @@ class SleeveTransport:
 
     def __init__(self, me: PeerName, mtu: int, port: int) -> None:
         self._me = me
+        self.schedule = ProbeSchedule(me)
+        """Every host has a sleeve, so the other transports share its schedule."""
+        self._activity = Activity()
         self._mtu = mtu
         self._port = port
         self._paths: dict[PathId, _Path] = {}
@@ -84,7 +91,7 @@ class SleeveTransport:
             short_id=neighbour.short_id,
             mtu=self._mtu,
             port=self._port,
-            ordinal=len(self._paths),
+            through_nat=neighbour.translated,
         )
         if neighbour.native:
             path = self._open(setup, neighbour.peer, link_path(neighbour), now, neighbour.link)
@@ -122,6 +129,14 @@ class SleeveTransport:
     def needed_path_mtu(self, link: LinkId) -> int | None:
         """None: this transport works with any MTU."""
         return None
+
+    def set_activity(self, activity: Activity, now: Instant) -> None:
+        """See ``Transport``. Weave Net's protocol has fixed intervals."""
+        self._activity = activity
+        for path in self._paths.values():
+            if isinstance(path.monitor, NativePathMonitor):
+                path.monitor.set_idle(activity.is_idle(path.peer), now)
+                self._update(path)
 
     def check_now(self, link: LinkId, now: Instant) -> None:
         path = self._by_link.get(link)
@@ -165,7 +180,7 @@ class SleeveTransport:
             short_id=short_id,
             mtu=self._mtu,
             port=self._port,
-            ordinal=len(self._paths),
+            through_nat=True,
         )
         return self._open(setup, peer, format, now, None).id
 
@@ -261,8 +276,12 @@ class SleeveTransport:
         now: Instant,
         link: LinkId | None,
     ) -> _Path:
-        native = isinstance(format, NativePath)
-        monitor = NativePathMonitor(setup, now) if native else WeavePathMonitor(setup)
+        monitor: PathMonitor
+        if isinstance(format, NativePath):
+            monitor = NativePathMonitor(setup, now, self.schedule)
+            monitor.set_idle(self._activity.is_idle(peer), now)
+        else:
+            monitor = WeavePathMonitor(setup)
         path = _Path(setup.path, peer, link, monitor)
         self._paths[path.id] = path
         self._events.append(OpenPath(path.id, format))
@@ -278,10 +297,14 @@ class SleeveTransport:
     def _update(self, path: _Path) -> None:
         """Schedule the path's next deadline and pass on its events, after any call of its monitor."""
         self._due_times.plan(path.id, path.monitor.next_deadline())
-        self._events += [self._translate(path, event) for event in path.monitor.collect()]
+        for event in path.monitor.collect():
+            if (translated := self._translate(path, event)) is not None:
+                self._events.append(translated)
 
-    def _translate(self, path: _Path, event: PathEvent) -> TransportEvent:
+    def _translate(self, path: _Path, event: PathEvent) -> TransportEvent | None:
         match event:
+            case PathSilent():
+                return None if path.link is None else Silent(path.link)
             case PathUp(mtu):
                 return DirectPathUp(path.id, path.peer) if path.link is None else Established(path.link, mtu)
             case PathDown(reason):

@@ -106,6 +106,17 @@ struct {
 	__type(value, struct traffic);
 } traffic SEC(".maps");
 
+/* One entry with a byte of USE_* flags for each peer, which the daemon reads and clears with two system calls. */
+#define USE_OWN_UNICAST 1
+#define USE_FORWARDED 2
+
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, __u8[IDS]);
+} peer_use SEC(".maps");
+
 struct {
 	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
 	__uint(max_entries, COUNTERS);
@@ -131,6 +142,17 @@ static __always_inline void count(__u32 what)
 static __always_inline __u32 packets(const struct __sk_buff *skb)
 {
 	return packets_at(skb, 0);
+}
+
+/* Writes only once per poll, so that the CPUs can share the cache line. */
+static __always_inline void mark_use(__u32 peer, __u8 use)
+{
+	__u32 zero = 0;
+	__u8 *marks = bpf_map_lookup_elem(&peer_use, &zero);
+
+	peer &= IDS - 1;
+	if (marks && !(marks[peer] & use))
+		marks[peer] |= use;
 }
 
 static __always_inline void count_sent(const struct __sk_buff *skb, __u32 peer)

@@ -172,8 +172,10 @@ __noinline int flood_one(struct __sk_buff *skb, __u32 index)
 	failed = flood->transport == TRANSPORT_SLEEVE ? copy_by_sleeve(skb, cfg, flood, child) :
 						    copy_by_tunnel(skb, cfg, flood, child);
 	count(failed ? DROP_SEND : COPIES);
-	if (!failed)
+	if (!failed) {
 		count_sent(skb, child->peer);
+		mark_use(child->peer, USE_FORWARDED);
+	}
 	return 0;
 }
 

@@ -11,7 +11,7 @@ from ipaddress import IPv4Address
 
 from tulle.datapath.multicast.pruning import GroupTables
 from tulle.datapath.tables import Change, ShortId, Tables, diff
-from tulle.host.bpf.layout import Counter, Traffic
+from tulle.host.bpf.layout import Counter, PeerUse, Traffic
 from tulle.host.containers.bridge import OPEN_PORT, TRANSPORT_PORT, add_port
 from tulle.host.maps.traffic import Pair, PairTraffic
 from tulle.host.netlink import interfaces, sysctl
@@ -102,6 +102,11 @@ class UserSpacePath:
     def traffic(self, peer: ShortId) -> Traffic:
         """The traffic with a peer since the daemon started."""
         return self._switch.traffic(peer)
+
+    def take_peer_use(self) -> dict[ShortId, PeerUse]:
+        """The peers with traffic since the last call."""
+        marks, self._switch.peer_use = self._switch.peer_use, {}
+        return marks
 
     def new_traffic(self) -> dict[Pair, PairTraffic]:
         """What each container has exchanged with containers on other hosts since the last call."""

@@ -15,7 +15,7 @@ import msgspec
 
 from tulle.datapath.tables import Hop, ShortId, Tables, TransportKind
 from tulle.datapath.tap_frame import DATA
-from tulle.host.bpf.layout import Counter, Traffic
+from tulle.host.bpf.layout import Counter, PeerUse, Traffic
 from tulle.host.maps.traffic import Pair, PairTraffic
 from tulle.host.sleeve.vnet_header import ETHERNET, HOPS, PREFIX, TAP_HEADER, VNET
 from tulle.networks.mac_address import PREFIX as ISOLATED
@@ -66,6 +66,7 @@ class Switch:
         self._clock = clock
         self._macs: dict[bytes, _MacEntry] = {}
         self._traffic: dict[ShortId, Traffic] = {}
+        self.peer_use: dict[ShortId, PeerUse] = {}
         self._pairs: dict[bytes, PairTraffic] = {}
         """By the first 12 bytes of the frames."""
 
@@ -144,6 +145,7 @@ class Switch:
         self._count(came.src, received=len(frame) - PREFIX)
         if not group:
             self._count_pair(frame)
+            self.peer_use[came.src] = PeerUse.OWN_UNICAST
         if tree is None or not from_parent or not (group or self._find(dst) is None):
             return True, []
         if came.hops_left <= 1:
@@ -166,6 +168,8 @@ class Switch:
         if hop.peer == via:
             return self._drop(Counter.DROP_LOOP)
         self._address(frame, src, dst, hop, hops_left)
+        if src == self.tables.self_id:
+            self.peer_use[dst] = PeerUse.OWN_UNICAST
         return [frame]
 
     def _spread(
@@ -186,6 +190,7 @@ class Switch:
     def _address(self, frame: memoryview, src: ShortId, dst: ShortId, hop: Hop, hops_left: int) -> None:
         TAP_HEADER.pack_into(frame, _HEADER_AT, DATA, hops_left, dst, src, hop.peer, 0x0800)
         self.counters[Counter.SLEEVE_OUT] += 1
+        self.peer_use.setdefault(dst, PeerUse.FORWARDED)
         if src == self.tables.self_id:
             self._count(dst, sent=len(frame) - PREFIX)
 

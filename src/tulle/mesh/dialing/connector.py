@@ -1,7 +1,8 @@
 """Decides which addresses to connect to, and when.
 
 These are the targets that an operator configured and, with discovery, the addresses of known peers without a
-link. Each has a ``DialTarget`` with its own retry interval.
+link. Each has a ``DialTarget`` with its own retry interval. In a large cluster, ``link_plan`` selects among
+both kinds: all hosts are usually configured with the same few targets, or with all hosts.
 
 A host may be reached at several addresses. The most recently configured address is preferred, then other
 configured addresses, then private addresses. While the preferred address is unreachable, another address is
@@ -24,10 +25,11 @@ from tulle.instant import Instant
 from tulle.mesh.config import MeshConfig
 from tulle.mesh.dialing.discovery import discover
 from tulle.mesh.dialing.known_peers import MAX_KNOWN_PEERS, KnownPeers
+from tulle.mesh.dialing.link_plan import LinkPlan, Need
 from tulle.mesh.dialing.target import DialTarget
 from tulle.mesh.links.connection import Link
 from tulle.mesh.links.table import LinkTable
-from tulle.mesh.mesh_events import Address, Dial, KnownPeersChanged, MeshEvent, Resolve
+from tulle.mesh.mesh_events import Address, Dial, KnownPeersChanged, MeshEvent, Resolve, TopologyChanged
 from tulle.mesh.peer_addresses import Target, format_address, is_ipv6, parse_target, without_zone
 from tulle.mesh.peername import PeerName
 from tulle.mesh.token_bucket import TokenBucket
@@ -64,6 +66,8 @@ _PUBLIC, _PRIVATE = 0, 1
 
 _DIAL_BURST = 10
 _DIALS_PER_SECOND = 20
+_FALLBACK_INTERVAL = 2.0
+"""Seconds between fallback dials, to all hosts together."""
 
 
 class _ConfiguredTarget:
@@ -102,6 +106,10 @@ class Connector:
         self._topology = topology
         self._links = links
         self._emit = emit
+        self.plan = LinkPlan(config, topology, links)
+        self._planned = self.plan.planned()
+        self._fallback_at = math.inf
+        """When the next fallback dial is allowed; infinite while none is needed."""
         self._configured: dict[str, _ConfiguredTarget] = {}
         self._discovered: dict[PeerName, Address] = {}
         self._announced: dict[PeerName, tuple[Address, ...]] = {}
@@ -160,17 +168,23 @@ class Connector:
                 if self._host_and_port(configured_target) != host_and_port
             }
             self._known_peers.forget(self._addresses_of(removed), ())
+            self.plan.end_search(self._addresses_of(removed))
         self._refresh(now)
 
     def forget_peer(self, peer: PeerName) -> None:
         """This peer was removed from the cluster."""
         self._known_peers.forget((), (peer,))
+        self.plan.forget(peer)
         self._refresh_at = self._tick_at = -math.inf
 
     def peer_left(self, peer: PeerName) -> None:
         """This peer has left the cluster."""
         self._left.add(peer)
         self.forget_peer(peer)
+
+    def link_retired(self, peer: PeerName) -> None:
+        """The link to this peer was closed because it was idle, so a restarted daemon need not restore it."""
+        self._known_peers.forget((), (peer,))
 
     def last_address(self, peer: PeerName) -> Address | None:
         """The address of this peer when there last was a link to it."""
@@ -265,6 +279,8 @@ class Connector:
 
     def expects_at(self, peer: PeerName, address: Address) -> bool:
         """Whether this peer may be at this address although it is not in the topology."""
+        if self.plan.lost_addresses().get(address) == peer:
+            return True
         return self._known_peers.expects_at(peer, address) or address in self._announced.get(peer, ())
 
     def set_directly_reachable(self, peers: Set[PeerName], now: Instant) -> None:
@@ -365,6 +381,7 @@ class Connector:
             target.failed(reason, self._rng, now.mono, failure)
             if failure is DialFailure.CLOSED and target.expected_peer is not None:
                 self._known_peers.refused(target.expected_peer, now.mono)
+                self.plan.end_search((address,))
             if target.expected_peer in self._reachable_directly:
                 target.due += _DIRECT_PATH_DELAY_SECONDS
             self.refresh_soon(now)
@@ -396,25 +413,8 @@ class Connector:
 
     def _refresh(self, now: Instant) -> None:
         self._refresh_at = math.inf
-        peer_by_address: dict[Address, PeerName] = {}
-        if self._config.discovery:
-            peer_by_address = discover(self._topology, self._links.not_stale, self._config.port)
-            peer_by_address |= {
-                at: peer for peer, at in self._discovered.items() if peer not in self._links.not_stale
-            }
-            searched = self._known_peers.to_search(self._is_present, now.mono)
-            missed = {at: peer for peer, at in searched.items()}
-            missed |= {at: peer for peer in searched for at in self._announced.get(peer, ())}
-            self._reset_backoff(self._searched - missed.keys())
-            self._searched = frozenset(missed)
-            peer_by_address |= missed
-            missing = self._topology.peers.keys() - self._links.not_stale
-            peer_by_address |= {
-                at: peer for peer in missing & self._announced.keys() for at in self._announced[peer]
-            }
-            peer_by_address = {
-                at: peer for at, peer in peer_by_address.items() if is_ipv6(at[0]) in self._own_families
-            }
+        known = self._discover(now) if self._config.discovery else {}
+        peer_by_address = {at: peer for at, peer in known.items() if self._need(peer) is not Need.NONE}
         named = dict.fromkeys(self._configured_addresses())
         for address in self._dial_targets.keys() - peer_by_address.keys() - named.keys():
             if not self._dial_targets[address].busy:
@@ -428,7 +428,40 @@ class Connector:
                     target.error, target.failure = self._last_errors[name]
                 if is_ipv6(address[0]) and self._same_host(address):
                     target.due += IPV4_HEAD_START_SECONDS
+        if self.plan.is_partial:
+            for address in named.keys() & known.keys():
+                self._dial_targets[address].peer = known[address]
+        if not any(self._need(target.peer) is Need.FALLBACK for target in self._dial_targets.values()):
+            self._fallback_at = math.inf
+        elif self._fallback_at == math.inf:  # the planned links go first, and usually suffice
+            self._fallback_at = now.mono + LOST_PEER_DELAY_SECONDS * (1 + self._rng.random())
         self._tick_at = now.mono
+
+    def _discover(self, now: Instant) -> dict[Address, PeerName]:
+        """Update the plan, and return all usable addresses of the peers without a link."""
+        linked = self._links.not_stale
+        found = discover(self._topology, linked, self._config.port)
+        self.plan.update(found, now.mono)
+        if (planned := self.plan.planned()) != self._planned:
+            self._planned = planned
+            self._emit(TopologyChanged())  # direct paths follow the plan, too
+        found |= {at: peer for peer, at in self._discovered.items() if peer not in linked}
+        searched = self._known_peers.to_search(self._is_present, now.mono)
+        missed = self.plan.lost_addresses() | {at: peer for peer, at in searched.items()}
+        missed |= {at: peer for peer in searched for at in self._announced.get(peer, ())}
+        self._reset_backoff(self._searched - missed.keys())
+        self._searched = frozenset(missed)
+        # A host that replaces a lost host may have its address.
+        found = missed | found if self.plan.is_partial else found | missed
+        unlinked = self._topology.peers.keys() - linked
+        found |= {at: peer for peer in unlinked & self._announced.keys() for at in self._announced[peer]}
+        return {at: peer for at, peer in found.items() if is_ipv6(at[0]) in self._own_families}
+
+    def _need(self, peer: PeerName | None) -> Need:
+        """The links of the last run are restored, because the kernel may be using them."""
+        if peer is None or peer in self._links.up or self._known_peers.is_from_last_run(peer):
+            return Need.LINK
+        return self.plan.need(peer)
 
     def _reset_backoff(self, addresses: Iterable[Address]) -> None:
         """These peers are in the topology again: ignore earlier failures."""
@@ -448,6 +481,8 @@ class Connector:
         return delay if near else delay + LOST_PEER_DELAY_SECONDS
 
     def _delay_for_higher_name(self) -> float:
+        if self.plan.is_partial:
+            return DIAL_DELAY_SECONDS
         of_all = DIAL_DELAY_SECONDS_PER_PEER * len(self._topology.peers)
         return min(DIAL_DELAY_SECONDS + of_all, MAX_DIAL_DELAY_SECONDS)
 
@@ -467,13 +502,20 @@ class Connector:
                 target.failed("no answer", self._rng, now.mono)
 
     def _dial(self, now: Instant) -> None:
-        due = [target for target in self._waiting_targets() if target.due <= now.mono]
+        due = [target for target in self._waiting_targets() if self._due(target) <= now.mono]
         self._rng.shuffle(due)
-        for target in due[: self._free_slots()]:
+        planned = [target for target in due if self._need(target.peer) is Need.LINK]
+        if fallbacks := [target for target in due if self._need(target.peer) is Need.FALLBACK]:
+            planned.append(min(fallbacks, key=lambda target: target.due))
+            self._fallback_at = now.mono + _FALLBACK_INTERVAL
+        for target in planned[: self._free_slots()]:
             if not self._dial_limit.take(now.mono):
                 break
             target.dial(now.mono)
             self._emit(Dial(target.address))
+
+    def _due(self, target: DialTarget) -> float:
+        return target.due if self._need(target.peer) is Need.LINK else max(target.due, self._fallback_at)
 
     def _schedule(self, now: Instant) -> None:
         self._refresh_at = min(self._refresh_at, self._known_peers.next_expiry(now.mono))
@@ -483,7 +525,7 @@ class Connector:
         waiting = self._waiting_targets() if self._free_slots() > 0 else []
         if waiting:
             allowed_at = self._dial_limit.ready_at(now.mono)
-            moments.append(max(allowed_at, min(target.due for target in waiting)))
+            moments.append(max(allowed_at, min(map(self._due, waiting))))
         self._tick_at = min(moments)
 
     def _free_slots(self) -> int:
@@ -501,6 +543,7 @@ class Connector:
             if not (target.busy or target.gave_up or self._is_out_of_reach(target.address))
             and (target.peer not in connected or self._is_better(target.address, target.peer))
             and target.address not in reached
+            and self._need(target.peer) is not Need.NONE
         ]
 
     def _reached_by_inbound(self) -> dict[Address, Link]:
@@ -592,7 +635,8 @@ class Connector:
         link = self._link_at(target.address)
         state = target.state(link)
         left = target.peer in self._left and target.peer not in self._topology.peers
-        if link is None and (left or self._is_out_of_reach(target.address)):
+        is_idle = target.peer in self._topology.peers and self._need(target.peer) is not Need.LINK
+        if link is None and (left or is_idle or self._is_out_of_reach(target.address)):
             state = TargetState.IGNORED
         waiting = state in (TargetState.WAITING, TargetState.FAILED)
         return TargetView(

@@ -5,10 +5,10 @@ from collections.abc import Container
 from tulle.mesh.mesh_events import Address
 from tulle.mesh.peer_addresses import parse_address
 from tulle.mesh.peername import PeerName
-from tulle.mesh.topology.topology import Topology
+from tulle.mesh.topology.topology import MAX_PEERS, Topology
 
 MAX_ADDRESSES_PER_PEER = 4
-MAX_ADDRESSES = 1024
+MAX_ADDRESSES = 2 * MAX_PEERS
 """Limits how many addresses other peers can make us dial."""
 
 

@@ -18,6 +18,7 @@ from tulle.instant import Instant
 from tulle.mesh.channel import NO_KEYS, Broadcast, Channel, Gossip, Keys, Outgoing
 from tulle.mesh.gossip import anti_entropy
 from tulle.mesh.gossip.anti_entropy import AntiEntropy
+from tulle.mesh.gossip.backup_copies import BackupCopies
 from tulle.mesh.gossip.coalescing import Coalescing
 from tulle.mesh.gossip.duplicates import DuplicateFilter
 from tulle.mesh.gossip.unknown_channels import UnknownChannel
@@ -35,6 +36,9 @@ from tulle.mesh.wire_protocol import BroadcastMessage, GossipMessage, Message, U
 PERIOD_SECONDS = 30.0
 PERIOD_BYTES = 32 * 1024
 """The limit for one period's complete states of a channel. One neighbour always receives it."""
+
+DIGEST_NEIGHBOURS = 3
+"""How many neighbours get the digests of all channels each time."""
 
 COMPARE_DELAY_SECONDS = 2.0
 """Broadcasts may miss peers while the topology changes. This long after the last change, tulle peers compare
@@ -59,7 +63,10 @@ class GossipRouter:
         emit: Callable[[MeshEvent], None],
         wake: Callable[[Link], None],
         send_description: Callable[[Link, PeerName], None],
+        is_partial_mesh: Callable[[], bool] = lambda: False,
     ) -> None:
+        self._is_partial_mesh = is_partial_mesh
+        self._backup_copies = BackupCopies(links, wake)
         self._me = me
         self._routes = routes
         self._links = links
@@ -125,6 +132,10 @@ class GossipRouter:
             self._anti_entropy.changed(channel.name, now)
         if self._duplicates.accept(message.src, link.peer, self._links.up, now.mono):
             self._broadcast(channel.name, message.src, merged.received, skip=link.peer)
+            if merged.fresh and self._is_partial_mesh():
+                served = {message.src, link.peer, *self._routes.broadcast_all(message.src)}
+                others = self._links.natives() - served - self._routes.neighbours_of(message.src)
+                self._backup_copies.add(channel.name, merged.fresh, others, now.mono)
         elif merged.fresh:
             self._coalescing.add(channel.name, merged.fresh, link.peer, now)
 
@@ -170,7 +181,9 @@ class GossipRouter:
         """When ``tick`` must be called next."""
         if self._period_at is None:
             return -math.inf
-        return min(self._period_at, self._compare_at, self._coalescing.next_deadline())
+        return min(
+            self._period_at, self._compare_at, self._coalescing.next_deadline(), self._backup_copies.due
+        )
 
     def topology_changed(self, now: Instant) -> None:
         """Compare digests with neighbours soon."""
@@ -185,28 +198,31 @@ class GossipRouter:
         if self._period_at is None:
             self._period_at = now.mono + PERIOD_SECONDS * (0.5 + self._rng.random())
         self._coalescing.tick(now)
+        self._backup_copies.tick(now.mono)
         if now.mono >= self._compare_at:
             self._compare_at = math.inf
+            partners = self._digest_partners()
             for name in self._channels:
-                self._anti_entropy.queue_digests(name, self._random_neighbours(), now)
+                self._anti_entropy.queue_digests(name, partners, now)
         if now.mono < self._period_at:
             return
         self._period_at = now.mono + PERIOD_SECONDS * (0.9 + 0.2 * self._rng.random())
-        natives = self._links.natives()
-        for neighbour in sorted(natives.intersection(self._random_neighbours())):
+        natives, partners = self._links.natives(), self._digest_partners()
+        for neighbour in sorted(natives.intersection(partners)):
             self._links.up[neighbour].queue.add_gossip(digests.CHANNEL, NO_KEYS)
             self._wake(self._links.up[neighbour])
         self._queue_complete_state(
             topology_channel,
-            [neighbour for neighbour in self._random_neighbours() if neighbour not in natives],
+            [neighbour for neighbour in partners if neighbour not in natives],
         )
         for name in self._channels:
-            self._queue_complete_state(
-                name, self._anti_entropy.queue_digests(name, self._random_neighbours(), now)
-            )
+            self._queue_complete_state(name, self._anti_entropy.queue_digests(name, partners, now))
 
-    def _random_neighbours(self) -> list[PeerName]:
-        chosen = random_neighbours(self._routes, self._rng, self._links.up.keys())
+    def _digest_partners(self) -> list[PeerName]:
+        """Random neighbours. Only their number among tulle peers is limited: Weave Net expects its gossip."""
+        natives = self._links.natives()
+        chosen = random_neighbours(self._routes, self._rng, natives, limit=DIGEST_NEIGHBOURS)
+        chosen += random_neighbours(self._routes, self._rng, self._links.up.keys() - natives)
         self._rng.shuffle(chosen)
         return chosen
 

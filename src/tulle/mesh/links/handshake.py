@@ -41,6 +41,9 @@ _IPV6 = "IPv6"
 """The sender transports container frames over IPv6, too. Peers without this feature are connected only over
 IPv4."""
 
+_PARTIAL_MESH = "PartialMesh"
+"""The sender opens links when it needs them, so an idle link to it may be closed (``dialing.link_plan``)."""
+
 _PORT = "Port"
 """The ``--port`` of the sender."""
 
@@ -80,6 +83,7 @@ class PeerHello(msgspec.Struct, frozen=True):
     ipv6: bool = False
     preference: int | None = None
     channels: frozenset[str] = frozenset()
+    partial_mesh: bool = False
 
     def is_translated(self, local_ip: str, remote_ip: str) -> bool:
         """Whether a NAT is between the ends: the other end sees other addresses than these."""
@@ -113,6 +117,8 @@ def features(config: MeshConfig, short_id: int | None, conn_id: int, remote_ip: 
         _IPV6: "1",
         packing.FEATURE: "1",
     }
+    if config.discovery:
+        values[_PARTIAL_MESH] = "1"
     if config.cluster_options:
         values[OPTIONS] = config.cluster_options
     if short_id is not None:
@@ -148,6 +154,7 @@ def read_features(values: Mapping[str, str]) -> PeerHello:
         ipv6=values.get(_IPV6) == "1",
         preference=_preference(values.get(PREFERENCE)),
         channels=frozenset(values.get(CHANNELS, "").split()),
+        partial_mesh=_FORWARDS_TOPOLOGY in values and values.get(_PARTIAL_MESH) == "1",
     )
 
 

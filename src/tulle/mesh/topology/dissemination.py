@@ -47,6 +47,10 @@ INTERVAL_SECONDS_PER_NEIGHBOUR = 0.1
 MAX_DELAY_SECONDS = 5.0
 """Changes are never delayed longer than this, even above the byte rate."""
 
+URGENT_MESSAGES = 6, 0.5
+"""Burst and rate per second of messages that skip the interval because a link has failed: failover waits for
+them at every hop."""
+
 RECENT_SECONDS = 10.0
 """Descriptions older than this have arrived wherever they were sent."""
 
@@ -90,6 +94,7 @@ class TopologyGossip:
         self._send_at = math.inf
         self._sent_at = -math.inf
         self._interval = MIN_INTERVAL_SECONDS
+        self._urgent = TokenBucket(*URGENT_MESSAGES)
         self._budget = TokenBucket(BURST_BYTES, BYTES_PER_SECOND)
 
     # -- neighbours --------------------------------------------------------------------------------------
@@ -129,6 +134,12 @@ class TopologyGossip:
             self._sources.set(name, None, now.mono)
         self._schedule_for_all(news, None, now)
 
+    def hurry(self, now: Instant) -> None:
+        """A link has failed: send the scheduled descriptions without the usual interval."""
+        soon = now.mono + FIRST_DELAY_SECONDS
+        if soon < self._send_at < math.inf and self._urgent.take(now.mono):
+            self._send_at = soon
+
     def receive(self, sender: Link, payload: bytes, native_format: bool, now: Instant) -> Merge:
         """Process descriptions from a neighbour, in the ``native_format`` or Weave Net's format. Raises
         BadMessage."""
@@ -144,6 +155,8 @@ class TopologyGossip:
         self._update_receipts(sender, peers, now)
         if merge.fresh:
             self._schedule_for_all(merge.fresh, sender.peer, now)
+        if any(_reports_failure(before[name], self._topology.peers[name]) for name in merge.fresh):
+            self.hurry(now)
         if merge.outdated:
             self._send_newer(sender, merge.outdated, peers, now)
         if merge.self_conflict:
@@ -285,6 +298,14 @@ class TopologyGossip:
         for theirs, ours in different:
             if ours.uid != theirs.uid or not self._sources.is_newer_than(ours.name, recent):
                 self._receipts.remove(sender.peer, theirs.name)
+
+
+def _reports_failure(before: PeerSummary | None, after: PeerSummary) -> bool:
+    """Whether frames have stopped on a connection that is still open."""
+    broken = {link.name for link in after.connections if not link.established}
+    if before is None or not broken:
+        return False
+    return any(link.established and link.name in broken for link in before.connections)
 
 
 def _is_same_version(peer_summary: PeerSummary, other: PeerSummary) -> bool:

@@ -69,6 +69,11 @@ class Graph:
         """The bit set of this peer's neighbours."""
         return self.listed[self._bit[name]]
 
+    def mutual_neighbours(self, name: PeerName) -> set[PeerName]:
+        """The peers whose connection to this peer carries frames; none if it is not in the graph."""
+        bit = self._bit.get(name)
+        return set() if bit is None else {self.names[other] for other in bits(self.mutual[bit])}
+
     def put(self, peer: PeerSummary) -> None:
         """Replace a peer's connections. Unknown neighbours are added."""
         me = self._bit_of(peer.name)

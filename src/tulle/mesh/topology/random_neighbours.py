@@ -7,19 +7,24 @@ from random import Random
 
 from tulle.mesh.peername import PeerName
 from tulle.mesh.topology.routes import Routes
+from tulle.mesh.topology.topology import MAX_PEERS
 
 
 def random_neighbours(
-    routes: Routes, rng: Random, allowed: Collection[PeerName], skip: PeerName | None = None
+    routes: Routes,
+    rng: Random,
+    allowed: Collection[PeerName],
+    skip: PeerName | None = None,
+    limit: int = MAX_PEERS,
 ) -> list[PeerName]:
-    """About 2 log2(number of peers) neighbours out of ``allowed``, without ``skip``.
+    """About 2 log2(number of peers) neighbours out of ``allowed``, without ``skip``, up to ``limit``.
 
     A neighbour that is the next hop to many peers is more likely to be chosen. So gossip also crosses the few
     connections between well-connected groups.
     """
     hops = routes.unicast_all
     weights = Counter(hop for hop in hops.values() if hop != skip and hop in allowed)
-    count = min(int(2 * math.log2(len(hops) + 1)), len(weights))
+    count = min(int(2 * math.log2(len(hops) + 1)), len(weights), limit)
     candidates = sorted(weights)
     if count == len(candidates):
         return candidates

@@ -50,6 +50,17 @@ class Routes:
             self._unicast_all = self._search_hops(self._graph.listed)
         return self._unicast_all
 
+    def neighbours_of(self, peer: PeerName) -> set[PeerName]:
+        """The peers with which this peer exchanges frames over a link."""
+        return self._graph.mutual_neighbours(peer)
+
+    def avoiding(self, relay: PeerName) -> Mapping[PeerName, PeerName]:
+        """Like ``unicast``, without routes through this peer. Not cached."""
+        edges = list(self._graph.mutual)
+        if (bit := self._graph.bit(relay)) is not None:
+            edges[bit] = 0
+        return self._search_hops(edges)
+
     def broadcast_all(self, source: PeerName) -> tuple[PeerName, ...]:
         """The neighbours to which we forward gossip that ``source`` broadcasts."""
         self._drop_outdated_gossip_routes()

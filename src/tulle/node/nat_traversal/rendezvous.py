@@ -142,7 +142,7 @@ class Rendezvous(OnlyUnicasts):
     def set_peers(
         self, reachable: Set[PeerName], linked: Set[PeerName], pending: Set[PeerName], now: Instant
     ) -> None:
-        """Set the peers that are reachable over the mesh, and the peers with a link that works.
+        """Set the peers that are reachable over the mesh, and the ``linked`` peers, which need no path.
 
         ``pending`` have a link that does not work, or not yet. A direct path is kept if the mesh loses its
         peer, as the only relay between both may just be restarting.
@@ -161,6 +161,12 @@ class Rendezvous(OnlyUnicasts):
         for peer in sorted(wanted - self._encounters.keys()):
             self._encounters[peer] = Encounter(peer, self._me < peer)
             self._schedule_first_offer(self._encounters[peer], peer in pending, now.mono)
+
+    def request_offers(self, peers: Set[PeerName], now: Instant) -> None:
+        """These peers need a path now. Their earlier offers were ignored, so they may be backing off."""
+        self._deadline = None
+        for peer in peers & self._encounters.keys():
+            self._encounters[peer].retry_soon(now.mono)
 
     def refuse(self, peers: Set[PeerName]) -> None:
         """Close all paths to these peers, even working paths."""

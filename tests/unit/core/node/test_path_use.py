@@ -1,45 +1,56 @@
-"""Which next hops the kernel's counters show as used."""
-
-from collections import defaultdict
+"""Which traffic the node is told of, and how many counters that takes."""
 
 from tulle.core.node.path_use import PathUse
-from tulle.datapath.tables import Hop, ShortId, Tables, sleeve_hop
-from tulle.host.bpf.layout import Traffic
+from tulle.datapath.tables import ShortId
+from tulle.datapath.traffic_report import TrafficReport
+from tulle.host.bpf.layout import PeerUse, Traffic
 
-NEIGHBOUR, BEHIND_NEIGHBOUR, OVER_SLEEVE = ShortId(2), ShortId(3), ShortId(4)
-HOP = Hop("10.0.0.2", "10.0.0.1")
-
-
-def path_use() -> tuple[PathUse, dict[ShortId, Traffic]]:
-    counters: dict[ShortId, Traffic] = defaultdict(Traffic)
-    use = PathUse(counters.__getitem__)
-    routes = {NEIGHBOUR: HOP, BEHIND_NEIGHBOUR: HOP, OVER_SLEEVE: sleeve_hop(OVER_SLEEVE)}
-    use.set_tables(Tables(self_id=ShortId(1), routes=routes))
-    return use, counters
+PEER = ShortId(2)
+ONLY_PEER = frozenset({PEER})
 
 
-def test_traffic_over_a_relay_uses_the_path_to_the_relay() -> None:
-    use, counters = path_use()
-    assert use.poll(0) == set()
-    counters[BEHIND_NEIGHBOUR] = Traffic(tx_bytes=1400)
-    assert use.poll(1) == {"10.0.0.2"}
-    assert use.poll(2) == set()
-    counters[NEIGHBOUR] = Traffic(relay_bytes=1400)
-    assert use.poll(3) == {"10.0.0.2"}
+class Counters:
+    def __init__(self) -> None:
+        self.marks: dict[ShortId, PeerUse] = {}
+        self.bytes = self.reads = 0
+
+    def take_peer_use(self) -> dict[ShortId, PeerUse]:
+        marks, self.marks = self.marks, {}
+        return marks
+
+    def traffic(self, peer: ShortId) -> Traffic:
+        self.reads += 1
+        return Traffic(1, self.bytes, 0, 0)
 
 
-def test_small_packets_count_when_they_add_up_to_a_large_one() -> None:
-    use, counters = path_use()
-    counters[NEIGHBOUR] = Traffic(tx_bytes=600)
-    assert use.poll(0) == set()
-    counters[NEIGHBOUR] = Traffic(tx_bytes=1200)
-    assert use.poll(1) == {"10.0.0.2"}
+def test_an_idle_host_reads_no_counters() -> None:
+    counters = Counters()
+    assert PathUse(lambda: counters).poll(0) is None
+    assert counters.reads == 0
 
 
-def test_only_kernel_routes_are_read_and_once_a_second() -> None:
-    use, counters = path_use()
+def test_a_small_packet_needs_a_link_but_no_full_size_probe() -> None:
+    counters = Counters()
+    counters.marks, counters.bytes = {PEER: PeerUse.OWN_UNICAST}, 42
+    assert PathUse(lambda: counters).poll(0) == TrafficReport(partners=ONLY_PEER)
+
+
+def test_forwarded_traffic_needs_no_link_and_is_followed_until_it_ends() -> None:
+    counters = Counters()
+    use = PathUse(lambda: counters)
+    counters.marks = {PEER: PeerUse.FORWARDED}
+    for second in range(3):
+        counters.bytes += 1400
+        assert use.poll(second) == TrafficReport(bulk=ONLY_PEER)
+    assert use.poll(3) is None
+    assert use.poll(4) is None
+    assert counters.reads == 4
+
+
+def test_frequent_ticks_do_not_poll_more_often() -> None:
+    counters = Counters()
+    use = PathUse(lambda: counters)
     use.poll(0)
-    assert counters.keys() == {NEIGHBOUR, BEHIND_NEIGHBOUR}
-    counters[NEIGHBOUR] = Traffic(tx_bytes=1400)
-    assert use.poll(0.5) == set()
-    assert use.poll(1) == {"10.0.0.2"}
+    counters.marks = {PEER: PeerUse.OWN_UNICAST}
+    assert use.poll(0.1) is None
+    assert use.poll(1) == TrafficReport(partners=ONLY_PEER)

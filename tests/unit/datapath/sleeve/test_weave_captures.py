@@ -88,7 +88,6 @@ class Replay:
                 short_id=ShortId(7),
                 mtu=1376,
                 port=PORT,
-                ordinal=0,
             )
         )
         self.theirs = spoken(run, recording, by_client=not is_initiator)

@@ -1,0 +1,46 @@
+"""When the paths of one host are probed. Times are monotonic seconds.
+
+Regular probes leave together, because waking up costs more than a probe. Probes of failed paths share one
+budget, so an outage or an overload causes the same work in a cluster of any size.
+"""
+
+import math
+
+from tulle.mesh.peername import PeerName
+
+INTERVAL = 1.0
+"""Seconds between probes of a path that is in use or monitored."""
+IDLE_INTERVAL = 20.0
+"""The same for other paths. Stateful firewalls keep a UDP flow for 30 s or longer."""
+NAT_INTERVAL = 5.0
+"""The same through NAT, where a lost mapping cannot be opened again from outside."""
+LONG_FAILURE = 60.0
+"""Seconds after which a failed path is unlikely to recover soon."""
+
+RETRIES_PER_SECOND = 12.0
+_BURST_SECONDS = 3.0
+
+
+class ProbeSchedule:
+    """Shared by all transports of a host."""
+
+    def __init__(self, host: PeerName | None = None) -> None:
+        self._phase = (host or 0) * 617 % 1000 / 1000 * INTERVAL
+        """Differs between hosts, so that the monitors of a host take turns."""
+        self._spent_until = -math.inf
+
+    def next_round(self, earliest: float) -> float:
+        """The first time for regular probes from ``earliest`` on."""
+        return math.ceil((earliest - self._phase) / INTERVAL) * INTERVAL + self._phase
+
+    def reserve_retry(self, earliest: float, now: float) -> float:
+        """The time for a probe of a failed path: ``earliest``, or later if the budget is spent."""
+        self._spent_until = max(self._spent_until, now - _BURST_SECONDS) + 1 / RETRIES_PER_SECOND
+        return max(earliest, self._spent_until)
+
+    def take_retry(self, now: float) -> bool:
+        """Whether the budget allows an optional probe now."""
+        if self._spent_until > now:
+            return False
+        self.reserve_retry(now, now)
+        return True

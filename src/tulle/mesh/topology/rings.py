@@ -1,0 +1,45 @@
+"""Arranges hosts on hash rings, from which each host derives its neighbours and its monitors.
+
+Every ring has all hosts in another pseudo-random order. The links between adjacent hosts form a graph of
+degree six whose diameter grows with the logarithm of its size. A join changes the links of six other hosts,
+whatever the size. The hash is part of the protocol: all hosts must compute the same rings.
+"""
+
+from collections.abc import Iterable
+from functools import lru_cache
+from hashlib import blake2b
+from struct import Struct
+
+from tulle.mesh.peername import PeerName, name_bytes
+from tulle.mesh.topology.topology import MAX_PEERS
+
+RINGS = 3
+_POSITIONS = Struct(f">{RINGS}Q")
+_CIRCUMFERENCE = 1 << 64
+
+
+@lru_cache(maxsize=2 * MAX_PEERS)
+def _positions(host: PeerName) -> tuple[int, ...]:
+    return _POSITIONS.unpack(blake2b(name_bytes(host), digest_size=_POSITIONS.size).digest())
+
+
+def ring_neighbours(hosts: Iterable[PeerName]) -> dict[PeerName, set[PeerName]]:
+    """The predecessors and successors of each host."""
+    neighbours: dict[PeerName, set[PeerName]] = {host: set() for host in hosts}
+    for ring in range(RINGS):
+        order = [host for _, host in sorted((_positions(host)[ring], host) for host in neighbours)]
+        for host, successor in zip(order, order[1:] + order[:1], strict=True):
+            if host != successor:
+                neighbours[host].add(successor)
+                neighbours[successor].add(host)
+    return neighbours
+
+
+def successors(host: PeerName, candidates: Iterable[PeerName]) -> set[PeerName]:
+    """One candidate for each ring: the first after ``host`` that no earlier ring has chosen."""
+    remaining, chosen = set(candidates), set()
+    for ring, start in enumerate(_positions(host)[: len(remaining)]):
+        _, nearest = min(((_positions(other)[ring] - start) % _CIRCUMFERENCE, other) for other in remaining)
+        remaining.remove(nearest)
+        chosen.add(nearest)
+    return chosen

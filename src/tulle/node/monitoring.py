@@ -1,0 +1,105 @@
+"""Decides which paths are probed every second, so that idle cost does not grow with the number of links.
+
+These are the paths in use, and the paths from each host's *monitors*: three of its neighbours. All other
+paths are idle. They are probed rarely, but immediately after any sign of a failure: a suspicion, a link that
+the host at their end has lost, or a link that this host has lost. So all links of a failed host leave the
+topology together, and ``routing`` finds that no route to it is left.
+"""
+
+import math
+from collections.abc import Iterable, Set
+
+from tulle.datapath.probe_schedule import INTERVAL, ProbeSchedule
+from tulle.instant import Instant
+from tulle.mesh.mesh import Mesh
+from tulle.mesh.peername import PeerName
+from tulle.mesh.topology.rings import RINGS, successors
+from tulle.node.suspicions import Suspicions
+from tulle.node.transports import Transports
+
+IN_USE_FOR = 10.0
+"""Seconds after its last frame for which a path is in use."""
+
+
+class Monitoring:
+    """Tells the ``transports`` which paths are idle."""
+
+    def __init__(self, mesh: Mesh, transports: Transports, schedule: ProbeSchedule) -> None:
+        self._mesh = mesh
+        self._transports = transports
+        self._schedule = schedule
+        self._suspicions = Suspicions(mesh)
+        mesh.add_channel(self._suspicions)
+        self._links_of: dict[PeerName, set[PeerName]] = {}
+        """The hosts with working links to each neighbour."""
+        self._monitored: set[PeerName] = set()
+        self._in_use_until: dict[PeerName, float] = {}
+        self._next_round = math.inf
+
+    def topology_changed(self, now: Instant) -> None:
+        """Choose the monitored hosts again, and probe the hosts that may have failed."""
+        mesh, before = self._mesh, self._links_of
+        self._links_of = {peer: mesh.routes.neighbours_of(peer) for peer in mesh.neighbours}
+        # Older versions send no suspicions, and expect our probes.
+        older = mesh.neighbours_without(Suspicions.name)
+        self._monitored = older | {
+            peer
+            for peer, links in self._links_of.items()
+            if mesh.self_name not in links or mesh.self_name in successors(peer, links - older)
+        }
+        if self._monitors_all:  # includes direct paths, which are not in the topology
+            self._monitored |= mesh.peers().keys()
+        self._apply(now)
+        self._check([peer for peer, links in self._links_of.items() if before.get(peer, links) - links], now)
+        self._next_round = self._schedule.next_round(now.mono) if len(mesh.peers()) > 1 else math.inf
+
+    def used(self, next_hops: Set[PeerName], now: Instant) -> None:
+        """The paths to these peers carry traffic."""
+        were_idle = next_hops - self._in_use_until.keys()
+        self._in_use_until |= dict.fromkeys(next_hops, now.mono + IN_USE_FOR)
+        if were_idle:
+            self._apply(now)
+
+    def probe_missed(self, peer: PeerName, now: Instant) -> None:
+        """A reply from this neighbour is overdue."""
+        links = self._links_of.get(peer, set()) - self._mesh.neighbours_without(Suspicions.name)
+        if peer in self._monitored and len(links) > RINGS:
+            self._suspicions.report(peer, links, now)
+
+    def link_failed(self, now: Instant) -> None:
+        """No transport reaches a neighbour any more. The cause may be this host's uplink."""
+        self._check(self._links_of, now)
+
+    def check_suspects(self, now: Instant) -> int:
+        """Probe the neighbours that other hosts suspect. Returns the number of suspects."""
+        suspects = self._suspicions.collect()
+        if suspects:
+            self._check(suspects, now)
+        return len(suspects)
+
+    def tick(self, now: Instant) -> None:
+        """Let paths without recent traffic become idle."""
+        if now.mono < self._next_round:
+            return
+        self._next_round = self._schedule.next_round(now.mono + INTERVAL / 2)
+        in_use = {peer: until for peer, until in self._in_use_until.items() if now.mono < until}
+        if len(in_use) < len(self._in_use_until):
+            self._in_use_until = in_use
+            self._apply(now)
+
+    def next_deadline(self) -> float:
+        """The next round of probes, even if all paths are idle: the daemon reports traffic before a tick."""
+        return self._next_round
+
+    def _apply(self, now: Instant) -> None:
+        in_use = frozenset(self._in_use_until)
+        self._transports.set_activity(in_use, frozenset(self._monitored), now)
+        self._mesh.links_in_use = in_use
+
+    def _check(self, peers: Iterable[PeerName], now: Instant) -> None:
+        if not self._monitors_all:
+            self._transports.check_now(set(peers), now)
+
+    @property
+    def _monitors_all(self) -> bool:
+        return len(self._mesh.peers()) <= RINGS + 1

@@ -1,0 +1,71 @@
+"""Tells the other neighbours of a host that it has missed a probe, so that they probe it immediately.
+
+A suspicion is only a hint: each neighbour decides by its own probes. The mesh's routes between these
+neighbours mostly pass through the suspect, so each hop chooses the next hop itself.
+"""
+
+from collections.abc import Iterable
+
+import msgspec
+
+from tulle.instant import Instant
+from tulle.mesh.channel import OnlyUnicasts, Unicast
+from tulle.mesh.gossip.packed_message import pack, unpack
+from tulle.mesh.mesh import Mesh
+from tulle.mesh.peername import PeerName
+from tulle.mesh.token_bucket import TokenBucket
+
+_FORMAT = 1
+_MAX_HOPS = 8
+_RAISED = 4, 0.2
+_RECEIVED = 40, 4.0
+"""Burst, and suspicions per second. Beyond these, the neighbours learn of a failure from the topology."""
+
+
+class _Suspicion(msgspec.Struct, frozen=True, array_like=True):
+    suspect: int
+    recipients: tuple[int, ...]
+    hops_left: int
+
+
+class Suspicions(OnlyUnicasts):
+    """The channel "tulle-suspicions"."""
+
+    name = "tulle-suspicions"
+
+    def __init__(self, mesh: Mesh) -> None:
+        super().__init__()
+        self._mesh = mesh
+        self._raised, self._received = TokenBucket(*_RAISED), TokenBucket(*_RECEIVED)
+        self._suspects: set[PeerName] = set()
+
+    def report(self, suspect: PeerName, recipients: Iterable[PeerName], now: Instant) -> None:
+        """``suspect`` has missed a probe of this host."""
+        if self._raised.take(now.mono):
+            self._forward(suspect, recipients, _MAX_HOPS)
+
+    def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
+        """See ``Channel``. Raises BadMessage."""
+        message: _Suspicion | None = unpack(payload, _FORMAT, _Suspicion, "a suspected host")
+        if message is None or not self._received.take(now.mono):
+            return
+        suspect = PeerName(message.suspect)
+        self._suspects.add(suspect)
+        recipients = self._mesh.routes.neighbours_of(suspect).intersection(message.recipients)
+        if 0 < message.hops_left <= _MAX_HOPS:
+            self._forward(suspect, recipients, message.hops_left - 1)
+
+    def collect(self) -> set[PeerName]:
+        """The hosts that others have suspected since the last call."""
+        suspects, self._suspects = self._suspects, set()
+        return suspects
+
+    def _forward(self, suspect: PeerName, recipients: Iterable[PeerName], hops_left: int) -> None:
+        next_hops = self._mesh.routes.avoiding(suspect)
+        by_next_hop: dict[PeerName, list[PeerName]] = {}
+        for recipient in sorted(next_hops.keys() & recipients):
+            by_next_hop.setdefault(next_hops[recipient], []).append(recipient)
+        for next_hop, behind in by_next_hop.items():
+            self.outbox.append(
+                Unicast(next_hop, pack(_FORMAT, _Suspicion(suspect, tuple(behind), hops_left)))
+            )
