@@ -50,6 +50,10 @@ def metrics(report: Report) -> Iterator[Metric]:
     yield from _mesh(report)
     yield from _connections(report)
     yield from _direct_paths(report.router.direct_paths)
+    idle_peers = len(report.router.idle_peers)
+    yield _gauge(
+        "tulle_idle_peers", "Reachable peers that get a connection when there is traffic.", idle_peers
+    )
     yield from _container_traffic(report)
     yield _refused(report)
     if report.ipam is not None:

@@ -205,7 +205,8 @@ class RouterReport(_Shape, frozen=True, kw_only=True):
     fingerprint of this host's key. ``unreachable`` (new): known peers that cannot be reached now. ``awaited``
     (new): the IDs of the unreachable peers that may only be restarting. ``refused`` (new): machines that
     tried to connect recently and cannot join: address and reason. ``open_at`` (new): a public address of this
-    host, if the cluster is unauthenticated.
+    host, if the cluster is unauthenticated. ``idle_peers`` (new): the IDs of the reachable peers that get a
+    connection when there is traffic.
     """
 
     protocol: str = "weave"
@@ -221,6 +222,7 @@ class RouterReport(_Shape, frozen=True, kw_only=True):
     broadcast_routes: list[BroadcastRoute] = field(default_factory=list)
     connections: list[ConnectionReport] = field(default_factory=list)
     direct_paths: list[DirectPathReport] = field(default_factory=list, name="Shortcuts")
+    idle_peers: list[str] = field(default_factory=list)
     termination_count: int = 0
     targets: list[str] = field(default_factory=list)
     overlay_diagnostics: dict[str, Any] = field(default_factory=dict)

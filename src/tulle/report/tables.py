@@ -142,6 +142,7 @@ def _router_section(report: Report) -> list[tuple[str, str]]:
         ("Connections", f"{len(router.connections)}" + (f" ({counted})" if counted else "")),
         ("Peers", f"{len(router.peers)}" + (f" (with {linked} connections)" if linked else "")),
         *_direct_path_rows(router.direct_paths),
+        *([("IdlePeers", f"{len(router.idle_peers)} (connected on demand)")] if router.idle_peers else []),
         ("DataPath", _data_path(router)),
         ("TrustedSubnets", ", ".join(router.trusted_subnets) or "none"),
     ]

@@ -294,13 +294,15 @@ def _working_path(path: TracedPath) -> Step:
     texts += [f"{sum(delays):.1f} ms"] if delays else []
     loss = max(hop.loss or 0.0 for hop in path.hops)
     text = ", ".join([*texts, "no loss" if loss < LITTLE_LOSS else f"{loss:.1%} loss"])
-    if relays:
+    if first.on_demand:
+        text += f"; the path was idle, so the first packets are relayed by {', '.join(relays)}"
+    elif relays:
         text += f"; relayed by {', '.join(relays)}, because {first.at} cannot reach {first.to} directly"
     advice = first.advice + _rules(path)
     all_pass_now = path.replies is not None and path.replies.sent and not path.replies.lost
     if loss >= MUCH_LOSS and not all_pass_now:
         advice = _check_network(path)
-    return path.step("note" if relays or advice else "ok", text, advice)
+    return path.step("note" if (relays and not first.on_demand) or advice else "ok", text, advice)
 
 
 def _check_network(path: TracedPath) -> str:

@@ -73,6 +73,7 @@ def router_report(
             *target_reports(node, now),
         ],
         direct_paths=direct_path_reports(node, path, now),
+        idle_peers=[format_name(peer) for peer in sorted(mesh.peers()) if node.is_idle(peer)],
         termination_count=mesh.terminations,
         targets=mesh.targets(),
         trusted_subnets=[str(subnet) for subnet in config.trusted_subnets],

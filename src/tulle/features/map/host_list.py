@@ -33,6 +33,7 @@ class HostRow(msgspec.Struct, frozen=True, kw_only=True):
     """A host, and the path from this host to it. ``rtt`` is in milliseconds.
 
     ``state`` is "here", "connected", "no daemon" or "unreachable". ``via``: the host that relays its traffic.
+    ``idle``: it gets a connection from this host when there is traffic.
     ``containers`` and ``problems`` are None if the host did not respond.
     """
 
@@ -47,6 +48,7 @@ class HostRow(msgspec.Struct, frozen=True, kw_only=True):
     rtt: float | None
     containers: list[ContainerRow] | None
     problems: list[str] | None
+    idle: bool = False
 
 
 def host_rows(report: Report, responses: network_map.Views) -> list[HostRow]:
@@ -59,14 +61,17 @@ def host_rows(report: Report, responses: network_map.Views) -> list[HostRow]:
         for record, state in records_of(report.dns).items()
         if state is not Readiness.READY
     }
+    idle = set(report.router.idle_peers)
     rows = [
-        _row(host, paths.get(host.id) or PathView(peer=host.id), views.get(host.id), avoided)
+        _row(host, paths.get(host.id) or PathView(peer=host.id), views.get(host.id), avoided, host.id in idle)
         for host in network_map.hosts(report, views, {})
     ]
     return sorted(rows, key=lambda row: (row.id != report.router.name, row.name))
 
 
-def _row(host: network_map.MapHost, path: PathView, view: HostView | str | None, avoided: Avoided) -> HostRow:
+def _row(
+    host: network_map.MapHost, path: PathView, view: HostView | str | None, avoided: Avoided, idle: bool
+) -> HostRow:
     containers = problems = None
     if isinstance(view, HostView):
         problems = view.problems
@@ -83,6 +88,7 @@ def _row(host: network_map.MapHost, path: PathView, view: HostView | str | None,
         rtt=path.rtt,
         containers=containers,
         problems=problems,
+        idle=idle,
     )
 
 

@@ -70,7 +70,14 @@ class Hops:
             rejected = link is not None and link.failure == DialFailure.REJECTED
             return await self._unreachable(report, peer, there, reason, rejected)
         hop = _direct(here, there, links[via].attrs if via in links else ConnectionAttrs())
-        return msgspec.structs.replace(hop, via=names.get(via) or via, via_peer=via, advice=advice)
+        hop = msgspec.structs.replace(hop, via=names.get(via) or via, via_peer=via)
+        # The packets of this trace may have just made the host dial.
+        has_failed = direct_path is not None or (
+            link is not None and (link.failure or link.state == "pending")
+        )
+        if router.idle_peers and not has_failed:
+            return msgspec.structs.replace(hop, on_demand=True)
+        return msgspec.structs.replace(hop, advice=advice)
 
     async def host(self, body: object) -> Hop:
         """Why a connected host does not respond to RPCs; no problem is known of hosts behind a relay."""

@@ -313,7 +313,7 @@ class Tracer:
     ) -> tuple[Sequence[Hop], dict[str, list[str]]]:
         """The path from host to host, and if it is not direct, the chains on both that may drop packets."""
         hops = await self._hops(me, start, end)
-        if not any(hop.problem or hop.via for hop in hops):
+        if not any(hop.problem or (hop.via and not hop.on_demand) for hop in hops):
             return hops, {}
         peers = {location.host: location.peer for location in (start, end)}
         asked = (
