@@ -58,9 +58,9 @@ def _idle() -> dict[str, float]:
             request(host, "attach", host.container(f"box{number}"))
         process = int(host.report()["Pid"])
         time.sleep(SETTLE)
-        before = _cpu_seconds(process)
+        before = cpu_seconds(process)
         time.sleep(WATCH)
-        used = _cpu_seconds(process) - before
+        used = cpu_seconds(process) - before
         return {"resident_mb": _resident_bytes(process) / 1e6, "cpu_percent": 100 * used / WATCH}
 
 
@@ -106,12 +106,12 @@ def _launch(host: Host) -> tuple[float, float]:
     began = time.monotonic()
     host.tulle("launch")
     seconds = time.monotonic() - began
-    cpu = _cpu_seconds(int(host.report()["Pid"]))
+    cpu = cpu_seconds(int(host.report()["Pid"]))
     host.tulle("stop")
     return seconds, cpu
 
 
-def _cpu_seconds(process: int) -> float:
+def cpu_seconds(process: int) -> float:
     """To the nanosecond, which ``/proc/PID/stat`` is not."""
     tasks = Path(f"/proc/{process}/task").glob("*/schedstat")
     return sum(int(task.read_text().split()[0]) for task in tasks) / 1e9

@@ -1,0 +1,126 @@
+"""What one host spends among 4, 20 and 100 real daemons: idle, beside a slow host, and during failures.
+
+Run as root: ``python -m bench cluster_size``. It needs 10 GB, and stops if the machine is overloaded.
+All daemons share the CPUs, so the time of an event that concerns every host includes the work of all.
+"""
+
+import contextlib
+import os
+import signal
+import sys
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+from bench.growing_cluster import GrowingCluster
+from lab import Host, Lab
+
+TRANSPORTS = {"fastdp": ("--trusted-subnets", "10.99.0.0/24"), "sleeve": ("--no-fastdp",)}
+SIZES = 4, 20, 100
+SLOW_HOST_AMONG = 20
+SETTLE, WATCH, OUTAGE = 45, 30, 10
+"""Seconds. The links that only the growth needed are closed within the first."""
+SLOW_HOSTS = {"stopped for 3 s of 4": (3.0, 1.0), "limited to 5 % of a core": (0.095, 0.005)}
+"""Seconds for which the daemon is stopped, and then runs."""
+OBSERVERS = 5
+
+Figures = dict[str, Any]
+
+
+def run(transports: Sequence[str] = tuple(TRANSPORTS), sizes: Sequence[int] = SIZES) -> Figures:
+    if max(sizes) ** 2 > int(Path("/proc/sys/net/ipv4/neigh/default/gc_thresh3").read_text()):
+        sys.exit(
+            f"all namespaces share one ARP table: set net.ipv4.neigh.default.gc_thresh3={max(sizes) ** 2}"
+        )
+    return {transport: _measure(transport, sizes) for transport in transports}
+
+
+def _measure(transport: str, sizes: Sequence[int]) -> list[Figures]:
+    rows, growing = [], 0.0
+    with Lab() as lab:
+        cluster = GrowingCluster(lab, TRANSPORTS[transport])
+        for size in sizes:
+            began = time.monotonic()
+            cluster.grow(size)
+            growing += time.monotonic() - began
+            rows.append({"hosts": size, "converged_s": round(growing)})
+            for name, figure in _figures(cluster, is_largest=size == sizes[-1]):
+                print(f"{transport}, {size} hosts after {growing:.0f} s: {name} {figure}", flush=True)
+                rows[-1][name] = figure
+    return rows
+
+
+def _figures(cluster: GrowingCluster, is_largest: bool) -> Iterator[tuple[str, Any]]:
+    hosts = cluster.lab.hosts
+    time.sleep(SETTLE if len(hosts) > SIZES[0] else 12)
+    yield "idle", cluster.rates(hosts, WATCH)
+    if len(hosts) == SLOW_HOST_AMONG:
+        yield "slow_host", {name: _beside_slow_host(cluster, *cycle) for name, cycle in SLOW_HOSTS.items()}
+    yield "failover_s", _failover(cluster, hosts[1:2], "")
+    yield "udp_failover_s", _failover(cluster, hosts[2:3], "meta l4proto udp")
+    if is_largest:
+        yield "third_failover_s", _failover(cluster, hosts[1::3], "")
+        yield "outage", _outage(cluster)
+
+
+def _failover(cluster: GrowingCluster, victims: Sequence[Host], match: str) -> float:
+    """Seconds until DNS on several hosts answers with exactly the remaining replicas."""
+    hosts, switch = cluster.lab.hosts, cluster.lab.switch
+    survivors = [host for host in hosts if host not in victims]
+    ports = ", ".join(f'"{host.port}"' for host in victims)
+    switch.rules(*(f"{direction} {{ {ports} }} {match} drop" for direction in ("iifname", "oifname")))
+    began = time.monotonic()
+    cluster.wait_for_answers(survivors[-OBSERVERS:], survivors, pause=0.05)
+    took = time.monotonic() - began
+    switch.rules()
+    cluster.wait_for_answers(hosts, hosts, pause=0.5)
+    time.sleep(4 + len(hosts) / 10)
+    return round(took, 2)
+
+
+def _outage(cluster: GrowingCluster) -> Figures:
+    hosts, switch = cluster.lab.hosts, cluster.lab.switch
+    switch.rules("ether type ip drop")
+    rates = cluster.rates(hosts, OUTAGE)
+    switch.rules()
+    began = time.monotonic()
+    cluster.wait_for_answers(hosts, hosts, pause=0.5)
+    return rates | {"recovered_s": round(time.monotonic() - began, 1)}
+
+
+def _beside_slow_host(cluster: GrowingCluster, stopped: float, running: float) -> Figures:
+    """The other hosts' figures, and how many of them DNS has left out. Queries cost CPU, so go first."""
+    slow = cluster.lab.hosts[3]
+    others = [host for host in cluster.lab.hosts if host is not slow]
+    healthy = {cluster.addresses[host] for host in others}
+    left_out = set()
+    with _throttled(cluster.pids[slow], stopped, running):
+        for _ in range(16):
+            left_out.update(*(healthy - cluster.answers(host) for host in others))
+            time.sleep(0.4)
+        return cluster.rates(others, 16) | {"healthy_failed_over": len(left_out)}
+
+
+@contextlib.contextmanager
+def _throttled(pid: int, stopped: float, running: float) -> Iterator[None]:
+    done = threading.Event()
+
+    def throttle() -> None:
+        while not done.wait(running):
+            os.kill(pid, signal.SIGSTOP)
+            done.wait(stopped)
+            os.kill(pid, signal.SIGCONT)
+
+    thread = threading.Thread(target=throttle)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()
+
+
+if __name__ == "__main__":
+    run(sys.argv[1:2], [int(size) for size in sys.argv[2:]])

@@ -1,0 +1,100 @@
+"""An encrypted cluster of real daemons that grows, with a replica of one service on every host."""
+
+import os
+import statistics
+import sys
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+import dns.message
+import dns.query
+
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests"))
+
+from bench.idle import cpu_seconds
+from lab import Host, Lab, wait_until
+
+PASSWORD = ("--password", "a long and rather random secret 4711")
+PATIENCE = 240
+MAX_LOAD, MIN_FREE_MB = 60, 6000
+BATCH = 4
+QUERY = dns.message.make_query("web.tulle.internal", "A")
+
+
+class GrowingCluster:
+    """All hosts join through the first one, as with ``tulle host add``."""
+
+    def __init__(self, lab: Lab, flags: Sequence[str]) -> None:
+        self.lab = lab
+        self.flags = (*PASSWORD, *flags)
+        self.pids: dict[Host, int] = {}
+        self.replicas = {}
+        self.addresses: dict[Host, str] = {}
+
+    def grow(self, size: int) -> None:
+        """Returns when every host resolves every replica, and the newest replica reaches the first."""
+        hosts = self.lab.hosts
+        while len(hosts) < size:
+            protect_machine()
+            seeds = hosts[:1]
+            batch = [self.lab.host() for _ in range(min(BATCH, size - len(hosts)) if seeds else 1)]
+            for host in batch:
+                host.begin_launch(*self.flags, *seeds)
+            for host in batch:
+                self._add_replica(host)
+        self.wait_for_answers(hosts, hosts, pause=1)
+        assert self.replicas[hosts[-1]].pings(self.addresses[hosts[0]], wait=PATIENCE)
+
+    def _add_replica(self, host: Host) -> None:
+        host.wait_ready()
+        self.pids[host] = int(host.report()["Pid"])
+        replica = self.replicas[host] = host.container(f"web{host.number}")
+        self.addresses[host] = str(host.attach(replica, "--hostname", "web").ip)
+
+    def wait_for_answers(self, clients: Sequence[Host], serving: Sequence[Host], pause: float) -> None:
+        """Wait until DNS has given the replica on each client host exactly the ``serving`` replicas."""
+        expected = {self.addresses[host] for host in serving}
+        for client in clients:
+            wait_until(
+                lambda client=client: self.answers(client) == expected,
+                PATIENCE,
+                f"host {client.number} resolves {len(expected)} replicas",
+                interval=pause,
+            )
+
+    def answers(self, client: Host) -> set[str]:
+        """Over TCP, because a hundred addresses do not fit into a datagram."""
+        protect_machine()
+        replica = self.replicas[client]
+        resolver = str(replica.resolver())
+        response = replica.inside(lambda: dns.query.tcp(QUERY, resolver, PATIENCE))
+        return {record.address for records in response.answer for record in records}
+
+    def rates(self, hosts: Sequence[Host], seconds: float) -> dict[str, float]:
+        """The daemons' CPU time, and all that the hosts send, including Ethernet headers."""
+        before, began = [self._counters(host) for host in hosts], time.monotonic()
+        time.sleep(seconds)
+        after, took = [self._counters(host) for host in hosts], time.monotonic() - began
+        cpu, packets, sent = (
+            [(end[column] - start[column]) / took for start, end in zip(before, after, strict=True)]
+            for column in range(3)
+        )
+        return {
+            "cpu_percent": round(100 * statistics.mean(cpu), 3),
+            "packets": round(statistics.mean(packets), 1),
+            "bytes": round(statistics.mean(sent)),
+            "max_bytes": round(max(sent)),
+        }
+
+    def _counters(self, host: Host) -> tuple[float, int, int]:
+        devices = Path(f"/proc/{self.pids[host]}/net/dev").read_text()
+        fields = devices.partition(" eth0:")[2].split()
+        return cpu_seconds(self.pids[host]), int(fields[9]), int(fields[8])
+
+
+def protect_machine() -> None:
+    """End the benchmark before the machine stops responding."""
+    free_mb = int(Path("/proc/meminfo").read_text().partition("MemAvailable:")[2].split()[0]) / 1000
+    if free_mb < MIN_FREE_MB or os.getloadavg()[0] > MAX_LOAD:
+        sys.exit(f"stopped: {free_mb:.0f} MB are free, and the load is {os.getloadavg()[0]:.0f}")
