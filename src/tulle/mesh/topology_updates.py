@@ -93,10 +93,10 @@ class TopologyUpdates:
 
     def established(self, peer: PeerName, established: bool, now: Instant) -> None:
         """Container frames pass on the link to this peer, or no longer do."""
+        before = self._topology.me
         if self._topology.set_established(peer, established):
             self._self_changed(now)
-            if not established:
-                self._topology_gossip.hurry(now)
+            self._topology_gossip.expedite_failure(before, self._topology.me, now)
 
     def receive(self, link: Link, payload: bytes, native_format: bool, now: Instant) -> None:
         """Process descriptions from a neighbour, in the ``native_format`` or Weave Net's format. Raises

@@ -33,6 +33,8 @@ class Paths:
     def __init__(self, quality: Quality, rng: Random) -> None:
         self._quality = quality
         self._rng = rng
+        self.datagrams = 0
+        """How many frames and datagrams were sent."""
         self._blocked: set[tuple[str, str]] = set()
         self._groups: dict[str, int] = {}
         self._no_tunnels: set[frozenset[str]] = set()
@@ -102,6 +104,7 @@ class Paths:
 
     def frame_delays(self, source: str, target: str) -> tuple[float, ...]:
         """The delay of each copy of a frame, in seconds; none if it is lost."""
+        self.datagrams += 1
         quality = self._quality
         if not (quality.spread or quality.loss or quality.duplicate or quality.reorder):
             return (quality.latency,)

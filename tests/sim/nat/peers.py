@@ -69,6 +69,9 @@ class FakeMesh:
     def label(self, name: PeerName) -> str:
         return f"peer {name}"
 
+    def needs_link(self, peer: PeerName) -> bool:
+        return True
+
     def set_directly_reachable(self, peers: Set[PeerName], now: Instant) -> None:
         self.no_hurry = set(peers)
 

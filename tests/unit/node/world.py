@@ -89,7 +89,12 @@ class FakeTransport:
     def own_short_id(self, short_id: ShortId, now: Instant) -> None:
         self.own_id = short_id
 
-    def watch(self, targets: Mapping[ShortId, bool], now: Instant, suspects: Set[ShortId]) -> None:
+    def set_activity(self, activity: object, now: Instant) -> None:
+        pass
+
+    def watch(
+        self, targets: Mapping[ShortId, bool], now: Instant, suspects: Set[ShortId], has_routes: bool
+    ) -> None:
         self.watched = targets
 
     def needed_path_mtu(self, link: LinkId) -> int | None:

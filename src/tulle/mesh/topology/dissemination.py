@@ -25,6 +25,7 @@ from tulle.mesh.peername import PeerName
 from tulle.mesh.token_bucket import TokenBucket
 from tulle.mesh.topology.encoding import Descriptions
 from tulle.mesh.topology.fanout import Fanout
+from tulle.mesh.topology.link_failures import LinkFailures
 from tulle.mesh.topology.receipts import DescriptionSources, Receipts
 from tulle.mesh.topology.repair import MissingPeers, SelfCorrections
 from tulle.mesh.topology.routes import Routes
@@ -47,9 +48,8 @@ INTERVAL_SECONDS_PER_NEIGHBOUR = 0.1
 MAX_DELAY_SECONDS = 5.0
 """Changes are never delayed longer than this, even above the byte rate."""
 
-URGENT_MESSAGES = 6, 0.5
-"""Burst and rate per second of messages that skip the interval because a link has failed: failover waits for
-them at every hop."""
+URGENT_INTERVAL_SECONDS = 0.06
+"""The interval after a link has failed (``link_failures``)."""
 
 RECENT_SECONDS = 10.0
 """Descriptions older than this have arrived wherever they were sent."""
@@ -94,7 +94,7 @@ class TopologyGossip:
         self._send_at = math.inf
         self._sent_at = -math.inf
         self._interval = MIN_INTERVAL_SECONDS
-        self._urgent = TokenBucket(*URGENT_MESSAGES)
+        self._link_failures = LinkFailures()
         self._budget = TokenBucket(BURST_BYTES, BYTES_PER_SECOND)
 
     # -- neighbours --------------------------------------------------------------------------------------
@@ -134,11 +134,11 @@ class TopologyGossip:
             self._sources.set(name, None, now.mono)
         self._schedule_for_all(news, None, now)
 
-    def hurry(self, now: Instant) -> None:
-        """A link has failed: send the scheduled descriptions without the usual interval."""
-        soon = now.mono + FIRST_DELAY_SECONDS
-        if soon < self._send_at < math.inf and self._urgent.take(now.mono):
-            self._send_at = soon
+    def expedite_failure(self, before: PeerSummary | None, after: PeerSummary, now: Instant) -> None:
+        """Send the scheduled descriptions early if this change reports a failed link."""
+        if self._link_failures.is_urgent(before, after, now.mono) and self._pending:
+            soon = max(now.mono + FIRST_DELAY_SECONDS, self._sent_at + URGENT_INTERVAL_SECONDS)
+            self._send_at = min(self._send_at, soon)
 
     def receive(self, sender: Link, payload: bytes, native_format: bool, now: Instant) -> Merge:
         """Process descriptions from a neighbour, in the ``native_format`` or Weave Net's format. Raises
@@ -155,8 +155,8 @@ class TopologyGossip:
         self._update_receipts(sender, peers, now)
         if merge.fresh:
             self._schedule_for_all(merge.fresh, sender.peer, now)
-        if any(_reports_failure(before[name], self._topology.peers[name]) for name in merge.fresh):
-            self.hurry(now)
+        for name in merge.fresh:
+            self.expedite_failure(before[name], self._topology.peers[name], now)
         if merge.outdated:
             self._send_newer(sender, merge.outdated, peers, now)
         if merge.self_conflict:
@@ -298,14 +298,6 @@ class TopologyGossip:
         for theirs, ours in different:
             if ours.uid != theirs.uid or not self._sources.is_newer_than(ours.name, recent):
                 self._receipts.remove(sender.peer, theirs.name)
-
-
-def _reports_failure(before: PeerSummary | None, after: PeerSummary) -> bool:
-    """Whether frames have stopped on a connection that is still open."""
-    broken = {link.name for link in after.connections if not link.established}
-    if before is None or not broken:
-        return False
-    return any(link.established and link.name in broken for link in before.connections)
 
 
 def _is_same_version(peer_summary: PeerSummary, other: PeerSummary) -> bool:

@@ -5,7 +5,6 @@ from itertools import pairwise
 import pytest
 
 from datapath.sleeve.wire import LINK, PORT, Datagram, Wire
-from tulle.datapath.sleeve import native
 from tulle.datapath.sleeve.commands import ReceivedMessage, SendMessage, UdpAddress, UsePath
 from tulle.datapath.sleeve.probe_messages import ProbeReply, ProbeRequest
 from tulle.datapath.tables import ShortId
@@ -139,16 +138,12 @@ def test_an_idle_path_that_is_cut_is_lost_too(blocked: set[int], idle: float) ->
     until(wire, lambda: targets_of(wire) == [None, None], 2.1, flow=0)
 
 
-@pytest.mark.parametrize(("prompt_paths", "most"), [(native.PROMPT_PATHS, 180), (0, 120)])
-def test_one_end_tests_an_idle_path_for_both(
-    prompt_paths: int, most: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(native, "PROMPT_PATHS", prompt_paths)
+def test_one_end_tests_a_monitored_path_for_both() -> None:
     wire = linked()
     wire.run(20)
     before = wire.datagrams
     wire.run(60)
-    assert 60 <= wire.datagrams - before < most
+    assert 60 <= wire.datagrams - before < 180
 
 
 def test_the_mtu_is_confirmed_often_only_for_large_frames() -> None:

@@ -40,6 +40,6 @@ def test_one_peer_cannot_make_us_dial_everybody() -> None:
 def test_there_is_a_limit_on_all() -> None:
     peers = []
     for name in range(2, 5):
-        addresses = {other: f"10.{name}.{other // 250}.{other % 250}:1" for other in range(100, 900)}
+        addresses = {other: f"10.{name}.{other // 250}.{other % 250}:1" for other in range(100, 3000)}
         peers.append(summary(name, *(edge(other, address=address) for other, address in addresses.items())))
     assert len(discover(_topology(*peers), names(range(2, 5)), PORT)) == module.MAX_ADDRESSES

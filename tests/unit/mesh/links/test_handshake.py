@@ -33,6 +33,7 @@ def test_what_we_tell_is_what_the_protocol_knows() -> None:
         "PeerRecords": "1",
         "Port": "6783",
         "IPv6": "1",
+        "PartialMesh": "1",
         "Deflate": "1",
     }
     assert "ShortID" not in features(config(2), None, 123, "10.0.0.1")

@@ -1,0 +1,34 @@
+"""Tells a link that has just failed from a link that flaps.
+
+Failover waits for the report of a failure at every hop, so that report is sent without the usual interval.
+The reports of a flapping link are not, or one overloaded host would keep all others busy.
+"""
+
+from tulle.mesh.peer_summary import PeerSummary
+from tulle.mesh.peername import PeerName
+
+FLAP_SECONDS = 10.0
+_MAX_LINKS = 4096
+
+
+class LinkFailures:
+    """When each link failed last. Times are monotonic seconds."""
+
+    def __init__(self) -> None:
+        self._failed_at: dict[tuple[PeerName, PeerName], float] = {}
+
+    def is_urgent(self, before: PeerSummary | None, after: PeerSummary, now: float) -> bool:
+        """Whether a new description reports that frames have stopped on a stable, open connection."""
+        broken = {link.name for link in after.connections if not link.established}
+        if before is None or not broken:
+            return False
+        failed = [
+            (after.name, link.name) for link in before.connections if link.established and link.name in broken
+        ]
+        is_new = any(
+            link not in self._failed_at or now > self._failed_at[link] + FLAP_SECONDS for link in failed
+        )
+        if len(self._failed_at) > _MAX_LINKS:
+            self._failed_at.clear()
+        self._failed_at |= dict.fromkeys(failed, now)
+        return is_new

@@ -1,0 +1,215 @@
+"""Clusters above the size of a full mesh: what each host spends, and that nothing stops working."""
+
+from collections.abc import Callable, Collection, Iterable
+from typing import Any
+
+import pytest
+
+from tulle.datapath.traffic_report import TrafficReport
+from tulle.mesh.channel import Unicast
+from tulle.mesh.dialing import link_plan
+from tulle.mesh.gossip.packed_message import pack
+from tulle.node.node import Node
+from tulle.sim.convergence import disagreement
+from tulle.sim.forwarding_walk import direct_both_ways, route_problem
+from tulle.sim.nat import Kind
+from tulle.sim.operations import Filter, Heal, Partition, Stall, Weather
+from tulle.sim.paths import Quality
+from tulle.sim.settings import Settings, Site, name_of
+from tulle.sim.world import World
+
+pytestmark = pytest.mark.slow
+
+HOSTS = 20
+RING_LINKS = 6
+STEP = 0.05
+
+
+class Cluster:
+    """All hosts join through the first. The ``late`` hosts are not started."""
+
+    def __init__(self, hosts: int = HOSTS, late: int = 0, **settings: Any) -> None:
+        settings = {"targets": 1, "frames": True, "sleeve": True, "seeds": (1,), **settings}
+        self.world = World(Settings(hosts=hosts + late, **settings), "partial mesh")
+        for number in range(1, hosts + 1):
+            self.world.start(number)
+        self.run(50)
+
+    def run(self, seconds: float) -> None:
+        self.world.clock.run_until(self.world.clock.mono + seconds)
+
+    def node(self, number: int) -> Node:
+        return self.world.machines[number].daemon.node
+
+    def nodes(self, without: Collection[int] = ()) -> list[Node]:
+        return [machine.daemon.node for machine in self.world.running() if machine.number not in without]
+
+    def seconds_until(self, condition: Callable[[], bool], step: float = STEP) -> float:
+        began = self.world.clock.mono
+        while not condition():
+            assert self.world.clock.mono < began + 120, disagreement(self.world, False)
+            self.run(step)
+        return self.world.clock.mono - began
+
+    def seconds_until_converged(self) -> float:
+        return self.seconds_until(lambda: not disagreement(self.world, False), step=1)
+
+    def seconds_until_failed_over(self, victims: Collection[int]) -> float:
+        failed, survivors = set(map(name_of, victims)), self.nodes(without=victims)
+
+        def all_have_noticed() -> bool:
+            assert all(node.failed <= failed for node in survivors)
+            return all(node.failed == failed for node in survivors)
+
+        return self.seconds_until(all_have_noticed)
+
+    def nobody_fails(self, seconds: float) -> None:
+        for _ in range(round(seconds / STEP)):
+            self.run(STEP)
+            assert not any(node.failed for node in self.nodes())
+
+    def cost(self, seconds: float) -> list[float]:
+        """Datagrams, stream writes and stream bytes, per host and second."""
+        network = self.world.network
+        before = network.paths.datagrams, network.writes, network.total_bytes
+        self.run(seconds)
+        after = network.paths.datagrams, network.writes, network.total_bytes
+        return [(end - start) / seconds / len(self.nodes()) for start, end in zip(before, after, strict=True)]
+
+    def idle_pair(self, among: Iterable[int]) -> tuple[int, int]:
+        first, *others = among
+        return first, next(other for other in others if self.node(first).is_idle(name_of(other)))
+
+    def exchange_traffic(self, pair: tuple[int, int]) -> None:
+        for here, there in (pair, pair[::-1]):
+            daemon, short_id = (
+                self.world.machines[here].daemon,
+                self.world.machines[there].kernel.tables.self_id,
+            )
+            daemon.node.traffic_seen(TrafficReport(partners=frozenset({short_id})), daemon.now)
+            daemon.pump()
+
+    def is_direct(self, pair: tuple[int, int]) -> bool:
+        machines = self.world.machines
+        return direct_both_ways(machines[pair[0]], machines[pair[1]], list(machines.values()))
+
+
+@pytest.mark.parametrize("targets", [1, None], ids=["one seed", "all hosts are configured"])
+def test_an_idle_host_keeps_only_its_ring_links(targets: int | None) -> None:
+    cluster = Cluster(targets=targets)
+    assert max(len(node.mesh.neighbours) for node in cluster.nodes()) <= RING_LINKS
+    assert disagreement(cluster.world, False) == route_problem(cluster.world.running()) == ""
+
+
+def test_the_cost_per_host_does_not_grow_with_the_cluster() -> None:
+    def costs(hosts: int) -> list[float]:
+        cluster = Cluster(hosts, late=1)
+        idle = cluster.cost(40)
+        assert idle[0] < 8
+        cluster.world.crash(hosts // 2, power=True)
+        failure = cluster.cost(15)
+        cluster.world.start(hosts + 1)
+        return [*idle, *failure, *cluster.cost(15)]
+
+    for small, large in zip(costs(HOSTS), costs(3 * HOSTS), strict=True):
+        assert large < 1.6 * small
+
+
+@pytest.mark.parametrize("behind_nat", [False, True])
+def test_traffic_gets_a_direct_path_until_it_ends(behind_nat: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(link_plan, "KEEP_AFTER_TRAFFIC", 20.0)
+    candidates = range(15, HOSTS + 1)
+    cluster = Cluster(sites=tuple(Site((host,), Kind.PORT_RESTRICTED) for host in candidates if behind_nat))
+    pair = cluster.idle_pair(candidates)
+    assert not cluster.is_direct(pair)
+    cluster.exchange_traffic(pair)
+    assert cluster.seconds_until(lambda: cluster.is_direct(pair)) < (4 if behind_nat else 1)
+    cluster.nobody_fails(65)
+    assert not cluster.is_direct(pair)
+    assert route_problem(cluster.world.running()) == ""
+
+
+def test_a_path_in_use_stays_direct_while_a_daemon_restarts() -> None:
+    cluster = Cluster()
+    pair = cluster.idle_pair(range(2, HOSTS))
+    cluster.exchange_traffic(pair)
+    cluster.run(5)
+    cluster.world.crash(pair[0], power=False)
+    cluster.nobody_fails(15)
+    assert cluster.is_direct(pair)
+    assert route_problem(list(cluster.world.machines.values())) == ""
+    cluster.world.start(pair[0])
+    cluster.nobody_fails(5)
+    assert cluster.is_direct(pair)
+
+
+@pytest.mark.parametrize("hosts", [10, HOSTS])
+def test_all_hosts_fail_over_although_few_monitor(hosts: int) -> None:
+    cluster = Cluster(hosts)
+    for victim in (1, 4, 7):
+        for other in set(cluster.world.machines) - {victim}:
+            Filter(victim, other, datagrams=True).apply(cluster.world)
+        assert cluster.seconds_until_failed_over([victim]) <= 2.4
+        Heal().apply(cluster.world)
+        cluster.run(12.3)
+    victims = range(2, hosts + 1, 3)
+    for victim in victims:
+        cluster.world.crash(victim, power=True)
+    assert cluster.seconds_until_failed_over(victims) <= 5
+
+
+def test_loss_short_cuts_and_stalled_daemons_fail_nobody_over() -> None:
+    cluster = Cluster()
+    for victim in (2, 3, 4):
+        Partition(((victim,), tuple(set(cluster.world.machines) - {victim}))).apply(cluster.world)
+        cluster.nobody_fails(1)
+        Heal().apply(cluster.world)
+        cluster.nobody_fails(5.3)
+    Weather(Quality(loss=0.1)).apply(cluster.world)
+    for _ in range(5):
+        Stall(5, 3).apply(cluster.world)
+        cluster.nobody_fails(4)
+
+
+def test_false_suspicions_fail_nobody_over() -> None:
+    cluster = Cluster()
+    liar, everybody = cluster.world.machines[2].daemon, tuple(map(name_of, cluster.world.machines))
+    outbox = liar.node._monitoring._suspicions.outbox
+    for _ in range(5):
+        outbox += [Unicast(host, pack(1, (name_of(3), everybody, 8))) for host in everybody]
+        liar.pump()
+        cluster.nobody_fails(1)
+
+
+def test_names_get_past_a_daemon_that_hangs() -> None:
+    cluster = Cluster()
+    relay = min(cluster.node(1).mesh.neighbours)
+    Stall(relay, 30).apply(cluster.world)
+    cluster.world.machines[1].launch("web1", "web")
+    others = cluster.nodes(without=[relay])
+    assert cluster.seconds_until(lambda: all(node.names.lookup("web") for node in others)) < 2
+
+
+def test_an_outage_causes_few_packets_and_heals_without_the_seed() -> None:
+    cluster = Cluster()
+    Partition(tuple((number,) for number in cluster.world.machines)).apply(cluster.world)
+    datagrams, writes, _ = cluster.cost(10)
+    assert datagrams + writes < 60
+    cluster.world.crash(1, power=True)
+    cluster.run(60)
+    Heal().apply(cluster.world)
+    assert cluster.seconds_until_converged() <= 15
+
+
+def test_a_host_whose_neighbours_all_fail_finds_others() -> None:
+    cluster = Cluster()
+    for neighbour in {1, *cluster.node(HOSTS).mesh.neighbours}:
+        cluster.world.crash(neighbour, power=True)
+    assert cluster.seconds_until_converged() < 40
+
+
+def test_hosts_behind_nat_survive_the_loss_of_the_only_configured_host() -> None:
+    cluster = Cluster(sites=tuple(Site((host,), Kind.SYMMETRIC) for host in range(3, HOSTS + 1)))
+    cluster.run(30)
+    cluster.world.crash(1, power=True)
+    assert cluster.seconds_until_failed_over([1]) <= 2.4
