@@ -143,6 +143,35 @@ def test_a_project_resolves_its_own_services_and_each_replica_has_a_name(joined:
     two.docker("rm", "--force", "store-sql-1", "store-ui-1")
 
 
+def test_links_and_own_services_on_a_bridge_come_before_other_containers(
+    joined: list[Engine], far: IPv4Address
+) -> None:
+    one, two = joined
+
+    def address(engine: Engine, container: str, network: str) -> list[str]:
+        return [engine.inspect(container)["NetworkSettings"]["Networks"][network]["IPAddress"]]
+
+    project = "--label=com.docker.compose.project=notes", "--label=com.docker.compose.service=any"
+    two.run("remote", options=["--network", "tulle", "--network-alias", "replaced"])
+    links = "--link", "far:replaced", "--link", "remote:other.name"
+    one.run("notes-ui", options=["--network", "tulle", *links, *project])
+    one.docker("network", "connect", "plain", "notes-ui")
+    wait_until(lambda: finds(one, "notes-ui", "other.name") == address(two, "remote", "tulle"), what="a link")
+    assert finds(one, "notes-ui", "replaced") == finds(one, "notes-ui", "far") == [str(far)]
+    two.host.tulle("network", "create", "unrelated")  # each host computes all its DNS views again
+    one.wait_network("unrelated")
+    assert finds(one, "notes-ui", "replaced") == [str(far)]
+
+    one.run("notes-far", options=["--network", "plain", "--network-alias", "far", *project])
+    own = address(one, "notes-far", "plain")
+    wait_until(lambda: finds(one, "notes-ui", "far") == own, what="the project's own service")
+    assert finds(one, "notes-ui", "far.tulle.internal") == [str(far)]
+    one.docker("rm", "--force", "notes-far")
+    wait_until(lambda: finds(one, "notes-ui", "far") == [str(far)], what="the other container")
+    one.docker("rm", "--force", "notes-ui")
+    two.docker("rm", "--force", "remote")
+
+
 def test_docker_publishes_port_53_beside_tulle(joined: list[Engine], far: IPv4Address) -> None:
     one, two = joined
     one.run("pihole", "httpd", "-f", "-p", "53", options=["-p", "53:53", "-p", "53:53/udp"])

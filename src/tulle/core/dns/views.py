@@ -118,9 +118,8 @@ class DnsViews:
                 views[address] = View(frozenset([self._zone(client_network)]), shared=False)
             else:
                 views[address] = View()
-        for network in self._endpoints.networks():
-            for endpoint in self._endpoints.on(network):
-                views |= self._views(self._endpoints.beside(endpoint.container) or [endpoint])
+        for endpoint in self._endpoints:
+            views |= self._views(self._endpoints.beside(endpoint.container) or [endpoint])
         for answers in self._answers:
             answers.set_views(self._node.networks.subnets, views)
 
