@@ -124,11 +124,16 @@ class VisibleNames:
         A link's alias comes first, unless the linked container has that name anyway: then all replicas do.
         """
         found = self._find_registered(name)
-        for target in self._links.get(name, ()):
-            if (linked := self._find_registered(target)).addresses:
-                members = {key.ip for key in self._members(found.registered, None)}
-                return found if members.intersection(linked.addresses) else linked
+        if (linked := self._linked(name)).addresses:
+            members = {key.ip for key in self._members(found.registered, None)}
+            return found if members.intersection(linked.addresses) else linked
         return found
+
+    def _linked(self, alias: bytes) -> Found:
+        for target in self._links.get(alias, ()):
+            if (linked := self._find_registered(target)).addresses:
+                return linked
+        return _NOTHING
 
     def _find_registered(self, name: bytes) -> Found:
         for registered, subnet in self._candidates(name):
@@ -175,7 +180,10 @@ class VisibleNames:
         """Whether a name with dots, to which the domain was added, takes precedence over other DNS servers.
 
         Any container can take a name on the shared network, so there it must not hide an external name.
+        A link is the client's own choice.
         """
+        if self._linked(name).addresses:
+            return True
         is_of_service = is_tasks(name) and self._has_one_label(name[len(_TASKS) :])
         if not is_of_service and not self._zones:
             return False
@@ -188,7 +196,10 @@ class VisibleNames:
         return is_tasks(name) or name in self._links or any(is_inside(name, domain) for domain in domains)
 
     def is_fallback(self, name: bytes) -> bool:
-        """Whether a short name resolves outside the client's project, which could have this name too."""
+        """Whether a container that is still unknown would take precedence for a name: the target of a link,
+        or a service of the client's project."""
+        if name in self._links and not self._linked(name).addresses:
+            return bool(self.addresses(name))
         own = [zone.subnet for zone in self._zones if zone.own_project]
         addresses = self.addresses(name) if own and self._has_one_label(name) else ()
         return bool(addresses) and not any(addresses[0] in subnet for subnet in own)

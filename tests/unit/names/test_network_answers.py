@@ -302,6 +302,19 @@ def test_a_link_comes_first_unless_its_container_has_that_name_anyway() -> None:
     assert ask(made, IN_SHOP, "db.shop") == {"10.1.0.1", "10.1.0.2"}
 
 
+def test_a_link_on_the_shared_network_hides_an_external_name() -> None:
+    _, made = with_names(View(links=(("api.example.org", "mock"),)), "mock 10.32.0.1")
+    assert ask(made, IN_SHOP, "api.example.org") == {"10.32.0.1"}
+
+
+def test_a_link_waits_while_its_container_may_still_be_learned() -> None:
+    server, made = with_names(View(links=(("db", "pg"),)), "db 10.32.0.1")
+    server.learn(NOW)
+    assert made.answer_udp(dns.message.make_query("db", "A").to_wire(), IN_SHOP.packed) is Verdict.WAIT
+    server.add("pg", "pg", IPv4Address("10.32.0.2"), NOW)
+    assert ask(made, IN_SHOP, "db") == {"10.32.0.2"}
+
+
 def test_names_of_the_own_project_on_a_bridge_are_left_to_docker() -> None:
     server, _ = with_names(View(), "db.shop 10.1.0.1", "a.b.shop 10.1.0.1", "web.shop 10.1.0.2")
     made, bridged = NetworkAnswers(server, 1, Random(1), first=True), frozenset({"DB", "a.b", "cache"})
