@@ -24,6 +24,7 @@ from tulle.host.dns.missing_rules import MissingRules
 from tulle.host.dns.redirect_rules import LEASE
 from tulle.host.dns.redirect_setup import Interface
 from tulle.host.firewall import nft
+from tulle.host.keyed_lock import KeyedLock
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.reconcile.routing_rules import RoutingRules, Rule
@@ -68,6 +69,8 @@ class Redirects:
         """The veths of containers that were probed for missing rules and have not answered."""
         self._refused: set[str] = set()
         """The veths of containers whose users want no redirection."""
+        self._installing = KeyedLock()
+        """By namespace: all endpoints of a container share one table."""
         self._tasks = Tasks()
         self._lease: Lease | None = None
         self._missing_rules: MissingRules | None = None
@@ -118,7 +121,7 @@ class Redirects:
     def name_of(self, address: str) -> str:
         """The container with an address, for messages."""
         member = self.locate(ip_address(address.partition("%")[0]))
-        return address if member is None else f"{member.container.shown} ({address})"
+        return address if member is None else f"{member.container.shown or 'a container'} ({address})"
 
     def containers(self) -> list[Container]:
         """All containers on the bridge."""
@@ -164,7 +167,8 @@ class Redirects:
 
     async def _install(self, veth: str, container: Container, install: Callable[[], object]) -> None:
         """Install the rules, and remove them again if the container was detached meanwhile."""
-        await _inside(container, install)
+        async with self._installing.of(container.namespace):
+            await _inside(container, install)
         if veth not in self._members:
             await _inside(container, self._use_other_interface)
 
@@ -175,10 +179,11 @@ class Redirects:
             return
         veth, container = endpoint.veth, endpoint.container
         self._probed.discard(veth)
+        shown = self.name_of(str(address))
 
         def install() -> None:
             if self._redirect(self._interface(endpoint)):
-                log.warning("restored the DNS rules in %s, which had been removed", container.shown)
+                log.warning("restored the DNS rules in %s, which had been removed", shown)
             else:
                 self._refused.add(veth)
 
@@ -296,4 +301,5 @@ async def _inside(container: Container, work: Callable[[], object]) -> None:
 
 
 def _warn(container: Container, error: OSError) -> None:
-    log.warning("%s may not resolve names of other hosts: %s", container.shown, error.strerror)
+    shown = container.shown or f"the container in {container.reference}"  # Docker tells drivers no name
+    log.warning("%s may not resolve names of other hosts: %s", shown, error.strerror)
