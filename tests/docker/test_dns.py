@@ -45,6 +45,7 @@ def finds(engine: Engine, container: str, name: str) -> list[str]:
         ("--network", "tulle"),
         ("--network", "tulle", "--dns", "192.0.2.53"),
         ("--network", "tulle", "--dns-search", "corp.example"),
+        ("--network", "tulle", "--link-local-ip", "169.254.8.8"),
         ("--network", "gateway"),
         ("--network", "internal"),
     ],
@@ -242,3 +243,32 @@ def test_a_container_on_two_networks_uses_each_address_on_its_own_interface(
     finally:
         one.docker("rm", "--force", "guarded")
     one.docker("network", "rm", isolated)
+
+
+def test_other_hosts_reach_a_container_with_a_link_local_address(joined: list[Engine]) -> None:
+    """Their connections come from link-local addresses too."""
+    one, two = joined
+    server = "nc", "-ll", "-p", "80", "-e", "/bin/echo", "reached"
+    one.run("local", *server, options=["--network", "tulle", "--link-local-ip", "169.254.8.8"])
+    (address,) = wait_until(lambda: two.host.knows("local"), what="its name")
+    two.host.ip(f"route add default via {one.host.address}")  # without one, the source is the gateway address
+    try:
+        client = "sh", "-c", f"sleep 0.3 | busybox nc -w 2 {address} 80"
+        wait_until(lambda: two.host.run(*client).stdout == "reached\n", what="a response")
+    finally:
+        two.host.ip("route delete default")
+        one.docker("rm", "--force", "local")
+
+
+def test_a_container_on_two_networks_that_flushes_its_firewall(
+    joined: list[Engine], far: IPv4Address
+) -> None:
+    one = joined[0]
+    one.docker("network", "create", "-d", "tulle", "second")
+    one.run("flusher", options=["--network", "tulle"])
+    one.docker("network", "connect", "second", "flusher")
+    wait_until(lambda: finds(one, "flusher", "flusher.second"), what="its name on the second network")
+    one.host.run("nsenter", "-t", one.pid("flusher"), "-n", "nft", "flush", "ruleset")
+    wait_until(lambda: finds(one, "flusher", "far") == [str(far)], what="the rules are back")
+    assert "may not resolve names" not in one.host.log.read_text()
+    one.docker("rm", "--force", "flusher")

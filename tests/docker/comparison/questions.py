@@ -100,8 +100,9 @@ def declared_addresses(site: Site) -> Iterator[Question]:
     else:
         options += ["--opt", "mtu=1200"]
     network = site.network("declared", *options)
+    link_local = ["--link-local-ip", "169.254.8.7"] if site.is_docker else []
     # For an address in the lowest quarter, tulle would replace the first host's network meanwhile.
-    site.there.start(peer, "--network", network, "--ip", f"{prefix}.77")
+    site.there.start(peer, "--network", network, "--ip", f"{prefix}.77", *link_local)
     settings = ["--ip", f"{prefix}.10", "--add-host", "printer:192.0.2.9", "--hostname", "box"]
     settings += ["--publish", f"808{site.number}:80"]
     if site.is_docker:
@@ -129,9 +130,14 @@ def declared_addresses(site: Site) -> Iterator[Question]:
         yield "`links`", ask("timeout 5 wget -qO- other")
         yield "`domainname`", ask("hostname -f")
         dynamic = site.name("dynamic")
-        site.here.start(dynamic, "--network", network, "--link-local-ip", "169.254.8.8")
+        site.here.start(
+            dynamic, "--network", network, *(f"--link-local-ip=169.254.8.{last}" for last in (8, 9))
+        )
         ask = _asker(site, dynamic)
-        yield "`link_local_ips`", ask("ip -o -4 address show | grep -c 169.254.8.8")
+        yield "`link_local_ips`", ask("ip -o -4 address show | grep -o '169.254.8.[89]'")
+        yield "Prefix length of `link_local_ips`", ask("ip address | grep -o '254.8.8/[0-9]*' | cut -d/ -f2")
+        yield "A peer's `link_local_ips`", ask(_pings("169.254.8.7"))
+        yield "Egress with `link_local_ips`", ask(_pings(site.outside))
         yield "Names resolve with `link_local_ips`", ask(_succeeds(f"timeout 3 wget -qO- {peer}"))
         is_spared = site.here.endpoint(dynamic, network)["IPAddress"] != f"{prefix}.2"
         yield "`aux_addresses`", _fixed("yes" if is_spared else "no")

@@ -1,0 +1,31 @@
+"""Keeps a container's IPv4 link-local addresses (``link_local_ips``) apart from its traffic with hosts.
+
+Docker adds them as a /16, which contains the default gateway. The kernel prefers a source address in the
+gateway's subnet, so DNS queries and outbound connections would come from an address that the host cannot
+reply to. Each address therefore becomes a /32, and a route keeps its neighbours reachable.
+"""
+
+from dataclasses import replace
+from ipaddress import IPv4Address, IPv4Interface
+
+from tulle.host.firewall.host_access import SOURCES
+from tulle.host.netlink import requests as netlink
+from tulle.host.netlink.requests import Request, Rtnl
+from tulle.networks.endpoints import Endpoint
+
+
+def narrow(rtnl: Rtnl, index: int, endpoint: Endpoint, gateway: IPv4Address) -> list[Request]:
+    """The requests for an interface in the container. No address is ever missing, so processes can bind."""
+    present = map(netlink.address_of, rtnl.dump(netlink.list_addresses(index)))
+    wide = [
+        address for address in present if gateway in address.network and address not in endpoint.addresses
+    ]
+    if not wide:
+        return []
+    route = netlink.on_link_route(index, wide[0].network, yielding=True)
+    return [
+        *(netlink.add_address(index, IPv4Interface(address.ip)) for address in wide),
+        replace(route, attributes=[*route.attributes, ("RTA_PREFSRC", str(wide[0].ip))]),
+        *(netlink.delete_subnet_address(index, address) for address in reversed(wide)),
+        netlink.reply_route(index, gateway, SOURCES),
+    ]
