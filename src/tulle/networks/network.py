@@ -31,6 +31,9 @@ OWN_LABELS = "com.docker.network.tulle."
 HOST_ADDRESS = f"{OWN_LABELS}host-address"
 """The label with ``Network.host_address``."""
 
+IP_RANGE = f"{OWN_LABELS}ip-range"
+"""The label with ``Network.ip_range``."""
+
 _ID_SIZE = 8
 
 
@@ -109,6 +112,14 @@ class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
         except (KeyError, ValueError):
             return None
         return address if self.routed and address in self.range else None
+
+    @cached_property
+    def ip_range(self) -> IPv4Network | None:
+        """Docker's ``--ip-range``; None if there is none. Only Docker's own IPAM driver keeps to it."""
+        try:
+            return IPv4Network(self.labels[IP_RANGE])
+        except (KeyError, ValueError):
+            return None
 
     @property
     def routed(self) -> bool:

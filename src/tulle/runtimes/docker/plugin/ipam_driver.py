@@ -258,6 +258,11 @@ class Ipam:
         elif self.covers(subnet):
             await self.claim(address, subnet)
 
+    def is_dynamic(self, endpoint: Endpoint) -> bool:
+        """Whether tulle has picked the address of an endpoint."""
+        ident = self.holder(endpoint.addresses[0].ip)
+        return ident is not None and not ident.startswith(CHOSEN)
+
     def is_used(self, address: IPv4Address, ident: str) -> bool:
         """Whether Docker has not released an address yet."""
         is_idle = address in self.idle and not self._veths.endpoints.with_address(address)

@@ -8,7 +8,7 @@ Nothing is written here. A setting that the user gave must never be dropped beca
 from collections.abc import Mapping
 from ipaddress import IPv4Address
 
-from tulle.networks.network import HOST_ADDRESS, OWN_LABELS, Network
+from tulle.networks.network import HOST_ADDRESS, IP_RANGE, OWN_LABELS, Network
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork
 from tulle.runtimes.docker.plugin.network_records import NetworkRecord
 
@@ -37,6 +37,8 @@ def definition(listed: ListedNetwork, record: NetworkRecord, engine: str, in_sha
     labels = dict(listed.labels or {})
     if listed.enable_ipv6:
         labels[IPV6_LABEL] = "true"
+    if ip_ranges := listed.ip_ranges():
+        labels[IP_RANGE] = str(ip_ranges[0])
     if is_default and not in_shared_range and gateway in next(record.subnet.subnets(2)):
         labels[HOST_ADDRESS] = str(gateway)
     return Network(
@@ -71,6 +73,10 @@ def differences(wanted: Network, existing: Network, subnet_is_chosen: bool) -> l
     ]
     if wanted.subnet != existing.subnet and (subnet_is_chosen or _file_changed(wanted, existing)):
         found.append("--subnet")
+    # Networks from version 0.7 have not recorded their range, so a missing one alone is no difference.
+    is_known = existing.ip_range is not None and (is_complete or wanted.ip_range is not None)
+    if wanted.ip_range != existing.ip_range and (is_known or _file_changed(wanted, existing)):
+        found.append("--ip-range")
     return found
 
 

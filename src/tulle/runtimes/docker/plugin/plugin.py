@@ -275,7 +275,10 @@ class Plugin:
         for network in self._listed:
             if (record := self._networks.find(network.id)) is not None:
                 of_networks += unapplied_options.of_network(network, is_isolated=record.isolated is not None)
-        return [*sorted(of_networks), *unapplied_options.of_containers(self._containers.inventory)]
+        inventory = self._containers.inventory
+        dynamic = filter(self._ipam.is_dynamic, self._driver.endpoints())
+        of_networks += unapplied_options.of_ip_ranges(dynamic, inventory)
+        return [*sorted(of_networks), *unapplied_options.of_containers(inventory)]
 
     async def how_to_join(self, container: str, network: str) -> str:
         """The next command that connects a container to a network; "" for the shared network. Raises

@@ -4,11 +4,12 @@ They are reported and not refused, because version 0.6 accepted them. They are r
 descriptions: in the requests to a driver, they are mixed with options that Docker adds.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from tulle.core.containers.inventory import Inventory
 from tulle.errors import UserError
 from tulle.networks import options as network_options
+from tulle.networks.endpoints import Endpoint
 from tulle.resources.labels import KNOWN, is_for_tulle
 from tulle.resources.unapplied import Unapplied
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork
@@ -53,6 +54,22 @@ def of_containers(inventory: Inventory) -> Iterator[Unapplied]:
             if not name.startswith(_DOCKER_PREFIX):
                 subject = _subject("driver option", name, container.shown)
                 yield _no_effect(subject, name, "connect the container again without it")
+
+
+def of_ip_ranges(dynamic: Iterable[Endpoint], inventory: Inventory) -> Iterator[Unapplied]:
+    """The networks whose ``ip_range`` lacks the address of an endpoint for which tulle has chosen it."""
+    outside: dict[str, list[str]] = {}
+    for endpoint in dynamic:
+        network, address, container = endpoint.network, endpoint.addresses[0].ip, inventory.of(endpoint)
+        if container is not None and network.ip_range is not None and address not in network.ip_range:
+            subject = f"the ip_range {network.ip_range} of the network {network.name}"
+            outside.setdefault(subject, []).append(f"{container.shown} has {address}")
+    for subject, examples in sorted(outside.items()):
+        yield Unapplied(
+            subject,
+            f"is ignored, because tulle chooses the addresses on this host ({min(examples)})",
+            f"give the containers fixed addresses (ipv4_address, --ip), or {_RECREATE}",
+        )
 
 
 def _no_effect(subject: str, name: str, remedy: str) -> Unapplied:
