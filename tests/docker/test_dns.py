@@ -61,6 +61,15 @@ def test_the_first_query_is_answered(joined: list[Engine], far: IPv4Address, opt
         one.docker("rm", "--force", "asks")
 
 
+def test_the_first_query_follows_a_link(joined: list[Engine], far: IPv4Address) -> None:
+    one = joined[0]
+    one.run("namesake", options=["--network", "tulle"])
+    wait_until(lambda: one.host.knows("namesake"), what="its name")
+    linked = "run", "--rm", "--network", "tulle", "--link", "far:namesake", one.image
+    assert f"Address: {far}\n" in one.docker(*linked, "nslookup", "-type=a", "namesake.").stdout
+    one.docker("rm", "--force", "namesake")
+
+
 def test_a_container_on_a_bridge_network_finds_its_neighbours_there_as_well(
     joined: list[Engine], far: IPv4Address
 ) -> None:

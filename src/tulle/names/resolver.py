@@ -233,6 +233,8 @@ class Resolver:
             if result is None and self._nameserver.is_learning:
                 return Verdict.WAIT
             return result or self._replies.nxdomain(question, True)
+        if self.names is not None and self.names.view.starting:
+            return Verdict.WAIT
         full = name[:-1] + self._domain
         if self.names is not None and full in self._bridged:
             return Verdict.WAIT if self.names.view.undecided else Verdict.FORWARD

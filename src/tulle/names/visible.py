@@ -46,6 +46,7 @@ class View(msgspec.Struct, frozen=True):
     get them; it still finds itself. ``single_address``: it gets one address per answer.
     ``undecided``: its project is not known yet. ``bridged``: the names that Docker's resolver answers for it;
     if ``undecided``, they wait. ``links``: its own aliases for containers, each with the container's name.
+    ``starting``: its links will be known in a moment, so all names without the domain wait.
     """
 
     zones: frozenset[Zone] = frozenset()
@@ -54,6 +55,7 @@ class View(msgspec.Struct, frozen=True):
     hidden: frozenset[IPv4Address] = frozenset()
     single_address: bool = False
     undecided: bool = False
+    starting: bool = False
     bridged: frozenset[str] = frozenset()
     links: tuple[tuple[str, str], ...] = ()
 

@@ -315,6 +315,13 @@ def test_a_link_waits_while_its_container_may_still_be_learned() -> None:
     assert ask(made, IN_SHOP, "db") == {"10.32.0.2"}
 
 
+def test_any_name_of_a_starting_container_could_be_a_link() -> None:
+    _, made = with_names(View(starting=True), "db 10.32.0.1")
+    for name in ("db", "unknown", "api.example.org"):
+        assert made.answer_udp(dns.message.make_query(name, "A").to_wire(), IN_SHOP.packed) is Verdict.WAIT
+    assert ask(made, IN_SHOP, "db.tulle.internal") == {"10.32.0.1"}
+
+
 def test_names_of_the_own_project_on_a_bridge_are_left_to_docker() -> None:
     server, _ = with_names(View(), "db.shop 10.1.0.1", "a.b.shop 10.1.0.1", "web.shop 10.1.0.2")
     made, bridged = NetworkAnswers(server, 1, Random(1), first=True), frozenset({"DB", "a.b", "cache"})

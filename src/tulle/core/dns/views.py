@@ -4,6 +4,7 @@ The resolver recognizes a container by its source address. This module keeps the
 to date, in memory. A change of one endpoint updates only the views of its container.
 """
 
+import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from ipaddress import IPv4Address
 from typing import Protocol
@@ -16,6 +17,10 @@ from tulle.networks.network import Network
 from tulle.networks.zones import zone_of
 from tulle.node.node import Node
 from tulle.resources.labels import PROJECT, SINGLE_ADDRESS, Labels
+
+DESCRIPTION_TIMEOUT = 3.0
+"""Seconds for which the queries of a new Docker endpoint wait for its container's links and labels. Docker
+tells them only after the process has started, and not at all while its API hangs."""
 
 
 class Described(Protocol):
@@ -49,6 +54,8 @@ class DnsViews:
         self._started = False
         self._describe, self._bridged = describe, bridged
         self._is_drained = False
+        self._starting: set[str] = set()
+        """The host-side veths of Docker endpoints whose ``DESCRIPTION_TIMEOUT`` is running."""
 
     def answering(self, answers: NetworkAnswers) -> NetworkAnswers:
         """Keep the views of these DNS answers up to date. Their queries wait until ``start``."""
@@ -65,6 +72,9 @@ class DnsViews:
         """A container was connected, disconnected or changed."""
         if self._node.networks is None or not self._started:
             return
+        if change.after is not None and _has_entered_container(change.before, change.after):
+            self._starting.add(change.after.veth)
+            asyncio.get_running_loop().call_later(DESCRIPTION_TIMEOUT, self._stop_waiting, change.after.veth)
         views: dict[IPv4Address, View | None] = {}
         if change.before is not None:
             views.update((address.ip, None) for address in change.before.addresses)
@@ -73,6 +83,10 @@ class DnsViews:
             views |= self._views(there or ([endpoint] if endpoint is change.after else []))
         for answers in self._answers:
             answers.update_views(views)
+
+    def _stop_waiting(self, veth: str) -> None:
+        self._starting.discard(veth)
+        self.refresh(filter(None, [self._endpoints.at(veth)]))
 
     def refresh(self, endpoints: Iterable[Endpoint]) -> None:
         """The labels or the readiness of their container may have changed."""
@@ -145,6 +159,7 @@ class DnsViews:
             hidden=frozenset(_addresses(endpoints) if is_hidden and not labels.one_off else ()),
             single_address=bool(labels.is_on(SINGLE_ADDRESS)),
             undecided=is_unknown and (len(networks) > 1 or bool(bridged)),
+            starting=is_unknown and any(endpoint.veth in self._starting for endpoint in of_docker),
             bridged=bridged,
             links=container.links if container is not None else (),
         )
@@ -159,6 +174,11 @@ class DnsViews:
             name="" if network.name.lower() == label else network.name,
             own_project=bool(project) and _belongs_to(network, project),
         )
+
+
+def _has_entered_container(before: Endpoint | None, after: Endpoint) -> bool:
+    was_outside = before is not None and not before.container.namespace
+    return after.engine.moves_interface and was_outside and bool(after.container.namespace)
 
 
 def _addresses(endpoints: Iterable[Endpoint]) -> list[IPv4Address]:

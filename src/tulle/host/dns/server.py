@@ -149,10 +149,12 @@ async def when_known(
 ) -> bytes | Verdict:
     """The answer as soon as this host knows it, or an error: see ``Verdict.WAIT``."""
     source, until = address_of(client).packed, time.monotonic() + KNOWN_WITHIN
+    pause = ASK_AGAIN / 16  # a container that starts is known within milliseconds
     while (reply := answer(query, source)) is Verdict.WAIT:
         if time.monotonic() >= until:
             return bare_error(query, dns.rcode.SERVFAIL)
-        await asyncio.sleep(ASK_AGAIN)
+        await asyncio.sleep(pause)
+        pause = min(2 * pause, ASK_AGAIN)
     return reply
 
 
