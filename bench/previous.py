@@ -16,7 +16,7 @@ from lab import Host, Lab
 from tulle.host.containers.bridge import DEFAULT_RESOLVER
 
 PREVIOUS = "28c36038"
-CONTAINERS, ROUNDS, DNS_ROUNDS = 100, 101, 9
+CONTAINERS, ROUNDS, DNS_ROUNDS = 100, 101, 41
 NETWORK = "bench"
 NOISE = 1.05
 """Ratios up to this count as equal."""
