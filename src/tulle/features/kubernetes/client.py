@@ -14,6 +14,7 @@ import logging
 import math
 import os
 import random
+import socket
 import ssl
 from collections.abc import AsyncIterator, Callable, Mapping, Set
 from contextlib import asynccontextmanager, suppress
@@ -45,6 +46,9 @@ _MAX_SHORT_WATCHES = 3
 _MAX_RETRY_AFTER, _MAX_RETRIES = 60.0, 3
 _KEEPALIVE = 2.0
 """Seconds. An idle connection may be dead, for example because the node has another address."""
+_PROBE_INTERVAL, _MAX_PROBES = 5, 3
+"""TCP keepalive, in seconds and lost probes. A watch sends nothing, so it would not notice that a link flap
+has removed its NAT entry, or that its API server has lost power."""
 _REQUEST_TIMEOUT = aiohttp.ClientTimeout(total=60, connect=5)
 MAX_SILENCE = 90
 """Seconds. Bookmarks arrive every minute, so a silent watch is probably dead."""
@@ -101,7 +105,8 @@ class Client:
         self._context: ssl.SSLContext | bool = True
         self._not_before = 0.0
         self.namespace = (account / "namespace").read_text().strip()
-        self._session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(keepalive_timeout=_KEEPALIVE))
+        connector = aiohttp.TCPConnector(keepalive_timeout=_KEEPALIVE, socket_factory=_probing_socket)
+        self._session = aiohttp.ClientSession(connector=connector)
 
     @classmethod
     def in_cluster(cls) -> "Client":
@@ -244,6 +249,15 @@ class Client:
             if self._context is True or authorities != self._authorities:
                 self._context, self._authorities = ssl.create_default_context(cafile=file), authorities
         return self._context
+
+
+def _probing_socket(address: aiohttp.AddrInfoType) -> socket.socket:
+    sock = socket.socket(*address[:3])
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _PROBE_INTERVAL)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _PROBE_INTERVAL)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, _MAX_PROBES)
+    return sock
 
 
 async def _lines(response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
