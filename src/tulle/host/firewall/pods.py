@@ -29,6 +29,7 @@ POLICY_TABLE, POLICY_FAMILIES = "tulle-pods", ("inet", "bridge")
 """The tables of ``pods_policy``."""
 
 _DESTINATION_NAT = 0x20
+_INVALID = 1
 _LINK_LOCAL = IPv6Network("fe80::/10")
 
 
@@ -61,6 +62,8 @@ def rules(gateway: Gateway) -> Iterator[nft.Rule]:
     translated = [match(meta("iif"), 0, "!="), match(bits(connection("status"), _DESTINATION_NAT), 0, "!=")]
     yield "postrouting", "pods see the clients of their ports", [to_pods, *translated, RETURN]
     away = match(meta("oifname"), gateway.bridge, "!=")
+    invalid = match(bits(connection("state"), _INVALID), 0, "!=")
+    yield "forward", "NAT would skip it, and leak the pod's address", [from_pods, away, invalid, DROP]
     for protocol, pods in (("ip", prefix(gateway.inside)), ("ip6", prefix(PREFIX))):
         source, destination = field(protocol, "saddr"), field(protocol, "daddr")
         leaving = [away, match(source, pods), match(destination, pods, "!=")]
