@@ -1,5 +1,7 @@
 """Daemons of Kubernetes nodes with a small API server. ``tests/kubernetes`` has real clusters."""
 
+import socket
+import struct
 from ipaddress import ip_address, ip_network
 from typing import Any
 
@@ -9,6 +11,7 @@ from lab import Lab, Namespace, wait_until
 from lab.small_api_server import ApiServer, SmallNode, start_nodes
 
 REGISTRY, PROXY = ("configmaps", "kube-system", "tulle"), ("configmaps", "kube-system", "kube-proxy")
+SYN, FIN_ACK = 0x02, 0x11
 
 
 def warnings(node: SmallNode) -> str:
@@ -134,3 +137,64 @@ def test_a_node_is_ready_only_while_it_can_connect_pods_and_follows_a_new_ca(lab
         wait_until(node.passes_readiness_probe, 60)
         node.pod("web")
         node.cni("STATUS", plugin)
+
+
+def test_a_policy_arrives_after_the_watches_have_died_silently(lab: Lab) -> None:
+    """A link that goes down takes the NAT entries of the connections to the API server with it."""
+    with ApiServer(lab) as api:
+        (node,) = start_nodes(lab, api, 1)
+        node.pod("web")
+        connections = node.run("ss", "-Htn", "dst", str(api.host.address)).stdout.splitlines()
+        ports = ", ".join(line.split()[3].rpartition(":")[2] for line in connections)
+        api.host.nft(
+            "table inet lost {"
+            " chain in { type filter hook input priority 0;"
+            f" tcp sport {{ {ports} }} reject with tcp reset; }};"
+            " chain out { type filter hook output priority 0;"
+            f" tcp dport {{ {ports} }} tcp flags ! rst drop; }};"
+            " }"
+        )
+        api.put(("networkpolicies", "default", "deny"), spec={"podSelector": {}, "policyTypes": ["Ingress"]})
+        wait_until(lambda: "default/deny" in node.run("nft", "list", "ruleset").stdout, interval=0.5)
+
+
+def test_packets_that_cannot_be_masqueraded_stay_on_the_node(lab: Lab) -> None:
+    """Such as a FIN after conntrack has forgotten its connection."""
+    with ApiServer(lab) as api:
+        (node,) = start_nodes(lab, api, 1)
+        pod, _ = node.pod("web")
+        raw = socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_TCP
+        node.run("sysctl", "-qw", "net.netfilter.nf_conntrack_checksum=0")
+        outside = lab.host("outside")
+        wait_until(lambda: reaches(pod, str(outside.address)))
+        with pod.socket(*raw) as sender, outside.socket(*raw) as receiver:
+            for flags in (FIN_ACK, SYN):
+                segment = struct.pack("!HHIIBBHI", 40000, 80, 1, 0, 5 << 4, flags, 1000, 0)
+                sender.sendto(segment, (str(outside.address), 0))
+            assert receiver.recvfrom(100)[1][0] == str(node.address)
+
+
+def test_a_node_that_cannot_run_the_plugin_is_not_ready(lab: Lab) -> None:
+    with ApiServer(lab) as api:
+        (node,) = start_nodes(lab, api, 1)
+        node.run("mount", "--bind", "-o", "noexec", "/opt/cni/bin", "/opt/cni/bin")
+        wait_until(lambda: "/opt/cni/bin/tulle is missing or not executable" in warnings(node))
+        assert not node.passes_readiness_probe()
+        node.run("umount", "/opt/cni/bin")
+        wait_until(node.passes_readiness_probe)
+
+
+def test_a_node_with_a_full_disk_is_not_ready(lab: Lab) -> None:
+    with ApiServer(lab) as api:
+        node = lab.host("n1", kind=SmallNode)
+        node.register(api)
+        node.run("mount", "--mkdir", "-t", "tmpfs", "-o", "size=16m,mode=700", "state", node.state)
+        node.begin_as_node()
+        node.wait_ready()
+        wait_until(node.passes_readiness_probe)
+        node.run("cp", "--sparse=never", "/dev/zero", node.state / "filler", check=False)
+        wait_until(lambda: not node.passes_readiness_probe())
+        assert "the disk is full" in warnings(node)
+        node.run("rm", node.state / "filler")
+        wait_until(node.passes_readiness_probe)
+        node.pod("web")

@@ -2,6 +2,7 @@
 
 import json
 import logging
+import os
 import re
 import tomllib
 from collections.abc import Iterable, Iterator, Mapping
@@ -24,24 +25,55 @@ _HOST = Path("/host")
 """Where the manifest mounts further directories of the node."""
 _CONTAINERD = "etc/containerd/config.toml"
 _MULTUS = re.compile(r"multus(-shim)?\Z")
+_CHECK_DISK = "make sure that its file system is writable and not full"
 MAX_UNCALLED = 120.0
 """Seconds for which a pod may wait before a runtime that never calls the plugin is reported."""
 
 
+class NodePlugins:
+    """The plugins that each pod needs. ``runtimes.plugins`` writes tulle's network, and its plugin in the
+    default directory."""
+
+    def __init__(self) -> None:
+        self._files = EngineFiles(Path("/"))
+        self._searched = [_PLUGINS]
+
+    def install(self) -> None:
+        """Add the plugins that the node lacks. Blocking."""
+        configured, of_debian = containerd_plugin_directories(), _HOST / OF_PACKAGE
+        directories = [_PLUGINS]
+        is_mounted = of_debian.parent.is_dir()
+        if is_mounted and f"/{OF_PACKAGE}" in configured and (program := compiled("plugin")):
+            directories.append(of_debian)
+            self._files.change(of_debian / "tulle", program, 0o755)
+        for plugin in _IN_IMAGE.glob("*"):
+            for target in (directory / plugin.name for directory in directories):
+                if not target.exists() and not target.is_symlink():
+                    self._files.change(target, plugin.read_bytes(), 0o755)
+        self._searched = directories if len(configured) > 1 else directories[-1:]
+
+    def obstacle(self) -> str:
+        """Why the runtime cannot call the plugins; "" if it can."""
+        for name in ("tulle", *(plugin.name for plugin in _IN_IMAGE.glob("*"))):
+            paths = [directory / name for directory in self._searched]
+            # The target of a link may exist only outside the pod.
+            if not any(path.is_symlink() or os.access(path, os.X_OK) for path in paths):
+                on_node = str(paths[0]).removeprefix(str(_HOST))
+                return (
+                    f"no pod starts here, because {on_node} is missing or not executable; {_CHECK_DISK},"
+                    " and not mounted noexec"
+                )
+        if not _network_files():
+            return f"no pod starts here, because {_NETWORKS / _OURS} is missing; {_CHECK_DISK}"
+        return ""
+
+
 def prepare() -> None:
     """Add the plugins that the node lacks, and remove the network of Weave Net. Blocking."""
-    files = EngineFiles(Path("/"))
-    directories = [_PLUGINS]
-    if f"/{OF_PACKAGE}" in containerd_plugin_directories() and (program := compiled("plugin")):
-        directories.append(_HOST / OF_PACKAGE)  # Debian's containerd
-        files.change(_HOST / OF_PACKAGE / "tulle", program, 0o755)
-    for plugin in _IN_IMAGE.glob("*"):
-        for target in (directory / plugin.name for directory in directories):
-            if not target.exists() and not target.is_symlink():
-                files.change(target, plugin.read_bytes(), 0o755)
+    NodePlugins().install()
     if (_NETWORKS / _OF_WEAVE).exists():
         log.info("removing %s, because tulle replaces Weave Net on this node", _NETWORKS / _OF_WEAVE)
-        files.change(_NETWORKS / _OF_WEAVE, None)
+        EngineFiles(Path("/")).change(_NETWORKS / _OF_WEAVE, None)
 
 
 def request_pins() -> None:
@@ -130,9 +162,12 @@ class UncalledPlugin:
         ]
 
 
+def _network_files() -> list[Path]:
+    return sorted(path for path in _NETWORKS.glob("*") if path.suffix in (".conf", ".conflist", ".json"))
+
+
 def _chains() -> Iterator[Chain]:
-    files = sorted(path for path in _NETWORKS.glob("*") if path.suffix in (".conf", ".conflist", ".json"))
-    networks = {file: _read(file) for file in files}
+    networks = {file: _read(file) for file in _network_files()}
     for file, network in networks.items():
         plugins = entries(network)
         delegates = [

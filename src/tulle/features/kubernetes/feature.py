@@ -85,7 +85,7 @@ class Kubernetes(Feature):
         return await self._runtime.connect(request, partial(self._pods.connect, attach=proceed))
 
     def unavailable(self) -> str:
-        return self._pods.unavailable()
+        return self._pods.unavailable() or self._runtime.unavailable() or self._core.disk.problem
 
     def _list_again(self) -> None:
         for watch in self._watches:

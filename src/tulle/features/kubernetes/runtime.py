@@ -1,5 +1,6 @@
 """What the container runtime of a node needs from the daemon, and what it is reported for."""
 
+import asyncio
 import time
 from collections.abc import Callable, Iterable
 
@@ -20,9 +21,11 @@ class Runtime:
     def __init__(self, core: Core, pods: Callable[[], Iterable[Pod]]) -> None:
         self._core, self._pods = core, pods
         self._plugin = cni_files.UncalledPlugin()
-        self.check = Check("the pods that wait for the CNI plugin", self._observe, _INTERVAL)
+        self.check = Check("the CNI plugins of this node", self._reconcile, _INTERVAL)
+        self._installed: cni_files.NodePlugins | None = None
         if core.options.socket == DEFAULT_SOCKET:  # the plugin reaches no other daemon
             cni_files.request_pins()
+            self._installed = cni_files.NodePlugins()
 
     async def connect(self, request: ConnectRequest, proceed: Connect) -> Endpoint:
         """Raises UserError."""
@@ -31,10 +34,18 @@ class Runtime:
         await bandwidth.limit(self._core, request, endpoint)
         return endpoint
 
+    def unavailable(self) -> str:
+        """Why the runtime cannot call tulle; "" if nothing is known against it."""
+        return self._installed.obstacle() if self._installed is not None else ""
+
     def problems(self) -> list[str]:
+        if obstacle := self.unavailable():
+            return [obstacle]
         unused = cni_files.problems() or self._plugin.problems(time.monotonic())
         return unused + bandwidth.problems(self._pods())
 
-    def _observe(self) -> None:
+    async def _reconcile(self) -> None:
+        if self._installed is not None:
+            await asyncio.to_thread(self._installed.install)
         self._plugin.was_called |= any(endpoint.engine == CNI for endpoint in self._core.containers.endpoints)
         self._plugin.observe(self._pods(), time.monotonic())

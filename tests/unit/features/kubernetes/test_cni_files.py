@@ -23,6 +23,7 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         monkeypatch.setattr(cni_files, name, tmp_path / name)
     (tmp_path / "_IN_IMAGE/portmap").write_text("portmap")
     (tmp_path / "_HOST/etc/containerd").mkdir(parents=True)
+    (tmp_path / "_HOST/usr/lib").mkdir(parents=True)
     write(tmp_path, "99-tulle.conflist", OURS)
     return tmp_path
 
@@ -80,6 +81,19 @@ def test_plugins_go_where_containerd_looks(node: Path, configuration: str, is_de
     installed = {path.name: path.read_bytes() for path in node.glob("_HOST/usr/lib/cni/*")}
     assert installed == ({"tulle": compiled("plugin"), "portmap": b"portmap"} if is_debian else {})
     assert (node / "_PLUGINS/portmap").exists()
+
+
+def test_files_that_cannot_be_written_are_reported_until_they_are_installed(node: Path) -> None:
+    (node / "_HOST/etc/containerd/config.toml").write_text('[plugins.cri.cni]\nbin_dir = "/usr/lib/cni"')
+    plugins, blocker = cni_files.NodePlugins(), node / "_HOST/usr/lib/cni"
+    blocker.touch()
+    plugins.install()
+    assert "because /usr/lib/cni/tulle is missing" in plugins.obstacle()
+    blocker.unlink()
+    plugins.install()
+    assert plugins.obstacle() == ""
+    (node / "_NETWORKS/99-tulle.conflist").unlink()
+    assert "99-tulle.conflist is missing" in plugins.obstacle()
 
 
 def test_a_runtime_that_never_calls_the_plugin_is_reported(node: Path) -> None:
