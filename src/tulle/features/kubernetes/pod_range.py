@@ -131,12 +131,13 @@ class PodRange:
             return None
         if options.ipalloc_init != Observer() or options.chosen_bootstrap is not None:
             return None  # the ring comes from hosts that do not read the ConfigMap
-        if not self._nodes.is_announced:
+        announced = registry.announced_nodes(found)  # the watch may be ahead of ``found`` by now
+        if self._core.runner.node.mesh.self_name not in announced:
             return None
         remaining = self._started + FORMER_RING_WAIT - now().mono
         if copy is None and remaining > 0 and self._nodes.others_have_network:
             return remaining
-        ring = Ring(*whole).divide(self._nodes.reachable() & registry.announced_nodes(found).keys())
+        ring = Ring(*whole).divide(self._nodes.reachable() & announced.keys())
         if await self._nodes.write_ring(ring, found):
             log.info("created the IPAM ring for %s", self._range)
         return None  # the watch brings the ring that has won
