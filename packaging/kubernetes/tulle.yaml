@@ -75,7 +75,7 @@ spec:
             - {name: TULLE_STATUS_ADDR, value: "127.0.0.1:6782"}
             - {name: TULLE_METRICS_ADDR, value: "0.0.0.0:6781"}
           ports: [{name: metrics, containerPort: 6781}]
-          # Capabilities grant neither the devices /dev/net/tun and /dev/cpu_dma_latency nor a writable /proc/sys/net.
+          # Some runtimes grant /dev/net/tun only to privileged pods. The Helm chart can use capabilities instead.
           securityContext: {privileged: true}
           resources: {requests: {cpu: 250m, memory: 150Mi}}
           startupProbe: # the first start waits for the API server

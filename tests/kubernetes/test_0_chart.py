@@ -77,6 +77,13 @@ def test_values_become_options_of_the_daemon() -> None:
     assert list(map(str, options.trusted_subnets)) == ["192.0.2.0/24", "2001:db8::/64"]
 
 
+def test_without_detection_only_the_plugin_directory_is_mounted() -> None:
+    pod = pod_of(render(cni={"binDir": "/usr/lib/cni", "detectBinDir": False}))["spec"]
+    paths = {volume["name"]: volume["hostPath"]["path"] for volume in pod["volumes"]}
+    assert [path for path in paths.values() if path.startswith("/usr")] == ["/usr/lib/cni"]
+    assert {mount["name"] for mount in pod["containers"][0]["volumeMounts"]} == paths.keys()
+
+
 def test_values_of_the_pod_and_the_pod_monitor() -> None:
     passed_on = {
         "tolerations": [{"key": "edge", "operator": "Exists"}],

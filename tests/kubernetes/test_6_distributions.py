@@ -15,7 +15,7 @@ from scene import PORT, Scene
 from lab import Lab, helm, run, wait_until
 from lab.distributions import K3sLikeCluster, KubeadmCluster
 from lab.echo import ask, is_open
-from lab.kubernetes import ROOT, Cluster, Node, containerd_configuration
+from lab.kubernetes import DAEMONSET, ROOT, Cluster, Node, containerd_configuration
 
 pytestmark = pytest.mark.timeout(1500)
 VERSION_0_7 = "28c36038"
@@ -84,22 +84,28 @@ def test_a_cluster_with_the_ranges_and_paths_of_k3s() -> None:
         wait_until(lambda: len(pins()) == 2, 90, "the namespace of the deleted pod is released")
 
 
-def test_helm_installs_into_other_cni_directories_upgrades_and_uninstalls() -> None:
+def test_helm_installs_without_privileges_into_other_directories_upgrades_and_uninstalls() -> None:
     class UnusualCluster(Cluster):
         containerd = containerd_configuration("/opt/other/bin", networks="/opt/other/net.d")
 
-    with running(UnusualCluster) as (cluster, cleanup):
+    with running(UnusualCluster, "46") as (cluster, cleanup):
         cluster.prepare_tulle()
         values = "--set=cni.binDir=/opt/other/bin,cni.confDir=/opt/other/net.d,mtu=1300,podRange=10.40.0.0/16"
+        values += ",cni.detectBinDir=false,useCapabilities=true"
         helm.install(cluster, values)
+        assert "privileged" not in cluster.kubectl("get", "--raw", DAEMONSET)
         scene, password = Scene(cluster, cleanup), password_of(cluster)
         assert ip_address(scene.a.addresses[4]) in ip_network("10.40.0.0/16")
         assert "mtu 1300" in scene.a.run("ip", "link", "show", "eth0").stdout
+        for version in (4, 6):
+            check_connections(scene, version)
 
         helm.install(cluster, values, "--set=trustedSubnets={10.99.0.0/24}")
         wait_until(lambda: all("fastdp" in node.kernel_transports() for node in cluster.nodes))
         assert password_of(cluster) == password
         check_connections(scene, 4)
+        with scene.only_a_reaches_c():
+            assert not is_open(scene.b, scene.c.addresses[6], PORT)
         for node in cluster.nodes:
             wait_until(partial(has_no_warnings, node), 90, interval=1)
 

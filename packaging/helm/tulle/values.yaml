@@ -23,6 +23,12 @@ env: []
 cni:
   binDir: /opt/cni/bin
   confDir: /etc/cni/net.d
+  # Also install the plugins in /usr/lib/cni on nodes whose containerd looks there, as on Debian. This mounts the
+  # nodes' /usr/lib writable. Turn it off if binDir is right for all nodes.
+  detectBinDir: true
+
+# Run with four added capabilities instead of privileged: see "Privileges" in the manual.
+useCapabilities: false
 
 # Without WireGuard in the kernel, the daemon encrypts all traffic between nodes, and on a busy node it gets only
 # the CPU that it requests. A CPU limit would throttle that traffic.

@@ -50,8 +50,11 @@ spec:
             - {{ toJson . }}
             {{- end }}
           ports: [{name: metrics, containerPort: 6781}]
-          # Capabilities grant neither the devices /dev/net/tun and /dev/cpu_dma_latency nor a writable /proc/sys/net.
+          {{- if .Values.useCapabilities }}
+          securityContext: {capabilities: {add: [NET_ADMIN, NET_RAW, SYS_ADMIN, SYS_NICE]}}
+          {{- else }}
           securityContext: {privileged: true}
+          {{- end }}
           resources: {{ toJson .Values.resources }}
           startupProbe: # the first start waits for the API server
             tcpSocket: {host: 127.0.0.1, port: 6782}
@@ -73,8 +76,14 @@ spec:
             - {name: networks, mountPath: /etc/cni/net.d}
             # Debian's containerd looks for plugins in /usr/lib/cni. That directory is written only if this configuration has it.
             - {name: containerd, mountPath: /host/etc/containerd, readOnly: true}
+            {{- if .Values.cni.detectBinDir }}
             - {name: libraries, mountPath: /host/usr/lib}
+            {{- end }}
             - {name: iptables-lock, mountPath: /run/xtables.lock}
+            {{- if .Values.useCapabilities }}
+            - {name: tun, mountPath: /dev/net/tun}
+            - {name: sysctls, mountPath: /host/sysctl/net}
+            {{- end }}
       volumes:
         - {name: state, hostPath: {path: /var/lib/tulle, type: DirectoryOrCreate}}
         - {name: socket, hostPath: {path: /run/tulle, type: DirectoryOrCreate}}
@@ -82,5 +91,11 @@ spec:
         - {name: plugins, hostPath: {path: {{ quote .Values.cni.binDir }}, type: DirectoryOrCreate}}
         - {name: networks, hostPath: {path: {{ quote .Values.cni.confDir }}, type: DirectoryOrCreate}}
         - {name: containerd, hostPath: {path: /etc/containerd, type: DirectoryOrCreate}}
+        {{- if .Values.cni.detectBinDir }}
         - {name: libraries, hostPath: {path: /usr/lib}}
+        {{- end }}
         - {name: iptables-lock, hostPath: {path: /run/xtables.lock, type: FileOrCreate}}
+        {{- if .Values.useCapabilities }}
+        - {name: tun, hostPath: {path: /dev/net/tun, type: CharDevice}}
+        - {name: sysctls, hostPath: {path: /proc/sys/net, type: Directory}}
+        {{- end }}

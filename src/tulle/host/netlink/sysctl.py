@@ -5,7 +5,10 @@ from collections.abc import Mapping
 
 from tulle.errors import UserError
 
-_ROOT = "/proc/sys/net"
+_MOUNTED = "/host/sysctl/net"
+"""An unprivileged pod has a read-only /proc/sys, and runtimes refuse mounts there. Like the original, this
+mount shows the network namespace of the calling thread."""
+_ROOT = _MOUNTED if os.path.isdir(_MOUNTED) else "/proc/sys/net"
 _MAX_VALUE_SIZE = 4096
 
 
