@@ -45,6 +45,7 @@ def finds(engine: Engine, container: str, name: str) -> list[str]:
         ("--network", "tulle"),
         ("--network", "tulle", "--dns", "192.0.2.53"),
         ("--network", "tulle", "--dns-search", "corp.example"),
+        ("--network", "tulle", "--link-local-ip", "169.254.8.8"),
         ("--network", "gateway"),
         ("--network", "internal"),
     ],
@@ -58,6 +59,15 @@ def test_the_first_query_is_answered(joined: list[Engine], far: IPv4Address, opt
         assert said.startswith(f"PING far ({far})")
     finally:
         one.docker("rm", "--force", "asks")
+
+
+def test_the_first_query_follows_a_link(joined: list[Engine], far: IPv4Address) -> None:
+    one = joined[0]
+    one.run("namesake", options=["--network", "tulle"])
+    wait_until(lambda: one.host.knows("namesake"), what="its name")
+    linked = "run", "--rm", "--network", "tulle", "--link", "far:namesake", one.image
+    assert f"Address: {far}\n" in one.docker(*linked, "nslookup", "-type=a", "namesake.").stdout
+    one.docker("rm", "--force", "namesake")
 
 
 def test_a_container_on_a_bridge_network_finds_its_neighbours_there_as_well(
@@ -143,6 +153,35 @@ def test_a_project_resolves_its_own_services_and_each_replica_has_a_name(joined:
     two.docker("rm", "--force", "store-sql-1", "store-ui-1")
 
 
+def test_links_and_own_services_on_a_bridge_come_before_other_containers(
+    joined: list[Engine], far: IPv4Address
+) -> None:
+    one, two = joined
+
+    def address(engine: Engine, container: str, network: str) -> list[str]:
+        return [engine.inspect(container)["NetworkSettings"]["Networks"][network]["IPAddress"]]
+
+    project = "--label=com.docker.compose.project=notes", "--label=com.docker.compose.service=any"
+    two.run("remote", options=["--network", "tulle", "--network-alias", "replaced"])
+    links = "--link", "far:replaced", "--link", "remote:other.name"
+    one.run("notes-ui", options=["--network", "tulle", *links, *project])
+    one.docker("network", "connect", "plain", "notes-ui")
+    wait_until(lambda: finds(one, "notes-ui", "other.name") == address(two, "remote", "tulle"), what="a link")
+    assert finds(one, "notes-ui", "replaced") == finds(one, "notes-ui", "far") == [str(far)]
+    two.host.tulle("network", "create", "unrelated")  # each host computes all its DNS views again
+    one.wait_network("unrelated")
+    assert finds(one, "notes-ui", "replaced") == [str(far)]
+
+    one.run("notes-far", options=["--network", "plain", "--network-alias", "far", *project])
+    own = address(one, "notes-far", "plain")
+    wait_until(lambda: finds(one, "notes-ui", "far") == own, what="the project's own service")
+    assert finds(one, "notes-ui", "far.tulle.internal") == [str(far)]
+    one.docker("rm", "--force", "notes-far")
+    wait_until(lambda: finds(one, "notes-ui", "far") == [str(far)], what="the other container")
+    one.docker("rm", "--force", "notes-ui")
+    two.docker("rm", "--force", "remote")
+
+
 def test_docker_publishes_port_53_beside_tulle(joined: list[Engine], far: IPv4Address) -> None:
     one, two = joined
     one.run("pihole", "httpd", "-f", "-p", "53", options=["-p", "53:53", "-p", "53:53/udp"])
@@ -213,3 +252,32 @@ def test_a_container_on_two_networks_uses_each_address_on_its_own_interface(
     finally:
         one.docker("rm", "--force", "guarded")
     one.docker("network", "rm", isolated)
+
+
+def test_other_hosts_reach_a_container_with_a_link_local_address(joined: list[Engine]) -> None:
+    """Their connections come from link-local addresses too."""
+    one, two = joined
+    server = "nc", "-ll", "-p", "80", "-e", "/bin/echo", "reached"
+    one.run("local", *server, options=["--network", "tulle", "--link-local-ip", "169.254.8.8"])
+    (address,) = wait_until(lambda: two.host.knows("local"), what="its name")
+    two.host.ip(f"route add default via {one.host.address}")  # without one, the source is the gateway address
+    try:
+        client = "sh", "-c", f"sleep 0.3 | busybox nc -w 2 {address} 80"
+        wait_until(lambda: two.host.run(*client).stdout == "reached\n", what="a response")
+    finally:
+        two.host.ip("route delete default")
+        one.docker("rm", "--force", "local")
+
+
+def test_a_container_on_two_networks_that_flushes_its_firewall(
+    joined: list[Engine], far: IPv4Address
+) -> None:
+    one = joined[0]
+    one.docker("network", "create", "-d", "tulle", "second")
+    one.run("flusher", options=["--network", "tulle"])
+    one.docker("network", "connect", "second", "flusher")
+    wait_until(lambda: finds(one, "flusher", "flusher.second"), what="its name on the second network")
+    one.host.run("nsenter", "-t", one.pid("flusher"), "-n", "nft", "flush", "ruleset")
+    wait_until(lambda: finds(one, "flusher", "far") == [str(far)], what="the rules are back")
+    assert "may not resolve names" not in one.host.log.read_text()
+    one.docker("rm", "--force", "flusher")

@@ -46,6 +46,7 @@ class View(msgspec.Struct, frozen=True):
     get them; it still finds itself. ``single_address``: it gets one address per answer.
     ``undecided``: its project is not known yet. ``bridged``: the names that Docker's resolver answers for it;
     if ``undecided``, they wait. ``links``: its own aliases for containers, each with the container's name.
+    ``starting``: its links will be known in a moment, so all names without the domain wait.
     """
 
     zones: frozenset[Zone] = frozenset()
@@ -54,6 +55,7 @@ class View(msgspec.Struct, frozen=True):
     hidden: frozenset[IPv4Address] = frozenset()
     single_address: bool = False
     undecided: bool = False
+    starting: bool = False
     bridged: frozenset[str] = frozenset()
     links: tuple[tuple[str, str], ...] = ()
 
@@ -124,11 +126,16 @@ class VisibleNames:
         A link's alias comes first, unless the linked container has that name anyway: then all replicas do.
         """
         found = self._find_registered(name)
-        for target in self._links.get(name, ()):
-            if (linked := self._find_registered(target)).addresses:
-                members = {key.ip for key in self._members(found.registered, None)}
-                return found if members.intersection(linked.addresses) else linked
+        if (linked := self._linked(name)).addresses:
+            members = {key.ip for key in self._members(found.registered, None)}
+            return found if members.intersection(linked.addresses) else linked
         return found
+
+    def _linked(self, alias: bytes) -> Found:
+        for target in self._links.get(alias, ()):
+            if (linked := self._find_registered(target)).addresses:
+                return linked
+        return _NOTHING
 
     def _find_registered(self, name: bytes) -> Found:
         for registered, subnet in self._candidates(name):
@@ -175,7 +182,10 @@ class VisibleNames:
         """Whether a name with dots, to which the domain was added, takes precedence over other DNS servers.
 
         Any container can take a name on the shared network, so there it must not hide an external name.
+        A link is the client's own choice.
         """
+        if self._linked(name).addresses:
+            return True
         is_of_service = is_tasks(name) and self._has_one_label(name[len(_TASKS) :])
         if not is_of_service and not self._zones:
             return False
@@ -188,7 +198,10 @@ class VisibleNames:
         return is_tasks(name) or name in self._links or any(is_inside(name, domain) for domain in domains)
 
     def is_fallback(self, name: bytes) -> bool:
-        """Whether a short name resolves outside the client's project, which could have this name too."""
+        """Whether a container that is still unknown would take precedence for a name: the target of a link,
+        or a service of the client's project."""
+        if name in self._links and not self._linked(name).addresses:
+            return bool(self.addresses(name))
         own = [zone.subnet for zone in self._zones if zone.own_project]
         addresses = self.addresses(name) if own and self._has_one_label(name) else ()
         return bool(addresses) and not any(addresses[0] in subnet for subnet in own)
