@@ -20,6 +20,7 @@ from bench.goals import GOALS
 from bench.page import ROOT, load, save, write_pages
 
 ON_REQUEST = {
+    "cluster_size",
     "encrypted",
     "failover",
     "install",

@@ -178,6 +178,29 @@ def _trace(result: Any) -> list[Line]:
     ]
 
 
+def _cluster_size(result: Any) -> list[Line]:
+    lines = []
+    for transport, (small, medium, large) in result.items():
+        for row, limit in ((small, 1000), (medium, 1000), (large, 1500)):
+            where = f"`{transport}`, {row['hosts']} hosts"
+            lines.append(_at_most(f"{where}: bytes/s of an idle host", row["idle"]["bytes"], limit))
+            lines.append(_at_most(f"{where}: failover, s", max(row["failover_s"], row["udp_failover_s"]), 2.5))
+        cpu = large["idle"]["cpu_percent"] / small["idle"]["cpu_percent"]
+        lines += [
+            _at_most(f"{where}: idle CPU time against {small['hosts']} hosts", cpu, 2),
+            _at_most(f"{where}: start until converged, s", large["converged_s"], 600),
+            _at_most(f"{where}: failover of a third, s", large["third_failover_s"], 5),
+            _at_most(f"{where}: packets/s during an outage", large["outage"]["packets"], 60),
+            _at_most(f"{where}: recovery after it, s", large["outage"]["recovered_s"], 15),
+        ]
+        for name, beside in medium["slow_host"].items():
+            what = f"`{transport}`, beside a daemon that is {name}"
+            cost = max(beside[figure] / medium["idle"][figure] for figure in ("cpu_percent", "packets"))
+            lines.append(_at_most(f"{what}: CPU time or packets against idle", cost, 2))
+            lines.append(_at_most(f"{what}: healthy hosts failed over", beside["healthy_failed_over"], 0))
+    return lines
+
+
 def _scale(result: Any) -> list[Line]:
     largest = result["sizes"][-1]
     peers, megabytes = f"{largest['peers']:,}", largest["one"]["memory_bytes"] / 1e6
@@ -203,7 +226,7 @@ TOPICS = {
     "Traffic by `wireguard`": ("wireguard",),
     "Traffic by `sleeve`": ("sleeve",),
     "Kubernetes": ("kubernetes",),
-    "Clusters": ("failover", "mesh_start", "quorum", "scale", "map", "trace"),
+    "Clusters": ("cluster_size", "failover", "mesh_start", "quorum", "scale", "map", "trace"),
 }
 """The parts in the order of the page."""
 
@@ -229,6 +252,7 @@ GOALS: dict[str, Callable[[Any], list[Line]]] = {
     "failover": _failover,
     "quorum": _quorum,
     "scale": _scale,
+    "cluster_size": _cluster_size,
     "map": _map,
     "trace": _trace,
 }
