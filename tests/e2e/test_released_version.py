@@ -2,6 +2,7 @@
 
 import json
 import re
+import shlex
 import socket
 import subprocess
 from ipaddress import IPv4Address
@@ -15,6 +16,7 @@ from lab.probe import CLONE_LACKS
 from tulle.networks.ipv6 import with_prefix
 
 RELEASED = "31844bc"
+VERSION_0_7 = "28c36038"
 WITH_LANES = "8275bd49"
 """Hosts of this version use a VXLAN device of their own (a lane) for each busy neighbour."""
 ROOT = Path(__file__).resolve().parents[2]
@@ -195,3 +197,39 @@ def _members(host: Host) -> set[str]:
     """The members as this host sees them."""
     lines = host.view("members").splitlines()
     return {line.split()[0] for line in lines if line.endswith((" member", " outdated"))}
+
+
+def test_restarts_lose_nothing_after_a_join_token_or_a_rotation(lab: Lab) -> None:
+    """In both cases, the next daemon starts with another password than its predecessor did."""
+    trusted = "--trusted-subnets", "10.99.0.0/16"
+    hosts = first, joined = lab.host(), released_host(lab, VERSION_0_7)
+    first.launch("--password", PASSWORD, *trusted)
+    joined.launch(*shlex.split(first.tulle("invite"))[2:])
+    here, there = joined.container("here"), first.container("there")
+    joined.attach(here)
+    address = first.attach(there).ip
+    password = joined.state / "password"
+
+    def in_kernel() -> bool:
+        return all(re.search("established +unencrypted +fastdp", host.view("connections")) for host in hosts)
+
+    def restart() -> None:
+        """The daemons cannot connect at first, so only the previous tunnels can carry the pings."""
+        joined.stop()
+        first.nft(
+            "table inet mesh { chain in { type filter hook input priority 0; tcp dport > 0 drop; }; }"
+        )
+        joined.launch(*trusted, first)
+        assert here.pings(address)
+        first.nft("delete table inet mesh")
+        wait_until(in_kernel, 60, "the hosts are connected again")
+
+    wait_until(lambda: password.exists() and in_kernel() and here.pings(address), what="a kernel tunnel")
+    stream = here.ping_stream(address, lab.directory / "ping.log")
+    joined.upgraded = True
+    restart()
+    first.tulle("rotate")
+    wait_until(lambda: PASSWORD not in password.read_text(), what="the new password")
+    restart()
+    sent, answered = stream.stop()
+    assert answered == sent

@@ -49,6 +49,8 @@ def test_upgrade_and_downgrade(new: str, old: str, lab: Lab, release: Path, tmp_
     two.put(old_package)
     one.put(new_package)
     one.sh(f"apt install {one.put(old_package)}; {INIT}; tulle add root@{two.address}", timeout=900)
+    if new == "0.7.0":  # that version closes the tunnels at the first restart after a join
+        two.sh("systemctl restart tulle")
     connect_containers(one, two)
     one.sh("tulle publish 8080 web")
 

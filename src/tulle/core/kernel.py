@@ -362,6 +362,8 @@ class Plan:
     """See ``password_mark``. Tunnels of a daemon with another mark are closed."""
     keep_cleartext: bool = False
     """Whether unencrypted tunnels stay for a moment, because the cluster was just encrypted."""
+    same_cluster: bool = False
+    """Whether a previous daemon with a password was in this cluster, whatever its mark is."""
 
     @property
     def tunnel_port(self) -> int:
@@ -371,10 +373,11 @@ class Plan:
         """The part of a previous daemon's forwarding tables that may still be used. ``mark`` is its mark."""
         if self.keep_cleartext:
             return found
+        is_ours = mark == self.mark or (self.same_cluster and bool(mark))
         return found.without_unencrypted(
             lambda address: (
                 (self.wireguard.key is not None and is_inside(address))
-                or (mark == self.mark and is_within(address, self.cleartext_subnets))
+                or (is_ours and is_within(address, self.cleartext_subnets))
             )
         )
 

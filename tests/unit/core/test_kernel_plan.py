@@ -1,5 +1,6 @@
 """What a machine shall look like, by the options of its daemon."""
 
+from dataclasses import replace
 from ipaddress import IPv4Network
 
 import pytest
@@ -35,6 +36,13 @@ def test_no_tunnel_of_another_password_stays() -> None:
     found = kernel_plan(options, PeerName(1), "new").allowed_tables(FOUND, "old")
     assert not found.routes
     assert not found.direct
+
+
+def test_a_member_keeps_only_trusted_tunnels_and_none_of_an_unauthenticated_cluster() -> None:
+    options = LaunchOptions(nickname="h", password="secret", trusted_subnets=(IPv4Network("10.0.0.0/24"),))
+    plan = replace(kernel_plan(options, PeerName(1), "new"), same_cluster=True)
+    assert set(plan.allowed_tables(FOUND, "old").routes.values()) == {NEAR}
+    assert not plan.allowed_tables(FOUND, "").routes
 
 
 def test_frames_go_past_the_bridge_unless_told_otherwise() -> None:

@@ -1,6 +1,6 @@
 """Detects that a previous daemon used another password.
 
-The kernel's tunnels carry frames without a daemon, and must not continue after the password was changed. So
+The kernel's tunnels carry frames without a daemon, and must not continue when the host changes clusters. So
 the VXLAN device has a mark: a slow hash of the password with a salt. Every user can read the mark, but it is
 never on disk. The salt is on disk only, readable for root. Neither reveals anything without the other.
 """
