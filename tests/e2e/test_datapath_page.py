@@ -14,6 +14,7 @@ CONDITIONAL = {
     "tulle to_wireguard",
     "tulle output",
     "tulle postrouting",
+    "tulle sent",
     "tulle-no-router forward",
 }
 """These depend on the kernel, its sysctls, another firewall or a container engine."""

@@ -74,7 +74,7 @@ def rules(
         ("translated", "published ports", [begun, published, forwarded]),
         ("input", "published ports never reach local processes", [begun, published, DROP]),
         # Not in the reply direction: the host's ICMP errors, such as "packet too big", go to the client.
-        ("answers", "published ports", [begun, published, forwarded]),
+        ("answers", "published ports", [published, begun, forwarded]),
         ("forward", "published ports", [is_forwarded, away, ACCEPT]),
         *(
             (
@@ -98,6 +98,7 @@ def rules(
             *(
                 (chain, "to containers", [TRANSLATED, to_inside, forwarded])
                 for chain in ("translated", "sent")
+                if routed.networks
             ),
             (
                 "translated",

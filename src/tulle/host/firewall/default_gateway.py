@@ -118,8 +118,8 @@ def _marking(gateway: Gateway) -> list[Rule]:
             "before_routing",
             "replies to containers",
             [
-                match(meta("iifname"), gateway.bridge, "!="),
                 routed_connection,
+                match(meta("iifname"), gateway.bridge, "!="),
                 marks.give(marks.PACKET, marks.ROUTED),
             ],
         ),

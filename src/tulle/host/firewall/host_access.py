@@ -21,6 +21,7 @@ from tulle.host.containers.bridge import RESOLVER_6
 from tulle.host.firewall import marks, nft
 from tulle.host.firewall.default_gateway import Gateway
 from tulle.host.firewall.expressions import (
+    IS_LOCAL,
     RETURN,
     TCP_UDP,
     any_of,
@@ -47,14 +48,16 @@ _SETS = {4: "containers", 6: "containers6"}
 _MACHINES = "machines"
 _MACHINE_OPTIONS = {"flags": ["timeout", "dynamic"], "timeout": 7 * 24 * 3600, "size": 4096}
 _TCP_RESET = 0x04
+_NAT = 0x30
+"""The status bits of connections with SNAT or DNAT."""
 _CHAINS = (
-    nft.Chain("replies", "input", "filter", 300),
+    nft.Chain("first_packets"),
+    nft.Chain("from_range"),
     nft.Chain("chosen", "output", "route", -150),
-    nft.Chain("let_out", "output", "filter", -5),
     nft.Chain("source", "postrouting", "nat", 98),
-    nft.Chain("leaving", "postrouting", "filter", 300),
     nft.Chain("answers", "prerouting", "filter", -150),
 )
+"""Each base chain slows all of the host's packets, so the main table (``ruleset``) removes the marks."""
 _IS_FIRST = match(bits(connection("status"), 1 << 3), 0)
 """Match the first packet of a connection: the kernel has not confirmed it yet."""
 _ROUTING_TABLE = 6786
@@ -139,25 +142,24 @@ def _both(addresses: Iterable[int]) -> list[IPv4Address | IPv6Address]:
 
 def _rules(gateway: Gateway, port: int) -> Iterator[nft.Rule]:
     ours = marks.has(marks.CONNECTION, marks.OF_HOST)
-    sent = [ours, match(connection("direction"), "original")]
     number = zlib.crc32(gateway.mac.encode()) % SOURCES.num_addresses
-    tunnels = [TCP_UDP, match(field("th", "dport"), any_of([port, port + 1]))]
-    yield "chosen", "other hosts", [_IS_FIRST, *tunnels, RETURN]
+    tunnels = [match(field("th", "dport"), {"range": [port, port + 1]}), TCP_UDP]
+    yield "chosen", "new connections", [_IS_FIRST, {"jump": {"target": "first_packets"}}]
+    yield "source", "other traffic", [marks.has(marks.CONNECTION, marks.OF_HOST, "!="), RETURN]
+    yield "first_packets", "other hosts", [*tunnels, RETURN]
     for protocol, own, shared in (
         ("ip", SOURCES[number], gateway.address),
         ("ip6", _SOURCES_6 + number, RESOLVER_6),
     ):
         to_container = match(field(protocol, "daddr"), f"@{_SETS[own.version]}")
-        new = [_IS_FIRST, to_container, match(meta("oifname"), gateway.bridge, "!=")]
-        yield "chosen", "new connections", [*new, marks.give(marks.CONNECTION, marks.OF_HOST)]
+        new = [to_container, match(meta("oifname"), gateway.bridge, "!=")]
+        yield "first_packets", "to containers", [*new, marks.give(marks.CONNECTION, marks.OF_HOST)]
         for source, only in ((own, [match(meta("l4proto"), "tcp")]), (shared, [])):
             replaced = {"snat": {"family": protocol, "addr": str(source)}}
             yield "source", "the address of this host", [ours, to_container, *only, replaced]
-    yield "chosen", "to the bridge", [*sent, marks.give(marks.PACKET, marks.ROUTED)]
-    yield "let_out", "for the chains of others", [*sent, marks.give(marks.PACKET, marks.FOR_HOST)]
-    yield "leaving", "no mark for tunnels", [*sent, marks.give(marks.PACKET, 0)]
+    yield "chosen", "to the bridge", [*marks.SENT_BY_HOST, marks.give(marks.PACKET, marks.ROUTED)]
     arriving = match(meta("iifname"), gateway.bridge)
-    yield "answers", "for reverse path filters", [arriving, ours, marks.give(marks.PACKET, marks.ROUTED)]
+    yield "answers", "for reverse path filters", [ours, arriving, marks.give(marks.PACKET, marks.ROUTED)]
     if gateway.inside is not None:
         yield from _machine_rules(gateway.bridge, gateway.inside)
 
@@ -169,8 +171,11 @@ def _machine_rules(bridge: str, container_range: IPv4Network) -> Iterator[nft.Ru
         match(source, prefix(container_range)),
         match(meta("iifname"), any_of([bridge, "lo"]), "!="),
         match(connection("direction"), "reply"),
+        match(bits(connection("status"), _NAT), 0),  # not for a container that this host masquerades
+        IS_LOCAL,
     ]
     is_reset = match(bits(field("tcp", "flags"), _TCP_RESET), _TCP_RESET)
     remember = {"set": {"op": "update", "elem": source, "set": f"@{_MACHINES}"}}
-    yield "replies", "firewalls reject in the name of absent machines", [*reply, is_reset, RETURN]
-    yield "replies", "machines in the range of the containers", [*reply, remember]
+    yield "answers", "replies to this host", [*reply, {"jump": {"target": "from_range"}}]
+    yield "from_range", "firewalls reject in the name of absent machines", [is_reset, RETURN]
+    yield "from_range", "machines in the range of the containers", [remember]

@@ -53,6 +53,10 @@ def has(where: Expression, mark: int, operator: str = "==") -> Expression:
     return match(bits(where, MASK), mark, operator)
 
 
+SENT_BY_HOST = has(CONNECTION, OF_HOST), match(connection("direction"), "original")
+"""Match the packets that local processes send on their connections to containers."""
+
+
 def give(where: Expression, mark: int) -> Expression:
     """Replace tulle's mark of a packet or connection."""
     others = bits(where, ~MASK & 0xFFFFFFFF)

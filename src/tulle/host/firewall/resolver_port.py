@@ -45,6 +45,7 @@ _GRACE = nft.Set("grace", "inet_service", (), _EXPIRING | {"timeout": GRACE_PERI
 _REFUSING = nft.Set("refusing", "inet_service", (), _EXPIRING | {"timeout": 24 * 3600})
 """Has port 53 after the first refusal, so there is one grace period until a daemon replaces the table."""
 _IS_NXDOMAIN = match(bits(transport(88, 8), 15), 3)
+_NO_QUERY = match(field("th", "dport"), _DNS, "!=")
 _CHAINS = (
     nft.Chain("arriving", "prerouting", "nat", -110),  # before the port mappings of Docker and of tulle
     nft.Chain("local", "output", "nat", -110),
@@ -52,8 +53,10 @@ _CHAINS = (
     nft.Chain("replies", "output", "filter", -1000),
 )
 _OTHER_TRAFFIC: tuple[nft.Rule, ...] = (
+    *((chain, "other traffic", [_NO_QUERY, RETURN]) for chain in ("arriving", "local")),
+    ("queries", "other traffic", [_NO_QUERY, match(field("th", "sport"), _DNS, "!="), RETURN]),
     ("queries", "ask again", [match(field("udp", "sport"), f"@{_GRACE.name}"), _IS_NXDOMAIN, DROP]),
-    ("queries", "other traffic", [match(field("th", "dport"), _DNS, "!="), RETURN]),
+    ("queries", "other replies", [_NO_QUERY, RETURN]),
     (
         "replies",
         "other traffic",

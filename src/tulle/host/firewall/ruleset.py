@@ -11,6 +11,7 @@ from tulle.host.containers.bridge import RESOLVER_6
 from tulle.host.firewall import after_dnat, marks, nft, pods
 from tulle.host.firewall import default_gateway as gateway
 from tulle.host.firewall.default_gateway import NOBODY, Gateway, Routed
+from tulle.host.firewall.early_exit import with_early_exits
 from tulle.host.firewall.expressions import (
     ACCEPT,
     DROP,
@@ -131,6 +132,15 @@ _CHAINS = (
 
 def all_rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
     """Every rule, in order: chain, comment, expressions."""
+    selectors = [
+        after_dnat.TRANSLATED,
+        marks.has(marks.CONNECTION, marks.PUBLISHED),
+        *(match(meta("iifname"), device) for device in (config.bridge, config.wireguard)),
+    ]
+    return with_early_exits(_rules(config, wanted), [chain.name for chain in _CHAINS], selectors)
+
+
+def _rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
     if config.has_pods and config.gateway is not None:
         return [
             *pods.early_accepts(config.gateway),
@@ -158,13 +168,8 @@ def all_rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
         *_masquerade(config, wanted.exposed),
         *gateway.routed_rules(config.gateway, wanted.routed, wanted.uplinks),
         ("delivered", "no mark for what a tunnel contains", marks.remove()),
-        *([("leaving", "no mark for tunnels", marks.remove())] if _marks_leaving(wanted) else ()),
+        ("leaving", "no mark for tunnels", marks.remove()),
     ]
-
-
-def _marks_leaving(wanted: Wanted) -> bool:
-    """Whether packets that leave this host can have a mark."""
-    return bool(wanted.routed.networks) or wanted.publishes or wanted.has_clients or wanted.drops_output
 
 
 def _bridged(config: FirewallConfig) -> list[Rule]:
@@ -255,6 +260,8 @@ def _output_accepts(config: FirewallConfig) -> list[Rule]:
     ports = any_of([config.port, config.port + 1])
     return [
         ("output", "to containers", [match(meta("oifname"), config.bridge), _FOR_HOST]),
+        # ``host_access`` reroutes these in the same hook, so their interface is still the former one.
+        ("output", "connections to containers", [*marks.SENT_BY_HOST, _FOR_HOST]),
         ("output", "to other hosts", [TCP_UDP, match(field("th", "dport"), ports), _FOR_HOST]),
         ("output", "answers to other hosts", [TCP_UDP, match(field("th", "sport"), ports), _FOR_HOST]),
     ]
