@@ -216,9 +216,7 @@ def test_restarts_lose_nothing_after_a_join_token_or_a_rotation(lab: Lab) -> Non
     def restart() -> None:
         """The daemons cannot connect at first, so only the previous tunnels can carry the pings."""
         joined.stop()
-        first.nft(
-            "table inet mesh { chain in { type filter hook input priority 0; tcp dport > 0 drop; }; }"
-        )
+        first.nft("table inet mesh { chain in { type filter hook input priority 0; tcp dport > 0 drop; }; }")
         joined.launch(*trusted, first)
         assert here.pings(address)
         first.nft("delete table inet mesh")

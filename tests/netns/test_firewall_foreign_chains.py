@@ -230,6 +230,27 @@ def test_a_rule_of_the_user_that_drops_everything_is_reported(
     assert not found or "blocked by a rule in ip" in found[0]
 
 
+@pytest.mark.parametrize("program", ["iptables-nft", "iptables-legacy"])
+def test_only_missing_rules_are_repairs_in_dockers_chain(host: Namespace, run: Run, program: str) -> None:
+    def iptables(*commands: str) -> None:
+        for command in commands:
+            host.run(program, *command.split())
+
+    async def scenario() -> None:
+        firewall = Firewall(CONFIG)
+        await firewall.start()
+        reconciler = Reconciler([firewall])
+        for change, repairs in (("-I FORWARD 2 -o br-new -j ACCEPT", 0), ("-D FORWARD 2", 1)):
+            iptables(change)
+            await reconciler.check()
+            assert "within tulle" in host.run(program, "-S", "FORWARD", "2").stdout
+            assert reconciler.repairs["firewall"] == repairs
+        await firewall.stop()
+
+    iptables("-P FORWARD DROP", "-N DOCKER-USER", "-A FORWARD -j DOCKER-USER")
+    run(scenario())
+
+
 def test_removal_takes_them_out(host: Namespace, run: Run) -> None:
     async def scenario() -> None:
         firewall = Firewall(CONFIG)

@@ -177,6 +177,12 @@ class Chain:
         """
         return self.table == "docker-bridges" or self.hook == "prerouting"
 
+    def is_reordered_by_docker(self, accepted: AcceptedTraffic) -> bool:
+        """Whether Docker uses this chain, and none of tulle's rules is missing. Before version 28, Docker
+        inserts the rules of each new bridge before them."""
+        comments = {rule.comment for rule in self.rules}
+        return _start(self.rules) > 0 and comments >= accepts(accepted, self.hook, self.family).keys()
+
     def changes(self, wanted: dict[str, bytes], bridge: str) -> list[Message]:
         """The requests that replace tulle's rules in this chain; none if they are complete and in the right
         place. ``bridge``: tulle's bridge.

@@ -93,6 +93,25 @@ async def differing_tables(accepted: AcceptedTraffic) -> set[str]:
         return set()
 
 
+def is_reordered_by_docker(accepted: AcceptedTraffic) -> bool:
+    """Whether the filter tables differ only as ``foreign_chains.Chain.is_reordered_by_docker`` describes.
+
+    Blocking. Raises IptablesRefused.
+    """
+    for program in filter(_is_used, _PROGRAMS):
+        try:
+            listed = _run(program, "-S", timeout=_SHORT_TIMEOUT)
+        except _Locked:
+            return False
+        accepts = _all_accepts(accepted, program)
+        for chain in _CHAINS["filter"]:
+            rules = _by_chain(_words(listed))[chain]
+            is_complete = _start(rules) > 0 and set(rules) >= set(accepts[chain])
+            if not is_complete and changes(listed, accepts[chain], chain):
+                return False
+    return True
+
+
 async def accept(accepted: AcceptedTraffic) -> None:
     """Add or correct the accept rules. Raises IptablesRefused."""
     await asyncio.to_thread(_change, accepted)

@@ -239,13 +239,16 @@ class Firewall:
         for chain, changes in await asyncio.to_thread(foreign_chains.needed, accepted):
             what = f"the rule for tulle in the {chain.hook} chain {chain}"
             restore = partial(self._accept_in, chain, changes)
-            missing.append((chain, Difference(_KIND, what, "was missing", restore, chain.changes_often)))
+            expected = chain.changes_often or chain.is_reordered_by_docker(accepted)
+            missing.append((chain, Difference(_KIND, what, "was missing", restore, expected)))
         return missing
 
     async def _missing_in_legacy(self) -> list[Difference]:
         tables = await legacy_iptables.differing_tables(self._accepted())
         what = "the rule for tulle in the chains of iptables-legacy"
         expected = tables == {"raw"}  # see Chain.changes_often
+        if "filter" in tables:
+            expected = await asyncio.to_thread(legacy_iptables.is_reordered_by_docker, self._accepted())
         return [Difference(_KIND, what, "was missing", self._restore, expected)] if tables else []
 
     async def _missing_in_firewalld(self, table: ProtectedTable | None) -> list[Difference]:
