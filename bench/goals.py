@@ -5,6 +5,7 @@ from typing import Any, NamedTuple
 
 MESH_GOALS = {20: (3, 2), 40: (10, 10)}
 """By the number of daemons: seconds and megabytes at most."""
+HOST_TRAFFIC_GOALS = {"with containers": 0.95, "with a published port and a gateway": 0.90}
 
 
 class Line(NamedTuple):
@@ -131,6 +132,14 @@ def _published(result: Any) -> list[Line]:
     ]
 
 
+def _host_traffic(result: Any) -> list[Line]:
+    return [
+        _at_least(f"hosts {setup}, against hosts without tulle: {measure}", ratio, goal)
+        for setup, goal in HOST_TRAFFIC_GOALS.items()
+        for measure, ratio in result["figures"][setup].items()
+    ]
+
+
 def _wireguard(result: Any) -> list[Line]:
     return [
         _at_least(f"{measure} against a manual VXLAN over WireGuard", figure["ratio"], 1.05)
@@ -200,6 +209,7 @@ TOPICS = {
         "traffic",
         "published",
     ),
+    "A host's own traffic": ("host_traffic",),
     "Traffic by `wireguard`": ("wireguard",),
     "Traffic by `sleeve`": ("sleeve",),
     "Kubernetes": ("kubernetes",),
@@ -222,6 +232,7 @@ GOALS: dict[str, Callable[[Any], list[Line]]] = {
     "rules": _lines,
     "traffic": _lines,
     "published": _published,
+    "host_traffic": _host_traffic,
     "wireguard": _wireguard,
     "docker": _lines,
     "docker_partitions": _lines,

@@ -58,7 +58,7 @@ between two idle hosts of an encrypted cluster. It restarts both daemons, and re
 Kernel VXLAN (`fastdp`) between containers on two hosts, as in [trusted subnets](security.md#trusted-subnets).
 These figures do not apply to an encrypted cluster.
 
-{unencrypted}{fast_path}
+{unencrypted}{fast_path}{host_traffic}
 ## Daemon and control plane
 
 The idle daemon is one of three in an encrypted cluster, and has five containers. The installation runs on
@@ -105,9 +105,16 @@ hosts have Docker's firewall rules. Routing without a tunnel is what Calico and 
 the last column, the wire carries packets of at most 1,500 bytes, and the kernel segments and merges them.
 
 {paths}
-The rows from "host to host" to the VXLAN are measured on hosts that also run tulle. The difference between
-the first two rows is what tulle costs a host's own traffic, mostly with its nftables chains. With only the
+The rows from "host to host" to the VXLAN are measured on hosts that also run tulle. With only the
 fast path's programs on their uplinks, hosts made {of_hosts:.2f} times as many round trips as without.
+"""
+_HOST_TRAFFIC = """
+### A host's own traffic
+
+TCP between two hosts of an unauthenticated cluster, as ratios to hosts without tulle, with the same method.
+In the rows with empty chains, tulle's nftables rules are removed. The remaining cost is the kernel's calls of
+the base chains and the fast path's programs, and for new connections the routing rules.
+
 """
 _FAILOVER = """
 ## Failover
@@ -176,6 +183,7 @@ def page(results: Results) -> str:
         wireguard=table((*_COMPARISON, "Spread"), _wireguard(results["wireguard"])),
         sleeve=table(*_sleeve(results["encrypted"])),
         unencrypted=table(_COMPARISON, _unencrypted(results)),
+        host_traffic=_host_traffic(results["host_traffic"]) if "host_traffic" in results else "",
         fast_path=_fast_path(results["fast_path"]) if "fast_path" in results else "",
         daemon=table(("Measure", "Result"), _daemon(results)),
         failover=failover,
@@ -245,6 +253,11 @@ def _fast_path(entry: Results) -> str:
         paths=ratio_table(paths),
         of_hosts=figures["hosts"]["with the programs"]["round trips per second"],
     )
+
+
+def _host_traffic(entry: Results) -> str:
+    figures = entry["result"]["figures"]
+    return _HOST_TRAFFIC + ratio_table({row: figures[row] for row in figures if ", version " not in row})
 
 
 def _daemon(results: Results) -> Iterator[Cells]:
