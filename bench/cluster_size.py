@@ -69,7 +69,7 @@ def _failover(cluster: GrowingCluster, victims: Sequence[Host], match: str) -> f
     """Seconds until DNS on several hosts answers with exactly the remaining replicas."""
     hosts, switch = cluster.lab.hosts, cluster.lab.switch
     survivors = [host for host in hosts if host not in victims]
-    ports = ", ".join(f'"{host.port}"' for host in victims)
+    ports = ", ".join(f'"{host.switch_port}"' for host in victims)
     switch.rules(*(f"{direction} {{ {ports} }} {match} drop" for direction in ("iifname", "oifname")))
     began = time.monotonic()
     cluster.wait_for_answers(survivors[-OBSERVERS:], survivors, pause=0.05)

@@ -193,7 +193,9 @@ def _cluster_size(result: Any) -> list[Line]:
         for row, limit in ((small, 1000), (medium, 1000), (large, 1500)):
             where = f"`{transport}`, {row['hosts']} hosts"
             lines.append(_at_most(f"{where}: bytes/s of an idle host", row["idle"]["bytes"], limit))
-            lines.append(_at_most(f"{where}: failover, s", max(row["failover_s"], row["udp_failover_s"]), 2.5))
+            lines.append(
+                _at_most(f"{where}: failover, s", max(row["failover_s"], row["udp_failover_s"]), 2.5)
+            )
         cpu = large["idle"]["cpu_percent"] / small["idle"]["cpu_percent"]
         lines += [
             _at_most(f"{where}: idle CPU time against {small['hosts']} hosts", cpu, 2),

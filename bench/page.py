@@ -344,7 +344,6 @@ def _clusters(entry: Results) -> tuple[Cells, list[Cells]]:
     sizes = [*(size for size in smaller if size["peers"] in (25, 100)), largest]
     measures = {
         "convergence after all hosts start, s": [f"{size['cold_s']:.0f}" for size in sizes],
-        "idle gossip per host, bytes/s": [f"{size['idle_bytes'] / 60:.0f}" for size in sizes],
         "memory per host with 10,000 DNS names, MB": [
             f"{size['one']['memory_bytes'] / 1e6:.0f}" if "one" in size else "not measured" for size in sizes
         ],

@@ -184,7 +184,7 @@ class Kernel:
     def drain_frames(self, deliver: Callable[[bytes], None]) -> None:
         """Read all waiting frames for the daemon, and all waiting datagrams of the sleeve."""
         self.path.tap.drain(deliver)
-        self.sleeve.receive()
+        self.sleeve.receive(drain=True)
 
     @property
     def blocked_by(self) -> Sequence[str]:

@@ -218,7 +218,9 @@ class EchoMonitor:
         self._next_regular = self._host_schedule.next_round(now + self._interval - INTERVAL / 2)
         if not self.healthy:
             pause, self._retry = self._retry, min(2 * self._retry, RETRY)
-            return self._host_schedule.reserve_retry(now + max(pause, self.min_retry), now)
+            earliest = now + max(pause, self.min_retry)
+            is_new = self.rtt is None and pause < RETRY  # it has not failed yet
+            return earliest if is_new else self._host_schedule.reserve_retry(earliest, now)
         return now + self.timeout() / PROBES_PER_TIMEOUT if self.is_suspect else self._next_check()
 
     def _next_check(self) -> float:
@@ -254,9 +256,10 @@ class EchoMonitor:
 
     def timeout(self) -> float:
         """Seconds that a reply may take."""
+        shortest = max(_MIN_TIMEOUT, 4 * self._host_schedule.own_delay)
         if self.rtt is None:
-            return _MIN_TIMEOUT
-        return min(max(_MIN_TIMEOUT, 3 * self.rtt, 2 * self._slowest), _MAX_TIMEOUT)
+            return shortest
+        return min(max(shortest, 3 * self.rtt, 2 * self._slowest), _MAX_TIMEOUT)
 
     def _update_loss(self, lost: float) -> None:
         if self.healthy:

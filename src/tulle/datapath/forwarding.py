@@ -51,7 +51,7 @@ class MeshView:
     ``direct_paths`` are paths to peers without a link, for frames to the peer itself, not for broadcasts.
     ``relays`` are hops to neighbours that forward a frame, if they differ from the hops for the neighbour's
     own frames: WireGuard encrypts only as far as the relay, the daemon as far as the destination. Nothing is
-    kept of ``former_members``.
+    kept of ``former_members``. ``is_complete``: all peers that others list have described themselves.
 
     ``routes`` are computed from ``connections``. So views with the same ``routes`` object and equal
     connections are equal for this purpose.
@@ -67,6 +67,7 @@ class MeshView:
     direct_paths: Mapping[PeerName, Hop] = field(default_factory=dict)
     relays: Mapping[PeerName, Hop] = field(default_factory=dict)
     former_members: frozenset[PeerName] = frozenset()
+    is_complete: bool = True
 
     def hop_for(self, peer: PeerName, via: PeerName) -> Hop | None:
         """The hop for frames to this peer, if the mesh's route goes over the neighbour ``via``."""
@@ -133,7 +134,7 @@ class Forwarding:
         known = {**returned, **self._last.direct}
         direct = {name: hop for name, hop in known.items() if name in reachable}
         self._last = _LastView(reachable, view.short_ids, view.connections, {**direct, **view.direct})
-        if len(reachable) > 1:
+        if len(reachable) > 1 and view.is_complete:
             self.outages.remove_unnamed_distant()
         tables = build(view, self.without_daemon(), self.tables)
         self.tables = _delay_parents(tables, self._last_trees, now.mono)

@@ -19,6 +19,7 @@ LONG_FAILURE = 60.0
 
 RETRIES_PER_SECOND = 12.0
 _BURST_SECONDS = 3.0
+_MAX_DELAY, _DELAY_HALF_LIFE = 0.5, 3.0
 
 
 class ProbeSchedule:
@@ -28,6 +29,14 @@ class ProbeSchedule:
         self._phase = (host or 0) * 617 % 1000 / 1000 * INTERVAL
         """Differs between hosts, so that the monitors of a host take turns."""
         self._spent_until = -math.inf
+        self.own_delay = 0.0
+        """How late this daemon has recently run. An overloaded host must not blame its peers."""
+        self._delay_noted_at = -math.inf
+
+    def note_delay(self, seconds: float, now: float) -> None:
+        """The daemon runs this much later than planned."""
+        decay = 0.5 ** ((now - self._delay_noted_at) / _DELAY_HALF_LIFE)
+        self.own_delay, self._delay_noted_at = max(self.own_delay * decay, min(seconds, _MAX_DELAY)), now
 
     def next_round(self, earliest: float) -> float:
         """The first time for regular probes from ``earliest`` on."""

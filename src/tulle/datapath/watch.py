@@ -54,6 +54,7 @@ class Watch:
     def __init__(self) -> None:
         self._targets: dict[ShortId, _Target] = {}
         self._due = DueTimes[ShortId]()
+        self._had_relay = True
         self.has_routes = True
         """Whether the mesh has a route to any host."""
         self._events: list[Answered | Unanswered] = []
@@ -63,6 +64,7 @@ class Watch:
         for short_id in self._targets.keys() - targets.keys():
             del self._targets[short_id]
             self._due.drop(short_id)
+        self._had_relay |= not targets
         for short_id, over_relays in targets.items():
             if short_id in self._targets:
                 self._targets[short_id].over_relays = over_relays
@@ -78,6 +80,11 @@ class Watch:
             return []
         # A host that is cut off would send echoes to the whole cluster, through relays that it cannot reach.
         has_relay = self.has_routes or any(target.can_relay for target in self._targets.values())
+        if has_relay and not self._had_relay:  # after a short cut, the other hosts' routes must converge
+            for target in self._targets.values():
+                if target.over_relays:
+                    target.missed, target.limit = 0, FAILED_AFTER
+        self._had_relay = has_relay
         failed_interval = max(FAILED_INTERVAL, len(self._targets) / MAX_FAILED_ECHOES)
         echoes = []
         for short_id in due:

@@ -81,7 +81,7 @@ class Mesh:
             emit,
             wake,
             send_description=topology_gossip.send_now,
-            is_partial_mesh=lambda: self._connector.plan.is_partial,
+            is_partial_mesh=lambda: self.is_partial,
         )
         self._connector = Connector(config, rng, self._topology, self._links, emit)
         self._topology_updates = TopologyUpdates(
@@ -297,6 +297,10 @@ class Mesh:
                 self._lifecycle.close(link, "the address it was made from is gone", now)
         self._connector.local_ips_changed(ips, inside, now)
 
+    def set_hold_down(self, seconds: float) -> None:
+        """Report changes of the topology at most once in this time."""
+        self._topology_updates.maintenance.hold_down = seconds
+
     def forget_peer(self, peer: PeerName) -> None:
         """This peer was removed from the cluster: do not dial it after a restart."""
         self._connector.forget_peer(peer)
@@ -345,6 +349,11 @@ class Mesh:
     def peers(self) -> Mapping[PeerName, PeerSummary]:
         """All known peers, including ourselves and peers that are known only by name."""
         return self._topology.peers
+
+    @property
+    def placeholders(self) -> Set[PeerName]:
+        """The peers that are known only by name, because their descriptions are in flight."""
+        return self._topology.placeholders
 
     def links(self) -> list[LinkView]:
         """All open connections."""
@@ -396,6 +405,11 @@ class Mesh:
         """The neighbours whose version lacks this channel."""
         links = self._links.up.items()
         return {peer for peer, link in links if link.hello is None or channel not in link.hello.channels}
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether the cluster is too large for a full mesh."""
+        return self._plan.is_partial
 
     def needs_link(self, peer: PeerName) -> bool:
         """Whether this host should reach this peer directly. If not, it will when there is traffic."""

@@ -54,7 +54,7 @@ class TopologyUpdates:
         self._wake = wake
         self._on_change = on_change
         self._me = topology.me.name
-        self._maintenance = TopologyMaintenance(topology, rng, emit)
+        self.maintenance = TopologyMaintenance(topology, rng, emit)
         self._initial_sync = InitialSync(links)
         self._digest_replies = DigestReplies()
         self._cached_digest = (-1, b"")
@@ -138,11 +138,11 @@ class TopologyUpdates:
         """Do everything that is due."""
         self._send_initial_state(now)
         self._topology_gossip.tick(now)
-        gone = self._maintenance.tick(now)
+        gone = self.maintenance.tick(now)
         if gone:
             self._topology_gossip.forget(gone)
             self._on_change(now)
-            if self._maintenance.keep_short_id():
+            if self.maintenance.keep_short_id():
                 self._topology_gossip.changed((self._me,), now)
 
     def next_deadline(self) -> float:
@@ -150,7 +150,7 @@ class TopologyUpdates:
         return min(
             self._initial_sync.next_deadline(),
             self._topology_gossip.next_deadline(),
-            self._maintenance.next_deadline(),
+            self.maintenance.next_deadline(),
         )
 
     def _digest(self) -> bytes:
@@ -173,6 +173,6 @@ class TopologyUpdates:
 
     def _changed(self, now: Instant) -> None:
         self._gossip.topology_changed(now)
-        if self._maintenance.changed(now):
+        if self.maintenance.changed(now):
             self._topology_gossip.changed((self._me,), now)
         self._on_change(now)

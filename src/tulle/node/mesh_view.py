@@ -92,4 +92,5 @@ def view_of(
         recent=recent,
         direct_paths=direct_paths,
         relays=relays,
+        is_complete=not mesh.placeholders,
     )

@@ -42,11 +42,7 @@ class Monitoring:
         self._links_of = {peer: mesh.routes.neighbours_of(peer) for peer in mesh.neighbours}
         # Older versions send no suspicions, and expect our probes.
         older = mesh.neighbours_without(Suspicions.name)
-        self._monitored = older | {
-            peer
-            for peer, links in self._links_of.items()
-            if mesh.self_name not in links or mesh.self_name in successors(peer, links - older)
-        }
+        self._monitored = older | {peer for peer in self._links_of if self._is_monitor_of(peer, older)}
         if self._monitors_all:  # includes direct paths, which are not in the topology
             self._monitored |= mesh.peers().keys()
         self._apply(now)
@@ -91,9 +87,17 @@ class Monitoring:
         """The next round of probes, even if all paths are idle: the daemon reports traffic before a tick."""
         return self._next_round
 
+    def _is_monitor_of(self, peer: PeerName, older: Set[PeerName]) -> bool:
+        """A host may fail together with its monitors, so others take over from doubtful monitors."""
+        me, routes = self._mesh.self_name, self._mesh.routes
+        candidates = {host for host in self._links_of[peer] - older if not routes.may_have_failed(host)}
+        return me in successors(peer, candidates)
+
     def _apply(self, now: Instant) -> None:
         in_use = frozenset(self._in_use_until)
-        self._transports.set_activity(in_use, frozenset(self._monitored), now)
+        # No traffic takes a failed link, so its recovery must not wait for traffic.
+        failed = {peer for peer, links in self._links_of.items() if self._mesh.self_name not in links}
+        self._transports.set_activity(in_use | failed, frozenset(self._monitored), now)
         self._mesh.links_in_use = in_use
 
     def _check(self, peers: Iterable[PeerName], now: Instant) -> None:

@@ -45,6 +45,7 @@ from tulle.mesh.peername import PeerName
 from tulle.node.datapath import NodeDatapath
 from tulle.node.departures import Departures
 from tulle.node.direct_paths import DirectPathView
+from tulle.node.hold_down import HoldDown
 from tulle.node.node_events import (
     NewPassword,
     NodeEvent,
@@ -101,6 +102,9 @@ class Node:
         self._timed = (self.mesh, self.rpc, self._departures, self._state, self._routing)
         self._others_due = -math.inf
         """When a part other than the transports has something to do; -inf: it may have something now."""
+        self._hold_down = HoldDown()
+        self._held_until = -math.inf
+        """The timers of these parts do not fire before this time."""
         for channel in (
             parts.ipam,
             parts.names,
@@ -140,6 +144,13 @@ class Node:
         if self._datapath.traffic_seen(report, now):
             self._others_due = -math.inf
 
+    def delayed(self, seconds: float, now: Instant) -> None:
+        """This tick has waited so long for a CPU. Call this before every ``tick``."""
+        self._sleeve.schedule.note_delay(seconds, now.mono)
+        # In a small cluster, batches would save little.
+        self._hold_down.note_delay(seconds if self.mesh.is_partial else 0.0, now.mono)
+        self.mesh.set_hold_down(self._hold_down.seconds)
+
     def relayed(self, pairs: Set[tuple[ShortId, ShortId]], now: Instant) -> None:
         """The sleeve has sent frames over relays, with these pairs of source and destination."""
         self._others_due = -math.inf
@@ -165,14 +176,18 @@ class Node:
         self._monitoring.tick(now)
         self._transports.tick(now)
         self._routing.renew_direct_paths(now)
+        if now.mono < self._held_until:
+            return
         if self._direct_paths.tick(now) or now.mono >= self._others_due:
+            self._held_until = now.mono + hold_down if (hold_down := self._hold_down.seconds) else -math.inf
             self._others_due = -math.inf
             for part in self._timed:
                 part.tick(now)
 
     def next_deadline(self) -> float:
         """When to call ``tick`` next, on the monotonic clock. Call ``collect`` before."""
-        return min(self._others_due, self._transports.next_deadline(), self._monitoring.next_deadline())
+        others_due = max(self._others_due, self._held_until)
+        return min(others_due, self._transports.next_deadline(), self._monitoring.next_deadline())
 
     def connect(self, targets: Sequence[str], replace: bool, now: Instant) -> None:
         """Connect to these peers; with ``replace``, only to these. Raises UserError."""
@@ -288,7 +303,8 @@ class Node:
         part was ``called`` since the last time.
         """
         self._handle_transport_events(now)
-        if called or now.mono >= self._others_due:
+        has_events = called or self._others_due == -math.inf
+        if has_events or now.mono >= max(self._others_due, self._held_until):
             self._ask_all(now)
             self._others_due = min([part.next_deadline() for part in (*self._timed, self._direct_paths)])
         else:

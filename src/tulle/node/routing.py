@@ -162,7 +162,7 @@ class Routing:
     def _find_failed(self) -> None:
         """A host that frames have never reached also counts as failed. Its DNS names stay, and so do
         policies."""
-        reachable, known = set(self._mesh.routes.unicast), set(self._mesh.peers())
+        reachable, known = set(self._mesh.routes.unicast), self._mesh.peers().keys() - self._mesh.placeholders
         for host in self._forwarding.without_daemon():
             name = self._name_of(host) or self._mesh.short_ids.get(host.short_id)
             if name is not None:

@@ -160,7 +160,7 @@ def _about_connections(report: Report) -> list[str]:
                 connection.failure == DialFailure.REJECTED or connection.peer in report.router.awaited
                 for connection in group
             ]
-            remedy = "" if all(returning) else gone
+            remedy = by_place("" if all(returning) else gone, f"; {DAEMON_PODS} shows the daemons")
             problems.append(f"{len(group)} {noun} {outlook}{_main_reason(reasons)}{remedy}")
     return problems + about_paths(report)
 

@@ -66,7 +66,7 @@ class Cluster:
     def nobody_fails(self, seconds: float) -> None:
         for _ in range(round(seconds / STEP)):
             self.run(STEP)
-            assert not any(node.failed for node in self.nodes())
+            assert {node.mesh.self_name: node.failed for node in self.nodes() if node.failed} == {}
 
     def cost(self, seconds: float) -> list[float]:
         """Datagrams, stream writes and stream bytes, per host and second."""
@@ -141,6 +141,18 @@ def test_a_path_in_use_stays_direct_while_a_daemon_restarts() -> None:
     cluster.world.start(pair[0])
     cluster.nobody_fails(5)
     assert cluster.is_direct(pair)
+
+
+def test_a_rolling_restart_fails_nobody_over_and_ends_with_the_same_links() -> None:
+    cluster = Cluster()
+    links = [set(node.mesh.neighbours) for node in cluster.nodes()]
+    for number in range(1, HOSTS + 1):
+        cluster.world.crash(number, power=False)
+        cluster.nobody_fails(0.5 + number % 4)
+        cluster.world.start(number)
+        cluster.nobody_fails(3)
+    cluster.run(40)
+    assert [set(node.mesh.neighbours) for node in cluster.nodes()] == links
 
 
 @pytest.mark.parametrize("hosts", [10, HOSTS])

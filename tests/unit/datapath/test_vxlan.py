@@ -12,6 +12,7 @@ from tulle.datapath.echo import SMALL, Echo
 from tulle.datapath.tables import ShortId
 from tulle.datapath.tap_frame import ECHO_ETHERTYPE, ControlFrame, Delivery, decode
 from tulle.datapath.transport import (
+    Activity,
     Answered,
     Established,
     Lost,
@@ -28,6 +29,7 @@ from tulle.mesh.mesh_events import LinkId
 from tulle.mesh.peername import PeerName
 
 MTU = 1376
+IN_USE = Activity(in_use=frozenset({PeerName(2)}), monitored=frozenset())
 FULL = MTU + 14
 ME, OTHER = ShortId(1), ShortId(2)
 LINK = LinkId(11)
@@ -130,7 +132,7 @@ def test_probes_of_a_path_in_use_have_full_size_and_name_the_peer() -> None:
     assert len(echoes) <= 14
 
 
-def test_an_idle_path_gets_one_full_size_probe_a_minute() -> None:
+def test_an_idle_path_gets_one_full_size_probe_in_ten_minutes() -> None:
     w = world()
     w.run_with_traffic(5)
     w.run(5)
@@ -138,7 +140,7 @@ def test_an_idle_path_gets_one_full_size_probe_a_minute() -> None:
     w.transport.used({"10.0.0.3"}, w.now)
     w.run(600)
     sizes = [len(frame.payload) + 14 for frame in w.sent]
-    assert (sizes.count(FULL), sizes.count(SMALL)) == (10, 590)
+    assert (sizes.count(FULL), sizes.count(SMALL)) == (1, 599)
 
 
 def test_a_smaller_mtu_is_detected_within_two_seconds_of_the_first_traffic() -> None:
@@ -151,11 +153,11 @@ def test_a_smaller_mtu_is_detected_within_two_seconds_of_the_first_traffic() -> 
     assert w.state is TransportState.LOST
 
 
-def test_a_smaller_mtu_of_an_idle_path_is_detected_within_a_minute() -> None:
+def test_a_smaller_mtu_of_an_idle_path_is_detected_within_ten_minutes() -> None:
     w = world()
     w.run(10)
     w.largest = FULL - 1
-    w.run(60)
+    w.run(600)
     assert w.state is TransportState.LOST
     assert w.transport.needed_path_mtu(LINK) == MTU + 50
 
@@ -172,8 +174,35 @@ def test_answers_over_another_path_are_ignored() -> None:
     assert w.state is not TransportState.ESTABLISHED
 
 
+def test_an_idle_path_is_probed_rarely_until_traffic_begins() -> None:
+    w = world()
+    w.transport.set_activity(Activity(monitored=frozenset()), w.now)
+    w.run(10)
+    w.sent.clear()
+    w.run(100)
+    assert len(w.sent) == 5
+    w.kernel_answers = False
+    w.transport.set_activity(IN_USE, w.now)
+    w.run(1)
+    assert w.state is TransportState.LOST
+
+
+def test_a_path_that_stays_blocked_is_probed_rarely_until_traffic_begins() -> None:
+    w = world()
+    w.kernel_answers = False
+    w.run(70)
+    w.sent.clear()
+    w.run(100)
+    assert 5 <= len(w.sent) <= 15
+    w.kernel_answers = True
+    w.transport.set_activity(IN_USE, w.now)
+    w.run(1)
+    assert w.state is TransportState.ESTABLISHED
+
+
 def test_a_lost_path_and_its_return_are_detected_within_two_seconds() -> None:
     w = world()
+    w.transport.set_activity(IN_USE, w.now)
     w.run(10)
     w.news()
     w.kernel_answers = False

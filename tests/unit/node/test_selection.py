@@ -3,8 +3,8 @@
 from collections.abc import Callable
 
 from node.world import Member, World
+from tulle.datapath.probe_schedule import IDLE_INTERVAL
 from tulle.datapath.sleeve.commands import OpenPath, SetPeerNames, UsePath
-from tulle.datapath.sleeve.native import STANDBY_DELAY
 from tulle.datapath.tables import TransportKind
 from tulle.mesh.peername import PeerName
 
@@ -38,7 +38,7 @@ def test_the_sleeve_stands_by_while_the_kernel_carries_frames() -> None:
     world, one, two = pair()
     world.pass_time(0.2)
     assert [transport(one), transport(two)] == ["fastdp", "fastdp"]
-    world.pass_time(2 * STANDBY_DELAY)
+    world.pass_time(3 * IDLE_INTERVAL)
     (link,) = one.node.mesh.links()
     states = [(name, status.state) for name, status in one.node.transport_status(link.link, world.now.mono)]
     assert states == [("fastdp", "established"), ("sleeve", "established")]
@@ -48,7 +48,7 @@ def test_the_sleeve_stands_by_while_the_kernel_carries_frames() -> None:
 
 def test_traffic_moves_to_the_sleeve_and_back_and_the_mesh_does_not_notice() -> None:
     world, one, two = pair()
-    world.pass_time(2 * STANDBY_DELAY)
+    world.pass_time(3 * IDLE_INTERVAL)
     before = established(one)
     for member in (one, two):
         member.transport.fail("blocked")
@@ -86,7 +86,7 @@ def test_a_link_without_any_transport_is_not_established_and_says_why() -> None:
 
 def test_a_change_with_an_interruption_counts_and_a_return_to_the_same_transport_does_not() -> None:
     world, one, two = pair()
-    world.pass_time(2 * STANDBY_DELAY)
+    world.pass_time(3 * IDLE_INTERVAL)
     assert transport(one) == "fastdp"
     world.udp = False
     for member in (one, two):
@@ -104,7 +104,7 @@ def test_the_commands_for_a_path_come_together_with_its_link() -> None:
     """Before anything else is said of the path, and after the sockets' side knows who its peer is."""
     world, one, _ = pair()
     assert any(isinstance(order, OpenPath) for order in one.orders)
-    world.pass_time(2 * STANDBY_DELAY)
+    world.pass_time(3 * IDLE_INTERVAL)
     kinds = [type(order) for order in one.orders]
     known = [order for order in one.orders if isinstance(order, SetPeerNames)]
     assert kinds.index(OpenPath) < kinds.index(UsePath)

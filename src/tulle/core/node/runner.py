@@ -295,7 +295,9 @@ class NodeRunner:
         delay = 0.0 if self._timer is None else now().mono - self._timer.when()
         late = delay > LATE
         # What was already due when the timer was set has not waited for a CPU.
-        self.overload.waited(min(delay, now().mono - self._timer_set_at), now().mono)
+        waited = min(delay, now().mono - self._timer_set_at)
+        self.overload.waited(waited, now().mono)
+        self.node.delayed(waited, now())
         self._timer = None
         try:
             if late:

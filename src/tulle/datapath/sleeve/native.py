@@ -29,10 +29,8 @@ from tulle.errors import BadMessage
 from tulle.instant import Instant
 from tulle.mesh.token_bucket import TokenBucket
 
-FIRST_DELAY, STANDBY_DELAY = 1.0, 30.0
-"""Seconds before the first probe of a new path: while another path is being tested, and when that works. This
-reduces the load when many links are new. The initiator always uses the shorter time, because the other end
-may not know its address before."""
+FIRST_DELAY = 1.0
+"""Seconds before the first probe of a new path on standby, so that the better transport is tested first."""
 _RECENT = 5.0
 """Seconds since the peer's last message for which it counts as reachable from its side."""
 BUSY_FOR = 5.0
@@ -138,18 +136,14 @@ class NativePathMonitor:
         self._set_probe_interval(now.mono)
 
     def stand_by(self, standing_by: bool, now: Instant) -> None:
-        """Probe less often while frames take another path, and measure the MTU only when they take this path.
-
-        The first call means that frames will probably take another path; the second call that they do.
-        """
-        wait = STANDBY_DELAY if self._standing_by and not self._setup.is_initiator else FIRST_DELAY
+        """Probe less often while frames take another path, and measure the MTU only when they take this."""
         if self._standing_by and not standing_by:
             self._size.restart(now.mono)
             self._echoes.next_probe = min(self._echoes.next_probe, now.mono)
         self._standing_by = standing_by
         self._set_probe_interval(now.mono)
         if standing_by and not self._number:
-            self._echoes.begin(now.mono + wait)
+            self._echoes.begin(now.mono + FIRST_DELAY)
         self.tick(now)
 
     def counted(self, count: PathCounters, now: Instant) -> None:

@@ -57,6 +57,10 @@ class ReceiveLoop:
         self._last_read = time.monotonic()
         return False
 
+    def drain(self) -> None:
+        """Read what waits, up to a limit, whatever its size."""
+        self._receive_singly(single=False)
+
     def _receive_singly(self, single: bool) -> bool:
         """Read datagrams one by one, with the lowest latency. See ``receive``."""
         batch, handler = self._batches[0], self._handler

@@ -253,8 +253,11 @@ class Sleeve:
 
     # Datagrams in
 
-    def receive(self) -> bool:
-        """Read the socket, up to a limit. Returns True if there was something to report."""
+    def receive(self, *, drain: bool = False) -> bool:
+        """Read the socket, up to a limit. Returns True if there was something to report.
+
+        For latency, only one small frame is read after a pause, unless ``drain`` is set.
+        """
         self._reported = self._single_frame = False
         single, tap = self._receive_loop.receive(), self._tap
         if tap is not None:
@@ -264,6 +267,9 @@ class Sleeve:
                 self._reported = True
         if single and self._single_frame and self._pm_qos is not None and self._pm_qos.frame_received():
             self._reported = True
+        if single and (drain or self._reported):
+            # Each turn of a busy event loop looks like a pause, so probes would queue up until they time out.
+            self._receive_loop.drain()
         if self._deliverable:
             self.release_buffers()
         return self._reported

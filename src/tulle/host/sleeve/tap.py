@@ -205,7 +205,10 @@ class Tap:
         if self._bulk or now - self._last_read < PAUSE:
             return self._drain(self._take)
         self._last_read = now
-        return self._read_single()
+        is_control = self._read_single()
+        if is_control:  # replies to probes arrive together, and a busy loop would read one per turn
+            self._drain(self._take)
+        return is_control
 
     def _drain(self, take: Callable[[bytes], None] | None) -> bool:
         """Read all that waits, up to a limit. Returns True if there was a control frame."""

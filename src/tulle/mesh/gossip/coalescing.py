@@ -14,6 +14,12 @@ from tulle.mesh.peername import PeerName
 PAUSE_SECONDS = 0.1
 """The shortest time between two messages of a channel."""
 
+BULKY_BYTES = 1000
+BULKY_BYTES_PER_SECOND = 1500
+MAX_PAUSE_SECONDS = 10.0
+"""A channel is bulky if one change takes this many bytes, as in IPAM, which sends its whole ring. That
+grows with the cluster. The pause grows with it, so the work per second does not."""
+
 
 class Coalescing:
     """Calls ``forward`` with a channel, the changed keys, and a neighbour to skip (None: no neighbour)."""
@@ -22,14 +28,27 @@ class Coalescing:
         self._forward = forward
         self._next_at: dict[str, float] = {}
         self._waiting: dict[str, tuple[Keys, PeerName | None]] = {}
+        self._bytes_per_key: dict[str, float] = {}
+
+    def note_message(self, channel: str, size: int, keys: Keys) -> None:
+        """A message of ``size`` bytes with these keys has arrived."""
+        self._bytes_per_key[channel] = size / len(keys) if keys else 0.0
+
+    def is_bulky(self, channel: str) -> bool:
+        return self._bytes_per_key.get(channel, 0.0) > BULKY_BYTES
+
+    def defer(self, channel: str, keys: Keys, sender: PeerName | None) -> None:
+        """Forward these changes with the first ``tick`` after the pause."""
+        self._next_at.setdefault(channel, -math.inf)
+        before, first = self._waiting.get(channel, (NO_KEYS, sender))
+        self._waiting[channel] = (before | keys, sender if first == sender else None)
 
     def add(self, channel: str, keys: Keys, sender: PeerName, now: Instant) -> None:
         """A neighbour sent changes. They are forwarded immediately if there were none shortly before."""
         if now.mono >= self._next_at.get(channel, -math.inf):
             self._forward_now(channel, keys, sender, now)
-            return
-        before, first = self._waiting.get(channel, (NO_KEYS, sender))
-        self._waiting[channel] = (before | keys, sender if first == sender else None)
+        else:
+            self.defer(channel, keys, sender)
 
     def tick(self, now: Instant) -> None:
         """Forward what is due."""
@@ -43,5 +62,8 @@ class Coalescing:
         return min((self._next_at[channel] for channel in self._waiting), default=math.inf)
 
     def _forward_now(self, channel: str, keys: Keys, sender: PeerName | None, now: Instant) -> None:
-        self._next_at[channel] = now.mono + PAUSE_SECONDS
+        pause = PAUSE_SECONDS
+        if self.is_bulky(channel):
+            pause = min(self._bytes_per_key[channel] / BULKY_BYTES_PER_SECOND, MAX_PAUSE_SECONDS)
+        self._next_at[channel] = now.mono + pause
         self._forward(channel, keys, sender)

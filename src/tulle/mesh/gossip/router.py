@@ -15,7 +15,7 @@ from random import Random
 
 from tulle.errors import BadMessage, Incompatible
 from tulle.instant import Instant
-from tulle.mesh.channel import NO_KEYS, Broadcast, Channel, Gossip, Keys, Outgoing
+from tulle.mesh.channel import NO_KEYS, Broadcast, Channel, Gossip, Keys, Merged, Outgoing
 from tulle.mesh.gossip import anti_entropy
 from tulle.mesh.gossip.anti_entropy import AntiEntropy
 from tulle.mesh.gossip.backup_copies import BackupCopies
@@ -112,9 +112,8 @@ class GossipRouter:
         if channel is None or link.peer is None:
             return
         merged = channel.merge(link.session.dialect, message.payload, link.peer, False, now)
-        self._correct(link, channel.name, merged.outdated)
+        self._after_merge(link, message, merged, now)
         if merged.fresh:
-            self._anti_entropy.changed(channel.name, now)
             self._coalescing.add(channel.name, merged.fresh, link.peer, now)
 
     def broadcast(self, link: Link, message: BroadcastMessage, now: Instant) -> None:
@@ -127,12 +126,10 @@ class GossipRouter:
         except BadMessage as error:
             self._drop_bad(link, message, error, now)
             return
-        self._correct(link, channel.name, merged.outdated)
-        if merged.fresh:
-            self._anti_entropy.changed(channel.name, now)
+        self._after_merge(link, message, merged, now)
         if self._duplicates.accept(message.src, link.peer, self._links.up, now.mono):
             self._broadcast(channel.name, message.src, merged.received, skip=link.peer)
-            if merged.fresh and self._is_partial_mesh():
+            if merged.fresh and self._is_partial_mesh() and not self._coalescing.is_bulky(channel.name):
                 served = {message.src, link.peer, *self._routes.broadcast_all(message.src)}
                 others = self._links.natives() - served - self._routes.neighbours_of(message.src)
                 self._backup_copies.add(channel.name, merged.fresh, others, now.mono)
@@ -253,6 +250,8 @@ class GossipRouter:
     def _send(self, channel: str, item: Outgoing) -> None:
         if isinstance(item, Broadcast):
             self._broadcast(channel, self._me, item.keys, skip=None)
+        elif isinstance(item, Gossip) and self._coalescing.is_bulky(channel):
+            self._coalescing.defer(channel, item.keys, None)
         elif isinstance(item, Gossip):
             self._gossip_some(channel, item.keys, skip=None)
         else:
@@ -288,10 +287,16 @@ class GossipRouter:
                 Log("debug", f"too many messages wait for {format_name(message.dst)}; one was dropped")
             )
 
-    def _correct(self, link: Link, channel: str, outdated: Keys) -> None:
-        """Send our state of these keys to the neighbour that sent older state."""
-        if outdated:
-            link.queue.add_gossip(channel, outdated)
+    def _after_merge(
+        self, link: Link, message: GossipMessage | BroadcastMessage, merged: Merged, now: Instant
+    ) -> None:
+        """Note the change, and send our state to the neighbour if it sent older state."""
+        if self._is_partial_mesh():
+            self._coalescing.note_message(message.channel, len(message.payload), merged.received)
+        if merged.fresh:
+            self._anti_entropy.changed(message.channel, now)
+        if merged.outdated:
+            link.queue.add_gossip(message.channel, merged.outdated)
             self._wake(link)
 
     def _drop_bad(

@@ -13,8 +13,9 @@ former neighbours, and are leaves in the trees of others. Their own tree starts 
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
-from functools import cached_property
+from functools import cached_property, reduce
 from itertools import pairwise
+from operator import or_
 from typing import NamedTuple
 
 from tulle.mesh.peername import PeerName
@@ -60,9 +61,9 @@ class BroadcastTrees:
             if reached >> me & 1:
                 level, farther = reached & ~nearer, self._edges[me] & ~reached
                 parent = self._lowest(nearer & self._edges[me]) if nearer else None
-                if farther:
-                    farther &= ~_union(self._edges, level & self._lower)
-                return TreePosition(parent, tuple(sorted(self._names[child] for child in bits(farther))))
+                rivals = level & self._lower
+                children = (self._names[peer] for peer in bits(farther) if not self._edges[peer] & rivals)
+                return TreePosition(parent, tuple(sorted(children)))
             nearer = reached
         return NOT_IN_TREE
 
@@ -206,18 +207,24 @@ class BroadcastTrees:
 def _within(edges: list[int]) -> list[list[int]]:
     """By distance, from 0 on, and peer: the peers that are no farther from it."""
     connected = _union(edges, (1 << len(edges)) - 1)
+    adjacent = [
+        list(bits(neighbours)) if neighbours | 1 << peer != connected else []
+        for peer, neighbours in enumerate(edges)
+    ]
     within = [[1 << peer for peer in range(len(edges))]]
     following = [own | neighbours for own, neighbours in zip(within[0], edges, strict=True)]
     while following != within[-1]:
         within.append(following)
         following = [
-            reach if reach == connected else reach | _union(following, edges[peer])
+            reach if reach == connected else reduce(or_, map(following.__getitem__, adjacent[peer]), reach)
             for peer, reach in enumerate(following)
         ]
     return within
 
 
 def _union(sets: list[int], peers: int) -> int:
+    if peers.bit_count() == 1:  # the usual case: the search from one source
+        return sets[peers.bit_length() - 1]
     union = 0
     for peer in bits(peers):
         union |= sets[peer]

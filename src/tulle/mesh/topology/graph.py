@@ -74,6 +74,11 @@ class Graph:
         bit = self._bit.get(name)
         return set() if bit is None else {self.names[other] for other in bits(self.mutual[bit])}
 
+    def is_contradicted(self, name: PeerName) -> bool:
+        """Whether this peer reports a connection as established, and the other end does not."""
+        bit = self._bit.get(name)
+        return bit is not None and self._established[bit] != self.mutual[bit]
+
     def put(self, peer: PeerSummary) -> None:
         """Replace a peer's connections. Unknown neighbours are added."""
         me = self._bit_of(peer.name)

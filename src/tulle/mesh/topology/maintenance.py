@@ -21,6 +21,8 @@ class TopologyMaintenance:
         self._topology = topology
         self._rng = rng
         self._emit = emit
+        self.hold_down = 0.0
+        """Replaces ``ANNOUNCE_SECONDS`` if it is longer."""
         self._announce_at = math.inf
         self._announced_at = -math.inf
         self._garbage_at = math.inf
@@ -66,7 +68,8 @@ class TopologyMaintenance:
         return True
 
     def _schedule_announcement(self, now: Instant) -> None:
-        self._announce_at = min(self._announce_at, max(now.mono, self._announced_at + ANNOUNCE_SECONDS))
+        allowed_at = self._announced_at + max(ANNOUNCE_SECONDS, self.hold_down)
+        self._announce_at = min(self._announce_at, max(now.mono, allowed_at))
 
     def _announce(self, now: Instant) -> None:
         if now.mono >= self._announce_at:

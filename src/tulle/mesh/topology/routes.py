@@ -54,6 +54,10 @@ class Routes:
         """The peers with which this peer exchanges frames over a link."""
         return self._graph.mutual_neighbours(peer)
 
+    def may_have_failed(self, peer: PeerName) -> bool:
+        """Whether a neighbour has lost its link to this peer, and the peer has not reported the same."""
+        return peer != self._me and self._graph.is_contradicted(peer)
+
     def avoiding(self, relay: PeerName) -> Mapping[PeerName, PeerName]:
         """Like ``unicast``, without routes through this peer. Not cached."""
         edges = list(self._graph.mutual)

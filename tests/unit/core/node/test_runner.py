@@ -54,6 +54,9 @@ class FakeKernel:
     def write(self, frame: bytes) -> None:
         self.sent.append(frame)
 
+    def take_peer_use(self) -> dict[int, int]:
+        return {}
+
     def drain_frames(self, take: Callable[[bytes], None]) -> None:
         waiting, self.waiting = self.waiting, []
         for frame in waiting:

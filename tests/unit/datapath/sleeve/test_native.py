@@ -138,6 +138,14 @@ def test_an_idle_path_that_is_cut_is_lost_too(blocked: set[int], idle: float) ->
     until(wire, lambda: targets_of(wire) == [None, None], 2.1, flow=0)
 
 
+def test_an_overdue_reply_is_reported_once() -> None:
+    wire = linked()
+    wire.run(20)
+    wire.blocked = {0, 1}
+    wire.run(5)
+    assert [end.overdue_replies for end in wire.ends] == [1, 1]
+
+
 def test_one_end_tests_a_monitored_path_for_both() -> None:
     wire = linked()
     wire.run(20)

@@ -18,7 +18,7 @@ from tulle.datapath.sleeve.commands import (
 )
 from tulle.datapath.sleeve.transport import SleeveTransport
 from tulle.datapath.tables import ShortId
-from tulle.datapath.transport import Neighbour, TransportEvent
+from tulle.datapath.transport import Neighbour, Silent, TransportEvent
 from tulle.instant import Instant
 from tulle.mesh.mesh_events import LinkId
 from tulle.mesh.peername import PeerName
@@ -36,6 +36,7 @@ class End:
     open: dict[PathId, NativePath] = field(default_factory=dict)
     target: UsePath | None = None
     news: list[TransportEvent] = field(default_factory=list)
+    overdue_replies: int = 0
     sent: Counter[PathId] = field(default_factory=Counter)
     received: Counter[PathId] = field(default_factory=Counter)
 
@@ -139,6 +140,8 @@ class Wire:
                 self.datagrams += 1
                 end.sent[path] += 1
                 self._send(side, end, path, endpoint, message, max(size, len(message) + 16))
+            case Silent():
+                end.overdue_replies += 1
             case _:
                 end.news.append(event)
 
