@@ -34,6 +34,7 @@ def run(transports: Sequence[str] = tuple(TRANSPORTS), sizes: Sequence[int] = SI
         sys.exit(
             f"all namespaces share one ARP table: set net.ipv4.neigh.default.gc_thresh3={max(sizes) ** 2}"
         )
+    os.nice(-10)  # the daemons raise their priority, and would starve the starting hosts and the observers
     return {transport: _measure(transport, sizes) for transport in transports}
 
 
@@ -54,7 +55,7 @@ def _measure(transport: str, sizes: Sequence[int]) -> list[Figures]:
 
 def _figures(cluster: GrowingCluster, is_largest: bool) -> Iterator[tuple[str, Any]]:
     hosts = cluster.lab.hosts
-    time.sleep(SETTLE if len(hosts) > SIZES[0] else 12)
+    time.sleep(12 if len(hosts) <= SIZES[0] else SETTLE + len(hosts) / 4)
     yield "idle", cluster.rates(hosts, WATCH)
     if len(hosts) == SLOW_HOST_AMONG:
         yield "slow_host", {name: _beside_slow_host(cluster, *cycle) for name, cycle in SLOW_HOSTS.items()}
@@ -76,7 +77,7 @@ def _failover(cluster: GrowingCluster, victims: Sequence[Host], match: str) -> f
     took = time.monotonic() - began
     switch.rules()
     cluster.wait_for_answers(hosts, hosts, pause=0.5)
-    time.sleep(4 + len(hosts) / 10)
+    time.sleep(4 + len(hosts) / 6)
     return round(took, 2)
 
 

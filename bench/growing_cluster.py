@@ -5,6 +5,7 @@ import statistics
 import sys
 import time
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import dns.message
@@ -18,7 +19,7 @@ from lab import Host, Lab, wait_until
 PASSWORD = ("--password", "a long and rather random secret 4711")
 PATIENCE = 240
 MAX_LOAD, MIN_FREE_MB = 60, 6000
-BATCH = 4
+BATCH = 10
 QUERY = dns.message.make_query("web.tulle.internal", "A")
 
 
@@ -41,8 +42,8 @@ class GrowingCluster:
             batch = [self.lab.host() for _ in range(min(BATCH, size - len(hosts)) if seeds else 1)]
             for host in batch:
                 host.begin_launch(*self.flags, *seeds)
-            for host in batch:
-                self._add_replica(host)
+            with ThreadPoolExecutor(BATCH) as pool:
+                list(pool.map(self._add_replica, batch))
         self.wait_for_answers(hosts, hosts, pause=1)
         assert self.replicas[hosts[-1]].pings(self.addresses[hosts[0]], wait=PATIENCE)
 

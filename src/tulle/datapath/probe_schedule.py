@@ -7,6 +7,7 @@ budget, so an outage or an overload causes the same work in a cluster of any siz
 import math
 
 from tulle.mesh.peername import PeerName
+from tulle.mesh.token_bucket import TokenBucket
 
 INTERVAL = 1.0
 """Seconds between probes of a path that is in use or monitored."""
@@ -29,6 +30,7 @@ class ProbeSchedule:
         self._phase = (host or 0) * 617 % 1000 / 1000 * INTERVAL
         """Differs between hosts, so that the monitors of a host take turns."""
         self._spent_until = -math.inf
+        self._extra_probes = TokenBucket(_BURST_SECONDS * RETRIES_PER_SECOND, RETRIES_PER_SECOND)
         self.own_delay = 0.0
         """How late this daemon has recently run. An overloaded host must not blame its peers."""
         self._delay_noted_at = -math.inf
@@ -44,12 +46,10 @@ class ProbeSchedule:
 
     def reserve_retry(self, earliest: float, now: float) -> float:
         """The time for a probe of a failed path: ``earliest``, or later if the budget is spent."""
-        self._spent_until = max(self._spent_until, now - _BURST_SECONDS) + 1 / RETRIES_PER_SECOND
+        free_at = max(self._spent_until, now - _BURST_SECONDS) + 1 / RETRIES_PER_SECOND
+        self._spent_until = min(free_at, now + IDLE_INTERVAL)
         return max(earliest, self._spent_until)
 
     def take_retry(self, now: float) -> bool:
-        """Whether the budget allows an optional probe now."""
-        if self._spent_until > now:
-            return False
-        self.reserve_retry(now, now)
-        return True
+        """Whether a new or lossy path may repeat a probe now. Failed paths cannot use up this share."""
+        return self._extra_probes.take(now)

@@ -59,15 +59,16 @@ class Inbound:
         self._emit = emit
         self._wake = wake
 
-    def received(self, link: Link, data: bytes, now: Instant) -> None:
-        """Process bytes from a connection."""
+    def received(self, link: Link, data: bytes, now: Instant) -> bool:
+        """Process bytes from a connection. Returns whether they were only gossip."""
         try:
             arrived = link.receive(data, now)
         except BadMessage as error:
             self._lifecycle.unreadable(link, str(error), now)
-            return
+            return False
         self._lifecycle.peer_is_alive(link, now)
         self._process(link, arrived, now)
+        return link.is_up and all(isinstance(item, GossipMessage | BroadcastMessage) for item in arrived)
 
     def process_deferred(self, now: Instant) -> None:
         """Process the deferred messages of connections that have become links."""

@@ -71,6 +71,7 @@ class Mesh:
         self._links = LinkTable()
         emit, wake = self._events.append, self._wake
         topology_gossip = TopologyGossip(self._topology, self.routes, self._links, rng, wake)
+        self._link_failures = topology_gossip.link_failures
         self._problems = Problems(config.name)
         self._gossip = GossipRouter(
             config.name,
@@ -168,12 +169,14 @@ class Mesh:
         """Process the result of a Resolve."""
         self._connector.resolved(host, ips, now)
 
-    def received(self, link: LinkId, data: bytes, now: Instant) -> None:
-        """Process bytes from a connection. Closed connections are ignored."""
+    def received(self, link: LinkId, data: bytes, now: Instant) -> bool:
+        """Process bytes from a connection, unless it is closed. Returns whether they were only gossip."""
         known = self._links.all.get(link)
-        if known is not None:
-            self._inbound.received(known, data, now)
-            self._inbound.process_deferred(now)
+        if known is None:
+            return False
+        only_gossip = self._inbound.received(known, data, now)
+        self._inbound.process_deferred(now)
+        return only_gossip
 
     def closed(self, link: LinkId, reason: str, now: Instant) -> None:
         """A connection failed or was closed by the other end."""
@@ -298,8 +301,9 @@ class Mesh:
         self._connector.local_ips_changed(ips, inside, now)
 
     def set_hold_down(self, seconds: float) -> None:
-        """Report changes of the topology at most once in this time."""
+        """This host is overloaded, and handles changes only once in this time."""
         self._topology_updates.maintenance.hold_down = seconds
+        self._gossip.set_hold_down(seconds)
 
     def forget_peer(self, peer: PeerName) -> None:
         """This peer was removed from the cluster: do not dial it after a restart."""
@@ -364,6 +368,10 @@ class Mesh:
         return self._connector.views()
 
     def address_of(self, name: PeerName) -> Address | None:
+        """The last known address of this peer, from our link or, in a partial mesh, from other links."""
+        return self.link_address_of(name) or self._plan.last_addresses.get(name)
+
+    def link_address_of(self, name: PeerName) -> Address | None:
         """The address of this peer when there last was a link to it, if known."""
         return self._connector.last_address(name)
 
@@ -424,6 +432,11 @@ class Mesh:
         """How many links have closed since the start."""
         return self._lifecycle.terminations
 
+    @property
+    def link_failures(self) -> int:
+        """How often a stable link anywhere in the mesh has stopped carrying frames."""
+        return self._link_failures.count
+
     def problems(self, about: ProblemKind, mono: float) -> list[str]:
         """Recent problems that keep hosts from connecting: one line each, which says what to do."""
         return self._problems.current(about, mono)
@@ -441,7 +454,7 @@ class Mesh:
 
     def _close_idle_links(self, now: Instant) -> None:
         self._review_at = now.mono + REVIEW_SECONDS
-        if self._plan.expire(now.mono):
+        if self._plan.review(self.routes.unicast.keys(), now.mono):
             self._connector.refresh_soon(now)
         self._close_all(self._plan.surplus_links(self.links_in_use, now.mono), IDLE, now)
 

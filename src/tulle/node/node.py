@@ -103,8 +103,6 @@ class Node:
         self._others_due = -math.inf
         """When a part other than the transports has something to do; -inf: it may have something now."""
         self._hold_down = HoldDown()
-        self._held_until = -math.inf
-        """The timers of these parts do not fire before this time."""
         for channel in (
             parts.ipam,
             parts.names,
@@ -130,6 +128,13 @@ class Node:
     def frame(self, data: bytes, now: Instant) -> None:
         """Handle a frame for the daemon itself from the data path."""
         self._transports.frame(data, now)
+
+    def received(self, link: LinkId, data: bytes, now: Instant) -> bool:
+        """Handle bytes from a link. Returns the ``called`` for ``collect``: gossip can wait for its batch."""
+        if self.mesh.received(link, data, now) and self._hold_down.seconds:
+            self._others_due = min(self._others_due, now.mono)
+            return False
+        return True
 
     def arrived(self, arrival: ReceivedMessage, now: Instant) -> None:
         """Handle a message from a path of the sleeve."""
@@ -176,17 +181,17 @@ class Node:
         self._monitoring.tick(now)
         self._transports.tick(now)
         self._routing.renew_direct_paths(now)
-        if now.mono < self._held_until:
+        if now.mono < self._hold_down.until:
             return
         if self._direct_paths.tick(now) or now.mono >= self._others_due:
-            self._held_until = now.mono + hold_down if (hold_down := self._hold_down.seconds) else -math.inf
+            self._hold_down.note_batch(now.mono)
             self._others_due = -math.inf
             for part in self._timed:
                 part.tick(now)
 
     def next_deadline(self) -> float:
         """When to call ``tick`` next, on the monotonic clock. Call ``collect`` before."""
-        others_due = max(self._others_due, self._held_until)
+        others_due = max(self._others_due, self._hold_down.until)
         return min(others_due, self._transports.next_deadline(), self._monitoring.next_deadline())
 
     def connect(self, targets: Sequence[str], replace: bool, now: Instant) -> None:
@@ -303,8 +308,9 @@ class Node:
         part was ``called`` since the last time.
         """
         self._handle_transport_events(now)
+        self._hold_down.note_failures(self.mesh.link_failures, now.mono)
         has_events = called or self._others_due == -math.inf
-        if has_events or now.mono >= max(self._others_due, self._held_until):
+        if has_events or (now.mono >= self._others_due and not self._hold_down.seconds):
             self._ask_all(now)
             self._others_due = min([part.next_deadline() for part in (*self._timed, self._direct_paths)])
         else:
@@ -417,7 +423,7 @@ class Node:
         names -= self._returned
         new, self._routing.former_members = names - self._routing.former_members, names
         self._direct_paths.refuse(names, now)
-        found = (self.mesh.address_of(peer) for peer in new)
+        found = (self.mesh.link_address_of(peer) for peer in new)
         if addresses := frozenset(address[0] for address in found if address is not None):
             self._events.append(RefuseSenders(addresses))
         self.mesh.refuse(new, now)

@@ -107,7 +107,7 @@ class Daemon:
         self._next_tick = math.inf
         self._second = -1
         self._alive = True
-        self._suspended: list[Callable[[], None]] | None = None
+        self._suspended: list[Callable[[], object]] | None = None
         self.reach = None if settings.frames else SimulatedTransport(reaches)
         self.sleeve = SimulatedSleeve(
             [UdpAddress(ip, PORT) for ip in self.addresses], network.internet, self._arrived
@@ -203,7 +203,7 @@ class Daemon:
 
     # -- the pump ----------------------------------------------------------------------------------------
 
-    def do(self, call: Callable[[], None], *, called: bool = True) -> None:
+    def do(self, call: Callable[[], object], *, called: bool = True) -> None:
         """Call the node and execute its events; later, if the daemon is suspended. See ``Node.collect``."""
         if self._suspended is not None:
             self._suspended.append(call)

@@ -5,6 +5,7 @@ the daemon starts the count again. That can only make the command remove fewer h
 """
 
 from tulle.core.ipam.addresses import Addresses
+from tulle.core.node.peer_probe import PortState, probe
 from tulle.core.node.runner import now
 from tulle.core.requests import LostHost, LostHosts
 from tulle.mesh.peername import PeerName, format_name
@@ -24,12 +25,24 @@ async def remove_lost_hosts(node: Node, addresses: Addresses, seconds: float, fo
             host.reason = "not unreachable for long enough"
         elif node.mesh.host_responds(peer) or peer in node.without_daemon(now().mono):
             host.reason = "its machine still responds"
+        elif node.mesh.is_partial and (doubt := await _may_be_running(node, peer)):
+            host.reason = doubt
         elif force:
             host.addresses = (await addresses.takeover(host.name, force=True)).addresses
         (kept if host.reason else found).append(host)
     if force:
         await addresses.saved()
     return LostHosts(removed=force, hosts=found, kept=kept)
+
+
+async def _may_be_running(node: Node, peer: PeerName) -> str:
+    """Why its containers may still run, or "". In a partial mesh, only its neighbours keep probing it."""
+    mesh = node.mesh
+    address = mesh.address_of(peer)
+    if address is None:
+        return "its address is not known here; check that it is off, and remove it by name"
+    was_replaced = address in map(mesh.address_of, mesh.routes.unicast_all)
+    return "" if was_replaced or await probe(address) is PortState.SILENT else "its machine still responds"
 
 
 def _unreachable_for(node: Node) -> dict[PeerName, float]:

@@ -248,8 +248,7 @@ class NodeRunner:
 
     def link_received(self, link: LinkId, data: bytes) -> None:
         """Data from a peer."""
-        self.node.mesh.received(link, data, now())
-        self._pump_soon()
+        self._pump_soon(called=self.node.received(link, data, now()))
 
     def link_closed(self, link: LinkId, reason: str) -> None:
         """The other end or the network closed a connection."""

@@ -23,7 +23,7 @@ from random import Random
 from tulle.errors import UserError
 from tulle.instant import Instant
 from tulle.mesh.config import MeshConfig
-from tulle.mesh.dialing.discovery import discover
+from tulle.mesh.dialing.discovery import accepts_connections, discover
 from tulle.mesh.dialing.known_peers import MAX_KNOWN_PEERS, KnownPeers
 from tulle.mesh.dialing.link_plan import LinkPlan, Need
 from tulle.mesh.dialing.target import DialTarget
@@ -108,6 +108,7 @@ class Connector:
         self._emit = emit
         self.plan = LinkPlan(config, topology, links)
         self._planned = self.plan.planned()
+        self._configured_peers: Set[PeerName | None] = frozenset()
         self._fallback_at = math.inf
         """When the next fallback dial is allowed; infinite while none is needed."""
         self._configured: dict[str, _ConfiguredTarget] = {}
@@ -205,7 +206,10 @@ class Connector:
 
     def knows(self, ip: str) -> bool:
         """Whether this is the address of a target, of a peer in the topology, or of a former neighbour."""
-        return any(known == ip for known, _ in (*self._dial_targets, *self._known_peers.addresses.values()))
+        addresses = chain(
+            self._dial_targets, self._known_peers.addresses.values(), self.plan.last_addresses.values()
+        )
+        return any(known == ip for known, _ in addresses)
 
     def host_addresses(self) -> frozenset[str]:
         """The IP addresses of linked peers, of peers in the topology, and of targets."""
@@ -430,7 +434,9 @@ class Connector:
                     target.due += IPV4_HEAD_START_SECONDS
         if self.plan.is_partial:
             for address in named.keys() & known.keys():
-                self._dial_targets[address].peer = known[address]
+                if self._dial_targets[address].peer not in self._topology.peers:
+                    self._dial_targets[address].peer = known[address]
+            self._configured_peers = {self._dial_targets[address].peer for address in named}
         if not any(self._need(target.peer) is Need.FALLBACK for target in self._dial_targets.values()):
             self._fallback_at = math.inf
         elif self._fallback_at == math.inf:  # the planned links go first, and usually suffice
@@ -446,6 +452,8 @@ class Connector:
             self._planned = planned
             self._emit(TopologyChanged())  # direct paths follow the plan, too
         found |= {at: peer for peer, at in self._discovered.items() if peer not in linked}
+        if self.plan.is_partial:
+            self._known_peers.end_restoring(self._topology.peers, now.mono)
         searched = self._known_peers.to_search(self._is_present, now.mono)
         missed = self.plan.lost_addresses() | {at: peer for peer, at in searched.items()}
         missed |= {at: peer for peer in searched for at in self._announced.get(peer, ())}
@@ -461,7 +469,10 @@ class Connector:
         """The links of the last run are restored, because the kernel may be using them."""
         if peer is None or peer in self._links.up or self._known_peers.is_from_last_run(peer):
             return Need.LINK
-        return self.plan.need(peer)
+        need = self.plan.need(peer)
+        # Such a link may be the spare between two sites.
+        is_spare = need is Need.NONE and peer in self._configured_peers and peer in self.plan.off_rings
+        return Need.FALLBACK if is_spare else need
 
     def _reset_backoff(self, addresses: Iterable[Address]) -> None:
         """These peers are in the topology again: ignore earlier failures."""
@@ -506,13 +517,20 @@ class Connector:
         self._rng.shuffle(due)
         planned = [target for target in due if self._need(target.peer) is Need.LINK]
         if fallbacks := [target for target in due if self._need(target.peer) is Need.FALLBACK]:
-            planned.append(min(fallbacks, key=lambda target: target.due))
+            planned.append(min(fallbacks, key=self._fallback_order))
             self._fallback_at = now.mono + _FALLBACK_INTERVAL
         for target in planned[: self._free_slots()]:
             if not self._dial_limit.take(now.mono):
                 break
             target.dial(now.mono)
             self._emit(Dial(target.address))
+
+    def _fallback_order(self, target: DialTarget) -> tuple[bool, float]:
+        """All targets take turns, but the first attempts go to the most promising."""
+        is_promising = target.peer in self._configured_peers or accepts_connections(
+            self._topology, target.peer
+        )
+        return not is_promising or target.error is not None, target.due
 
     def _due(self, target: DialTarget) -> float:
         return target.due if self._need(target.peer) is Need.LINK else max(target.due, self._fallback_at)

@@ -21,14 +21,23 @@ def discover(topology: Topology, linked: Container[PeerName], port: int) -> dict
     me = topology.me.name
     configured = {name for name in topology.peers if name != me and name not in linked}
     peer_by_address: dict[Address, PeerName] = {}
-    for name, texts in _reported_addresses(topology, configured).items():
-        for text, outbound in texts:
-            address = parse_address(text)
-            if address is None or "%" in address[0]:  # the zone is an interface of another host
-                continue
-            if len(peer_by_address) < MAX_ADDRESSES:
-                peer_by_address.setdefault(address if outbound else (address[0], port), name)
+    reported = _reported_addresses(topology, configured)
+    # Hosts behind one NAT share an IP address. It belongs to the host that was dialled there successfully.
+    for dialled in (True, False):
+        for name, texts in reported.items():
+            for text, outbound in texts:
+                address = parse_address(text) if outbound == dialled else None
+                if address is None or "%" in address[0]:  # the zone is an interface of another host
+                    continue
+                if len(peer_by_address) < MAX_ADDRESSES:
+                    peer_by_address.setdefault(address if outbound else (address[0], port), name)
     return peer_by_address
+
+
+def accepts_connections(topology: Topology, name: PeerName | None) -> bool:
+    """Whether some peer has dialled this peer successfully, so that it is probably not behind NAT."""
+    peer = None if name is None else topology.peers.get(name)
+    return peer is not None and not all(connection.outbound for connection in peer.connections)
 
 
 def _reported_addresses(

@@ -74,6 +74,11 @@ class KnownPeers:
         """Whether this peer was known before our restart and has not connected since."""
         return peer in self._from_last_run
 
+    def end_restoring(self, present: Container[PeerName], mono: float) -> None:
+        """Forget the neighbours of the last run that are ``present``, but have not connected in time."""
+        overdue = {peer for peer in self._from_last_run if self._search_until.get(peer, math.inf) <= mono}
+        self.forget((), {peer for peer in overdue if peer in present})
+
     def next_expiry(self, mono: float) -> float:
         """When the next peer is no longer dialled."""
         return min((until for until in self._search_until.values() if until > mono), default=math.inf)

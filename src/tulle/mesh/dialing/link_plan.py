@@ -4,7 +4,7 @@ A small cluster is a full mesh. In a larger cluster, a *partial mesh*, a host ne
 neighbours (``topology.rings``) and to the hosts with which it exchanges container traffic.
 
 The rings may not fit the underlay: hosts fail, and NAT or firewalls block links. So a host also makes slow
-*fallback* dials: to hosts that the mesh has lost, and to any host while it has too few links. And a link is
+*fallback* dials: to hosts that frames do not reach, and to any host while it has too few links. And a link is
 closed only if working ring links connect its ends, so closing many concurrently cannot split the mesh.
 
 A lost host keeps its place on the rings. So a restart or an outage causes no new links among the others.
@@ -54,6 +54,14 @@ class LinkPlan:
         """The ring neighbours of each host; empty in a full mesh."""
         self._lost_at: dict[PeerName, float] = {}
         self._addresses: dict[PeerName, list[Address]] = {}
+        """Where to look for each host if it gets lost."""
+        self.last_addresses: dict[PeerName, Address] = {}
+        """The address of each host of a partial mesh, even after the search for it has ended."""
+        self.off_rings: Set[PeerName] = frozenset()
+        """The hosts to which working ring links do not connect this host."""
+        self._cut_off: Set[PeerName] = frozenset()
+        """The hosts that gossip reaches and frames do not, if they have room for another link."""
+        self._reviewed = -1
         self._traffic_at: dict[PeerName, float] = {}
         self._unneeded_since: dict[PeerName, float] = {}
         self._lacks_links = False
@@ -72,11 +80,14 @@ class LinkPlan:
         if len(self._hosts) <= self._config.full_mesh_limit:
             self._rings = {}
         elif self._rings.keys() != self._hosts:
-            self._rings = ring_neighbours(self._hosts)
+            self._rings, self._reviewed = ring_neighbours(self._hosts), -1
         current: dict[PeerName, list[Address]] = {}
         for address, host in discovered.items():
             current.setdefault(host, []).append(address)
         self._addresses = {host: at for host, at in self._addresses.items() if host in self._hosts} | current
+        if self.is_partial:
+            kept = self.last_addresses if len(self.last_addresses) <= 2 * MAX_PEERS else {}
+            self.last_addresses = kept | {host: addresses[0] for host, addresses in current.items()}
         working = sum(link.state is LinkState.ESTABLISHED for link in self._links.up.values())
         self._lacks_links = working < MIN_WORKING_LINKS and len(self._links.up) < MAX_FALLBACK_LINKS
 
@@ -87,8 +98,20 @@ class LinkPlan:
         self._traffic_at |= times
         return needs_more
 
-    def expire(self, now: float) -> bool:
-        """Forget old traffic. Returns whether to call ``update``."""
+    def review(self, routed: Set[PeerName], now: float) -> bool:
+        """Follow slow changes. Frames reach the ``routed`` hosts. Returns whether to call ``update``."""
+        before, peers = (self.off_rings, self._cut_off), self._topology.peers
+        if self._reviewed != self._topology.revision:
+            self._reviewed = self._topology.revision
+            self.off_rings = peers.keys() - self._reached_over_rings()
+            self._cut_off = {
+                host
+                for host in self.off_rings - routed
+                if max(len(peers[host].connections), len(self._links.up)) < MAX_FALLBACK_LINKS
+            }
+        return self._expire(now) or before != (self.off_rings, self._cut_off)
+
+    def _expire(self, now: float) -> bool:
         idle = [host for host, at in self._traffic_at.items() if now >= at + KEEP_AFTER_TRAFFIC]
         for host in idle:
             del self._traffic_at[host]
@@ -110,7 +133,7 @@ class LinkPlan:
     def need(self, host: PeerName) -> Need:
         if not self._rings or host in self._rings[self._config.name] or host in self._traffic_at:
             return Need.LINK
-        if self._lacks_links or host not in self._topology.peers:
+        if self._lacks_links or host in self._cut_off or host not in self._topology.peers:
             return Need.FALLBACK
         return Need.NONE
 
@@ -120,7 +143,7 @@ class LinkPlan:
         return {address: host for host in lost for address in self._addresses.get(host, ())}
 
     def surplus_links(self, in_use: Set[PeerName], now: float) -> list[Link]:
-        """The links to close now. The links to the neighbours ``in_use`` carry frames, perhaps as a relay.
+        """The links to close after a ``review``. The links ``in_use`` carry frames, perhaps as a relay.
 
         Only the end that dialled closes a link. If the other end disagrees, it dials, and the link stays.
         """
@@ -132,7 +155,7 @@ class LinkPlan:
         due = {host for host, since in self._unneeded_since.items() if now >= since + KEEP_UNNEEDED} - in_use
         if not due or not self._has_enough_ring_links(self._config.name):
             return []
-        replaceable = filter(self._has_enough_ring_links, due & self._reached_over_rings())
+        replaceable = filter(self._has_enough_ring_links, due - self.off_rings)
         return [self._links.up[host] for host in sorted(replaceable)]
 
     def _working_ring_links(self, host: PeerName) -> set[PeerName]:

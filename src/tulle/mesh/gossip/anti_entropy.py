@@ -55,6 +55,8 @@ class AntiEntropy:
         self._wake = wake
         self._digest_replies: dict[str, DigestReplies] = {}
         self._changed_at: dict[str, float] = {}
+        self.extra_delay = 0.0
+        """Further seconds for which changes are in flight, because of overload."""
 
     def changed(self, channel: str, now: Instant) -> None:
         """The state of this channel has changed."""
@@ -122,7 +124,7 @@ class AntiEntropy:
         if same:
             replies.matches(peer)
             return False
-        quiet = self._changed_at.get(name, -math.inf) < now.mono - IN_FLIGHT_SECONDS
+        quiet = self._changed_at.get(name, -math.inf) < now.mono - IN_FLIGHT_SECONDS - self.extra_delay
         return fine or replies.must_reply(peer, quiet, now.mono)
 
     def _queue(self, link: Link, key: Hashable) -> None:

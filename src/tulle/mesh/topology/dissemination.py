@@ -94,7 +94,7 @@ class TopologyGossip:
         self._send_at = math.inf
         self._sent_at = -math.inf
         self._interval = MIN_INTERVAL_SECONDS
-        self._link_failures = LinkFailures()
+        self.link_failures = LinkFailures()
         self._budget = TokenBucket(BURST_BYTES, BYTES_PER_SECOND)
 
     # -- neighbours --------------------------------------------------------------------------------------
@@ -136,7 +136,7 @@ class TopologyGossip:
 
     def expedite_failure(self, before: PeerSummary | None, after: PeerSummary, now: Instant) -> None:
         """Send the scheduled descriptions early if this change reports a failed link."""
-        if self._link_failures.is_urgent(before, after, now.mono) and self._pending:
+        if self.link_failures.is_urgent(before, after, now.mono) and self._pending:
             soon = max(now.mono + FIRST_DELAY_SECONDS, self._sent_at + URGENT_INTERVAL_SECONDS)
             self._send_at = min(self._send_at, soon)
 

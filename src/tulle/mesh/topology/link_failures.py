@@ -16,6 +16,8 @@ class LinkFailures:
 
     def __init__(self) -> None:
         self._failed_at: dict[tuple[PeerName, PeerName], float] = {}
+        self.count = 0
+        """How many reports were urgent."""
 
     def is_urgent(self, before: PeerSummary | None, after: PeerSummary, now: float) -> bool:
         """Whether a new description reports that frames have stopped on a stable, open connection."""
@@ -31,4 +33,5 @@ class LinkFailures:
         if len(self._failed_at) > _MAX_LINKS:
             self._failed_at.clear()
         self._failed_at |= dict.fromkeys(failed, now)
+        self.count += is_new
         return is_new

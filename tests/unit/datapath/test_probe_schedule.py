@@ -1,0 +1,28 @@
+"""Failed paths share one budget, and a late daemon waits longer for replies."""
+
+import pytest
+
+from tulle.datapath.echo import EchoMonitor
+from tulle.datapath.probe_schedule import RETRIES_PER_SECOND, ProbeSchedule
+
+
+@pytest.mark.parametrize("paths", [10, 200])
+def test_failed_paths_take_turns_within_the_budget(paths: int) -> None:
+    schedule = ProbeSchedule()
+    monitors = [EchoMonitor(0, schedule) for _ in range(paths)]
+    turns = [
+        (step / 10, monitor) for step in range(600) for monitor in monitors if monitor.due_probes(step / 10)
+    ]
+    later = [monitor for at, monitor in turns if at >= 20]
+    assert len(later) == pytest.approx(40 * RETRIES_PER_SECOND, rel=0.02)
+    assert set(later) == set(monitors)
+
+
+def test_timeouts_grow_while_the_daemon_runs_late() -> None:
+    schedule = ProbeSchedule()
+    monitor = EchoMonitor(0, schedule)
+    usual = monitor.timeout()
+    schedule.note_delay(0.4, 1)
+    assert monitor.timeout() > 1
+    schedule.note_delay(0.001, 15)
+    assert monitor.timeout() == usual
