@@ -19,7 +19,8 @@ from lab import Host, Lab, wait_until
 PASSWORD = ("--password", "a long and rather random secret 4711")
 PATIENCE = 240
 MAX_LOAD, MIN_FREE_MB = 60, 6000
-BATCH = 10
+BATCH, CALM_LOAD = 10, 28
+"""Hosts that start together, and the load below which the next batch starts."""
 QUERY = dns.message.make_query("web.tulle.internal", "A")
 
 
@@ -37,9 +38,9 @@ class GrowingCluster:
         """Returns when every host resolves every replica, and the newest replica reaches the first."""
         hosts = self.lab.hosts
         while len(hosts) < size:
-            protect_machine()
+            wait_until(lambda: protect_machine() < CALM_LOAD, PATIENCE, "the load falls", interval=1)
             seeds = hosts[:1]
-            batch = [self.lab.host() for _ in range(min(BATCH, size - len(hosts)) if seeds else 1)]
+            batch = [self.lab.host() for _ in range(min(_batch_size(len(hosts)), size - len(hosts)))]
             for host in batch:
                 host.begin_launch(*self.flags, *seeds)
             with ThreadPoolExecutor(BATCH) as pool:
@@ -94,8 +95,16 @@ class GrowingCluster:
         return cpu_seconds(self.pids[host]), int(fields[9]), int(fields[8])
 
 
-def protect_machine() -> None:
-    """End the benchmark before the machine stops responding."""
+def _batch_size(running: int) -> int:
+    """Every running daemon handles every join on the same CPUs, so the last batches are smaller."""
+    if not running:
+        return 1
+    return BATCH if running < 8 * BATCH else BATCH // 2
+
+
+def protect_machine() -> float:
+    """End the benchmark before the machine stops responding. Returns the load."""
     free_mb = int(Path("/proc/meminfo").read_text().partition("MemAvailable:")[2].split()[0]) / 1000
     if free_mb < MIN_FREE_MB or os.getloadavg()[0] > MAX_LOAD:
         sys.exit(f"stopped: {free_mb:.0f} MB are free, and the load is {os.getloadavg()[0]:.0f}")
+    return os.getloadavg()[0]

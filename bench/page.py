@@ -80,7 +80,7 @@ resolves and releases a name.
 ## Cluster size
 
 Real daemons of an encrypted cluster, with a replica of one service on each host; `fastdp` runs in a trusted
-subnet. Hosts join through the first, ten at a time. Traffic is all that a host's uplink sends, with Ethernet
+subnet. Hosts join through the first, in batches. Traffic is all that a host's uplink sends, with Ethernet
 headers, as the mean of all hosts over 30 s; 1,000 bytes/s are 2.6 GB a month. Failover ends when DNS on up to
 five hosts has only the remaining replicas. Each figure is from one run. All daemons share two cores, so among
 100 hosts, the times are mostly waiting for a CPU.

@@ -15,8 +15,8 @@ PAUSE_SECONDS = 0.1
 """The shortest time between two messages of a channel."""
 
 BULKY_BYTES = 1000
-BULKY_BYTES_PER_SECOND = 1500
-MAX_PAUSE_SECONDS = 10.0
+BULKY_BYTES_PER_SECOND = 600
+MAX_PAUSE_SECONDS = 15.0
 """A channel is bulky if one change takes this many bytes, as in IPAM, which sends its whole ring. That
 grows with the cluster. The pause grows with it, so the work per second does not."""
 
