@@ -1,6 +1,6 @@
 """What is promised of each part, and whether the figures keep it."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 MESH_GOALS = {20: (3, 2), 40: (10, 10)}
@@ -189,27 +189,28 @@ def _trace(result: Any) -> list[Line]:
 
 def _cluster_size(result: Any) -> list[Line]:
     lines = []
-    for transport, (small, medium, large) in result.items():
-        for row, limit in ((small, 1000), (medium, 1000), (large, 1500)):
+    for transport, rows in result.items():
+        for row in rows:
             where = f"`{transport}`, {row['hosts']} hosts"
-            lines.append(_at_most(f"{where}: bytes/s of an idle host", row["idle"]["bytes"], limit))
-            lines.append(
-                _at_most(f"{where}: failover, s", max(row["failover_s"], row["udp_failover_s"]), 2.5)
-            )
-        cpu = large["idle"]["cpu_percent"] / small["idle"]["cpu_percent"]
-        lines += [
-            _at_most(f"{where}: idle CPU time against {small['hosts']} hosts", cpu, 2),
-            _at_most(f"{where}: start until converged, s", large["converged_s"], 600),
-            _at_most(f"{where}: failover of a third, s", large["third_failover_s"], 5),
-            _at_most(f"{where}: packets/s during an outage", large["outage"]["packets"], 60),
-            _at_most(f"{where}: recovery after it, s", large["outage"]["recovered_s"], 15),
-        ]
-        for name, beside in medium["slow_host"].items():
-            what = f"`{transport}`, beside a daemon that is {name}"
-            cost = max(beside[figure] / medium["idle"][figure] for figure in ("cpu_percent", "packets"))
-            lines.append(_at_most(f"{what}: CPU time or packets against idle", cost, 2))
-            lines.append(_at_most(f"{what}: healthy hosts failed over", beside["healthy_failed_over"], 0))
+            lines += [_at_most(f"{where}: {what}", *goal) for what, *goal in _goals_at_size(row, rows[0])]
     return lines
+
+
+def _goals_at_size(row: Any, smallest: Any) -> Iterator[tuple[str, float, float]]:
+    idle = row["idle"]
+    yield "start until converged, s", row["converged_s"], 600
+    yield "bytes/s of an idle host", idle["bytes"], 1000 if row["hosts"] <= 20 else 1500
+    if row is not smallest:
+        yield "idle CPU time against 4 hosts", idle["cpu_percent"] / smallest["idle"]["cpu_percent"], 2
+    yield "failover, s", max(row["failover_s"], row["udp_failover_s"]), 2.5
+    if "outage" in row:
+        yield "failover of a third, s", row["third_failover_s"], 5
+        yield "packets/s during an outage", row["outage"]["packets"], 60
+        yield "recovery after it, s", row["outage"]["recovered_s"], 15
+    for name, beside in row.get("slow_host", {}).items():
+        cost = max(beside[figure] / idle[figure] for figure in ("cpu_percent", "packets"))
+        yield f"one daemon {name}, the others' CPU time or packets against idle", cost, 2
+        yield f"one daemon {name}, healthy hosts failed over", beside["healthy_failed_over"], 0
 
 
 def _scale(result: Any) -> list[Line]:

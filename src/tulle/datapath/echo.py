@@ -90,6 +90,7 @@ class EchoMonitor:
 
     def __init__(self, now: float, schedule: ProbeSchedule | None = None) -> None:
         self._host_schedule = schedule or ProbeSchedule()
+        self.extra_timeout = 0.0
         self.min_retry = 0.0
         """Minimum seconds between probes while the path does not work."""
         self.healthy = False
@@ -258,8 +259,8 @@ class EchoMonitor:
         """Seconds that a reply may take."""
         shortest = max(_MIN_TIMEOUT, 4 * self._host_schedule.own_delay)
         if self.rtt is None:
-            return shortest
-        return min(max(shortest, 3 * self.rtt, 2 * self._slowest), _MAX_TIMEOUT)
+            return shortest + self.extra_timeout
+        return min(max(shortest, 3 * self.rtt, 2 * self._slowest), _MAX_TIMEOUT) + self.extra_timeout
 
     def _update_loss(self, lost: float) -> None:
         if self.healthy:

@@ -34,6 +34,8 @@ class ProbeSchedule:
         self.own_delay = 0.0
         """How late this daemon has recently run. An overloaded host must not blame its peers."""
         self._delay_noted_at = -math.inf
+        self.patience = 0.0
+        """Further seconds for the replies of daemons, while this host is overloaded (``node.hold_down``)."""
 
     def note_delay(self, seconds: float, now: float) -> None:
         """The daemon runs this much later than planned."""

@@ -84,6 +84,8 @@ class LinkLifecycle:
         self._on_up = on_up
         self._on_down = on_down
         self.terminations = 0
+        self.extra_delay = 0.0
+        """Further seconds for a silent peer, while this host is overloaded."""
         self.required_settings: Callable[[], Sequence[RequiredSetting]] = tuple
         self.channel_names: list[str] = []
         """The gossip channels that the handshake announces."""
@@ -218,7 +220,7 @@ class LinkLifecycle:
         """Container frames no longer arrive: ask whether the peer is still there. Only tulle peers reply."""
         if link.hello is not None and link.hello.forwards_topology:
             assert link.peer is not None
-            link.probe(now, self._peer_timeouts.seconds(link.peer))
+            link.probe(now, self._peer_timeouts.seconds(link.peer) + self.extra_delay)
             self._wake_at = min(self._wake_at, link.next_deadline)
             self._wake(link)
 

@@ -51,6 +51,9 @@ PULL_BYTES = 64 * 1024
 REVIEW_SECONDS = 10.0
 """How often a partial mesh looks for links to close."""
 
+_MESSAGES_IN_A_ROW = 5
+"""About as many as a handshake has, or as gossip needs to cross a partial mesh."""
+
 __all__ = ["Mesh", "MeshConfig"]
 
 
@@ -300,10 +303,15 @@ class Mesh:
                 self._lifecycle.close(link, "the address it was made from is gone", now)
         self._connector.local_ips_changed(ips, inside, now)
 
-    def set_hold_down(self, seconds: float) -> None:
-        """This host is overloaded, and handles changes only once in this time."""
-        self._topology_updates.maintenance.hold_down = seconds
-        self._gossip.set_hold_down(seconds)
+    def set_overload(self, hold_down: float, patience: float) -> None:
+        """Handle changes only every ``hold_down`` seconds, and expect each message ``patience`` later.
+
+        Timeouts cause handshakes and transfers of whole states, which would increase the overload.
+        """
+        self._topology_updates.maintenance.hold_down = hold_down
+        extra_delay = _MESSAGES_IN_A_ROW * patience
+        self._lifecycle.extra_delay = self._connector.extra_delay = extra_delay
+        self._gossip.set_extra_delay(extra_delay)
 
     def forget_peer(self, peer: PeerName) -> None:
         """This peer was removed from the cluster: do not dial it after a restart."""

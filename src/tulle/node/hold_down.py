@@ -43,6 +43,11 @@ class HoldDown:
         """The minimum time between two batches; 0 on a host with enough CPU time."""
         if self._noted_at < self._suspended_at + _FAILOVER_SECONDS:
             return 0.0
+        return self.patience
+
+    @property
+    def patience(self) -> float:
+        """The same during a failover, too: further seconds to wait for other daemons."""
         return MAX_SECONDS * max(0.0, self._late_share - _TOLERATED_SHARE) / (1 - _TOLERATED_SHARE)
 
     @property

@@ -154,7 +154,8 @@ class Node:
         self._sleeve.schedule.note_delay(seconds, now.mono)
         # In a small cluster, batches would save little.
         self._hold_down.note_delay(seconds if self.mesh.is_partial else 0.0, now.mono)
-        self.mesh.set_hold_down(self._hold_down.seconds)
+        self.mesh.set_overload(self._hold_down.seconds, self._hold_down.patience)
+        self._sleeve.schedule.patience = self._hold_down.patience
 
     def relayed(self, pairs: Set[tuple[ShortId, ShortId]], now: Instant) -> None:
         """The sleeve has sent frames over relays, with these pairs of source and destination."""

@@ -38,7 +38,9 @@ def picture(
     up = LinkUp(LINK, PEER, remote_ip, "10.0.0.1", True, 5, names, key, trusted, True)
     both.link_up(up, None if short_id is None else ShortId(short_id), NOW)
     both.collect(NOW.later(GRACE))
-    mesh: Any = SimpleNamespace(self_name=ME, short_ids={}, peers=dict, routes=None, claims_generation=0)
+    mesh: Any = SimpleNamespace(
+        self_name=ME, short_ids={}, peers=dict, routes=None, claims_generation=0, placeholders=()
+    )
     return view_of(mesh, both, {}, DIRECT_PATHS)
 
 
@@ -88,7 +90,9 @@ def test_relays_get_what_the_daemon_has_encrypted_for_the_last_host() -> None:
     )
     both.choices[LINK].works("wireguard", NOW.mono)
     both.choices[LINK].chosen = "wireguard"
-    mesh: Any = SimpleNamespace(self_name=ME, short_ids={}, peers=dict, routes=None, claims_generation=0)
+    mesh: Any = SimpleNamespace(
+        self_name=ME, short_ids={}, peers=dict, routes=None, claims_generation=0, placeholders=()
+    )
     both.collect(NOW)
     seen = view_of(mesh, both, {}, {})
     inside = Hop(inside_address(key), inside_address(b"a" * 32))

@@ -107,6 +107,8 @@ class Connector:
         self._links = links
         self._emit = emit
         self.plan = LinkPlan(config, topology, links)
+        self.extra_delay = 0.0
+        """Further seconds before each fallback dial, and for the other end to dial, during overload."""
         self._planned = self.plan.planned()
         self._configured_peers: Set[PeerName | None] = frozenset()
         self._fallback_at = math.inf
@@ -467,6 +469,8 @@ class Connector:
 
     def _need(self, peer: PeerName | None) -> Need:
         """The links of the last run are restored, because the kernel may be using them."""
+        if peer in self._links.up and self.extra_delay:
+            return Need.NONE  # a silent link is probably only slow
         if peer is None or peer in self._links.up or self._known_peers.is_from_last_run(peer):
             return Need.LINK
         need = self.plan.need(peer)
@@ -493,7 +497,7 @@ class Connector:
 
     def _delay_for_higher_name(self) -> float:
         if self.plan.is_partial:
-            return DIAL_DELAY_SECONDS
+            return DIAL_DELAY_SECONDS + self.extra_delay
         of_all = DIAL_DELAY_SECONDS_PER_PEER * len(self._topology.peers)
         return min(DIAL_DELAY_SECONDS + of_all, MAX_DIAL_DELAY_SECONDS)
 
@@ -533,7 +537,11 @@ class Connector:
         return not is_promising or target.error is not None, target.due
 
     def _due(self, target: DialTarget) -> float:
-        return target.due if self._need(target.peer) is Need.LINK else max(target.due, self._fallback_at)
+        return (
+            target.due
+            if self._need(target.peer) is Need.LINK
+            else max(target.due, self._fallback_at + self.extra_delay)
+        )
 
     def _schedule(self, now: Instant) -> None:
         self._refresh_at = min(self._refresh_at, self._known_peers.next_expiry(now.mono))

@@ -45,8 +45,6 @@ COMPARE_DELAY_SECONDS = 2.0
 digests; by then, the changes that came with a new link have arrived.
 """
 
-_USUAL_HOPS = 5
-
 MAX_PAYLOAD = 10 * 1024 * 1024 - 1024
 MAX_UNKNOWN_CHANNELS = 16
 MAX_CHANNEL_NAME = 64
@@ -184,9 +182,9 @@ class GossipRouter:
             self._period_at, self._compare_at, self._coalescing.next_deadline(), self._backup_copies.due
         )
 
-    def set_hold_down(self, seconds: float) -> None:
-        """Changes may take this much longer per hop. Comparing digests meanwhile would send whole states."""
-        self._anti_entropy.extra_delay = _USUAL_HOPS * seconds
+    def set_extra_delay(self, seconds: float) -> None:
+        """Changes may take this much longer. Comparing digests meanwhile would send whole states."""
+        self._anti_entropy.extra_delay = seconds
 
     def topology_changed(self, now: Instant) -> None:
         """Compare digests with neighbours soon."""

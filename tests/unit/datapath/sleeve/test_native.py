@@ -92,11 +92,10 @@ def test_a_path_is_not_asked_at_first_while_another_way_is_tried_or_works() -> N
     for end in wire.ends:
         end.transport.stand_by(LINK, True, wire.now)
         assert "not tested" in end.transport.status(LINK).reason
-    wire.run(20)
+    wire.run(2)
+    assert None not in targets_of(wire), "relayed frames need it"
+    wire.run(18)
     assert 0 < wire.datagrams < 10
-    assert targets_of(wire)[1] is None
-    wire.run(20)
-    assert None not in targets_of(wire)
 
 
 def test_the_end_that_does_not_know_where_to_ask_is_told_though_the_other_has_a_better_way() -> None:
