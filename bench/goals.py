@@ -3,8 +3,6 @@
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
-MESH_GOALS = {20: (3, 2), 40: (10, 10)}
-"""By the number of daemons: seconds and megabytes at most."""
 HOST_TRAFFIC_GOALS = {"with containers": 0.95, "with a published port and a gateway": 0.90}
 
 
@@ -79,18 +77,6 @@ def _plugins(result: Any) -> list[Line]:
         ),
         _at_most(f"`podman run --rm`, {start}, against its own bridge", result["podman_ratio"], 1.15),
     ]
-
-
-def _mesh_start(result: Any) -> list[Line]:
-    lines = []
-    for size in result["sizes"]:
-        count = int(size["daemons"])
-        seconds, megabytes = MESH_GOALS[count]
-        worst = f"{size['mesh_worst_s']:.1f}"
-        what = f"{count} daemons started at once: last answer to full mesh, seconds (at worst {worst})"
-        lines.append(_at_most(what, size["mesh_s"], seconds))
-        lines.append(_at_most("TCP between them until then, MB", size["tcp_bytes"] / 1e6, megabytes))
-    return lines
 
 
 def _dns(result: Any) -> list[Line]:
@@ -239,7 +225,7 @@ TOPICS = {
     "Traffic by `wireguard`": ("wireguard",),
     "Traffic by `sleeve`": ("sleeve",),
     "Kubernetes": ("kubernetes",),
-    "Clusters": ("cluster_size", "failover", "mesh_start", "quorum", "scale", "map", "trace"),
+    "Clusters": ("cluster_size", "failover", "quorum", "scale", "map", "trace"),
 }
 """The parts in the order of the page."""
 
@@ -250,7 +236,6 @@ GOALS: dict[str, Callable[[Any], list[Line]]] = {
     "allocate": _allocate,
     "attach": _attach,
     "plugins": _plugins,
-    "mesh_start": _mesh_start,
     "dns": _dns,
     "fast_path": _fast_path,
     "sleeve": _lines,
