@@ -400,6 +400,9 @@ class Node:
                 self._state.peers_gone(names, now)
                 self.multicast.channel.peers_gone(names)
                 self._topology_changed(now)
+                # A revoked host stays in the topology until its last link has closed, and then seems lost.
+                for peer in self._routing.former_members.intersection(names):
+                    self.forget_host(peer)
 
     def _handle_transport_events(self, now: Instant) -> int:
         """Returns how many events concern the other parts, which are asked again then."""
