@@ -34,6 +34,7 @@ def find_problems(report: Report) -> list[str]:
         # this host is not a member, so the missing connections are not the other hosts' problem
         return problems
     problems += _about_connections(report)
+    problems += _about_routes(report)
     problems += _about_fragments(report)
     problems += _about_members(report)
     problems += _about_domains(report)
@@ -202,6 +203,20 @@ def about_paths(report: Report) -> list[str]:
     if lossy:
         problems.append(f"the underlay loses packets: {some_of(lossy)}")
     return problems
+
+
+def _about_routes(report: Report) -> list[str]:
+    """Hosts that gossip reaches and frames do not. In a partial mesh, no connection may show that."""
+    router = report.router
+    routed = {route.dest for route in router.unicast_routes}
+    routed |= {path.peer for path in router.direct_paths if path.state == "direct"}
+    reported = {connection.peer for connection in router.connections}
+    reported |= {host.name for host in router.unreachable}
+    failed = {peer.name for peer in router.peers if peer.connections} - routed - reported
+    hosts = [peer.nick_name or peer.name for peer in router.peers if peer.name in failed]
+    if not hosts or not router.idle_peers:
+        return []
+    return [f"no frames get through to {some_of(hosts)}; `tulle status connections` there shows the reason"]
 
 
 def _about_fragments(report: Report) -> list[str]:

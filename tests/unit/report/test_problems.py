@@ -379,3 +379,14 @@ def test_an_open_network_with_a_public_address_is_no_problem_but_says_so() -> No
     assert second.startswith("Open: ")
     assert "203.0.113.7, TCP port 6783" in second
     assert "`tulle cluster encrypt` authenticates" in second
+
+
+def test_a_failed_host_without_a_connection_is_a_problem() -> None:
+    report = recorded("three-peers")
+    idle, failed = (peer for peer in report.router.peers if peer.name != report.router.name)
+    partial = msgspec.structs.replace(report.router, connections=[], idle_peers=[idle.name])
+    assert find_problems(msgspec.structs.replace(report, router=partial)) == []
+    routes = [route for route in partial.unicast_routes if route.dest != failed.name]
+    blocked = msgspec.structs.replace(partial, unicast_routes=routes)
+    (problem,) = find_problems(msgspec.structs.replace(report, router=blocked))
+    assert problem.startswith(f"no frames get through to {failed.nick_name};")
