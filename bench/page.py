@@ -82,8 +82,7 @@ resolves and releases a name.
 Real daemons of an encrypted cluster, with a replica of one service on each host; `fastdp` runs in a trusted
 subnet. Hosts join through the first, in batches. Traffic is all that a host's uplink sends, with Ethernet
 headers, as the mean of all hosts over 30 s; 1,000 bytes/s are 2.6 GB a month. Failover ends when DNS on up to
-five hosts has only the remaining replicas. Each figure is from one run. All daemons share two cores, so among
-100 hosts, the times are mostly waiting for a CPU.
+five hosts has only the remaining replicas. Each figure is from one run. All daemons share two cores.
 
 {cluster_size}
 ### Large clusters
@@ -336,7 +335,7 @@ def _cluster_size(entry: Results) -> tuple[Cells, list[Cells]]:
         "recovery after that, s": lambda row: row.get("outage", {}).get("recovered_s", ""),
     }
     rows = [(name, *(str(read(row)) for row in runs.values())) for name, read in measures.items()]
-    return ("Transport, hosts", *runs), rows
+    return ("Transport, hosts", *runs), [row for row in rows if any(row[1:])]
 
 
 def _clusters(entry: Results) -> tuple[Cells, list[Cells]]:
