@@ -17,7 +17,7 @@ def _start(
     for number in range(1, count + 1):
         others = [other for other in range(1, count + 1) if other != number]
         targets = others if full_lists else [1] * (number != 1)
-        cluster.start(number, *targets, establish=lambda peer: transport)
+        cluster.start(number, *targets, establish=lambda peer: transport, full_mesh_limit=count)
     return cluster
 
 
@@ -59,6 +59,14 @@ def test_a_quiet_network_stays_quiet() -> None:
     cluster.run(60)
     assert cluster.network.total_bytes - before < 3 * MEGABYTE
     assert cluster.is_full_mesh()
+
+
+def test_forty_hosts_in_a_partial_mesh() -> None:
+    cluster = Cluster()
+    for number in range(1, 41):
+        cluster.start(number, *[1] * (number != 1))
+    cluster.run_until(lambda: cluster.sees_all() and cluster.agrees(), limit=8)
+    assert cluster.network.total_bytes < 5 * MEGABYTE
 
 
 def test_forty_hosts() -> None:

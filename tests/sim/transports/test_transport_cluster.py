@@ -58,6 +58,7 @@ def test_any_combination_of_blocked_ports(seed: int) -> None:
                     cluster.block([pair], port)
             elif what == (VXLAN_PORT,):
                 cluster.block([pair], VXLAN_PORT)
+        cluster.use_all_paths()
         cluster.run_until(cluster.all_talk, 8)
         cluster.run(3)
         assert cluster.all_talk()

@@ -25,6 +25,7 @@ from tulle.datapath.sleeve.commands import (
 from tulle.datapath.sleeve.transport import SleeveTransport
 from tulle.datapath.tables import ShortId, Tables, TransportKind
 from tulle.datapath.tap_frame import ECHO_ETHERTYPE, ControlFrame, Delivery, decode
+from tulle.datapath.traffic_report import TrafficReport
 from tulle.datapath.vxlan import VxlanTransport
 from tulle.events import Log
 from tulle.instant import Instant
@@ -152,6 +153,11 @@ class Cluster:
                 return False
             at = following
         raise RecursionError("a frame circles")
+
+    def use_all_paths(self) -> None:
+        """Report traffic between all hosts: idle paths are probed only rarely."""
+        for host in self.all:
+            host.node.traffic_seen(TrafficReport(partners=frozenset(host.tables.routes)), self.now)
 
     def all_talk(self) -> bool:
         return all(self.talk(one, other) and self.talk(other, one) for one, other in self.pairs())
