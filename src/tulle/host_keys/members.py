@@ -168,7 +168,11 @@ def compute_view(sets: MemberSets, statements: Statements, seniority: Seniority)
     descriptions = {statement.signer: host for statement, host in spoken}
     admissions = contents(statements, ADMISSION, Admission)
     revocations = contents(statements, REVOCATION, Revocation)
-    hosts = {statement.slot: KnownHost(PeerName(content.name), "") for statement, content in admissions}
+    hosts = {
+        statement.slot: KnownHost(PeerName(content.name), "")
+        for statement, content in admissions
+        if statement.slot not in descriptions
+    }
     hosts |= {
         statement.slot: KnownHost(PeerName(content.name), content.nickname)
         for statement, content in revocations
@@ -236,7 +240,7 @@ def _gone(
     spoke = {signed.signer: signed.version for signed, _ in spoken}
     again: dict[bytes, int] = {}
     for statement, admission in admissions:
-        if statement.signer in members:
+        if admission.removals and statement.signer in members:
             again[statement.slot] = max(again.get(statement.slot, 0), admission.removals)
     removed = {
         signed.slot

@@ -111,6 +111,7 @@ class Statements:
 
     def __init__(self) -> None:
         self.all: dict[Slot, Statement] = {}
+        self._by_kind: dict[int, dict[Slot, Statement]] = {}
         self.bytes_of: dict[bytes, int] = {}
         """The bytes of the statements of each signer."""
         self._removal_bytes_of: Counter[bytes] = Counter()
@@ -120,7 +121,7 @@ class Statements:
         return len(self.all)
 
     def of(self, kind: int) -> list[Statement]:
-        return [statement for place, statement in self.all.items() if place.kind == kind]
+        return list(self._by_kind.get(kind, {}).values())
 
     def is_newer(self, statement: Statement) -> bool:
         """Whether it is later than the stored statement, or there is none."""
@@ -142,14 +143,16 @@ class Statements:
 
     def put(self, statement: Statement) -> None:
         """Store it, and remove the statement that it replaces."""
-        self.drop(statement.place)
-        self.all[statement.place] = statement
+        place = statement.place
+        self.drop(place)
+        self.all[place] = self._by_kind.setdefault(place.kind, {})[place] = statement
         self._count(statement, statement.size)
 
     def drop(self, place: Slot) -> None:
         """Remove the statement for this slot."""
         old = self.all.pop(place, None)
         if old is not None:
+            del self._by_kind[place.kind][place]
             self._count(old, -old.size)
 
     def _count(self, statement: Statement, size: int) -> None:

@@ -30,7 +30,7 @@ from tulle.host_keys.statement import (
     encode,
     sign,
 )
-from tulle.host_keys.statement_contents import action_id
+from tulle.host_keys.statement_contents import Admission, action_id, read
 from tulle.instant import Instant
 from tulle.mesh.channel import Broadcast, Keys, Outgoing
 from tulle.mesh.peername import format_name
@@ -165,6 +165,7 @@ class StatementStore:
 
     def put(self, statement: Statement) -> None:
         """Store a statement that is new and has a valid signature."""
+        extended = self._extended_sets(statement)
         if statement.kind == ADMISSION and statement.place in self._statements.all:
             self._admitted = frozenset()
         self._statements.put(statement)
@@ -172,8 +173,25 @@ class StatementStore:
         if statement.kind in (REVOCATION, REMOVAL):
             self.seniority.learn_action(statement.place, self.now.wall)
         self.changed(sets=statement.kind in (ADMISSION, REVOCATION))
+        self._sets = extended or self._sets
         while self._statements.bytes > MAX_BYTES:
             self._drop_all_of(max(self._statements.bytes_of, key=self.seniority.rank))
+
+    def _extended_sets(self, statement: Statement) -> MemberSets | None:
+        """The members after a new admission that concerns only its own host. None: compute them all."""
+        sets, stored, key = self._sets, self._statements, statement.slot
+        if (
+            sets is None
+            or statement.kind != ADMISSION
+            or statement.place in stored.all
+            or self.of(REVOCATION)
+        ):
+            return None
+        if key in sets.known:
+            return sets
+        if statement.signer not in sets.known or key in stored.bytes_of or read(statement, Admission) is None:
+            return None
+        return sets._replace(known=sets.known | {key}, members=sets.members | {key})
 
     def make_statement(
         self, kind: int, slot: bytes, body: bytes, version: int = 0, signer: HostKey | None = None
@@ -237,7 +255,10 @@ class StatementStore:
     def learn(self) -> None:
         """Remember when hosts have joined."""
         seniority = self.seniority
-        if seniority.learn(self.view.descriptions, self.now):
+        view = self.view
+        # Seniority only decides between revocations, and between keys that have the same peer ID.
+        has_conflicts = bool(self.of(REVOCATION)) or len(view.keys) < len(view.present)
+        if seniority.learn(view.descriptions, self.now) and has_conflicts:
             self.changed(sets=True)
         self.events += seniority.events
         seniority.events.clear()
@@ -257,7 +278,7 @@ class StatementStore:
 
     def known(self, statements: Iterable[Statement]) -> Keys:
         """The keys of these statements, limited to the slots for which this host stores a statement."""
-        return frozenset(statement.place for statement in statements) & self._statements.all.keys()
+        return frozenset(self._statements.all.keys() & {statement.place for statement in statements})
 
     def _is_old_password(self, statement: Statement) -> bool:
         known = self.view.password if statement.kind == PASSWORD else None
