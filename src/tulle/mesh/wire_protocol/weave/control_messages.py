@@ -28,8 +28,10 @@ MAX_CHANNEL_NAME = 128
 MAX_REASON = 1024
 """Maximum bytes of the reason in a ``CloseReason``."""
 
-_ROUTED = (gob.STRING, gob.UINT, gob.BYTES)
-_ADDRESSED = (gob.STRING, gob.UINT, gob.UINT, gob.BYTES)
+_HEADER = (gob.STRING, gob.UINT, gob.UINT)
+"""The values before a payload: channel, source and, in a unicast, destination."""
+_MAX_HEADER = 1024
+_CACHED_HEADERS = 2048
 _FEATURES = gob.Map(gob.STRING, gob.STRING)
 
 
@@ -57,11 +59,11 @@ def encode_message(message: Message) -> bytes:
         case Control(transport, tag, payload):
             return bytes((CONTROL, transport, tag)) + payload
         case GossipMessage(channel, src, payload):
-            return bytes((GOSSIP,)) + _encode(_ROUTED, channel, src, payload)
+            return bytes((GOSSIP,)) + _encode_header(channel, src) + gob.encode((gob.BYTES, payload))
         case BroadcastMessage(channel, src, payload):
-            return bytes((BROADCAST,)) + _encode(_ROUTED, channel, src, payload)
+            return bytes((BROADCAST,)) + _encode_header(channel, src) + gob.encode((gob.BYTES, payload))
         case UnicastMessage(channel, src, dst, payload):
-            return bytes((UNICAST,)) + _encode(_ADDRESSED, channel, src, dst, payload)
+            return bytes((UNICAST,)) + _encode_header(channel, src, dst) + gob.encode((gob.BYTES, payload))
 
 
 def encode_bare_control(message: Control) -> bytes:
@@ -77,14 +79,11 @@ def decode_message(body: bytes) -> Message | None:
     if tag == HEARTBEAT:
         return Heartbeat()
     if tag == GOSSIP:
-        channel, src, payload = gob.decode(rest, *_ROUTED)
-        return GossipMessage(_channel(channel), _peer(src), payload)
+        return GossipMessage(*_decode(rest, 2))
     if tag == BROADCAST:
-        channel, src, payload = gob.decode(rest, *_ROUTED)
-        return BroadcastMessage(_channel(channel), _peer(src), payload)
+        return BroadcastMessage(*_decode(rest, 2))
     if tag == UNICAST:
-        channel, src, dst, payload = gob.decode(rest, *_ADDRESSED)
-        return UnicastMessage(_channel(channel), _peer(src), _peer(dst), payload)
+        return UnicastMessage(*_decode(rest, 3))
     if tag == CONTROL:
         if len(rest) < 2:
             raise BadMessage("a control message is too short")
@@ -98,8 +97,23 @@ def decode_message(body: bytes) -> Message | None:
     return None
 
 
-def _encode(kinds: tuple[gob.Type, ...], *values: Any) -> bytes:
-    return gob.encode(*zip(kinds, values, strict=True))
+@lru_cache(maxsize=_CACHED_HEADERS)
+def _encode_header(*values: object) -> bytes:
+    return gob.encode(*zip(_HEADER, values, strict=False))
+
+
+def _decode(data: bytes, fields: int) -> tuple[Any, ...]:
+    """The ``fields`` of the header, and the payload. Headers repeat, so they are parsed once."""
+    header, payload = gob.split(data, fields)
+    if len(header) > _MAX_HEADER:
+        raise BadMessage("a gossip channel has an overlong name")
+    return *_decode_header(header, fields), *gob.decode(payload, gob.BYTES)
+
+
+@lru_cache(maxsize=_CACHED_HEADERS)
+def _decode_header(header: bytes, fields: int) -> tuple[Any, ...]:
+    channel, *peers = gob.decode(header, *_HEADER[:fields])
+    return _channel(channel), *map(_peer, peers)
 
 
 def _channel(name: str) -> str:

@@ -44,7 +44,7 @@ error, also int instead of uint. Decoding raises BadMessage and nothing else. En
 fit its schema raises ValueError, TypeError or OverflowError.
 """
 
-from tulle.mesh.wire_protocol.weave.gob.decoder import Decoder, Encoded, decode
+from tulle.mesh.wire_protocol.weave.gob.decoder import Decoder, Encoded, decode, split
 from tulle.mesh.wire_protocol.weave.gob.encoder import Encoder, body, encode
 from tulle.mesh.wire_protocol.weave.gob.schema import (
     BOOL,
@@ -76,4 +76,5 @@ __all__ = [
     "body",
     "decode",
     "encode",
+    "split",
 ]

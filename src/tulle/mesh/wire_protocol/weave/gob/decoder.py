@@ -85,6 +85,18 @@ def decode(data: bytes, *kinds: Type) -> list[Any]:
     return values
 
 
+def split(data: bytes, count: int) -> tuple[bytes, bytes]:
+    """Cut a stream of basic values after the first ``count``, without decoding them. Raises BadMessage."""
+    end = 0
+    try:
+        for _ in range(count):
+            size, start = read_uint(data, end)
+            end = start + size
+    except IndexError:
+        raise BadMessage(_TRUNCATED) from None
+    return data[:end], data[end:]
+
+
 @lru_cache(maxsize=128)
 def _top_level_reader(kind: Plain, number: int, definitions: tuple[bytes, ...]) -> Read:
     """Cached for all streams, because peers repeat the same definitions in every message."""
