@@ -52,6 +52,10 @@ IDLE = "idle"
 _LATE_SECONDS = 1.0
 """If ``tick`` is this late, the host is overloaded, and data from peers may be waiting unread."""
 
+_CUT_OFF_SECONDS = 20.0
+"""Additional time if all neighbours in a partial mesh are silent. Closing links would open no other route,
+and would make this host forget the state of the whole cluster, and fetch it again."""
+
 
 class LinkLifecycle:
     """Opens and closes connections. ``on_up`` and ``on_down`` are called when a link comes up or goes
@@ -233,7 +237,7 @@ class LinkLifecycle:
             if now.mono < link.next_deadline or link.id not in self._links.all:
                 continue
             if link.timed_out(now):
-                if not (late and link.extend(now)):
+                if not self._extend(link, late, now):
                     self._expire(link, now)
             else:
                 was_silent = link.silent
@@ -384,6 +388,12 @@ class LinkLifecycle:
         return len(self._links.up) < self._config.conn_limit
 
     # -- closing -----------------------------------------------------------------------------------------
+
+    def _extend(self, link: Link, is_late: bool, now: Instant) -> bool:
+        """Give a silent peer more time if the cause is probably on this host. Returns whether it gets any."""
+        if link.is_up and self._connector.plan.is_partial and not self._links.not_stale:
+            return link.extend(now, _CUT_OFF_SECONDS)
+        return (is_late or self.extra_delay > 0) and link.extend(now)
 
     def _expire(self, link: Link, now: Instant) -> None:
         if link.state is LinkState.HANDSHAKE:

@@ -58,6 +58,8 @@ class TopologyUpdates:
         self._initial_sync = InitialSync(links)
         self._digest_replies = DigestReplies()
         self._cached_digest = (-1, b"")
+        self._was_cut_off = False
+        """Whether all our links have failed. The others may have forgotten us, although we remember them."""
 
     def link_up(self, link: Link, now: Instant) -> None:
         """There is a new link. A peer that was unreachable or has restarted receives the complete state of
@@ -74,7 +76,8 @@ class TopologyUpdates:
         )
         self._topology.connect(ConnectionSummary(name, encode_address(link.remote), link.outbound, False))
         self._topology_gossip.neighbour_up(name, now)
-        if new or restarted:
+        if new or restarted or self._was_cut_off:
+            self._was_cut_off = False
             self._initial_sync.plan(link, now)
             self._send_initial_state(now)
         if met and not hello.forwards_topology:
@@ -96,6 +99,7 @@ class TopologyUpdates:
         before = self._topology.me
         if self._topology.set_established(peer, established):
             self._self_changed(now)
+            self._was_cut_off |= not any(link.established for link in self._topology.me.connections)
             self._topology_gossip.expedite_failure(before, self._topology.me, now)
 
     def receive(self, link: Link, payload: bytes, native_format: bool, now: Instant) -> None:

@@ -175,12 +175,12 @@ class Link:
         self._silent_at = min(self._silent_at, now.mono + SILENT_SECONDS)
         self.queue.add_message(HeartbeatRequest())
 
-    def extend(self, now: Instant) -> bool:
+    def extend(self, now: Instant, seconds: float = EXTRA_SECONDS) -> bool:
         """Extend the peer's timeout, once per period of silence. Returns False if it was already extended."""
         if self._extended_at >= self.last_heard:
             return False
         self._extended_at = now.mono
-        self._deadline = now.mono + EXTRA_SECONDS
+        self._deadline = now.mono + seconds
         return True
 
     def tick(self, now: Instant) -> None:
