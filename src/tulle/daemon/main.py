@@ -101,6 +101,7 @@ async def _run(options: LaunchOptions, background: bool) -> None:
     workers = _start_threads()
     asyncio.get_running_loop().set_exception_handler(_log_problem)
     gc.freeze()  # exclude imported modules from garbage collection
+    gc.set_threshold(10_000)  # by default, each rebuilt table of a large cluster starts a collection
     gc.enable()
     ready = asyncio.Event()
     life = asyncio.ensure_future(

@@ -1,5 +1,7 @@
 """Gossips the version of tulle that each peer runs."""
 
+from functools import lru_cache
+
 from tulle.mesh.peername import PeerName
 from tulle.node.peer_values import PeerValues
 
@@ -24,14 +26,18 @@ class PeerVersions(PeerValues):
 
         None: it has not announced anything since its start, like Weave Net.
         """
-        version = self.version_of(peer)
-        parts = version.split(".")[:2]
-        if not version:
-            return None
-        is_recent = all(map(str.isdecimal, parts)) and tuple(map(int, parts)) >= _GATEWAYS_SINCE
-        return is_recent and not version.endswith(WITHOUT_EBPF)
+        return _shares_gateways(self.version_of(peer))
 
     def version_of(self, peer: PeerName) -> str:
         """The version of a peer; "" if it has announced none, or one that cannot be printed."""
         text = (self.value_of(peer) or b"").rstrip(b"\0").decode(errors="replace")
         return text if text.isprintable() else ""
+
+
+@lru_cache(maxsize=16)
+def _shares_gateways(version: str) -> bool | None:
+    if not version:
+        return None
+    parts = version.split(".")[:2]
+    is_recent = all(map(str.isdecimal, parts)) and tuple(map(int, parts)) >= _GATEWAYS_SINCE
+    return is_recent and not version.endswith(WITHOUT_EBPF)
