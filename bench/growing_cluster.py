@@ -45,6 +45,7 @@ class GrowingCluster:
                 host.begin_launch(*self.flags, *seeds)
             with ThreadPoolExecutor(BATCH) as pool:
                 list(pool.map(self._add_replica, batch))
+            print(f"{time.strftime('%T')}: {len(hosts)} hosts, load {protect_machine():.0f}", flush=True)
         self.wait_for_answers(hosts, hosts, pause=1)
         assert self.replicas[hosts[-1]].pings(self.addresses[hosts[0]], wait=PATIENCE)
 

@@ -210,6 +210,9 @@ def _delay_parents(tables: Tables, before: Mapping[ShortId, Tree], now: float) -
     trees = {}
     for source, tree in tables.trees.items():
         last = before.get(source, tree)
+        if last.parent == tree.parent and last.children == tree.children:
+            trees[source] = last
+            continue
         changed = last.parent is not None and not tables.same_neighbour(last.parent, tree.parent)
         valid_from = now + PARENT_DELAY if changed else last.valid_from
         trees[source] = tree if tree.valid_from == valid_from else replace(tree, valid_from=valid_from)

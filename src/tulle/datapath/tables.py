@@ -116,6 +116,12 @@ class Tables:
             return self.same_neighbour(source, neighbour)
         return now >= tree.valid_from and self.same_neighbour(tree.parent, neighbour)
 
+    def remote_ips(self) -> set[str]:
+        """The addresses of all hops and parents."""
+        addresses = {hop.remote_ip for hops in (self.direct, self.routes) for hop in hops.values()}
+        addresses |= {hop.remote_ip for tree in self.trees.values() for _, hop in tree.children}
+        return addresses | {tree.parent for tree in self.trees.values() if isinstance(tree.parent, str)}
+
     def translated(self, hop: Callable[[Hop], Hop | None]) -> "Tables":
         """These tables with other hops and parents, and without the entries for which ``hop`` returns
         None."""
@@ -170,7 +176,11 @@ def diff(old: Tables, new: Tables) -> Change:
     return Change(
         set_direct={key: hop for key, hop in new.direct.items() if old.direct.get(key) != hop},
         set_routes={key: hop for key, hop in new.routes.items() if old.routes.get(key) != hop},
-        set_trees={key: tree for key, tree in new.trees.items() if old.trees.get(key) != tree},
+        set_trees={
+            key: tree
+            for key, tree in new.trees.items()
+            if (before := old.trees.get(key)) is not tree and before != tree
+        },
         self_id=new.self_id if new.self_id != old.self_id else None,
         drop_trees=tuple(key for key in old.trees if key not in new.trees),
         drop_routes=tuple(key for key in old.routes if key not in new.routes),

@@ -98,7 +98,7 @@ class Mesh:
             rng,
             emit,
             wake,
-            on_change=self._connector.refresh_soon,
+            on_change=self._connector.topology_changed,
         )
         self._lifecycle = LinkLifecycle(
             config,
@@ -352,6 +352,11 @@ class Mesh:
     def claims_generation(self) -> int:
         """Changes whenever a peer reports that other connections carry container frames."""
         return self._topology.graph.claims_generation
+
+    @property
+    def hosts_state(self) -> tuple[object, ...]:
+        """Changes with the peers, which of them are reachable, and our own actual and desired links."""
+        return self._topology.hosts_revision, self.routes.unicast_all.keys(), self._plan.planned()
 
     @property
     def short_ids(self) -> Mapping[int, PeerName]:

@@ -133,6 +133,10 @@ class NodeDatapath:
             self.routing.stale |= self.transports.short_id_changed(link, short_id, now)
         self._update_short_ids()
         self.direct_paths.topology_changed(self._short_ids, now)
+        self.links_changed(now)
+
+    def links_changed(self, now: Instant) -> None:
+        """Links between any hosts have changed."""
         self.monitoring.topology_changed(now)
         self.routing.topology_changed(now)
 

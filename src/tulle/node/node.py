@@ -103,6 +103,7 @@ class Node:
         self._others_due = -math.inf
         """When a part other than the transports has something to do; -inf: it may have something now."""
         self._hold_down = HoldDown()
+        self._hosts_state: object = None
         for channel in (
             parts.ipam,
             parts.names,
@@ -395,6 +396,8 @@ class Node:
                 self.keep(known_peers_record(peers))
             case ShortIdChanged(short_id):
                 self._own_short_id(ShortId(short_id), now)
+            case TopologyChanged() if self.mesh.hosts_state == self._hosts_state:
+                self._datapath.links_changed(now)
             case TopologyChanged():
                 self._topology_changed(now)
             case PeersGone(names):
@@ -417,6 +420,7 @@ class Node:
         self._datapath.own_short_id(short_id, now)
 
     def _topology_changed(self, now: Instant) -> None:
+        self._hosts_state = self.mesh.hosts_state
         self._departures.changed |= bool(self._departures.left)
         self._state.topology_changed(now)
         self._datapath.topology_changed(now)

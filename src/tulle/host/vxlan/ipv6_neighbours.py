@@ -24,6 +24,8 @@ class Ipv6Neighbours:
 
     def to_kernel(self, tables: Tables) -> Tables:
         """The tables with stand-ins, for which the maps have the addresses now."""
+        if not any(":" in address for address in tables.remote_ips()):
+            return tables
         for kernel_map, entries in self._entries(tables):
             for key, value in entries.items():
                 if kernel_map.get(key) != value:

@@ -216,7 +216,10 @@ class Connector:
     def host_addresses(self) -> frozenset[str]:
         """The IP addresses of linked peers, of peers in the topology, and of targets."""
         linked = [link.remote for link in self._links.up.values()]
-        heard_of = discover(self._topology, self._links.up, self._config.port)
+        if self.plan.is_partial:
+            heard_of = self.plan.addresses()
+        else:
+            heard_of = discover(self._topology, self._links.up, self._config.port)
         announced = chain.from_iterable(self._announced.values())
         known = (*self._dial_targets, *self._known_peers.addresses.values())
         return frozenset(ip for ip, _ in (*linked, *heard_of, *announced, *known))
@@ -390,6 +393,10 @@ class Connector:
                 self.plan.end_search((address,))
             if target.expected_peer in self._reachable_directly:
                 target.due += _DIRECT_PATH_DELAY_SECONDS
+            self.refresh_soon(now)
+
+    def topology_changed(self, now: Instant) -> None:
+        if not self.plan.is_fulfilled:
             self.refresh_soon(now)
 
     def refresh_soon(self, now: Instant) -> None:

@@ -13,6 +13,7 @@ A lost host keeps its place on the rings. So a restart or an outage causes no ne
 import math
 from collections.abc import Iterable, Mapping, Set
 from enum import Enum, auto
+from itertools import chain
 
 from tulle.mesh.config import MeshConfig
 from tulle.mesh.links.connection import Link
@@ -61,7 +62,8 @@ class LinkPlan:
         """The hosts to which working ring links do not connect this host."""
         self._cut_off: Set[PeerName] = frozenset()
         """The hosts that gossip reaches and frames do not, if they have room for another link."""
-        self._reviewed = -1
+        self._reviewed = self._followed = self._followed_hosts = -1
+        """The revisions of the topology at the last ``review`` and ``update``."""
         self._traffic_at: dict[PeerName, float] = {}
         self._unneeded_since: dict[PeerName, float] = {}
         self._lacks_links = False
@@ -71,8 +73,18 @@ class LinkPlan:
         """Whether the cluster is too large for a full mesh."""
         return bool(self._rings)
 
+    @property
+    def is_fulfilled(self) -> bool:
+        """Whether all desired links exist, so that changes of distant links can wait for the ``review``."""
+        planned = self.planned()
+        if planned is None or self._followed_hosts != self._topology.hosts_revision:
+            return False
+        missing = (planned - self._links.not_stale) & self._topology.peers.keys()
+        return not (missing or self._lacks_links or self._cut_off)
+
     def update(self, discovered: Mapping[Address, PeerName], now: float) -> None:
         """Follow the topology, in which hosts without a link have the ``discovered`` addresses."""
+        self._followed, self._followed_hosts = self._topology.revision, self._topology.hosts_revision
         present = self._topology.peers.keys()
         lost = {host: self._lost_at.get(host, now) for host in sorted(self._hosts - present)[:MAX_PEERS]}
         self._lost_at = {host: since for host, since in lost.items() if now < since + SEARCH}
@@ -109,7 +121,8 @@ class LinkPlan:
                 for host in self.off_rings - routed
                 if max(len(peers[host].connections), len(self._links.up)) < MAX_FALLBACK_LINKS
             }
-        return self._expire(now) or before != (self.off_rings, self._cut_off)
+        has_changed = self._followed != self._topology.revision or before != (self.off_rings, self._cut_off)
+        return self._expire(now) or has_changed
 
     def _expire(self, now: float) -> bool:
         idle = [host for host, at in self._traffic_at.items() if now >= at + KEEP_AFTER_TRAFFIC]
@@ -136,6 +149,10 @@ class LinkPlan:
         if self._lacks_links or host in self._cut_off or host not in self._topology.peers:
             return Need.FALLBACK
         return Need.NONE
+
+    def addresses(self) -> Iterable[Address]:
+        """The addresses that ``update`` has found."""
+        return chain.from_iterable(self._addresses.values())
 
     def lost_addresses(self) -> dict[Address, PeerName]:
         """The last addresses of lost hosts. In a full mesh, ``known_peers`` has them all."""

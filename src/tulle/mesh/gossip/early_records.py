@@ -5,7 +5,7 @@ the number of these records and their lifetime are limited.
 """
 
 import math
-from collections.abc import Container
+from collections.abc import Container, Set
 
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
@@ -40,6 +40,10 @@ class EarlyRecords:
     def drop(self, name: PeerName) -> None:
         """The record of this peer was deleted."""
         self._until.pop(name, None)
+
+    @property
+    def names(self) -> Set[PeerName]:
+        return self._until.keys()
 
     def __contains__(self, name: PeerName) -> bool:
         return name in self._until

@@ -83,7 +83,7 @@ class PeerRecords(ABC, Generic[R]):
 
     def encode_all(self, dialect: str, now: Instant) -> list[bytes]:
         """The records of all known peers, in parts; equal on all peers with the same state."""
-        names = sorted(name for name in self._records if name not in self._early)
+        names = sorted(self._records.keys() - self._early.names)
         if self._encoded_state != (self.generation, names):
             size = self.records_per_message
             parts = (names[at : at + size] for at in range(0, len(names), size))
@@ -92,7 +92,7 @@ class PeerRecords(ABC, Generic[R]):
         return [*self._encoded]
 
     def encode_some(self, dialect: str, keys: Keys, now: Instant) -> list[bytes]:
-        chosen = {name: record for name, record in self._records.items() if name in keys}
+        chosen = {name: self._records[name] for name in sorted(self._records.keys() & keys)}
         return [self._encode(chosen)] if chosen else []
 
     def merge(self, dialect: str, payload: bytes, sender: PeerName, broadcast: bool, now: Instant) -> Merged:

@@ -13,13 +13,14 @@ former neighbours, and are leaves in the trees of others. Their own tree starts 
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
-from functools import cached_property, reduce
+from functools import cached_property, lru_cache, reduce
 from itertools import pairwise
 from operator import or_
 from typing import NamedTuple
 
 from tulle.mesh.peername import PeerName
 from tulle.mesh.topology.graph import Graph, bits
+from tulle.mesh.topology.topology import MAX_PEERS
 
 
 class TreePosition(NamedTuple):
@@ -43,14 +44,31 @@ class BroadcastTrees:
         self._reachable = 0 if self._me is None else self._within[-1][self._me]
         self._masks: dict[frozenset[PeerName], int] = {}
         self._searches: dict[int, list[int]] = {}
-        self._positions: dict[PeerName, TreePosition] = {}
 
     def position(self, source: PeerName) -> TreePosition:
         """Our position in the tree of a source; without parent and children if it cannot reach us."""
-        cached = self._positions.get(source)
-        if cached is None:
-            cached = self._positions[source] = self.position_from(frozenset((source,)))
-        return cached
+        return self._positions.get(source, NOT_IN_TREE)
+
+    @cached_property
+    def _positions(self) -> dict[PeerName, TreePosition]:
+        """Many sources share a position, so they are grouped by parent, and then split by each child."""
+        if self._me is None:
+            return {}
+        names, own = self._names, 1 << self._me
+        by_parent = self._parents_of_leaf(self._edges[self._me], without=own)
+        groups: list[tuple[int, PeerName | None, tuple[PeerName, ...]]] = [(own, None, ())]
+        groups += [(sources, names[parent], ()) for parent, sources in by_parent.items()]
+        for child in sorted(self._sources_by_child, key=names.__getitem__):
+            forwarded = self._sources_by_child[child]
+            for index, (sources, parent, children) in enumerate(groups[:]):
+                if sources & forwarded:
+                    groups[index] = sources & forwarded, parent, (*children, names[child])
+                    if sources & ~forwarded:
+                        groups.append((sources & ~forwarded, parent, children))
+        positions: dict[PeerName, TreePosition] = {}
+        for sources, parent, children in groups:
+            positions |= dict.fromkeys(map(names.__getitem__, bits(sources)), TreePosition(parent, children))
+        return positions
 
     def position_from(self, start: frozenset[PeerName]) -> TreePosition:
         """Our position in the tree of a source that had these neighbours; no parent if we are one of them."""
@@ -114,11 +132,11 @@ class BroadcastTrees:
                     by_source[self._names[source]].add(self._names[child])
         return by_source
 
-    def _parents_of_leaf(self, neighbours: int) -> dict[int, int]:
-        """By neighbour of a leaf: the sources whose frames it forwards to the leaf."""
-        candidates = sorted(bits(neighbours), key=self._names.__getitem__)
+    def _parents_of_leaf(self, neighbours: int, without: int = 0) -> dict[int, int]:
+        """By neighbour of a leaf: the sources whose frames it forwards to the leaf, ``without`` some."""
+        left = self._reachable & ~without
+        candidates = sorted(bits(neighbours), key=self._names.__getitem__) if left else []
         by_parent: dict[int, int] = defaultdict(int)
-        left = self._reachable
         for reach in self._within if candidates else ():
             for peer in candidates:
                 if sources := reach[peer] & left:
@@ -129,11 +147,13 @@ class BroadcastTrees:
     @cached_property
     def _sources_by_child(self) -> dict[int, int]:
         """By child of ours: the sources whose frames we forward to it."""
-        by_child: dict[int, int] = defaultdict(int)
-        bit = {name: bit for bit, name in enumerate(self._names)}
-        for source in bits(self._reachable):
-            for child in self.position(self._names[source]).children:
-                by_child[bit[child]] |= 1 << source
+        if self._me is None:
+            return {}
+        by_child = {}
+        for child in bits(self._edges[self._me]):
+            # Its neighbours send to it themselves.
+            parents = self._parents_of_leaf(self._edges[child], without=self._edges[child] | 1 << child)
+            by_child[child] = 1 << self._me | parents.get(self._me, 0)
         return by_child
 
     def _sources_through_children(self, among: int) -> dict[int, dict[int, int]]:
@@ -204,11 +224,15 @@ class BroadcastTrees:
         return found
 
 
+_adjacent = lru_cache(maxsize=MAX_PEERS)(bits)
+"""Most peers have the same neighbours as in the last computation."""
+
+
 def _within(edges: list[int]) -> list[list[int]]:
     """By distance, from 0 on, and peer: the peers that are no farther from it."""
     connected = _union(edges, (1 << len(edges)) - 1)
     adjacent = [
-        list(bits(neighbours)) if neighbours | 1 << peer != connected else []
+        _adjacent(neighbours) if neighbours | 1 << peer != connected else []
         for peer, neighbours in enumerate(edges)
     ]
     within = [[1 << peer for peer in range(len(edges))]]

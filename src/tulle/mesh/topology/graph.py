@@ -7,32 +7,30 @@ mesh of hundreds of peers then takes only hundreds of integer operations.
 established; only these carry container frames.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
 from tulle.mesh.peer_summary import PeerSummary
 from tulle.mesh.peername import UNKNOWN_PEER, PeerName
 
-_SPARSE = 16
+_FEW = 12
 _IN_BYTE = [tuple(bit for bit in range(8) if byte >> bit & 1) for byte in range(256)]
 
 
-def bits(mask: int) -> Iterator[int]:
+def bits(mask: int) -> list[int]:
     """The positions of the ones in ``mask``, lowest first.
 
     A few bits are extracted one by one, many byte by byte, since each operation on the whole mask takes time
     in proportion to its length.
     """
-    if mask.bit_count() * _SPARSE < mask.bit_length():
-        while mask:
-            low = mask & -mask
-            yield low.bit_length() - 1
-            mask ^= low
-        return
-    start = 0
-    for byte in mask.to_bytes((mask.bit_length() + 7) // 8, "little"):
-        for bit in _IN_BYTE[byte]:
-            yield start + bit
-        start += 8
+    if mask.bit_count() > _FEW:
+        octets = mask.to_bytes((mask.bit_length() + 7) // 8, "little")
+        return [8 * index + bit for index, octet in enumerate(octets) for bit in _IN_BYTE[octet]]
+    positions = []
+    while mask:
+        low = mask & -mask
+        positions.append(low.bit_length() - 1)
+        mask ^= low
+    return positions
 
 
 class Graph:

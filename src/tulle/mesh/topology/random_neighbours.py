@@ -23,7 +23,7 @@ def random_neighbours(
     connections between well-connected groups.
     """
     hops = routes.unicast_all
-    weights = Counter(hop for hop in hops.values() if hop != skip and hop in allowed)
+    weights = {hop: peers for hop, peers in Counter(hops.values()).items() if hop != skip and hop in allowed}
     count = min(int(2 * math.log2(len(hops) + 1)), len(weights), limit)
     candidates = sorted(weights)
     if count == len(candidates):

@@ -93,6 +93,8 @@ class Routes:
             return {}
         hops: dict[PeerName, PeerName] = {}
         for bit, new_peers, _ in _expand(self._graph, edges, start):
+            if not new_peers:
+                continue
             via = hops.get(names[bit])
             for other in bits(new_peers):
                 hops[names[other]] = names[other] if via is None else via

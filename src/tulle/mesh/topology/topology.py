@@ -66,6 +66,10 @@ def is_placeholder(peer: PeerSummary) -> bool:
     return peer.uid == 0 and peer.version == 0 and peer.short_id is None and not peer.connections
 
 
+def _identity(peer: PeerSummary) -> tuple[int, str, int | None]:
+    return peer.uid, peer.nickname, peer.short_id
+
+
 class Topology:
     """All known peers, including ourselves."""
 
@@ -80,6 +84,8 @@ class Topology:
         """The number of connections that all peers list."""
         self.revision = 0
         """Increases with every change."""
+        self.hosts_revision = 0
+        """Increases with every change, except changes of only the connections between other peers."""
         self._name = me.name
         self._put(me)
 
@@ -159,6 +165,7 @@ class Topology:
                 self.short_ids.release(name, peer.short_id)
         if gone:
             self.revision += 1
+            self.hosts_revision += 1
             self.graph.remove(gone)
             self.placeholders.difference_update(gone)
         return tuple(gone)
@@ -205,6 +212,8 @@ class Topology:
         if peer.short_id is not None and (before is None or before.short_id != peer.short_id):
             self.short_ids.claim(peer.name, peer.short_id)
         self.revision += 1
+        if before is None or peer.name == self._name or _identity(before) != _identity(peer):
+            self.hosts_revision += 1
         self._peers[peer.name] = peer
         if is_placeholder(peer):
             self.placeholders.add(peer.name)
@@ -215,4 +224,5 @@ class Topology:
             if connection.name not in self._peers:
                 self._peers[connection.name] = placeholder(connection.name)
                 self.placeholders.add(connection.name)
+                self.hosts_revision += 1
         self.graph.put(peer)
