@@ -4,10 +4,9 @@ These are the targets that an operator configured and, with discovery, the addre
 link. Each has a ``DialTarget`` with its own retry interval. In a large cluster, ``link_plan`` selects among
 both kinds: all hosts are usually configured with the same few targets, or with all hosts.
 
-A host may be reached at several addresses. The most recently configured address is preferred, then other
-configured addresses, then private addresses. While the preferred address is unreachable, another address is
-used. Each connection tells the other end how much its address is preferred, so that both keep the same
-connection.
+A host may be reached at several addresses (``configured_targets``). While the preferred address is
+unreachable, another address is used. Each connection tells the other end how much its address is preferred,
+so that both keep the same connection.
 
 Both ends usually notice a missing link at the same moment. So that only one connects, the end with the higher
 peer ID waits first. The rate of dials is limited, so that many hosts that start together do not exceed each
@@ -16,13 +15,12 @@ other's limit on new connections.
 
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
-from ipaddress import ip_address
 from itertools import chain
 from random import Random
 
-from tulle.errors import UserError
 from tulle.instant import Instant
 from tulle.mesh.config import MeshConfig
+from tulle.mesh.dialing.configured_targets import BOTH_FAMILIES, ConfiguredTarget, ConfiguredTargets
 from tulle.mesh.dialing.discovery import accepts_connections, discover
 from tulle.mesh.dialing.known_peers import MAX_KNOWN_PEERS, KnownPeers
 from tulle.mesh.dialing.link_plan import LinkPlan, Need
@@ -30,7 +28,7 @@ from tulle.mesh.dialing.target import DialTarget
 from tulle.mesh.links.connection import Link
 from tulle.mesh.links.table import LinkTable
 from tulle.mesh.mesh_events import Address, Dial, KnownPeersChanged, MeshEvent, Resolve, TopologyChanged
-from tulle.mesh.peer_addresses import Target, format_address, is_ipv6, parse_target, without_zone
+from tulle.mesh.peer_addresses import format_address, is_ipv6
 from tulle.mesh.peername import PeerName
 from tulle.mesh.token_bucket import TokenBucket
 from tulle.mesh.topology.topology import Topology
@@ -61,33 +59,10 @@ _DIRECT_PATH_DELAY_SECONDS = 240.0
 
 _LOOPBACK = frozenset(("127.0.0.1", "::1"))
 
-_PUBLIC, _PRIVATE = 0, 1
-"""The preference of addresses that no operator has configured."""
-
 _DIAL_BURST = 10
 _DIALS_PER_SECOND = 20
 _FALLBACK_INTERVAL = 2.0
 """Seconds between fallback dials, to all hosts together."""
-
-
-class _ConfiguredTarget:
-    """A target that the operator configured, and its IP addresses. ``preference``: see ``preference``."""
-
-    def __init__(self, target: Target, due: float, preference: int = 0) -> None:
-        self.target = target
-        self.preference = preference
-        self.ips: tuple[str, ...] = (target.host,) if target.is_literal else ()
-        """If a DNS name has IPv4 and IPv6 addresses, each host behind it usually has one of each."""
-        self.error: str | None = None
-        self.resolve_at = math.inf if target.is_literal else due
-
-    @property
-    def hosts(self) -> int:
-        """How many hosts are behind this DNS name."""
-        if len(self.ips) < 2:
-            return len(self.ips)
-        over_ipv6 = sum(map(is_ipv6, self.ips))
-        return max(over_ipv6, len(self.ips) - over_ipv6)
 
 
 class Connector:
@@ -113,7 +88,7 @@ class Connector:
         self._configured_peers: Set[PeerName | None] = frozenset()
         self._fallback_at = math.inf
         """When the next fallback dial is allowed; infinite while none is needed."""
-        self._configured: dict[str, _ConfiguredTarget] = {}
+        self._configured = ConfiguredTargets(config.port)
         self._discovered: dict[PeerName, Address] = {}
         self._announced: dict[PeerName, tuple[Address, ...]] = {}
         """Includes former neighbours, which are also dialled at these addresses."""
@@ -130,48 +105,22 @@ class Connector:
         self._refresh_at = math.inf
         self._dial_limit = TokenBucket(_DIAL_BURST, _DIALS_PER_SECOND)
         self._tick_at = math.inf
-        self._own_families: Set[bool] = frozenset((False, True))
-        """The families of this host's addresses: whether they are IPv6."""
 
     # -- configuration -----------------------------------------------------------------------------------
 
     def connect(self, texts: Sequence[str], replace: bool, now: Instant) -> None:
         """Add targets, or replace all existing ones. They are preferred to all others, in the given order. If
         a target is invalid, raises UserError and changes nothing."""
-        targets = [parse_target(text) for text in texts]
-        if replace:
-            self._configured.clear()
-        named = (configured_target.preference for configured_target in self._configured.values())
-        best = max([_PRIVATE, *named, *(link.preference for link in self._links.up.values())])
-        added = {
-            target.text: _ConfiguredTarget(target, now.mono, best + len(targets) - number)
-            for number, target in enumerate(targets)
-        }
-        self._configured = added | {
-            text: configured_target
-            for text, configured_target in self._configured.items()
-            if text not in added
-        }
-        for target in added.values():
-            for address in self._addresses_of(target):
-                self._retry_now(address, now)
+        in_use = [link.preference for link in self._links.up.values()]
+        for address in self._configured.add(texts, replace, in_use, now.mono):
+            self._retry_now(address, now)
         self._refresh(now)
 
     def forget(self, texts: Sequence[str], now: Instant) -> None:
         """Stop connecting to these targets. Open connections stay."""
-        for text in texts:
-            try:
-                removed = _ConfiguredTarget(parse_target(text), math.inf)
-            except UserError:
-                continue
-            host_and_port = self._host_and_port(removed)
-            self._configured = {
-                name: configured_target
-                for name, configured_target in self._configured.items()
-                if self._host_and_port(configured_target) != host_and_port
-            }
-            self._known_peers.forget(self._addresses_of(removed), ())
-            self.plan.end_search(self._addresses_of(removed))
+        for addresses in map(self._configured.remove, texts):
+            self._known_peers.forget(addresses, ())
+            self.plan.end_search(addresses)
         self._refresh(now)
 
     def forget_peer(self, peer: PeerName) -> None:
@@ -203,7 +152,7 @@ class Connector:
         ):
             return False
         known = self._known_peers.addresses
-        named = self._configured_addresses()
+        named = self._configured.addresses()
         return len(known) >= MAX_KNOWN_PEERS or any(at[0] == ip for at in (*known.values(), *named))
 
     def knows(self, ip: str) -> bool:
@@ -226,14 +175,11 @@ class Connector:
 
     def targets(self) -> list[str]:
         """The configured targets, in order."""
-        return list(self._configured)
+        return [configured.target.text for configured in self._configured]
 
     def resolved(self, host: str, ips: Sequence[str], now: Instant) -> None:
         """Process the result of a DNS lookup; ``ips`` is empty if it failed."""
-        for configured in self._configured.values():
-            if configured.target.host == host and not configured.target.is_literal:
-                configured.error = None if ips else f"the name {host} does not resolve"
-                configured.ips = tuple(dict.fromkeys(ips)) or configured.ips
+        self._configured.resolved(host, ips)
         self._refresh(now)
 
     # -- discovered addresses ----------------------------------------------------------------------------
@@ -306,7 +252,7 @@ class Connector:
         """Our IP addresses changed: retry failed targets and replace stale links. ``inside``: the local
         addresses with no other host behind them."""
         outside = {is_ipv6(ip) for ip in ips - _LOOPBACK - inside}
-        self._own_families = outside or frozenset((False, True))
+        self._configured.own_families = outside or BOTH_FAMILIES
         for target in self._dial_targets.values():
             if target.link is not None and target.link.stale:
                 target.release()
@@ -344,19 +290,14 @@ class Connector:
             for at, dial_target in self._dial_targets.items()
             if peer is not None and dial_target.peer == peer
         ]
-        for configured in self._configured.values():
-            if configured.hosts == 1 and address in (named := self._addresses_of(configured)):
+        for configured in self._configured:
+            if configured.hosts == 1 and address in (named := self._configured.addresses_of(configured)):
                 alternatives += [at for at in named if at in self._dial_targets]
         return [at for at in alternatives if is_ipv6(at[0]) != is_ipv6(address[0])]
 
     def preference(self, address: Address) -> int:
         """How much this address is preferred to others of the same host."""
-        named = [
-            configured_target.preference
-            for configured_target in self._configured.values()
-            if address in self._addresses_of(configured_target)
-        ]
-        return max(named, default=_PRIVATE if ip_address(without_zone(address[0])).is_private else _PUBLIC)
+        return self._configured.preference(address)
 
     def _is_better(self, address: Address, peer: PeerName | None) -> bool:
         """Whether a user prefers this address of a connected peer to the address of its current link."""
@@ -368,7 +309,7 @@ class Connector:
 
     def is_configured(self, address: Address) -> bool:
         """Whether the operator configured this address, so that any peer is accepted there."""
-        return address in self._configured_addresses()
+        return address in self._configured.addresses()
 
     def expected_peer(self, address: Address) -> PeerName | None:
         """The peer that we look for at a discovered address; None if any peer is accepted."""
@@ -428,7 +369,7 @@ class Connector:
         self._refresh_at = math.inf
         known = self._discover(now) if self._config.discovery else {}
         peer_by_address = {at: peer for at, peer in known.items() if self._need(peer) is not Need.NONE}
-        named = dict.fromkeys(self._configured_addresses())
+        named = dict.fromkeys(self._configured.addresses())
         for address in self._dial_targets.keys() - peer_by_address.keys() - named.keys():
             if not self._dial_targets[address].busy:
                 del self._dial_targets[address]
@@ -472,7 +413,7 @@ class Connector:
         found = missed | found if self.plan.is_partial else found | missed
         unlinked = self._topology.peers.keys() - linked
         found |= {at: peer for peer in unlinked & self._announced.keys() for at in self._announced[peer]}
-        return {at: peer for at, peer in found.items() if is_ipv6(at[0]) in self._own_families}
+        return {at: peer for at, peer in found.items() if is_ipv6(at[0]) in self._configured.own_families}
 
     def _need(self, peer: PeerName | None) -> Need:
         """The links of the last run are restored, because the kernel may be using them."""
@@ -512,10 +453,10 @@ class Connector:
         return peer in self._links.not_stale or peer in self._topology.peers
 
     def _resolve(self, now: Instant) -> None:
-        for configured in self._configured.values():
+        for configured in self._configured:
             if now.mono >= configured.resolve_at:
                 configured.resolve_at = now.mono + RESOLVE_SECONDS
-                if not any(self._link_at(address) for address in self._addresses_of(configured)):
+                if not any(self._link_at(address) for address in self._configured.addresses_of(configured)):
                     self._emit(Resolve(configured.target.host))
 
     def _expire(self, now: Instant) -> None:
@@ -553,7 +494,7 @@ class Connector:
     def _schedule(self, now: Instant) -> None:
         self._refresh_at = min(self._refresh_at, self._known_peers.next_expiry(now.mono))
         moments = [self._refresh_at, self._known_peers.next_deadline()]
-        moments += [configured.resolve_at for configured in self._configured.values()]
+        moments += [configured.resolve_at for configured in self._configured]
         moments += [target.deadline for target in self._dial_targets.values() if target.deadline is not None]
         waiting = self._waiting_targets() if self._free_slots() > 0 else []
         if waiting:
@@ -584,7 +525,7 @@ class Connector:
         inbound = {ip: link for ip, link in self._links.inbound().items() if not link.stale}
         return {
             (ip, self._config.port): inbound[ip]
-            for configured in self._configured.values()
+            for configured in self._configured
             if configured.target.port is None
             for ip in configured.ips
             if ip in inbound
@@ -600,30 +541,20 @@ class Connector:
             for at in self._announced[peer]
             if self._link_at(at) is None and not self._is_better(at, peer)
         }
-        for configured in self._configured.values():
+        for configured in self._configured:
             if configured.hosts < len(configured.ips):
-                linked = {at: link for at in self._addresses_of(configured) if (link := self._link_at(at))}
+                linked = {
+                    at: link
+                    for at in self._configured.addresses_of(configured)
+                    if (link := self._link_at(at))
+                }
                 if len({link.peer for link in linked.values()}) >= configured.hosts:
-                    spare |= set(self._addresses_of(configured)) - linked.keys()
+                    spare |= set(self._configured.addresses_of(configured)) - linked.keys()
         return spare
 
     def _is_out_of_reach(self, address: Address) -> bool:
         """Whether this host lacks the IP version of this address. Other peers, if any, relay to that host."""
-        return is_ipv6(address[0]) not in self._own_families and bool(self._links.not_stale)
-
-    def _configured_addresses(self) -> list[Address]:
-        return [
-            address
-            for configured_target in self._configured.values()
-            for address in self._addresses_of(configured_target)
-        ]
-
-    def _addresses_of(self, configured: _ConfiguredTarget) -> list[Address]:
-        usable = [ip for ip in configured.ips if is_ipv6(ip) in self._own_families] or configured.ips
-        return [(ip, configured.target.port or self._config.port) for ip in usable]
-
-    def _host_and_port(self, configured: _ConfiguredTarget) -> Address:
-        return configured.target.host, configured.target.port or self._config.port
+        return is_ipv6(address[0]) not in self._configured.own_families and bool(self._links.not_stale)
 
     def _retry_now(self, address: Address, now: Instant) -> None:
         """Forget earlier failures at this address."""
@@ -639,8 +570,8 @@ class Connector:
         shown: set[Address] = set()
         views: list[TargetView] = []
         spare = self._spare_addresses()
-        for configured in self._configured.values():
-            addresses = self._addresses_of(configured)
+        for configured in self._configured:
+            addresses = self._configured.addresses_of(configured)
             shown.update(addresses)
             views.extend(
                 self._view(self._dial_targets[a], configured.target.text)
@@ -684,7 +615,7 @@ class Connector:
             failure=None if link else target.failure,
         )
 
-    def _unresolved(self, configured: _ConfiguredTarget) -> TargetView:
+    def _unresolved(self, configured: ConfiguredTarget) -> TargetView:
         state = TargetState.FAILED if configured.error else TargetState.CONNECTING
         retry_at = configured.resolve_at if configured.error else None
         return TargetView(configured.target.text, None, True, state, configured.error, retry_at, False, None)

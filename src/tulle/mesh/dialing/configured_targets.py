@@ -1,0 +1,101 @@
+"""The targets that an operator has configured, their IP addresses, and which of these are preferred.
+
+The most recently configured address is preferred, then other configured addresses, then private addresses.
+"""
+
+import math
+from collections.abc import Iterable, Iterator, Sequence, Set
+from ipaddress import ip_address
+
+from tulle.errors import UserError
+from tulle.mesh.mesh_events import Address
+from tulle.mesh.peer_addresses import Target, is_ipv6, parse_target, without_zone
+
+BOTH_FAMILIES = frozenset((False, True))
+
+_PUBLIC, _PRIVATE = 0, 1
+"""The preference of addresses that no operator has configured."""
+
+
+class ConfiguredTarget:
+    """One target. If it is a DNS name, it is first resolved at the monotonic time ``due``."""
+
+    def __init__(self, target: Target, due: float, preference: int = 0) -> None:
+        self.target = target
+        self.preference = preference
+        self.ips: tuple[str, ...] = (target.host,) if target.is_literal else ()
+        """If a DNS name has IPv4 and IPv6 addresses, each host behind it usually has one of each."""
+        self.error: str | None = None
+        self.resolve_at = math.inf if target.is_literal else due
+
+    @property
+    def hosts(self) -> int:
+        """How many hosts are behind this DNS name."""
+        if len(self.ips) < 2:
+            return len(self.ips)
+        over_ipv6 = sum(map(is_ipv6, self.ips))
+        return max(over_ipv6, len(self.ips) - over_ipv6)
+
+
+class ConfiguredTargets:
+    """All targets, the most preferred first. ``port`` is for targets that have none."""
+
+    def __init__(self, port: int) -> None:
+        self._port = port
+        self._by_text: dict[str, ConfiguredTarget] = {}
+        self.own_families: Set[bool] = BOTH_FAMILIES
+        """The families of this host's addresses: whether they are IPv6."""
+
+    def __iter__(self) -> Iterator[ConfiguredTarget]:
+        return iter(self._by_text.values())
+
+    def add(self, texts: Sequence[str], replace: bool, in_use: Iterable[int], now: float) -> list[Address]:
+        """Add targets above all others and above the preferences ``in_use``, and return their addresses.
+
+        If a target is invalid, raises UserError and changes nothing.
+        """
+        targets = [parse_target(text) for text in texts]
+        if replace:
+            self._by_text.clear()
+        best = max([_PRIVATE, *(configured.preference for configured in self), *in_use])
+        added = {
+            target.text: ConfiguredTarget(target, now, best + len(targets) - number)
+            for number, target in enumerate(targets)
+        }
+        self._by_text = added | {text: kept for text, kept in self._by_text.items() if text not in added}
+        return [address for configured in added.values() for address in self.addresses_of(configured)]
+
+    def remove(self, text: str) -> list[Address]:
+        """Remove all spellings of a target. Returns its address, even if it was not configured."""
+        try:
+            target = parse_target(text)
+        except UserError:
+            return []  # ``add`` has refused it, too
+        self._by_text = {
+            name: kept
+            for name, kept in self._by_text.items()
+            if self._host_and_port(kept.target) != self._host_and_port(target)
+        }
+        return self.addresses_of(ConfiguredTarget(target, math.inf))
+
+    def resolved(self, host: str, ips: Sequence[str]) -> None:
+        """Process the result of a DNS lookup; ``ips`` is empty if it failed."""
+        for configured in self:
+            if configured.target.host == host and not configured.target.is_literal:
+                configured.error = None if ips else f"the name {host} does not resolve"
+                configured.ips = tuple(dict.fromkeys(ips)) or configured.ips
+
+    def addresses(self) -> list[Address]:
+        return [address for configured in self for address in self.addresses_of(configured)]
+
+    def addresses_of(self, configured: ConfiguredTarget) -> list[Address]:
+        usable = [ip for ip in configured.ips if is_ipv6(ip) in self.own_families] or configured.ips
+        return [(ip, configured.target.port or self._port) for ip in usable]
+
+    def preference(self, address: Address) -> int:
+        """How much this address is preferred to others of the same host."""
+        named = [configured.preference for configured in self if address in self.addresses_of(configured)]
+        return max(named, default=_PRIVATE if ip_address(without_zone(address[0])).is_private else _PUBLIC)
+
+    def _host_and_port(self, target: Target) -> Address:
+        return target.host, target.port or self._port
