@@ -14,6 +14,7 @@ from typing import Protocol
 from tulle.datapath.outages import Outage, Outages
 from tulle.datapath.tables import MAX_CHILDREN, Hop, HopId, ShortId, Tables, Tree
 from tulle.instant import Instant
+from tulle.mesh.outages import RESTART, Kept
 from tulle.mesh.peername import PeerName
 from tulle.mesh.topology.broadcast_trees import BroadcastTrees, TreePosition
 
@@ -114,6 +115,8 @@ class Forwarding:
         """The last tree of each source, even while there is none."""
         self.outages = Outages(self.tables, now.mono)
         self._last = _LastView()
+        self._awaiting_link = Kept[Hop](RESTART)
+        """Working kernel hops to hosts that are back in the mesh, but so far only over relays."""
         self._computed_for: MeshView | None = None
         """The view from which the tables were computed; None if they must be computed again."""
 
@@ -127,6 +130,7 @@ class Forwarding:
     def _compute(self, view: MeshView, now: Instant) -> None:
         reachable = frozenset(view.routes.unicast) | {view.me}
         self._keep_unreachable(view, reachable | view.former_members, now.mono)
+        answering = self.outages.answering_hops(now.mono)
         returned = self.outages.remove_returned(
             {short_id: name for name, short_id in view.short_ids.items()}, reachable
         )
@@ -136,9 +140,21 @@ class Forwarding:
         self._last = _LastView(reachable, view.short_ids, view.connections, {**direct, **view.direct})
         if len(reachable) > 1 and view.is_complete:
             self.outages.remove_unnamed_distant()
-        tables = build(view, self.without_daemon(), self.tables)
+        for name, hop in returned.items():
+            if hop in answering and hop == self.tables.routes.get(view.short_ids.get(name, ShortId(-1))):
+                self._awaiting_link.put(name, hop, now.mono)
+        tables = build(self._with_kept_hops(view), self.without_daemon(), self.tables)
         self.tables = _delay_parents(tables, self._last_trees, now.mono)
         self._last_trees |= self.tables.trees
+
+    def _with_kept_hops(self, view: MeshView) -> MeshView:
+        """A detour until the link is restored would be slower, and could lose packets."""
+        kept = self._awaiting_link.values
+        for name, hop in list(kept.items()):
+            is_relayed = view.routes.unicast.get(name, name) != name
+            if not is_relayed or not hop.may_pass(self._allowed):
+                self._awaiting_link.drop(name)
+        return replace(view, direct={**kept, **view.direct}, direct_paths={**view.direct_paths, **kept})
 
     def answered(
         self, short_id: ShortId, now: Instant, expects: Callable[[str], bool] = lambda _: True
@@ -163,7 +179,8 @@ class Forwarding:
             self.outages.close_tunnels(self._allowed)
             known = {name: hop for name, hop in self._last.direct.items() if hop.may_pass(self._allowed)}
             self._last = replace(self._last, direct=known)
-        return self._changed(self.outages.expire(now.mono) or ended)
+        overdue = self._awaiting_link.expire(now.mono)
+        return self._changed(self.outages.expire(now.mono) or ended or bool(overdue))
 
     def _changed(self, outages: bool) -> bool:
         if outages:
@@ -172,7 +189,7 @@ class Forwarding:
 
     def next_deadline(self) -> float:
         """When ``expire`` has something to do."""
-        return min(self.outages.next_deadline(), self._cleartext_until)
+        return min(self.outages.next_deadline(), self._awaiting_link.next_deadline(), self._cleartext_until)
 
     def without_daemon(self) -> tuple[Outage, ...]:
         """The hosts without a daemon in the tables."""

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 import msgspec
 
 from tulle.datapath.tables import Hop, ShortId, Tables, Tree
+from tulle.datapath.watch import REPORT_INTERVAL
 from tulle.mesh.outages import RESTART, SILENCE
 from tulle.mesh.peer_addresses import Address
 from tulle.mesh.peername import PeerName
@@ -116,6 +117,11 @@ class Outages:
         expected = host.direct is None or expects(host.direct.remote_ip)
         host.unexpected = math.inf if expected else min(host.unexpected, now)
         return host
+
+    def answering_hops(self, now: float) -> set[Hop]:
+        """The direct hops whose kernels have just replied, or that an earlier daemon has just left."""
+        recent = (host for host in self.known.values() if now < host.heard + 2 * REPORT_INTERVAL)
+        return {host.direct for host in recent if host.direct and (host.answers or host.name is None)}
 
     def forget(self, name: PeerName, ip: str | None) -> bool:
         """A user removed this host. ``ip``, its last address if known, identifies hosts without peer IDs."""
