@@ -41,7 +41,8 @@ LATE = 0.5
 _MAX_EXPIRED = 64
 _SMOOTHING = 8
 _FORGETTING = 0.97
-"""The factor by which the slowest reply time decays with each later reply."""
+"""The factor by which the slowest reply time decays each second while replies arrive. It and the round-trip
+time age by time, not by replies, or an idle path would remember an overload for half an hour."""
 _LOSS_SAMPLE = 20
 """Probes needed for a loss rate, which is an average over about as many."""
 _MAGIC = 0x74756C65
@@ -105,7 +106,7 @@ class EchoMonitor:
         """Time of the next probe if all replies arrive."""
         self._loss_rate, self._probes_counted = 0.0, 0
         self._interval = INTERVAL
-        self._probed_at = now
+        self._probed_at = self._answered_at = now
         self._suspected = False
         self._sequence = 0
         self._retry = FIRST_RETRY
@@ -147,9 +148,10 @@ class EchoMonitor:
         if not probe.full:
             self.small_passes = not self.healthy
             return
+        age, self._answered_at = min(now - self._answered_at, 2 * self._interval), now
         if now <= self.next_probe + _MAX_DELAY:
-            self._update_rtt(now - probe.sent)
-        self._slowest = max(self._slowest * _FORGETTING, min(now - probe.sent, _MAX_TIMEOUT))
+            self._update_rtt(now - probe.sent, age)
+        self._slowest = max(self._slowest * _FORGETTING**age, min(now - probe.sent, _MAX_TIMEOUT))
         self._last_answered = max(self._last_answered, sequence)
         self._consecutive_losses = 0
         self._suspected = False
@@ -267,5 +269,6 @@ class EchoMonitor:
             self._probes_counted += 1
             self._loss_rate += (lost - self._loss_rate) / _LOSS_SAMPLE
 
-    def _update_rtt(self, rtt: float) -> None:
-        self.rtt = rtt if self.rtt is None else self.rtt + (rtt - self.rtt) / _SMOOTHING
+    def _update_rtt(self, rtt: float, age: float) -> None:
+        weight = min(max(age / INTERVAL, 1) / _SMOOTHING, 1)
+        self.rtt = rtt if self.rtt is None else self.rtt + (rtt - self.rtt) * weight

@@ -294,3 +294,16 @@ def test_an_overloaded_host_loses_a_path_once_and_not_again_and_again() -> None:
         assert path.echoes.replies_late
     path.steps([0.01] * 200)
     assert not path.echoes.replies_late
+
+
+def test_an_idle_path_forgets_an_overload_within_minutes() -> None:
+    path = Path()
+    path.settle()
+    usual = path.echoes.timeout()
+    path.steps([1.0] * 20)
+    assert path.echoes.timeout() > 4 * usual
+    path.echoes.set_interval(20, path.now)
+    until = path.now + 120
+    while path.now < until:
+        path.step()
+    assert path.echoes.timeout() == usual
