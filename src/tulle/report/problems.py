@@ -22,6 +22,9 @@ from tulle.trace.diagnosis import MUCH_LOSS
 DOCKER_STATES = ("running", "starting", "turned off")
 """Of the network driver and the API proxy, unless they have failed."""
 
+MAX_LOST_HOSTS = 5
+"""Unreachable hosts that get a line each. After a partition, there can be a hundred."""
+
 
 def find_problems(report: Report) -> list[str]:
     """All problems: first the daemon's warnings, then the problems derived from the report."""
@@ -50,7 +53,7 @@ def waiting_for(report: Report) -> str:
         return ipam_status(report)
     if not ipam.entries:
         return _no_ring(ipam) if ipam.paxos is not None else ""
-    away = ", ".join(label(share.peer, share.nickname) for share in shares(report) if not share.reachable)
+    away = some_of(label(share.peer, share.nickname) for share in shares(report) if not share.reachable)
     out_of_reach = f"; out of reach: {away}" if away else ""
     if ipam.pending_claims:
         wanted = ", ".join(claim.cidr for claim in ipam.pending_claims)
@@ -255,6 +258,9 @@ def _about_addresses(report: Report, ipam: IpamReport) -> list[str]:
         [*{peer.nick_name for peer in report.router.peers}, *[share.nickname for share in lost]]
     )
     problems = [_missing(report, ipam, share, nicknames[share.nickname] == 1) for share in lost]
+    if others_lost := lost[MAX_LOST_HOSTS:]:
+        names = some_of(share.nickname or share.peer for share in others_lost)
+        problems[MAX_LOST_HOSTS:] = [f"also unreachable: {names}; `tulle status ipam` lists all"]
     if not ipam.entries and ipam.paxos is not None:
         problems.append(_no_ring(ipam))
     elif ipam.entries and ipam.pending_allocates:

@@ -95,6 +95,13 @@ def test_a_peer_that_is_gone_names_the_remedy() -> None:
     assert "`tulle host rm --force h3`" in line
 
 
+def test_many_lost_peers_share_a_line() -> None:
+    entries = [entry(f"02:00:00:00:01:{number:02}", known=False) for number in range(99)]
+    *single, rest = find_problems(with_ipam(entries=entries))
+    assert len(single) == 5
+    assert rest.endswith("and 89 more; `tulle status ipam` lists all")
+
+
 def test_a_host_that_only_lacks_its_daemon_is_not_removed() -> None:
     report = recorded("peer-dead")
     silent = UnreachableReport(name="02:00:00:00:00:03", last_reached="2026-12-01T10:00:00Z", forwarding=True)
