@@ -45,6 +45,8 @@ class Directory:
         self._away_since = {peer: at for peer, at in self._away_since.items() if peer not in reachable}
         self.reachable = reachable
         self._learned |= self._mesh_names
+        if nicknames == self._mesh_names:
+            return
         self._changed = True
         self._mesh_names = {peer: clean_nickname(text) for peer, text in nicknames.items()}
 

@@ -37,6 +37,7 @@ class SharedState:
         self.names = parts.names or Nameserver(mesh.self_name, "invalid.")
         self._networks = parts.networks or NetworkChannel(mesh.self_name)
         self._values, self._pods = parts.values, parts.starting_pods
+        self._versions, self._versions_seen = parts.versions, -1
         by_peer = [
             channel
             for channel in (parts.names, parts.advertisements, parts.members, self._pods, *self._values)
@@ -71,6 +72,8 @@ class SharedState:
 
     def save(self, now: Instant) -> None:
         """Save the new records of all parts, and pass on the responses whose records are on disk."""
+        if self._versions is not None and self._versions.generation != self._versions_seen:
+            self._update_ipam_peers(now)
         for ident, entry in self._networks.collect().items():
             self.write_ahead.keep(network_record(ident, entry))
         for record in self._settings.collect():
@@ -113,12 +116,19 @@ class SharedState:
     def topology_changed(self, now: Instant) -> None:
         """Peers have come, gone or restarted."""
         self.update_voters()
-        if self._ipam is not None:
-            mesh = self._mesh
-            nicknames = {name: peer.nickname for name, peer in mesh.peers().items()}
-            self._ipam.peers_changed(frozenset(mesh.routes.unicast_all), nicknames, now, mesh.natives())
         for values in self._values:
             values.topology_changed()
+        self._update_ipam_peers(now)
+
+    def _update_ipam_peers(self, now: Instant) -> None:
+        """Of a peer without a link, only its version shows that it runs tulle."""
+        mesh, natives = self._mesh, self._mesh.natives()
+        if self._versions is not None:
+            self._versions_seen = self._versions.generation
+            natives |= frozenset(filter(self._versions.value_of, mesh.routes.unicast_all))
+        if self._ipam is not None:
+            nicknames = {name: peer.nickname for name, peer in mesh.peers().items()}
+            self._ipam.peers_changed(frozenset(mesh.routes.unicast_all), nicknames, now, natives)
 
     def peers_gone(self, names: tuple[PeerName, ...], now: Instant) -> None:
         """The mesh has forgotten these peers."""
