@@ -44,16 +44,22 @@ class OutageChannel:
 
     name = "tulle-outages"
 
-    def __init__(self, outages: Outages, address_of: Callable[[PeerName], Address | None]) -> None:
-        """``address_of`` returns the last address of a peer."""
+    def __init__(
+        self,
+        outages: Outages,
+        address_of: Callable[[PeerName], Address | None],
+        is_in_mesh: Callable[[PeerName], bool] = lambda _: False,
+    ) -> None:
+        """``address_of`` returns the last address of a peer, ``is_in_mesh`` whether gossip reaches it."""
         self.outbox: list[Outgoing] = []
         self._outages = outages
         self._address_of = address_of
+        self._is_in_mesh = is_in_mesh
         self._reported: dict[PeerName, Outage] = {}
 
     def answered(self, host: Outage) -> None:
         """The kernel of this host has replied to an echo."""
-        if not host.reported and host.name is not None:
+        if not host.reported and host.name is not None and not self._is_in_mesh(host.name):
             host.reported = True
             self.outbox.append(Gossip(frozenset((host.name,))))
 
@@ -78,8 +84,9 @@ class OutageChannel:
         for report in reports:
             neighbours = frozenset(map(PeerName, report.neighbours))
             host = Outage(ShortId(report.short_id), PeerName(report.name), now.mono, neighbours)
-            host.address = parse_host_address(report.address)
-            if self._outages.is_new(host):
+            # The report of a host that is back would be dropped and learned again, and so circulate.
+            if not self._is_in_mesh(PeerName(report.name)) and self._outages.is_new(host):
+                host.address = parse_host_address(report.address)
                 self._reported[PeerName(report.name)] = host
                 fresh.add(PeerName(report.name))
         return Merged(frozenset(PeerName(outage.name) for outage in reports), frozenset(fresh))

@@ -58,11 +58,13 @@ class Routing:
         self._names = names
         self._events = events
         self.multicast = Multicast(parts.mesh)
-        self.outage_channel = OutageChannel(forwarding.outages, parts.mesh.address_of)
+        self.outage_channel = OutageChannel(forwarding.outages, parts.mesh.address_of, self._is_in_mesh)
         self.former_members: frozenset[PeerName] = frozenset()
         """Hosts that get no frames, even if others still forward them."""
         self.former_neighbours = Kept[Hop](NOTICE)
         """The hops of links that have just closed, perhaps only because a daemon has exited."""
+        self.min_interval = 0.0
+        """Minimum seconds between computations for urgent changes, while this host is overloaded."""
         self.stale = True
         """Whether something of this host has changed, so that the tables must be computed again."""
         self.reachable: frozenset[PeerName] = frozenset()
@@ -123,7 +125,7 @@ class Routing:
 
     def _schedule(self, interval: float) -> None:
         """Compute the tables this many seconds after the last time, unless it is scheduled earlier."""
-        self._due = min(self._due, self._done + interval)
+        self._due = min(self._due, self._done + max(interval, self.min_interval))
 
     def _compute(self, now: Instant) -> None:
         self.stale, self._done, self._due = False, now.mono, math.inf
@@ -155,6 +157,9 @@ class Routing:
         """A host that gossip still reaches has lost its route by missing probes, not by closing its links."""
         watched, connected = self._forwarding.watched(), self._mesh.routes.unicast_all
         suspects = {host.short_id for host in self._forwarding.without_daemon() if host.name in connected}
+        has_working_link = any(map(self._transports.chosen, self._transports.choices))
+        if self._mesh.is_partial and has_working_link and not self._routed:
+            suspects = set()  # the neighbours have dropped this host, whose uplink may work again by now
         self._vxlan.watch(watched, now, suspects, has_routes=bool(self._routed or self._direct_paths.hops()))
         self._unanswered &= watched.keys()
         self._find_failed()
@@ -179,6 +184,9 @@ class Routing:
         known = self._forwarding.outages.known.values()
         names = (self._name_of(host) for host in known if host.answers and now < host.heard + RESTART)
         return frozenset(name for name in names if name is not None)
+
+    def _is_in_mesh(self, peer: PeerName) -> bool:
+        return peer == self._mesh.self_name or peer in self._mesh.routes.unicast_all
 
     def _name_of(self, host: Outage) -> PeerName | None:
         """The peer ID of a host, even if only an earlier daemon's tables have it."""

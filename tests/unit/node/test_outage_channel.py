@@ -87,3 +87,12 @@ def test_nothing_is_sent_to_an_address_that_is_no_host(text: str) -> None:
 def test_reports_of_version_0_5_have_no_address() -> None:
     _, one = channel()
     assert one.merge("weave", pack(1, [(HOST, 7, (ME,))]), OTHER, False, NOW).fresh == {HOST}
+
+
+def test_the_report_of_a_host_that_is_back_is_not_passed_on() -> None:
+    outages, one = with_one_outage()
+    outages.answered(ShortId(7), NOW.mono, lambda _: True)
+    (said,) = one.encode_all("weave", NOW)
+    informed = OutageChannel(Outages(Tables(), NOW.mono), {}.get, lambda peer: peer == HOST)
+    assert not informed.merge("weave", said, OTHER, False, NOW).fresh
+    assert informed.collect() == []
