@@ -4,6 +4,7 @@ Messages on a connection with a name conflict (see ``links/connection.py``) are 
 """
 
 from collections.abc import Callable, Iterable
+from enum import Enum, auto
 
 from tulle.errors import BadMessage, Incompatible
 from tulle.instant import Instant
@@ -35,6 +36,14 @@ MAX_REASON = 500
 """Maximum characters shown of the other end's closing message."""
 
 
+class Content(Enum):
+    """What received bytes contained: only descriptions of peers, only gossip, or something more urgent."""
+
+    TOPOLOGY = auto()
+    GOSSIP = auto()
+    OTHER = auto()
+
+
 class Inbound:
     """Parses what arrives, calls the responsible module, and closes connections that send invalid
     messages.
@@ -59,16 +68,19 @@ class Inbound:
         self._emit = emit
         self._wake = wake
 
-    def received(self, link: Link, data: bytes, now: Instant) -> bool:
-        """Process bytes from a connection. Returns whether they were only gossip."""
+    def received(self, link: Link, data: bytes, now: Instant) -> Content:
+        """Process bytes from a connection."""
         try:
             arrived = link.receive(data, now)
         except BadMessage as error:
             self._lifecycle.unreadable(link, str(error), now)
-            return False
+            return Content.OTHER
         self._lifecycle.peer_is_alive(link, now)
         self._process(link, arrived, now)
-        return link.is_up and all(isinstance(item, GossipMessage | BroadcastMessage) for item in arrived)
+        channels = [item.channel for item in arrived if isinstance(item, GossipMessage | BroadcastMessage)]
+        if not link.is_up or len(channels) < len(arrived):
+            return Content.OTHER
+        return Content.TOPOLOGY if set(channels) <= {encoding.CHANNEL} else Content.GOSSIP
 
     def process_deferred(self, now: Instant) -> None:
         """Process the deferred messages of connections that have become links."""

@@ -15,7 +15,7 @@ from tulle.mesh.config import MeshConfig
 from tulle.mesh.dialing.connector import Connector
 from tulle.mesh.dialing.link_plan import Need
 from tulle.mesh.gossip.router import GossipRouter
-from tulle.mesh.inbound import Inbound
+from tulle.mesh.inbound import Content, Inbound
 from tulle.mesh.link_lifecycle import DUPLICATE, IDLE, LinkLifecycle, SessionFactory
 from tulle.mesh.links.accept_limit import AcceptLimit
 from tulle.mesh.links.connection import Link
@@ -172,14 +172,14 @@ class Mesh:
         """Process the result of a Resolve."""
         self._connector.resolved(host, ips, now)
 
-    def received(self, link: LinkId, data: bytes, now: Instant) -> bool:
-        """Process bytes from a connection, unless it is closed. Returns whether they were only gossip."""
+    def received(self, link: LinkId, data: bytes, now: Instant) -> Content:
+        """Process bytes from a connection, unless it is closed."""
         known = self._links.all.get(link)
         if known is None:
-            return False
-        only_gossip = self._inbound.received(known, data, now)
+            return Content.OTHER
+        content = self._inbound.received(known, data, now)
         self._inbound.process_deferred(now)
-        return only_gossip
+        return content
 
     def closed(self, link: LinkId, reason: str, now: Instant) -> None:
         """A connection failed or was closed by the other end."""
@@ -228,10 +228,14 @@ class Mesh:
             self._review_at if self._plan.is_partial else math.inf,
         )
 
+    @property
+    def has_events(self) -> bool:
+        return bool(self._events or self._writable)
+
     def collect(self) -> list[MeshEvent]:
         """The events since the last call."""
         self._gossip.drain()
-        if not (self._events or self._writable):
+        if not self.has_events:
             return []
         events: list[MeshEvent] = [*self._events]
         events.extend(Writable(link) for link in self._writable if link in self._links.all)
@@ -312,6 +316,11 @@ class Mesh:
         extra_delay = _MESSAGES_IN_A_ROW * patience
         self._lifecycle.extra_delay = self._connector.extra_delay = extra_delay
         self._gossip.set_extra_delay(extra_delay)
+
+    @property
+    def extra_delay(self) -> float:
+        """How many seconds longer than usual a new link may take, because this host is overloaded."""
+        return self._lifecycle.extra_delay
 
     def forget_peer(self, peer: PeerName) -> None:
         """This peer was removed from the cluster: do not dial it after a restart."""

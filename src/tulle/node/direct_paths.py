@@ -105,6 +105,7 @@ class DirectPaths:
         pending = {link.name for link in me.connections} - linked
         reachable = self._mesh.routes.unicast_all.keys() - self._former_members
         unneeded = {peer for peer in reachable if not self._mesh.needs_link(peer)}
+        self._rendezvous.extra_delay = self._mesh.extra_delay
         self._rendezvous.set_peers(reachable, linked | unneeded, pending, now)
         self._rendezvous.request_offers(self._unneeded - unneeded, now)
         self._linked, self._unneeded = linked | pending, unneeded

@@ -8,7 +8,7 @@ import math
 
 MAX_SECONDS = 5.0
 _LATE = 0.01
-_AVERAGE_SECONDS = 10.0
+_AVERAGE_SECONDS, _MAX_SAMPLE_SECONDS = 10.0, 2.5
 _TOLERATED_SHARE = 0.3
 """The share of the time for which the daemon may run late without a hold-down."""
 _FAILOVER_SECONDS, _FAILOVER_INTERVAL = 4.0, 15.0
@@ -24,8 +24,8 @@ class HoldDown:
         self._failures = 0
 
     def note_delay(self, seconds: float, now: float) -> None:
-        """The daemon runs this much later than planned. A pause of the whole machine counts as one second."""
-        weight = min(now - self._noted_at, 1.0) / _AVERAGE_SECONDS
+        """The daemon runs this much later than planned. A pause of the whole machine counts only briefly."""
+        weight = min(now - self._noted_at, _MAX_SAMPLE_SECONDS) / _AVERAGE_SECONDS
         self._late_share += weight * ((seconds > _LATE) - self._late_share)
         self._noted_at = now
 

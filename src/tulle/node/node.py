@@ -26,6 +26,7 @@ from tulle.errors import StorageError
 from tulle.events import Log, Save
 from tulle.host_keys.member_events import FormerMembers, PasswordChanged
 from tulle.instant import Instant
+from tulle.mesh.inbound import Content
 from tulle.mesh.mesh_events import (
     CloseLink,
     Dial,
@@ -132,7 +133,11 @@ class Node:
 
     def received(self, link: LinkId, data: bytes, now: Instant) -> bool:
         """Handle bytes from a link. Returns the ``called`` for ``collect``: gossip can wait for its batch."""
-        if self.mesh.received(link, data, now) and self._hold_down.seconds:
+        content = self.mesh.received(link, data, now)
+        if content is Content.TOPOLOGY and not self.mesh.has_events:  # the other parts wait for an event
+            self._others_due = min(self._others_due, self.mesh.next_deadline())
+            return False
+        if content is not Content.OTHER and self._hold_down.seconds:
             self._others_due = min(self._others_due, now.mono)
             return False
         return True
@@ -157,6 +162,7 @@ class Node:
         self._hold_down.note_delay(seconds if self.mesh.is_partial else 0.0, now.mono)
         self.mesh.set_overload(self._hold_down.seconds, self._hold_down.patience)
         self._sleeve.schedule.patience = self._hold_down.patience
+        self._routing.min_interval = self._hold_down.seconds / 2
 
     def relayed(self, pairs: Set[tuple[ShortId, ShortId]], now: Instant) -> None:
         """The sleeve has sent frames over relays, with these pairs of source and destination."""

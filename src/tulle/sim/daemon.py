@@ -180,7 +180,10 @@ class Daemon:
         self.do(lambda: self.node.mesh.dial_failed(target, reason, self.now, failure))
 
     def received(self, connection: int, data: bytes) -> None:
-        self.do(lambda: self.node.mesh.received(LinkId(connection), data, self.now))
+        if self._suspended is not None:
+            self._suspended.append(lambda: self.node.received(LinkId(connection), data, self.now))
+        elif self._alive:
+            self.pump(called=self.node.received(LinkId(connection), data, self.now))
 
     def writable(self, connection: int) -> None:
         self.do(lambda: self._write(LinkId(connection)))

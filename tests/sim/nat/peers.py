@@ -50,6 +50,7 @@ class FakeMesh:
     channels: list[Channel] = field(default_factory=list)
     met_at: dict[PeerName, Address | None] = field(default_factory=dict)
     no_hurry: set[PeerName] = field(default_factory=set)
+    extra_delay: float = 0.0
 
     @property
     def config(self) -> MeshConfig:

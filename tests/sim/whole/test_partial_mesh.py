@@ -172,7 +172,7 @@ def test_all_hosts_fail_over_although_few_monitor(hosts: int) -> None:
 
 def test_loss_short_cuts_and_stalled_daemons_fail_nobody_over() -> None:
     cluster = Cluster()
-    for victim in (2, 3, 4):
+    for victim in range(2, 9):
         Partition(((victim,), tuple(set(cluster.world.machines) - {victim}))).apply(cluster.world)
         cluster.nobody_fails(1)
         Heal().apply(cluster.world)
@@ -225,3 +225,24 @@ def test_hosts_behind_nat_survive_the_loss_of_the_only_configured_host() -> None
     cluster.run(30)
     cluster.world.crash(1, power=True)
     assert cluster.seconds_until_failed_over([1]) <= 2.4
+
+
+def test_hosts_keep_the_state_of_the_cluster_during_a_short_outage() -> None:
+    cluster = Cluster()
+    Partition(tuple((number,) for number in cluster.world.machines)).apply(cluster.world)
+    cluster.run(15)
+    assert {(len(node.mesh.peers()), len(node.failed)) for node in cluster.nodes()} == {(HOSTS, HOSTS - 1)}
+    Heal().apply(cluster.world)
+    assert cluster.seconds_until(lambda: not any(node.failed for node in cluster.nodes())) < 5
+
+
+def test_a_host_that_only_the_others_have_forgotten_sends_its_names_again() -> None:
+    cluster = Cluster()
+    cluster.world.machines[5].launch("web1", "web")
+    cluster.run(3)
+    Partition(((5,), tuple(set(cluster.world.machines) - {5}))).apply(cluster.world)
+    cluster.run(12)
+    assert name_of(5) not in cluster.node(1).mesh.peers()
+    assert name_of(1) in cluster.node(5).mesh.peers()
+    Heal().apply(cluster.world)
+    assert cluster.seconds_until_converged() <= 6

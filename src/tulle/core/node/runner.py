@@ -260,8 +260,9 @@ class NodeRunner:
         saved."""
         if self._soon is not None:
             self._execute_all()
-        self._called = True
-        return self.node.mesh.pull(link, now())
+        data = self.node.mesh.pull(link, now())
+        self._called |= self.node.mesh.has_events
+        return data
 
     def _withdraw(self, ticket: int) -> None:
         self.node.rpc.cancel(ticket)

@@ -21,7 +21,7 @@ from random import Random
 from tulle.instant import Instant
 from tulle.mesh.config import MeshConfig
 from tulle.mesh.dialing.configured_targets import BOTH_FAMILIES, ConfiguredTarget, ConfiguredTargets
-from tulle.mesh.dialing.discovery import accepts_connections, discover
+from tulle.mesh.dialing.discovery import Discovery, accepts_connections
 from tulle.mesh.dialing.known_peers import MAX_KNOWN_PEERS, KnownPeers
 from tulle.mesh.dialing.link_plan import LinkPlan, Need
 from tulle.mesh.dialing.target import DialTarget
@@ -82,6 +82,7 @@ class Connector:
         self._links = links
         self._emit = emit
         self.plan = LinkPlan(config, topology, links)
+        self._discovery = Discovery(topology, config.port)
         self.extra_delay = 0.0
         """Further seconds before each fallback dial, and for the other end to dial, during overload."""
         self._planned = self.plan.planned()
@@ -165,10 +166,7 @@ class Connector:
     def host_addresses(self) -> frozenset[str]:
         """The IP addresses of linked peers, of peers in the topology, and of targets."""
         linked = [link.remote for link in self._links.up.values()]
-        if self.plan.is_partial:
-            heard_of = self.plan.addresses()
-        else:
-            heard_of = discover(self._topology, self._links.up, self._config.port)
+        heard_of = self._discovery.addresses(self._links.up)
         announced = chain.from_iterable(self._announced.values())
         known = (*self._dial_targets, *self._known_peers.addresses.values())
         return frozenset(ip for ip, _ in (*linked, *heard_of, *announced, *known))
@@ -396,11 +394,14 @@ class Connector:
     def _discover(self, now: Instant) -> dict[Address, PeerName]:
         """Update the plan, and return all usable addresses of the peers without a link."""
         linked = self._links.not_stale
-        found = discover(self._topology, linked, self._config.port)
+        found = self._discovery.addresses(linked)
         self.plan.update(found, now.mono)
         if (planned := self.plan.planned()) != self._planned:
             self._planned = planned
             self._emit(TopologyChanged())  # direct paths follow the plan, too
+        if self.plan.is_learning(now.mono):
+            self._refresh_at = now.mono + DIAL_DELAY_SECONDS
+            found = {at: peer for at, peer in found.items() if at in self._dial_targets}
         found |= {at: peer for peer, at in self._discovered.items() if peer not in linked}
         if self.plan.is_partial:
             self._known_peers.end_restoring(self._topology.peers, now.mono)

@@ -13,7 +13,6 @@ A lost host keeps its place on the rings. So a restart or an outage causes no ne
 import math
 from collections.abc import Iterable, Mapping, Set
 from enum import Enum, auto
-from itertools import chain
 
 from tulle.mesh.config import MeshConfig
 from tulle.mesh.links.connection import Link
@@ -29,6 +28,8 @@ KEEP_AFTER_TRAFFIC = 600.0
 """Seconds for which a link outlasts its traffic. Periodic jobs should not change the topology each time."""
 KEEP_UNNEEDED = 20.0
 """Minimum seconds for which a link stays although it is not needed: the rings may still be changing."""
+MAX_LEARNING = 10.0
+"""Seconds for which a host that has just found the cluster waits for the rest of the topology."""
 MIN_WORKING_LINKS = 3
 MAX_FALLBACK_LINKS = 12
 """A host with this many links looks for no more, even if they carry no frames: its UDP is blocked."""
@@ -67,6 +68,7 @@ class LinkPlan:
         self._traffic_at: dict[PeerName, float] = {}
         self._unneeded_since: dict[PeerName, float] = {}
         self._lacks_links = False
+        self._learning_until = math.inf
 
     @property
     def is_partial(self) -> bool:
@@ -82,10 +84,16 @@ class LinkPlan:
         missing = (planned - self._links.not_stale) & self._topology.peers.keys()
         return not (missing or self._lacks_links or self._cut_off)
 
+    def is_learning(self, now: float) -> bool:
+        """Whether much of the topology is still in flight. Links chosen from a part would soon be closed."""
+        return now < self._learning_until and len(self._topology.placeholders) > MIN_WORKING_LINKS
+
     def update(self, discovered: Mapping[Address, PeerName], now: float) -> None:
         """Follow the topology, in which hosts without a link have the ``discovered`` addresses."""
         self._followed, self._followed_hosts = self._topology.revision, self._topology.hosts_revision
         present = self._topology.peers.keys()
+        if len(present) > 1:
+            self._learning_until = min(self._learning_until, now + MAX_LEARNING)
         lost = {host: self._lost_at.get(host, now) for host in sorted(self._hosts - present)[:MAX_PEERS]}
         self._lost_at = {host: since for host, since in lost.items() if now < since + SEARCH}
         self._hosts = present | self._lost_at.keys()
@@ -150,10 +158,6 @@ class LinkPlan:
             return Need.FALLBACK
         return Need.NONE
 
-    def addresses(self) -> Iterable[Address]:
-        """The addresses that ``update`` has found."""
-        return chain.from_iterable(self._addresses.values())
-
     def lost_addresses(self) -> dict[Address, PeerName]:
         """The last addresses of lost hosts. In a full mesh, ``known_peers`` has them all."""
         lost = self._lost_at if self.is_partial else ()
@@ -175,16 +179,15 @@ class LinkPlan:
         replaceable = filter(self._has_enough_ring_links, due - self.off_rings)
         return [self._links.up[host] for host in sorted(replaceable)]
 
-    def _working_ring_links(self, host: PeerName) -> set[PeerName]:
-        return self._topology.graph.mutual_neighbours(host).intersection(self._rings.get(host, ()))
-
     def _has_enough_ring_links(self, host: PeerName) -> bool:
-        return len(self._working_ring_links(host)) >= MIN_WORKING_LINKS
+        working = self._topology.graph.mutual_neighbours(host).intersection(self._rings.get(host, ()))
+        return len(working) >= MIN_WORKING_LINKS
 
     def _reached_over_rings(self) -> set[PeerName]:
         reached, frontier = {self._config.name}, [self._config.name]
-        while frontier:
-            found = self._working_ring_links(frontier.pop()) - reached
-            reached |= found
-            frontier += found
+        for host in frontier:
+            for other in self._rings.get(host, ()):
+                if other not in reached and self._topology.graph.is_mutual(host, other):
+                    reached.add(other)
+                    frontier.append(other)
         return reached

@@ -169,6 +169,7 @@ class TopologyGossip:
         gone = frozenset(names)
         self._receipts.forget(gone)
         self._sources.forget(gone)
+        self.link_failures.forget(gone)
         self._descriptions.forget(gone)
         for pending in self._pending.values():
             pending -= gone

@@ -72,6 +72,11 @@ class Graph:
         bit = self._bit.get(name)
         return set() if bit is None else {self.names[other] for other in bits(self.mutual[bit])}
 
+    def is_mutual(self, name: PeerName, other: PeerName) -> bool:
+        """Whether a connection between these peers carries frames."""
+        bit, other_bit = self._bit.get(name), self._bit.get(other)
+        return bit is not None and other_bit is not None and bool(self.mutual[bit] >> other_bit & 1)
+
     def is_contradicted(self, name: PeerName) -> bool:
         """Whether this peer reports a connection as established, and the other end does not."""
         bit = self._bit.get(name)

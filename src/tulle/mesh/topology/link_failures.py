@@ -4,10 +4,15 @@ Failover waits for the report of a failure at every hop, so that report is sent 
 The reports of a flapping link are not, or one overloaded host would keep all others busy.
 """
 
+from collections.abc import Iterable
+
+from tulle.mesh.outages import Kept
 from tulle.mesh.peer_summary import PeerSummary
 from tulle.mesh.peername import PeerName
 
 FLAP_SECONDS = 10.0
+STARTUP_SECONDS = 60.0
+"""A daemon that has just joined is busy with the state of the cluster, and may miss probes."""
 _MAX_LINKS = 4096
 
 
@@ -17,10 +22,18 @@ class LinkFailures:
     def __init__(self) -> None:
         self._failed_at: dict[tuple[PeerName, PeerName], float] = {}
         self.count = 0
-        """How many reports were urgent."""
+        """How many reports were urgent, and concerned no daemon that is still starting."""
+        self._starting = Kept[PeerName](STARTUP_SECONDS)
+
+    def forget(self, hosts: Iterable[PeerName]) -> None:
+        """These hosts were removed from the topology."""
+        for host in hosts:
+            self._starting.drop(host)
 
     def is_urgent(self, before: PeerSummary | None, after: PeerSummary, now: float) -> bool:
         """Whether a new description reports that frames have stopped on a stable, open connection."""
+        if before is None or before.uid != after.uid or not before.version:
+            self._starting.put(after.name, after.name, now)
         broken = {link.name for link in after.connections if not link.established}
         if before is None or not broken:
             return False
@@ -33,5 +46,7 @@ class LinkFailures:
         if len(self._failed_at) > _MAX_LINKS:
             self._failed_at.clear()
         self._failed_at |= dict.fromkeys(failed, now)
-        self.count += is_new
+        if is_new:
+            self._starting.expire(now)
+            self.count += any(self._starting.values.keys().isdisjoint(link) for link in failed)
         return is_new

@@ -115,6 +115,8 @@ class Rendezvous(OnlyUnicasts):
         self._encounters: dict[PeerName, Encounter] = {}
         self._events: list[OpenDirectPath | CloseDirectPath] = []
         self._rate_limit = TokenBucket(_BURST, _PER_SECOND)
+        self.extra_delay = 0.0
+        """Further seconds before a first offer, while the mesh is slow to connect."""
         self._deadline: float | None = math.inf
         """The result of ``next_deadline``, cached as there may be many peers; None if it may have changed."""
 
@@ -166,7 +168,7 @@ class Rendezvous(OnlyUnicasts):
         """These peers need a path now. Their earlier offers were ignored, so they may be backing off."""
         self._deadline = None
         for peer in peers & self._encounters.keys():
-            self._encounters[peer].retry_soon(now.mono)
+            self._encounters[peer].retry_soon(now.mono + FIRST_OFFER_DELAY + self.extra_delay)
 
     def refuse(self, peers: Set[PeerName]) -> None:
         """Close all paths to these peers, even working paths."""
@@ -374,7 +376,7 @@ class Rendezvous(OnlyUnicasts):
         """Schedule the first offer to a peer."""
         encounter.pending = pending
         pause = PENDING_LINK_DELAY if pending else FIRST_OFFER_DELAY
-        begin = mono + pause * (0.5 + self._rng.random())
+        begin = mono + self.extra_delay + pause * (0.5 + self._rng.random())
         encounter.said_at = begin - PAUSE_SECONDS
         encounter.due = begin if encounter.is_initiator else math.inf
 

@@ -1,11 +1,17 @@
 """Addresses learned from what others say of their connections."""
 
+from collections.abc import Container
+
 from mesh.builders import edge, names, summary
 from tulle.mesh.dialing import discovery as module
-from tulle.mesh.dialing.discovery import discover
+from tulle.mesh.dialing.discovery import Discovery
 from tulle.mesh.topology.topology import Topology
 
 PORT = 7000
+
+
+def discover(topology: Topology, linked: Container, port: int) -> dict:
+    return Discovery(topology, port).addresses(linked)
 
 
 def _topology(*peers: object) -> Topology:
@@ -43,3 +49,13 @@ def test_there_is_a_limit_on_all() -> None:
         addresses = {other: f"10.{name}.{other // 250}.{other % 250}:1" for other in range(100, 3000)}
         peers.append(summary(name, *(edge(other, address=address) for other, address in addresses.items())))
     assert len(discover(_topology(*peers), names(range(2, 5)), PORT)) == module.MAX_ADDRESSES
+
+
+def test_addresses_follow_changed_and_removed_descriptions() -> None:
+    topology = _topology(summary(2, edge(3, address="10.0.0.3:1"), version=1))
+    discovery = Discovery(topology, PORT)
+    assert discovery.addresses(()) == {("10.0.0.3", 1): 3}
+    topology.merge([summary(2, edge(3, address="10.0.9.3:1"), edge(4, address="10.0.0.4:1"), version=2)])
+    assert discovery.addresses(()) == {("10.0.9.3", 1): 3, ("10.0.0.4", 1): 4}
+    topology.collect_garbage()
+    assert discovery.addresses(()) == {}
