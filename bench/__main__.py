@@ -20,10 +20,13 @@ from bench.goals import GOALS
 from bench.page import ROOT, load, save, write_pages
 
 ON_REQUEST = {
-    "cluster_size",
+    "cluster_fastdp",
+    "cluster_sleeve",
+    "cluster_wireguard",
     "encrypted",
     "failover",
     "install",
+    "join_cost",
     "kubernetes",
     "plugins",
     "quorum",

@@ -1,6 +1,7 @@
 """What one host spends among 4, 20 and 100 real daemons: idle, beside a slow host, and during failures.
 
-Run as root: ``python -m bench cluster_size``. It needs 10 GB, and stops if the machine is overloaded.
+This is the method of the parts ``cluster_fastdp``, ``cluster_sleeve`` and ``cluster_wireguard``. A hundred
+daemons need 10 GB. If the machine is overloaded, the run stops, and its last row says so.
 All daemons share the CPUs, so the time of an event that concerns every host includes the work of all.
 """
 
@@ -14,14 +15,14 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from bench.growing_cluster import GrowingCluster
+from bench.growing_cluster import GrowingCluster, MachineOverloaded, wait_for_calm
 from lab import Host, Lab
 
-TRANSPORTS = {"fastdp": ("--trusted-subnets", "10.99.0.0/24"), "sleeve": ("--no-fastdp",)}
 SIZES = 4, 20, 100
 SLOW_HOST_AMONG = 20
 SETTLE, WATCH, OUTAGE = 45, 30, 10
-"""Seconds. The links that only the growth needed are closed within the first."""
+"""Seconds. Within the first, unneeded links close. In a large cluster, hosts take minutes more to prefetch
+their address ranges."""
 SLOW_HOSTS = {"stopped for 3 s of 4": (3.0, 1.0), "limited to 5 % of a core": (0.095, 0.005)}
 """Seconds for which the daemon is stopped, and then runs."""
 OBSERVERS = 5
@@ -29,60 +30,75 @@ OBSERVERS = 5
 Figures = dict[str, Any]
 
 
-def run(transports: Sequence[str] = tuple(TRANSPORTS), sizes: Sequence[int] = SIZES) -> Figures:
+def measure(flags: Sequence[str], sizes: Sequence[int] = SIZES) -> list[Figures]:
     if max(sizes) ** 2 > int(Path("/proc/sys/net/ipv4/neigh/default/gc_thresh3").read_text()):
         sys.exit(
             f"all namespaces share one ARP table: set net.ipv4.neigh.default.gc_thresh3={max(sizes) ** 2}"
         )
     os.nice(-10)  # the daemons raise their priority, and would starve the starting hosts and the observers
-    return {transport: _measure(transport, sizes) for transport in transports}
-
-
-def _measure(transport: str, sizes: Sequence[int]) -> list[Figures]:
     rows, growing = [], 0.0
     with Lab() as lab:
-        cluster = GrowingCluster(lab, TRANSPORTS[transport])
+        cluster = GrowingCluster(lab, flags)
         for size in sizes:
             began = time.monotonic()
             cluster.grow(size)
             growing += time.monotonic() - began
             rows.append({"hosts": size, "converged_s": round(growing)})
-            for name, figure in _figures(cluster, is_largest=size == sizes[-1]):
-                print(f"{transport}, {size} hosts after {growing:.0f} s: {name} {figure}", flush=True)
-                rows[-1][name] = figure
+            try:
+                for name, figure in _figures(cluster):
+                    print(f"{size} hosts after {growing:.0f} s: {name} {figure}", flush=True)
+                    rows[-1][name] = figure
+            except MachineOverloaded as reason:
+                rows[-1]["stopped"] = str(reason)
+                break
     return rows
 
 
-def _figures(cluster: GrowingCluster, is_largest: bool) -> Iterator[tuple[str, Any]]:
+def _figures(cluster: GrowingCluster) -> Iterator[tuple[str, Any]]:
     hosts = cluster.lab.hosts
-    time.sleep(12 if len(hosts) <= SIZES[0] else SETTLE + len(hosts) / 4)
-    yield "idle", cluster.rates(hosts, WATCH)
+    yield "idle", idle_rates(cluster)
     if len(hosts) == SLOW_HOST_AMONG:
         yield "slow_host", {name: _beside_slow_host(cluster, *cycle) for name, cycle in SLOW_HOSTS.items()}
-    yield "failover_s", _failover(cluster, hosts[1:2], "")
-    yield "udp_failover_s", _failover(cluster, hosts[2:3], "meta l4proto udp")
-    if is_largest:
-        yield "third_failover_s", _failover(cluster, hosts[1::3], "")
+    yield "failover", _failover(cluster, hosts[1:2], "")
+    yield "udp_failover", _failover(cluster, hosts[2:3], "meta l4proto udp")
+    if len(hosts) > SIZES[0]:
+        yield "first_traffic", cluster.first_traffic()
         yield "outage", _outage(cluster)
+        yield "third_failover", _failover(cluster, hosts[1::3], "")
 
 
-def _failover(cluster: GrowingCluster, victims: Sequence[Host], match: str) -> float:
-    """Seconds until DNS on several hosts answers with exactly the remaining replicas."""
+def idle_rates(cluster: GrowingCluster) -> Figures:
+    hosts = cluster.lab.hosts
+    time.sleep(20 if len(hosts) <= SIZES[0] else SETTLE + len(hosts) ** 2 / 80)
+    return cluster.rates(hosts, WATCH)
+
+
+def _recover(cluster: GrowingCluster) -> None:
+    """Let the previous event's effects end."""
+    hosts = cluster.lab.hosts
+    cluster.wait_for_answers(hosts, hosts, pause=0.5)
+    wait_for_calm()
+    time.sleep(5 + len(hosts) / 3)
+
+
+def _failover(cluster: GrowingCluster, victims: Sequence[Host], match: str) -> Figures:
+    """Seconds until DNS on several hosts has exactly the remaining replicas, and the CPU time until then."""
+    _recover(cluster)
     hosts, switch = cluster.lab.hosts, cluster.lab.switch
     survivors = [host for host in hosts if host not in victims]
     ports = ", ".join(f'"{host.switch_port}"' for host in victims)
+    cpu_before = cluster.cpu_seconds()
     switch.rules(*(f"{direction} {{ {ports} }} {match} drop" for direction in ("iifname", "oifname")))
     began = time.monotonic()
     cluster.wait_for_answers(survivors[-OBSERVERS:], survivors, pause=0.05)
-    took = time.monotonic() - began
+    took, cpu = time.monotonic() - began, cluster.cpu_seconds() - cpu_before
     switch.rules()
-    cluster.wait_for_answers(hosts, hosts, pause=0.5)
-    time.sleep(4 + len(hosts) / 6)
-    return round(took, 2)
+    return {"seconds": round(took, 2), "cpu_s": round(cpu, 1)}
 
 
 def _outage(cluster: GrowingCluster) -> Figures:
     hosts, switch = cluster.lab.hosts, cluster.lab.switch
+    _recover(cluster)
     switch.rules("ether type ip drop")
     rates = cluster.rates(hosts, OUTAGE)
     switch.rules()
@@ -121,7 +137,3 @@ def _throttled(pid: int, stopped: float, running: float) -> Iterator[None]:
     finally:
         done.set()
         thread.join()
-
-
-if __name__ == "__main__":
-    run(sys.argv[1:2], [int(size) for size in sys.argv[2:]])

@@ -14,6 +14,7 @@ import dns.query
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests"))
 
 from bench.idle import cpu_seconds
+from e2e.test_large_cluster import idle_peers, transport_between
 from lab import Host, Lab, wait_until
 
 PASSWORD = ("--password", "a long and rather random secret 4711")
@@ -22,6 +23,10 @@ MAX_LOAD, MIN_FREE_MB = 60, 6000
 BATCH, CALM_LOAD = 10, 28
 """Hosts that start together, and the load below which the next batch starts."""
 QUERY = dns.message.make_query("web.tulle.internal", "A")
+
+
+class MachineOverloaded(SystemExit):
+    """Ends the benchmark before the machine stops responding."""
 
 
 class GrowingCluster:
@@ -38,7 +43,7 @@ class GrowingCluster:
         """Returns when every host resolves every replica, and the newest replica reaches the first."""
         hosts = self.lab.hosts
         while len(hosts) < size:
-            wait_until(lambda: protect_machine() < CALM_LOAD, PATIENCE, "the load falls", interval=1)
+            wait_for_calm()
             seeds = hosts[:1]
             batch = [self.lab.host() for _ in range(min(_batch_size(len(hosts)), size - len(hosts)))]
             for host in batch:
@@ -74,6 +79,27 @@ class GrowingCluster:
         response = replica.inside(lambda: dns.query.tcp(QUERY, resolver, PATIENCE))
         return {record.address for records in response.answer for record in records}
 
+    def idle_pair(self) -> tuple[Host, Host]:
+        """The newest host, and a host to which it has no link."""
+        client = self.lab.hosts[-1]
+        idle = idle_peers(client)
+        return client, next(host for host in reversed(self.lab.hosts) if host.short in idle)
+
+    def first_traffic(self, pair: tuple[Host, Host] | None = None) -> dict[str, float]:
+        """How long pings between two hosts without a link are relayed, and how many are lost."""
+        client, server = pair or self.idle_pair()
+        stream = self.replicas[client].ping_stream(self.addresses[server], client.directory / "ping.log")
+        began = time.monotonic()
+        wait_until(lambda: transport_between(client, server), PATIENCE, "a link on demand", interval=0.3)
+        took = time.monotonic() - began
+        time.sleep(2)
+        sent, replies = stream.stop()
+        return {"relayed_s": round(took, 1), "lost": sent - replies}
+
+    def cpu_seconds(self) -> float:
+        """Of all daemons together."""
+        return sum(map(cpu_seconds, self.pids.values()))
+
     def rates(self, hosts: Sequence[Host], seconds: float) -> dict[str, float]:
         """The daemons' CPU time, and all that the hosts send, including Ethernet headers."""
         before, began = [self._counters(host) for host in hosts], time.monotonic()
@@ -103,9 +129,13 @@ def _batch_size(running: int) -> int:
     return BATCH if running < 8 * BATCH else BATCH // 2
 
 
+def wait_for_calm() -> None:
+    wait_until(lambda: protect_machine() < CALM_LOAD, PATIENCE, "the load falls", interval=1)
+
+
 def protect_machine() -> float:
-    """End the benchmark before the machine stops responding. Returns the load."""
+    """The load. Raises MachineOverloaded."""
     free_mb = int(Path("/proc/meminfo").read_text().partition("MemAvailable:")[2].split()[0]) / 1000
     if free_mb < MIN_FREE_MB or os.getloadavg()[0] > MAX_LOAD:
-        sys.exit(f"stopped: {free_mb:.0f} MB are free, and the load is {os.getloadavg()[0]:.0f}")
+        raise MachineOverloaded(f"{free_mb:.0f} MB are free, and the load is {os.getloadavg()[0]:.0f}")
     return os.getloadavg()[0]

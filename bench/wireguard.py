@@ -38,7 +38,9 @@ def run() -> dict[str, Any]:
     """``figures``: tulle's ratios with their spread. ``paths``: the ratios of all paths."""
     with tempfile.TemporaryDirectory() as directory:
         program = paths.compile_load(Path(directory))
-        return measure(program) if is_available() else _in_guest(program)
+        return (
+            measure(program) if is_available() else in_guest("bench.wireguard", program) | {"emulated": True}
+        )
 
 
 def measure(program: Path) -> dict[str, Any]:
@@ -88,20 +90,21 @@ def _manual_wireguard(hosts: Sequence[Host]) -> None:
         )
 
 
-def _in_guest(program: Path) -> dict[str, Any]:
+def in_guest(module: str, *arguments: Path, **settings: str) -> Any:
+    """The JSON that a module prints in the guest. ``settings`` are for ``scripts/kernel``."""
     effort = [f"{name}={os.environ.get(name, default)}" for name, default in IN_GUEST.items()]
-    bench = ["env", "LAB_SLOWNESS=10", *effort, sys.executable, "-m", "bench.wireguard", program]
+    bench = ["env", "LAB_SLOWNESS=10", *effort, sys.executable, "-m", module, *arguments]
     done = subprocess.run(
         [ROOT / "scripts" / "kernel", "trixie", *bench],
         cwd=ROOT,
-        env=os.environ | {"CPUS": "1", "CLOCK": "instructions", "TIMEOUT": "1500"},
+        env=os.environ | {"CPUS": "1", "CLOCK": "instructions", "TIMEOUT": "1500"} | settings,
         stdout=subprocess.PIPE,
         text=True,
         check=False,
     )
     if done.returncode:
         sys.exit(f"the measurement in the guest failed:\n{done.stdout}")
-    return dict(json.loads(done.stdout.splitlines()[-1]), emulated=True)
+    return json.loads(done.stdout.splitlines()[-1])
 
 
 if __name__ == "__main__":

@@ -45,17 +45,17 @@ def idle_peers(host: Host) -> set[str]:
     return {peer["NickName"] for peer in router["Peers"] if peer["Name"] in router["IdlePeers"]}
 
 
+def transport_between(here: Host, there: Host) -> str | None:
+    """The transport of their established connection."""
+    for connection in here.report()["Router"]["Connections"]:
+        if connection["Address"].startswith(f"{there.address}:") and connection["State"] == "established":
+            return connection["Attrs"].get("name")
+    return None
+
+
 def is_direct(one: Host, other: Host) -> bool:
     """Whether both hosts use a kernel tunnel to each other."""
-    return all(
-        any(
-            connection["Address"].startswith(f"{there.address}:")
-            and connection["State"] == "established"
-            and connection["Attrs"].get("name") == "fastdp"
-            for connection in here.report()["Router"]["Connections"]
-        )
-        for here, there in ((one, other), (other, one))
-    )
+    return transport_between(one, other) == transport_between(other, one) == "fastdp"
 
 
 def problems(host: Host) -> str:
