@@ -1,16 +1,22 @@
 """Equal short ids, clocks that jump, and a relay whose daemon stands still: rare, and survived."""
 
 import os
+import socket
+import struct
 from collections.abc import Mapping
 
 import pytest
 
 from lab import Host, Lab, wait_until
 from tulle.datapath.tables import ShortId
+from tulle.host.dns.redirect_rules import RENEWED
+from tulle.host.dns.redirects import RENEWAL_INTERVAL
+from tulle.host.firewall.ruleset import REDIRECTED_DNS
 from tulle.host.store import Store
 from tulle.node.records import short_id_record
 
 SHORT_ID = 7
+ALL_FRAMES = socket.htons(3)
 DAY, YEAR = 86_400, 365 * 86_400
 JUMPING_CLOCK = """
 import time
@@ -59,6 +65,29 @@ def test_three_hosts_with_one_short_id_and_a_relay_that_is_frozen(lab: Lab) -> N
     late = three.attach(three.container("late"), "--hostname", "late").ip
     wait_until(lambda: one.knows("late") == {late}, what="names come through again")
     wait_until(lambda: here.pings(late), what="a ping of what came later")
+
+
+@pytest.mark.slow
+def test_containers_keep_their_dns_rules_when_a_new_host_takes_the_short_id(lab: Lab) -> None:
+    old, new = lab.make_hosts(2)
+    give_short_id(old)
+    give_short_id(new)
+    old.launch("--name", "::2")
+    container = old.container("web")
+    address = old.attach(container).ip
+
+    def source_port_of_next_probe() -> int:
+        with container.inside(lambda: socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, ALL_FRAMES)) as tap:
+            tap.settimeout(3 * RENEWAL_INTERVAL)
+            while True:
+                destination, source_port, port = struct.unpack_from("!4sHH", tap.recv(2048), 16)
+                if (destination, port) == (address.packed, RENEWED):
+                    return source_port
+
+    assert source_port_of_next_probe() == REDIRECTED_DNS
+    new.launch("--name", "::1", old)
+    wait_until(lambda: short_ids([old])[0]["00:00:00:00:00:02"] != SHORT_ID, what="another short id")
+    assert source_port_of_next_probe() == REDIRECTED_DNS
 
 
 def test_the_daemon_has_precedence_over_containers(lab: Lab) -> None:

@@ -119,9 +119,9 @@ class Outages:
         return host
 
     def answering_hops(self, now: float) -> set[Hop]:
-        """The direct hops whose kernels have just replied, or that an earlier daemon has just left."""
+        """The direct hops whose kernels have just replied."""
         recent = (host for host in self.known.values() if now < host.heard + 2 * REPORT_INTERVAL)
-        return {host.direct for host in recent if host.direct and (host.answers or host.name is None)}
+        return {host.direct for host in recent if host.direct and host.answers}
 
     def forget(self, name: PeerName, ip: str | None) -> bool:
         """A user removed this host. ``ip``, its last address if known, identifies hosts without peer IDs."""

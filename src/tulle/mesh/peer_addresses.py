@@ -129,7 +129,6 @@ def source(ip: str) -> str:
     return IPv6Address(ip).packed[:8].hex() if ":" in ip else ip
 
 
-@lru_cache(maxsize=1 << 12)
 def parse_ip_address(text: str) -> IPv4Address | IPv6Address | None:
     """The address in canonical form; None if it is invalid."""
     try:

@@ -77,7 +77,6 @@ class TopologyUpdates:
         self._topology.connect(ConnectionSummary(name, encode_address(link.remote), link.outbound, False))
         self._topology_gossip.neighbour_up(name, now)
         if new or restarted or self._was_cut_off:
-            self._was_cut_off = False
             self._initial_sync.plan(link, now)
             self._send_initial_state(now)
         if met and not hello.forwards_topology:
@@ -166,6 +165,7 @@ class TopologyUpdates:
 
     def _send_initial_state(self, now: Instant) -> None:
         for link in self._initial_sync.due(now):
+            self._was_cut_off = False
             self._topology_gossip.queue_initial_state(link)
             for channel in self._gossip.channel_names:
                 link.queue.add_full(channel)

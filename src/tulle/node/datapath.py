@@ -105,7 +105,7 @@ class NodeDatapath:
         """The transports begin to test the paths to a neighbour."""
         self._update_short_ids()
         self.routing.former_neighbours.drop(event.peer)
-        self.transports.link_up(event, self.short_id_of(event.peer), now, self._mesh.extra_delay)
+        self.transports.link_up(event, self.short_id_of(event.peer), now, self._sleeve.schedule.patience)
         self._let_sleeve_stand_by(event.link, self.transports.choices[event.link].favourite, now)
         self.routing.stale = True
 

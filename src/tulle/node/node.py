@@ -444,7 +444,7 @@ class Node:
         for peer in new:
             self.forget_host(peer)
         self._topology_changed(now)
-        self._routing.stale = True
+        self._routing.expedite()
 
     def _forget_peers(self) -> None:
         """Stop dialling hosts that were removed or have left. A host that has returned has a new UID."""

@@ -92,6 +92,10 @@ class Routing:
         since = self._done if peers <= PEERS_WITHOUT_DELAY else now.mono
         self._due = min(self._due, since + interval)
 
+    def expedite(self) -> None:
+        """Compute the tables in the next ``update``, even during overload."""
+        self._due = -math.inf
+
     def update(self, now: Instant) -> None:
         """Compute the tables if that is due, and prune their trees for multicast."""
         if self.stale:

@@ -246,3 +246,12 @@ def test_a_host_that_only_the_others_have_forgotten_sends_its_names_again() -> N
     assert name_of(1) in cluster.node(5).mesh.peers()
     Heal().apply(cluster.world)
     assert cluster.seconds_until_converged() <= 6
+
+
+def test_a_new_host_dials_only_its_ring_neighbours() -> None:
+    cluster = Cluster(late=1)
+    cluster.world.start(HOSTS + 1)
+    cluster.run(5)
+    mesh = cluster.node(HOSTS + 1).mesh
+    assert {peer for peer in mesh.neighbours if not mesh.needs_link(peer)} <= {name_of(1)}
+    assert len(mesh.neighbours) > link_plan.MIN_WORKING_LINKS

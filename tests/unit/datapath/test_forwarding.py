@@ -439,13 +439,14 @@ def test_a_working_hop_waits_for_the_link_to_a_restarted_daemon(kernel_answers: 
     network = Network([(1, 2), (2, 3), (1, 3)])
     forwarding = network.nodes[1].forwarding
     network.kill(3)
+    network.revive(3)
     if kernel_answers:
         forwarding.answered(ShortId(3), network.now)
-    network.revive(3)
+        network.nodes[3].forwarding.answered(ShortId(1), network.now)
     network.links.remove(frozenset((1, 3)))
     network.converge()
     assert forwarding.tables.routes[ShortId(3)] == network.hop(1, 3 if kernel_answers else 2)
-    assert network.nodes[3].tables.routes[ShortId(1)] == network.hop(3, 1)
+    assert network.nodes[3].tables.routes[ShortId(1)] == network.hop(3, 1 if kernel_answers else 2)
 
     network.now = network.now.later(RESTART)
     forwarding.expire(network.now)

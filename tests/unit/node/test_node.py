@@ -292,3 +292,18 @@ def test_with_a_password_the_sleeve_learns_the_keys_of_all_peers(transports: tup
     told = [order for order in one.orders if isinstance(order, EncryptEndToEnd)]
     assert set(told[-1].keys) == {PeerName(2)}
     assert not one.node.encrypts_end_to_end(PeerName(3))
+
+
+@pytest.mark.parametrize(("version", "natives"), [("0.8.0", {2, 3}), ("", {2})])
+def test_ipam_knows_whether_a_peer_behind_a_relay_runs_tulle(version: str, natives: set[int]) -> None:
+    world = World(discovery=False)
+    near, relay, far = (
+        world.add(1, version="0.8.0"),
+        world.add(2, version="0.8.0"),
+        world.add(3, version=version),
+    )
+    world.join(near, relay)
+    world.join(far, relay)
+    world.pass_time(3)
+    assert near.node.mesh.neighbours == {2}
+    assert near.ipam._space_requests.natives == natives

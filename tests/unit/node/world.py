@@ -44,6 +44,7 @@ from tulle.node.node import Node, Parts
 from tulle.node.node_events import NodeEvent, RunSleeveCommand, UseGroups, UseTables
 from tulle.node.records import restored_known_peers
 from tulle.node.rpc_channel import RpcRequest
+from tulle.node.versions import PeerVersions
 from tulle.node.write_ahead import Write, synchronous
 
 RANGE = IPv4Network("10.40.0.0/24")
@@ -176,7 +177,8 @@ class Member:
 class World:
     """Members, the connections between them, and the time. ``sleeve``: they have that transport too."""
 
-    def __init__(self, sleeve: bool = False) -> None:
+    def __init__(self, sleeve: bool = False, discovery: bool = True) -> None:
+        self.discovery = discovery
         self.transports = ("fastdp", "sleeve") if sleeve else ("fastdp",)
         self.udp = True
         """Whether the network carries datagrams of the sleeve."""
@@ -192,6 +194,7 @@ class World:
         adopted: Tables | None = None,
         password: bytes | None = None,
         write: Write | None = None,
+        version: str = "",
     ) -> Member:
         """A node with this number for its name and address; on ``disk`` is an earlier life."""
         disk = disk or Disk()
@@ -202,7 +205,13 @@ class World:
         config = IpamConfig(name, uid, RANGE, RANGE, Consensus(None))
         known = restored_known_peers(disk.load())
         mesh_config = MeshConfig(
-            name, f"h{number}", uid, password=password, transports=self.transports, known_peers=known
+            name,
+            f"h{number}",
+            uid,
+            password=password,
+            transports=self.transports,
+            known_peers=known,
+            discovery=self.discovery,
         )
         parts = Parts(
             mesh=Mesh(mesh_config, rng),
@@ -211,6 +220,7 @@ class World:
             vxlan=cast(VxlanTransport, transport),
             sleeve=SleeveTransport(name, 1376, 6783),
             keys=PublicKeys(name, uid, password, 1376, rng) if password else None,
+            versions=PeerVersions(name, uid, version) if version else None,
         )
         node = Node(parts, write or synchronous(disk.commit), self.now, adopted)
         member = self.members[f"10.0.0.{number}"] = Member(f"10.0.0.{number}", node, transport, disk)

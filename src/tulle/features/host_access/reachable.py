@@ -1,6 +1,7 @@
 """Lets this host's processes reach the containers of the shared network, on all hosts."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network
 
 from tulle.host.checks import Check
@@ -15,6 +16,8 @@ PAUSE = 0.05
 DEBOUNCE = 0.003
 """Seconds to wait after a change, so that the request that caused it is answered first."""
 _BLOCK = 256
+_parse = lru_cache(maxsize=1 << 12)(parse_ip_address)
+"""Each change is compared with the addresses of all hosts."""
 
 
 class ReachableContainers:
@@ -62,7 +65,7 @@ class ReachableContainers:
             await self._table.change(wanted, compared - wanted)
 
     def _reachable(self, addresses: Iterable[int], hidden: Sequence[IPv4Network]) -> Iterator[int]:
-        needed = set(map(parse_ip_address, self._needed()))
+        needed = set(map(_parse, self._needed()))
         for address in map(IPv4Address, filter(self._is_used, addresses)):
             if (
                 address in self._whole

@@ -176,8 +176,8 @@ class Link:
         self.queue.add_message(HeartbeatRequest())
 
     def extend(self, now: Instant, seconds: float = EXTRA_SECONDS) -> bool:
-        """Extend the peer's timeout, once per period of silence. Returns False if it was already extended."""
-        if self._extended_at >= self.last_heard:
+        """Extend the timeout, once per handshake or period of silence. False if it was already extended."""
+        if self._extended_at >= (self.last_heard if self.is_up else self.opened):
             return False
         self._extended_at = now.mono
         self._deadline = now.mono + seconds
