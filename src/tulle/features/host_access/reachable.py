@@ -3,11 +3,13 @@
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network
+from itertools import chain
 
 from tulle.host.checks import Check
 from tulle.host.firewall.host_access import HostAccessTable
 from tulle.host.route_conflicts import HostRoute
 from tulle.mesh.peer_addresses import parse_ip_address
+from tulle.mesh.topology.graph import bits
 from tulle.names.nameserver import Nameserver
 from tulle.networks.host_advertisements import AddressBlock
 
@@ -53,14 +55,16 @@ class ReachableContainers:
     def routes_seen(self, routes: Iterable[HostRoute]) -> None:
         """These are the routes of this host, except those to the bridge. Everything is compared again."""
         self._hidden = [route.network for route in routes if route.hides_part_of(self._whole)]
-        self._used = {first: bits for first, bits in self._used.items() if bits}
+        self._used = {first: used for first, used in self._used.items() if used}
         self._outdated.update(self._used, (address - address % _BLOCK for address in self._table.addresses))
         self.check.request()
 
     async def _update(self) -> None:
         if self._hidden is not None:
             blocks, self._outdated = self._outdated, set()
-            compared = {number for first in blocks for number in range(first, first + _BLOCK)}
+            ranges = (range(first, first + _BLOCK) for first in blocks)
+            compared = set(filter(self._table.addresses.__contains__, chain.from_iterable(ranges)))
+            compared.update(first + bit for first in blocks for bit in bits(self._used.get(first, 0)))
             wanted = set(self._reachable(compared, self._hidden))
             await self._table.change(wanted, compared - wanted)
 
