@@ -21,6 +21,7 @@ from bench.page import ROOT, load, save, write_pages
 
 ON_REQUEST = {
     "cluster_fastdp",
+    "cluster_simulated",
     "cluster_sleeve",
     "cluster_wireguard",
     "encrypted",

@@ -1,6 +1,7 @@
 """What is promised of each part, and whether the figures keep it."""
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, NamedTuple
 
 HOST_TRAFFIC_GOALS = {"with containers": 0.95, "with a published port and a gateway": 0.90}
@@ -173,26 +174,47 @@ def _trace(result: Any) -> list[Line]:
     ]
 
 
-def _cluster_size(result: Any) -> list[Line]:
+def _cluster_size(setup: str, rows: Any, overhead: float = 1.0) -> list[Line]:
+    """``overhead``: the factor by which this transport may send more."""
     lines = []
-    for transport, rows in result.items():
-        for row in rows:
-            where = f"`{transport}`, {row['hosts']} hosts"
-            lines += [_at_most(f"{where}: {what}", *goal) for what, *goal in _goals_at_size(row, rows[0])]
+    for row in rows:
+        where = f"{setup}, {row['hosts']} hosts"
+        lines += [
+            _at_most(f"{where}: {what}", *goal) for what, *goal in _goals_at_size(row, rows[0], overhead)
+        ]
+        if "stopped" in row:
+            lines.append(Line(f"{where}: the remaining events", row["stopped"], "are measured", False))
     return lines
 
 
-def _goals_at_size(row: Any, smallest: Any) -> Iterator[tuple[str, float, float]]:
-    idle = row["idle"]
-    yield "start until converged, s", row["converged_s"], 600
-    yield "bytes/s of an idle host", idle["bytes"], 1000 if row["hosts"] <= 20 else 1500
-    if row is not smallest:
+def _join_cost(result: Any) -> list[Line]:
+    small, large = result["100"], result["1000"]
+    return [
+        _at_most(
+            f"a simulated {event}, 1,000 hosts against 100: {name}", large[event][key] / small[event][key], 3
+        )
+        for event in ("join", "failure")
+        for key, name in (("messages", "messages"), ("bytes", "bytes"), ("cpu_ms", "CPU time"))
+    ]
+
+
+def _goals_at_size(row: Any, smallest: Any, overhead: float) -> Iterator[tuple[str, float, float]]:
+    idle = row.get("idle", {})
+    if "converged_s" in row:
+        yield "start until converged, s", row["converged_s"], 600
+    if idle:
+        yield "bytes/s of an idle host", idle["bytes"], overhead * (1000 if row["hosts"] <= 20 else 1500)
+    if "cpu_percent" in idle and row is not smallest:
         yield "idle CPU time against 4 hosts", idle["cpu_percent"] / smallest["idle"]["cpu_percent"], 2
-    yield "failover, s", max(row["failover_s"], row["udp_failover_s"]), 2.5
+    if "udp_failover" in row:
+        yield "failover, s", max(row["failover"]["seconds"], row["udp_failover"]["seconds"]), 2.5
+    if "third_failover" in row:
+        yield "failover of a third, s", row["third_failover"]["seconds"], 5
     if "outage" in row:
-        yield "failover of a third, s", row["third_failover_s"], 5
         yield "packets/s during an outage", row["outage"]["packets"], 60
         yield "recovery after it, s", row["outage"]["recovered_s"], 15
+    if "lost_in_restarts" in row:
+        yield "pings lost while the daemons at both ends restart", row["lost_in_restarts"], 0
     for name, beside in row.get("slow_host", {}).items():
         cost = max(beside[figure] / idle[figure] for figure in ("cpu_percent", "packets"))
         yield f"one daemon {name}, the others' CPU time or packets against idle", cost, 2
@@ -225,7 +247,14 @@ TOPICS = {
     "Traffic by `wireguard`": ("wireguard",),
     "Traffic by `sleeve`": ("sleeve",),
     "Kubernetes": ("kubernetes",),
-    "Clusters": ("cluster_size", "failover", "quorum", "scale", "map", "trace"),
+    "Cluster size": (
+        "cluster_fastdp",
+        "cluster_sleeve",
+        "cluster_wireguard",
+        "cluster_simulated",
+        "join_cost",
+    ),
+    "Clusters": ("failover", "quorum", "scale", "map", "trace"),
 }
 """The parts in the order of the page."""
 
@@ -251,7 +280,11 @@ GOALS: dict[str, Callable[[Any], list[Line]]] = {
     "failover": _failover,
     "quorum": _quorum,
     "scale": _scale,
-    "cluster_size": _cluster_size,
+    "cluster_fastdp": partial(_cluster_size, "`fastdp`"),
+    "cluster_sleeve": partial(_cluster_size, "`sleeve`"),
+    "cluster_wireguard": partial(_cluster_size, "`wireguard`", overhead=1.5),
+    "cluster_simulated": partial(_cluster_size, "simulated"),
+    "join_cost": _join_cost,
     "map": _map,
     "trace": _trace,
 }

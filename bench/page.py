@@ -12,8 +12,9 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-from bench import all_results
+from bench import all_results, cluster_page
 from bench.all_results import ratio_table, table
+from bench.goals import TOPICS
 from tulle import __version__
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -77,15 +78,8 @@ Against an allocator on etcd with three members, each of five hosts allocates an
 resolves and releases a name.
 
 {partitions}
-## Cluster size
-
-Real daemons of an encrypted cluster, with a replica of one service on each host; `fastdp` runs in a trusted
-subnet. Hosts join through the first, in batches. Traffic is all that a host's uplink sends, with Ethernet
-headers, as the mean of all hosts over 30 s; 1,000 bytes/s are 2.6 GB a month. Failover ends when DNS on up to
-five hosts has only the remaining replicas. Each figure is from one run. All daemons share two cores.
-
 {cluster_size}
-### Large clusters
+### Cold start
 
 **Simulated** with the daemon's protocol code and a virtual clock. Each host has four connections and no
 discovery.
@@ -157,7 +151,7 @@ _EVENTS = {
 _SHOWN = (
     *("wireguard", "encrypted", "docker", "published", "fast_path"),
     *("install", "idle", "dns", "failover", "kubernetes", "docker_partitions", "quorum", "scale"),
-    "cluster_size",
+    *TOPICS["Cluster size"],
 )
 
 
@@ -197,7 +191,7 @@ def page(results: Results) -> str:
         failover=failover,
         kubernetes=_kubernetes(results),
         partitions=table(("Measure", "Compared with", "Its result", "tulle"), _partitions(results)),
-        cluster_size=table(*_cluster_size(results["cluster_size"])),
+        cluster_size=cluster_page.section(results),
         clusters=table(*_clusters(results["scale"])),
         machines="; ".join(sorted({entry["machine"] for entry in shown.values()})),
         sources=table(("Part", "Version", "Commit", "Other software"), _sources(shown)),
@@ -319,23 +313,6 @@ def _partitions(results: Results) -> Iterator[Cells]:
 def _share(rows: Iterable[Results], system: str) -> str:
     ours = [row for row in rows if row["system"] == system]
     return f"{sum(row['succeeded'] for row in ours)} of {sum(row['tried'] for row in ours)}"
-
-
-def _cluster_size(entry: Results) -> tuple[Cells, list[Cells]]:
-    runs = {f"`{name}`, {row['hosts']}": row for name, rows in entry["result"].items() for row in rows}
-    measures = {
-        "idle: bytes/s": lambda row: row["idle"]["bytes"],
-        "idle: packets/s": lambda row: row["idle"]["packets"],
-        "idle: % of a core": lambda row: f"{row['idle']['cpu_percent']:.2f}",
-        "starting all hosts until converged, s": lambda row: row["converged_s"],
-        "failover of a host, s": lambda row: row["failover_s"],
-        "failover for blocked UDP, s": lambda row: row["udp_failover_s"],
-        "failover of a third of the hosts, s": lambda row: row.get("third_failover_s", ""),
-        "underlay down for 10 s: packets/s": lambda row: row.get("outage", {}).get("packets", ""),
-        "recovery after that, s": lambda row: row.get("outage", {}).get("recovered_s", ""),
-    }
-    rows = [(name, *(str(read(row)) for row in runs.values())) for name, read in measures.items()]
-    return ("Transport, hosts", *runs), [row for row in rows if any(row[1:])]
 
 
 def _clusters(entry: Results) -> tuple[Cells, list[Cells]]:

@@ -1,0 +1,77 @@
+"""The section "Cluster size" of docs/measurements.md."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from bench.all_results import table
+
+_SECTION = """## Cluster size
+
+Real daemons of an encrypted cluster, with a replica of one service on each host; `fastdp` runs in a trusted
+subnet, and `wireguard` in an emulated guest. Hosts join through the first, in batches. Traffic is all that a
+host's uplink sends, with Ethernet headers, as the mean of all hosts over 30 s, after the gossip of the joins
+has ended. 1,000 bytes/s are 2.6 GB a month. Each figure is from one run.
+
+{idle}
+Failover ends when DNS on up to five hosts has only the remaining replicas. Recovery ends when it has all
+replicas on all hosts. **All daemons share two cores**, and every daemon handles every failure. So with 100
+hosts, these times are mostly waiting for a CPU. The simulated hosts never wait for one.
+
+{failures}
+### Joins and failures
+
+**Simulated**, without encryption, containers or probes: what each host spends in the 45 s after an event,
+including its idle gossip. CPU time grows because each host computes a route and a broadcast tree for every
+other host.
+
+{events}"""
+_SETUPS = {
+    "cluster_fastdp": "`fastdp`",
+    "cluster_wireguard": "`wireguard`",
+    "cluster_sleeve": "`sleeve`",
+    "cluster_simulated": "simulated",
+}
+_IDLE = {
+    "Idle: bytes/s": ("idle", "bytes"),
+    "Packets/s": ("idle", "packets"),
+    "% of a core": ("idle", "cpu_percent"),
+    "Start of all hosts until converged, s": ("converged_s",),
+}
+_FAILURES = {
+    "Failover of a host, s": ("failover", "seconds"),
+    "For blocked UDP, s": ("udp_failover", "seconds"),
+    "Of a third of the hosts, s": ("third_failover", "seconds"),
+    "Underlay down for 10 s: packets/s": ("outage", "packets"),
+    "Recovery, s": ("outage", "recovered_s"),
+}
+
+
+def section(results: Mapping[str, Any]) -> str:
+    events = [
+        (event, f"{int(hosts):,}", *(f"{figure:,.0f}" for figure in costs[event].values()))
+        for event in ("idle", "join", "failure")
+        for hosts, costs in results["join_cost"]["result"].items()
+    ]
+    return _SECTION.format(
+        idle=_by_size(results, _IDLE),
+        failures=_by_size(results, _FAILURES),
+        events=table(("Event", "Hosts", "Messages", "Bytes", "CPU time, ms"), events),
+    )
+
+
+def _by_size(results: Mapping[str, Any], columns: Mapping[str, tuple[str, ...]]) -> str:
+    rows = [
+        (setup, str(row["hosts"]), *(_cell(row, keys) for keys in columns.values()))
+        for part, setup in _SETUPS.items()
+        for row in results[part]["result"]
+    ]
+    return table(("Transport", "Hosts", *columns), [row for row in rows if any(row[2:])])
+
+
+def _cell(value: Any, keys: tuple[str, ...]) -> str:
+    """Empty if it was not measured."""
+    for key in keys:
+        if key not in value:
+            return ""
+        value = value[key]
+    return f"{round(value, 2):,}"
