@@ -142,6 +142,7 @@ class EchoMonitor:
 
     def answered(self, sequence: int, now: float) -> None:
         """A reply has arrived, in time or late."""
+        was_counted_lost = sequence in self._expired
         probe = self._waiting.pop(sequence, None) or self._expired.pop(sequence, None)
         if probe is None:
             return
@@ -156,7 +157,9 @@ class EchoMonitor:
         self._consecutive_losses = 0
         self._suspected = False
         self._consecutive_answers += 1
-        self._update_loss(0.0)
+        self._update_loss(0.0, age)
+        if was_counted_lost:
+            self._loss_rate = max(0.0, self._loss_rate - 1 / _LOSS_SAMPLE)
         if self._consecutive_answers >= BACK_AFTER:
             self.healthy = True
             self._retry = FIRST_RETRY
@@ -264,11 +267,15 @@ class EchoMonitor:
             return shortest + self.extra_timeout
         return min(max(shortest, 3 * self.rtt, 2 * self._slowest), _MAX_TIMEOUT) + self.extra_timeout
 
-    def _update_loss(self, lost: float) -> None:
+    def _update_loss(self, lost: float, age: float = 0.0) -> None:
         if self.healthy:
             self._probes_counted += 1
-            self._loss_rate += (lost - self._loss_rate) / _LOSS_SAMPLE
+            self._loss_rate += (lost - self._loss_rate) * _weight(age, _LOSS_SAMPLE)
 
     def _update_rtt(self, rtt: float, age: float) -> None:
-        weight = min(max(age / INTERVAL, 1) / _SMOOTHING, 1)
-        self.rtt = rtt if self.rtt is None else self.rtt + (rtt - self.rtt) * weight
+        self.rtt = rtt if self.rtt is None else self.rtt + (rtt - self.rtt) * _weight(age, _SMOOTHING)
+
+
+def _weight(age: float, samples: int) -> float:
+    """The share of a reply in a moving average, ``age`` seconds after the previous reply."""
+    return min(max(age / INTERVAL, 1) / samples, 1)

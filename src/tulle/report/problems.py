@@ -4,6 +4,7 @@ from collections import Counter
 from ipaddress import IPv4Address, IPv4Network
 
 from tulle.advice import DAEMON_PODS, by_place
+from tulle.mesh.config import FULL_MESH_LIMIT
 from tulle.mesh.views import DialFailure
 from tulle.mtu import fitting_mtu
 from tulle.names.catalog import Owner, owner_of
@@ -217,7 +218,8 @@ def _about_routes(report: Report) -> list[str]:
     reported |= {host.name for host in router.unreachable}
     failed = {peer.name for peer in router.peers if peer.connections} - routed - reported
     hosts = [peer.nick_name or peer.name for peer in router.peers if peer.name in failed]
-    if not hosts or not router.idle_peers:
+    is_partial_mesh = router.idle_peers or len(router.peers) > FULL_MESH_LIMIT
+    if not hosts or not is_partial_mesh:
         return []
     return [f"no frames get through to {some_of(hosts)}; `tulle status connections` there shows the reason"]
 

@@ -307,3 +307,15 @@ def test_an_idle_path_forgets_an_overload_within_minutes() -> None:
     while path.now < until:
         path.step()
     assert path.echoes.timeout() == usual
+
+
+def test_an_idle_path_does_not_keep_reporting_an_old_loss() -> None:
+    path = Path()
+    path.settle()
+    path.steps([None, 0.01, 0.01] * 20)
+    assert path.echoes.loss > 0.1
+    path.echoes.set_interval(20, path.now)
+    until = path.now + 45
+    while path.now < until:
+        path.step()
+    assert path.echoes.loss < 0.01
