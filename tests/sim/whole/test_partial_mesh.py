@@ -255,3 +255,36 @@ def test_a_new_host_dials_only_its_ring_neighbours() -> None:
     mesh = cluster.node(HOSTS + 1).mesh
     assert {peer for peer in mesh.neighbours if not mesh.needs_link(peer)} <= {name_of(1)}
     assert len(mesh.neighbours) > link_plan.MIN_WORKING_LINKS
+
+
+@pytest.mark.parametrize("middle", [2, 3, 4])
+def test_a_failure_report_arrives_although_its_forwarders_have_failed(middle: int) -> None:
+    """Three hosts in a row, each with links to five further hosts, which fail together."""
+    cluster = Cluster(0, late=8, discovery=False)
+    world, row = cluster.world, [1, middle, 8]
+    for number, machine in world.machines.items():
+        targets = row[: row.index(number)][-1:] if number in row else row
+        machine.targets = list(map(world.settings.target, targets))
+        world.start(number)
+    cluster.run(20)
+    victims = tuple(world.machines.keys() - row)
+    Partition((tuple(row), victims)).apply(world)
+    assert cluster.seconds_until_failed_over(victims) <= 5
+
+
+def test_names_that_return_after_a_long_outage_stay() -> None:
+    cluster = Cluster()
+    for number, machine in cluster.world.machines.items():
+        machine.launch(f"web{number}", "web")
+    cluster.run(10)
+    Partition(tuple((number,) for number in cluster.world.machines)).apply(cluster.world)
+    cluster.run(40)
+    Heal().apply(cluster.world)
+
+    def replicas() -> set[int]:
+        return {len(node.names.lookup("web")) for node in cluster.nodes()}
+
+    assert cluster.seconds_until(lambda: replicas() == {HOSTS}, step=0.5) <= 15
+    for _ in range(60):
+        cluster.run(0.5)
+        assert replicas() == {HOSTS}

@@ -82,7 +82,7 @@ class GossipRouter:
         self._anti_entropy = AntiEntropy(me, self._channels, links, wake)
         self._sizes: dict[str, int] = {}
         self._period_at: float | None = None
-        self._compare_at = math.inf
+        self._compare_at = self._compare_by = math.inf
 
     @property
     def channel_names(self) -> list[str]:
@@ -179,7 +179,11 @@ class GossipRouter:
         if self._period_at is None:
             return -math.inf
         return min(
-            self._period_at, self._compare_at, self._coalescing.next_deadline(), self._backup_copies.due
+            self._period_at,
+            self._compare_at,
+            self._compare_by,
+            self._coalescing.next_deadline(),
+            self._backup_copies.due,
         )
 
     def set_extra_delay(self, seconds: float) -> None:
@@ -188,7 +192,10 @@ class GossipRouter:
 
     def topology_changed(self, now: Instant) -> None:
         """Compare digests with neighbours soon."""
-        self._compare_at = now.mono + COMPARE_DELAY_SECONDS + self._anti_entropy.extra_delay
+        delay = COMPARE_DELAY_SECONDS + self._anti_entropy.extra_delay
+        self._compare_at = now.mono + delay
+        if self._is_partial_mesh():  # its links keep changing long after an outage
+            self._compare_by = min(self._compare_by, now.mono + 2 * delay)
         self._anti_entropy.reset()
 
     def tick(self, now: Instant, topology_channel: str) -> None:
@@ -200,8 +207,10 @@ class GossipRouter:
             self._period_at = now.mono + PERIOD_SECONDS * (0.5 + self._rng.random())
         self._coalescing.tick(now)
         self._backup_copies.tick(now.mono)
-        if now.mono >= self._compare_at:
-            self._compare_at = math.inf
+        if now.mono >= min(self._compare_at, self._compare_by):
+            self._compare_by = math.inf
+            if now.mono >= self._compare_at:
+                self._compare_at = math.inf
             partners = self._digest_partners()
             for name in self._channels:
                 self._anti_entropy.queue_digests(name, partners, now)

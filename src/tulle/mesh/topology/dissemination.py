@@ -25,7 +25,7 @@ from tulle.mesh.peername import PeerName
 from tulle.mesh.token_bucket import TokenBucket
 from tulle.mesh.topology.encoding import Descriptions
 from tulle.mesh.topology.fanout import Fanout
-from tulle.mesh.topology.link_failures import LinkFailures
+from tulle.mesh.topology.link_failures import LinkFailures, failed_links
 from tulle.mesh.topology.receipts import DescriptionSources, Receipts
 from tulle.mesh.topology.repair import MissingPeers, SelfCorrections
 from tulle.mesh.topology.routes import Routes
@@ -156,6 +156,12 @@ class TopologyGossip:
         if merge.fresh:
             self._schedule_for_all(merge.fresh, sender.peer, now)
         for name in merge.fresh:
+            # The peers whose turn it is to forward a failure may be cut off by that same failure.
+            if failed_links(before[name], self._topology.peers[name]):
+                for neighbour in (
+                    self._links.natives() - self._fanout.neighbours_of(sender.peer) - {sender.peer}
+                ):
+                    self._schedule(neighbour, (name,), now)
             self.expedite_failure(before[name], self._topology.peers[name], now)
         if merge.outdated:
             self._send_newer(sender, merge.outdated, peers, now)

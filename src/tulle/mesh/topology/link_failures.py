@@ -16,6 +16,16 @@ STARTUP_SECONDS = 60.0
 _MAX_LINKS = 4096
 
 
+def failed_links(before: PeerSummary | None, after: PeerSummary) -> list[tuple[PeerName, PeerName]]:
+    """The open connections on which frames have stopped, according to a peer's new description."""
+    broken = {link.name for link in after.connections if not link.established}
+    if before is None or not broken:
+        return []
+    return [
+        (after.name, link.name) for link in before.connections if link.established and link.name in broken
+    ]
+
+
 class LinkFailures:
     """When each link failed last. Times are monotonic seconds."""
 
@@ -34,12 +44,7 @@ class LinkFailures:
         """Whether a new description reports that frames have stopped on a stable, open connection."""
         if before is None or before.uid != after.uid or not before.version:
             self._starting.put(after.name, after.name, now)
-        broken = {link.name for link in after.connections if not link.established}
-        if before is None or not broken:
-            return False
-        failed = [
-            (after.name, link.name) for link in before.connections if link.established and link.name in broken
-        ]
+        failed = failed_links(before, after)
         is_new = any(
             link not in self._failed_at or now > self._failed_at[link] + FLAP_SECONDS for link in failed
         )
