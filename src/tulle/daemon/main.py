@@ -103,6 +103,7 @@ async def _run(options: LaunchOptions, background: bool) -> None:
     gc.freeze()  # exclude imported modules from garbage collection
     gc.set_threshold(10_000)  # by default, each rebuilt table of a large cluster starts a collection
     gc.enable()
+    Check.phase = asyncio.get_running_loop().time() % 1
     ready = asyncio.Event()
     life = asyncio.ensure_future(
         Check("the report to systemd", partial(report_life, ready, workers.works)).finish()

@@ -6,7 +6,6 @@ Events only say that a check is due. So lost, late and repeated events do no har
 import asyncio
 import logging
 import math
-import time
 from collections.abc import Awaitable, Callable
 
 from tulle.host.tasks import log_error
@@ -16,9 +15,7 @@ log = logging.getLogger(__name__)
 RETRY_DELAY = 2.0
 """Seconds until what has failed or is unfinished is checked again."""
 _LONG = 2.0
-"""Pauses of at least so many seconds end together, a whole number of seconds after ``_STARTED``."""
-_STARTED = time.monotonic()
-"""Differs between daemons that share a clock and its CPUs, so that they do not all wake at once."""
+"""Pauses of at least so many seconds are rounded down to a whole second of the clock."""
 
 Work = Callable[[], Awaitable[float | None] | float | None]
 """May return the seconds until it is to be called again."""
@@ -33,6 +30,9 @@ class Check:
 
     ``what`` names the check in the log. A repeated error is logged once, ``expected`` ones at debug level.
     """
+
+    phase = 0.0
+    """Shifts the whole seconds at which long pauses end, so that daemons on one clock do not wake at once."""
 
     def __init__(
         self,
@@ -116,7 +116,7 @@ class Check:
         loop = asyncio.get_running_loop()
         now, timer = loop.time(), None
         if seconds is not None and seconds >= _LONG:
-            timer = loop.call_at(_STARTED + math.floor(now + seconds - _STARTED), self._due.set)
+            timer = loop.call_at(self.phase + math.floor(now + seconds - self.phase), self._due.set)
         elif seconds is not None:
             timer = loop.call_later(seconds, self._due.set)
         try:
