@@ -14,15 +14,15 @@ has ended. 1,000 bytes/s are 2.6 GB a month. Each figure is from one run.
 
 {idle}
 Failover ends when DNS on up to five hosts has only the remaining replicas. Recovery ends when it has all
-replicas on all hosts. **All daemons share two cores**, and every daemon handles every failure. So with 100
-hosts, these times are mostly waiting for a CPU. The simulated hosts never wait for one.
+replicas on all hosts. **All daemons share two cores**, and every daemon handles every failure. With 100
+hosts, both cores are busy throughout a failover. The simulated hosts never wait for one.
 
 {failures}
 ### Joins and failures
 
 **Simulated**, without encryption, containers or probes: what each host spends in the 45 s after an event,
 including its idle gossip. CPU time grows because each host computes a route and a broadcast tree for every
-other host.
+other host. The idle bytes grow because IPAM gossips all host names until the cluster's first container.
 
 {events}"""
 _SETUPS = {
