@@ -10,12 +10,13 @@ _SECTION = """## Cluster size
 Real daemons of an encrypted cluster, with a replica of one service on each host; `fastdp` runs in a trusted
 subnet, and `wireguard` in an emulated guest. Hosts join through the first, in batches. Traffic is all that a
 host's uplink sends, with Ethernet headers, as the mean of all hosts over 30 s, after the gossip of the joins
-has ended. 1,000 bytes/s are 2.6 GB a month. Each figure is from one run.
+has ended. 1,000 bytes/s are 2.6 GB a month. The start time includes waiting for the machine's load to fall
+between batches, but not the measurements at smaller sizes. Each figure is from one run.
 
 {idle}
 Failover ends when DNS on up to five hosts has only the remaining replicas. Recovery ends when it has all
 replicas on all hosts. **All daemons share two cores**, and every daemon handles every failure. With 100
-hosts, both cores are busy throughout a failover. The simulated hosts never wait for one.
+hosts, both cores are busy throughout a failover. The simulated hosts never wait for a CPU.
 
 {failures}
 ### Joins and failures
