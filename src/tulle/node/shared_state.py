@@ -38,6 +38,8 @@ class SharedState:
         self._networks = parts.networks or NetworkChannel(mesh.self_name)
         self._values, self._pods = parts.values, parts.starting_pods
         self._versions, self._versions_seen = parts.versions, -1
+        self._reachable: frozenset[PeerName] = frozenset()
+        """As of ``topology_changed``, which is not called for a change that is undone at once."""
         by_peer = [
             channel
             for channel in (parts.names, parts.advertisements, parts.members, self._pods, *self._values)
@@ -116,6 +118,7 @@ class SharedState:
     def topology_changed(self, now: Instant) -> None:
         """Peers have come, gone or restarted."""
         self.update_voters()
+        self._reachable = frozenset(self._mesh.routes.unicast_all)
         for values in self._values:
             values.topology_changed()
         self._update_ipam_peers(now)
@@ -125,10 +128,10 @@ class SharedState:
         mesh, natives = self._mesh, self._mesh.natives()
         if self._versions is not None:
             self._versions_seen = self._versions.generation
-            natives |= frozenset(filter(self._versions.value_of, mesh.routes.unicast_all))
+            natives |= frozenset(filter(self._versions.value_of, self._reachable))
         if self._ipam is not None:
             nicknames = {name: peer.nickname for name, peer in mesh.peers().items()}
-            self._ipam.peers_changed(frozenset(mesh.routes.unicast_all), nicknames, now, natives)
+            self._ipam.peers_changed(self._reachable, nicknames, now, natives)
 
     def peers_gone(self, names: tuple[PeerName, ...], now: Instant) -> None:
         """The mesh has forgotten these peers."""
