@@ -212,7 +212,7 @@ def about_paths(report: Report) -> list[str]:
 def _about_routes(report: Report) -> list[str]:
     """Hosts that gossip reaches and frames do not. In a partial mesh, no connection may show that."""
     router = report.router
-    routed = {route.dest for route in router.unicast_routes}
+    routed = {router.name, *(route.dest for route in router.unicast_routes)}
     routed |= {path.peer for path in router.direct_paths if path.state == "direct"}
     reported = {connection.peer for connection in router.connections}
     reported |= {host.name for host in router.unreachable}
