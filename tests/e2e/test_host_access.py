@@ -125,15 +125,22 @@ def test_beside_a_vpn_for_everything_and_a_firewall(lab: Lab) -> None:
     server.close()
 
 
+def wait_for_kernel_transports(lab: Lab) -> None:
+    """After a firewall has dropped probes, frames take the sleeve for some seconds, which needs the daemon."""
+    wait_until(lambda: all(len(host.kernel_transports()) == 2 for host in lab.hosts), 60, "kernel transports")
+
+
 def test_without_a_daemon_after_damage_and_after_a_reset(lab: Lab) -> None:
     one, two, three = lab.hosts
     box = two.container("db")
     address = two.attach(box).ip
     server = Answering(box, "db", 80)
     seen_as(one, address, "db")
+    wait_for_kernel_transports(lab)
     one.kill()
     seen_as(one, address, "db")
     one.relaunch()
+    wait_for_kernel_transports(lab)
     two.kill()
     wait_until(lambda: "does not run" in one.view("status"))
     seen_as(one, address, "db")
