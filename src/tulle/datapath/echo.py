@@ -80,6 +80,7 @@ class _Probe(msgspec.Struct):
     full: bool
     sent: float
     expires_at: float
+    was_extended: bool = False
 
 
 class EchoMonitor:
@@ -92,6 +93,7 @@ class EchoMonitor:
     def __init__(self, now: float, schedule: ProbeSchedule | None = None) -> None:
         self._host_schedule = schedule or ProbeSchedule()
         self.extra_timeout = 0.0
+        """Further seconds for replies that need a daemon, which may be overloaded."""
         self.min_retry = 0.0
         """Minimum seconds between probes while the path does not work."""
         self.healthy = False
@@ -132,8 +134,7 @@ class EchoMonitor:
             return []
         if now - self.next_probe > _MAX_DELAY:
             self._extend_timeouts(now)
-        else:
-            self._evaluate(now)
+        self._evaluate(now)
         sizes = [True, False] if self._consecutive_losses else [True] * BACK_AFTER
         asked = [self._send(full, now) for full in ([True] if self.healthy else sizes)]
         self._probed_at = now
@@ -193,6 +194,12 @@ class EchoMonitor:
         if not self.is_suspect:
             self._suspected = self.healthy
             self.next_probe = min(self.next_probe, now)
+
+    def drop_extra_timeout(self) -> None:
+        """Overload does not explain the missing replies: give even the open probes only the usual time."""
+        self.extra_timeout = 0.0
+        for probe in self._waiting.values():
+            probe.expires_at = min(probe.expires_at, probe.sent + self.timeout())
 
     def retry_now(self, now: float) -> None:
         """A path that does not work may have recovered."""
@@ -256,16 +263,18 @@ class EchoMonitor:
             self.healthy = False
 
     def _extend_timeouts(self, now: float) -> None:
-        """This daemon was delayed and may have missed replies, so the open probes get more time."""
+        """This daemon was delayed and may have missed replies, so the open probes get more time.
+
+        Only once, or a daemon that is always late would keep all hosts from failing its neighbours over.
+        """
         for probe in self._waiting.values():
-            probe.expires_at = max(probe.expires_at, now + self.timeout())
+            if not probe.was_extended:
+                probe.expires_at, probe.was_extended = max(probe.expires_at, now + self.timeout()), True
 
     def timeout(self) -> float:
         """Seconds that a reply may take."""
-        shortest = max(_MIN_TIMEOUT, 4 * self._host_schedule.own_delay)
-        if self.rtt is None:
-            return shortest + self.extra_timeout
-        return min(max(shortest, 3 * self.rtt, 2 * self._slowest), _MAX_TIMEOUT) + self.extra_timeout
+        expected = 0.0 if self.rtt is None else max(3 * self.rtt, 2 * self._slowest)
+        return min(max(_MIN_TIMEOUT, expected), _MAX_TIMEOUT) + self.extra_timeout
 
     def _update_loss(self, lost: float, age: float = 0.0) -> None:
         if self.healthy:

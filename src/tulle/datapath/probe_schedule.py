@@ -21,6 +21,8 @@ LONG_FAILURE = 60.0
 RETRIES_PER_SECOND = 12.0
 _BURST_SECONDS = 3.0
 _MAX_DELAY, _DELAY_HALF_LIFE = 0.5, 3.0
+_HARMLESS_DELAY = 0.075
+"""Seconds. The shortest timeout of a probe has room for four such delays."""
 
 
 class ProbeSchedule:
@@ -41,6 +43,11 @@ class ProbeSchedule:
         """The daemon runs this much later than planned."""
         decay = 0.5 ** ((now - self._delay_noted_at) / _DELAY_HALF_LIFE)
         self.own_delay, self._delay_noted_at = max(self.own_delay * decay, min(seconds, _MAX_DELAY)), now
+
+    @property
+    def extra_timeout(self) -> float:
+        """Further seconds for a probe that daemons send, receive, answer and read. Kernels need none."""
+        return self.patience + 4 * max(0.0, self.own_delay - _HARMLESS_DELAY)
 
     def next_round(self, earliest: float) -> float:
         """The first time for regular probes from ``earliest`` on."""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tulle.datapath.echo import EchoMonitor
+from tulle.datapath.echo import LOST_AFTER, EchoMonitor
 from tulle.datapath.probe_schedule import RETRIES_PER_SECOND, ProbeSchedule
 
 
@@ -18,11 +18,22 @@ def test_failed_paths_take_turns_within_the_budget(paths: int) -> None:
     assert set(later) == set(monitors)
 
 
-def test_timeouts_grow_while_the_daemon_runs_late() -> None:
+def test_a_daemon_that_always_runs_late_still_detects_a_failure() -> None:
+    monitor = EchoMonitor(0)
+    for sequence, _ in monitor.due_probes(0):
+        monitor.answered(sequence, 0.001)
+    assert monitor.healthy
+    for _ in range(LOST_AFTER + 2):
+        monitor.due_probes(monitor.next_probe + 0.4)
+    assert not monitor.healthy
+
+
+def test_only_timeouts_for_daemons_grow_while_this_daemon_runs_late() -> None:
     schedule = ProbeSchedule()
     monitor = EchoMonitor(0, schedule)
     usual = monitor.timeout()
     schedule.note_delay(0.4, 1)
-    assert monitor.timeout() > 1
-    schedule.note_delay(0.001, 15)
+    assert schedule.extra_timeout > 1
     assert monitor.timeout() == usual
+    schedule.note_delay(0.001, 15)
+    assert schedule.extra_timeout == 0

@@ -73,6 +73,8 @@ class NativePathMonitor:
         self._count = PathCounters(0, 0, 0, 0)
         self._sent = self._received = 0
         self._standing_by = False
+        self._kernel_path_failed = False
+        """Since the last reply. Overload does not delay a kernel's replies, so it is not the cause."""
         self._busy_until = self._large_until = now.mono
         self._number = 0
         self._asked: dict[int, _Asked] = {}
@@ -138,6 +140,9 @@ class NativePathMonitor:
     def stand_by(self, standing_by: bool, now: Instant) -> None:
         """Probe less often while frames take another path, and measure the MTU only when they take this."""
         if self._standing_by and not standing_by:
+            if self._echoes.healthy and self._echoes.is_suspect:
+                self._kernel_path_failed = True
+                self._echoes.drop_extra_timeout()
             self._size.restart(now.mono)
             self._echoes.next_probe = min(self._echoes.next_probe, now.mono)
         self._standing_by = standing_by
@@ -225,7 +230,7 @@ class NativePathMonitor:
         if not self._addresses.known:
             return
         probes_slowly = self._standing_by or now - self._down_since > LONG_FAILURE
-        self._echoes.extra_timeout = self._schedule.patience
+        self._echoes.extra_timeout = 0.0 if self._kernel_path_failed else self._schedule.extra_timeout
         self._echoes.min_retry = _LONG_PAUSE if probes_slowly else 0.0
         for number in [number for number, full in self._echoes.due_probes(now) if full]:
             self._echo = number
@@ -313,7 +318,7 @@ class NativePathMonitor:
         asked = self._asked.pop(reply.number, None)
         if asked is None or asked.endpoint != source:
             return
-        self._seen = reply.seen
+        self._seen, self._kernel_path_failed = reply.seen, False
         if source != self._addresses.current and (
             self._addresses.current is None or self._echoes.unanswered or asked.follow
         ):

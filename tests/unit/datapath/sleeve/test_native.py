@@ -322,3 +322,17 @@ def test_datagrams_leave_from_the_address_that_the_peer_uses(side: int) -> None:
     sources = [event.local for event in events if isinstance(event, SendMessage)]
     assert sources[0] == "192.0.2.77"
     assert [event.local for event in events if isinstance(event, UsePath)] == ["192.0.2.77"] * side
+
+
+@pytest.mark.parametrize("kernel_path_failed", [False, True])
+def test_overload_excuses_missing_replies_unless_the_kernel_is_silent_too(kernel_path_failed: bool) -> None:
+    wire = linked()
+    stand_by(wire)
+    transport = wire.ends[0].transport
+    transport.schedule.patience = 5.0
+    wire.blocked = {0, 1}
+    transport.check_now(LINK, wire.now)
+    wire.run(0.5)
+    transport.stand_by(LINK, not kernel_path_failed, wire.now)
+    wire.run(1)
+    assert (transport.status(LINK).state is TransportState.LOST) == kernel_path_failed
