@@ -31,13 +31,12 @@ class Directory:
         """When this run first saw each owner as unreachable."""
 
     def nicknames(self, owners: frozenset[PeerName]) -> dict[PeerName, str]:
-        """Host names to send: of peers in the mesh, and of owners that are gone. The mesh has the newest."""
-        return {peer: text for peer, text in self._learned.items() if peer in owners} | self._mesh_names
+        """Host names to send: of the owners, and our own."""
+        return {peer: text for peer in sorted({*owners, self._me}) if (text := self.nickname(peer))}
 
     def nicknames_of_absent(self, owners: frozenset[PeerName]) -> dict[PeerName, str]:
         """Host names that the mesh does not send by itself: of owners that are gone, and our own."""
-        peers = {*(owners - self.reachable), self._me}
-        return {peer: text for peer in sorted(peers) if (text := self.nickname(peer))}
+        return self.nicknames(owners - self.reachable)
 
     def update(self, reachable: frozenset[PeerName], nicknames: Mapping[PeerName, str], mono: float) -> None:
         """Set what the mesh knows now."""

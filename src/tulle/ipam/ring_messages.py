@@ -39,7 +39,7 @@ class MessageHandler:
         self.space_requests = SpaceRequests(owned.me, rng, self.request_space)
 
     def encode_all(self, now: Instant) -> bytes:
-        """Our state, with all host names."""
+        """Our state, with the host names of all owners."""
         return weave.encode_state(self._state(self._nicknames()), self._owned.me, now.wall)
 
     def encode(self, keys: Keys, now: Instant) -> bytes:

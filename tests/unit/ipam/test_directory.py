@@ -25,7 +25,7 @@ def test_nicknames_from_the_mesh_are_preferred() -> None:
 def test_only_nicknames_of_owners_are_sent() -> None:
     known = directory()
     known.learn({C: "h3", PeerName(9): "old"})
-    assert known.nicknames(frozenset({C})) == {A: "h1", B: "h2", C: "h3"}
+    assert known.nicknames(frozenset({C})) == {A: "h1", C: "h3"}
 
 
 def test_nicknames_that_the_mesh_distributes_are_not_sent() -> None:
