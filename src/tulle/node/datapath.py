@@ -178,7 +178,7 @@ class NodeDatapath:
                     self._try_announced_addresses(link, now)
                     self._mesh.set_established(link, False, now)
                 case Silent(link):
-                    self.monitoring.probe_missed(self.transports.choices[link].neighbour.peer, now)
+                    self.monitoring.probe_missed(self.transports.choices[link].neighbour.peer)
                 case PathMtuIncreased():
                     self._events.append(ForgetPathMtus())
                 case Answered(short_id):

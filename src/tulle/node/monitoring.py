@@ -33,6 +33,7 @@ class Monitoring:
         self._links_of: dict[PeerName, set[PeerName]] = {}
         """The hosts with working links to each neighbour."""
         self._monitored: set[PeerName] = set()
+        self._missed: set[PeerName] = set()
         self._in_use_until: dict[PeerName, float] = {}
         self._next_round = math.inf
 
@@ -56,22 +57,23 @@ class Monitoring:
         if were_idle:
             self._apply(now)
 
-    def probe_missed(self, peer: PeerName, now: Instant) -> None:
-        """A reply from this neighbour is overdue."""
-        links = self._links_of.get(peer, set()) - self._mesh.neighbours_without(Suspicions.name)
-        if peer in self._monitored and len(links) > RINGS:
-            self._suspicions.report(peer, links, now)
+    def probe_missed(self, peer: PeerName) -> None:
+        """A reply from this neighbour is overdue. ``check_suspects`` must follow."""
+        self._missed.add(peer)
 
     def link_failed(self, now: Instant) -> None:
         """No transport reaches a neighbour any more. The cause may be this host's uplink."""
         self._check(self._links_of, now)
 
     def check_suspects(self, now: Instant) -> int:
-        """Probe the neighbours that other hosts suspect. Returns the number of suspects."""
+        """Report our suspects, and probe the neighbours that other hosts suspect. Returns their number."""
+        missed, self._missed = self._missed & self._monitored, set()
+        if missed:
+            self._report(missed, now)
         suspects = self._suspicions.collect()
         if suspects:
             self._check(suspects, now)
-        return len(suspects)
+        return len(missed) + len(suspects)
 
     def tick(self, now: Instant) -> None:
         """Let paths without recent traffic become idle."""
@@ -86,6 +88,15 @@ class Monitoring:
     def next_deadline(self) -> float:
         """The next round of probes, even if all paths are idle: the daemon reports traffic before a tick."""
         return self._next_round
+
+    def _report(self, missed: Set[PeerName], now: Instant) -> None:
+        if len(missed) > 1 and missed == self._monitored:
+            return  # our own uplink is the likelier cause, and the suspicions would arrive after its repair
+        older = self._mesh.neighbours_without(Suspicions.name)
+        for peer in sorted(missed):
+            links = self._links_of.get(peer, set()) - older
+            if len(links) > RINGS:
+                self._suspicions.report(peer, links, now)
 
     def _is_monitor_of(self, peer: PeerName, older: Set[PeerName]) -> bool:
         """A host may fail together with its monitors, so others take over from doubtful monitors."""
