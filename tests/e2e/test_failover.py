@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import socket
 from contextlib import ExitStack
 
@@ -181,3 +182,21 @@ def test_egress_keeps_its_gateway_through_a_restart_and_a_damaged_database(lab: 
     own.tulle("network", "rm", "shop")
     assert "`tulle gateway rm 192.168.9.0/24 --network shop`" in gateways(own)["192.168.9.0/24"]["problem"]
     assert "the gateway to 192.168.9.0/24 has no effect" in warnings(own)
+
+
+def test_a_daemon_that_hangs_does_not_prevent_the_failover_of_another_host(lab: Lab) -> None:
+    observer, hung, victim = hosts = lab.cluster(3)
+    replicas = [host.container("web") for host in hosts]
+    addresses = [host.attach(box, "--hostname", "web").ip for host, box in zip(hosts, replicas, strict=True)]
+    wait_until(lambda: replicas[0].resolve("web.tulle.internal.") == sorted(addresses))
+    wait_until(lambda: all(len(host.kernel_transports()) == 2 for host in hosts), 60, "kernel transports")
+    pid = int(hung.report()["Pid"])
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        lab.partition([observer, hung], [victim])
+        wait_until(lambda: replicas[0].resolve("web.tulle.internal.") == sorted(addresses[:2]), 60)
+        assert len(observer.report()["Router"]["UnicastRoutes"]) == 3, "the stale route still exists"
+    finally:
+        os.kill(pid, signal.SIGCONT)
+    lab.heal()
+    wait_until(lambda: replicas[0].resolve("web.tulle.internal.") == sorted(addresses), 60)

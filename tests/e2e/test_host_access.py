@@ -126,7 +126,7 @@ def test_beside_a_vpn_for_everything_and_a_firewall(lab: Lab) -> None:
 
 
 def wait_for_kernel_transports(lab: Lab) -> None:
-    """After a firewall has dropped probes, frames take the sleeve for some seconds, which needs the daemon."""
+    """After a firewall has dropped probes, frames take the sleeve for a while, which needs the daemon."""
     wait_until(lambda: all(len(host.kernel_transports()) == 2 for host in lab.hosts), 60, "kernel transports")
 
 

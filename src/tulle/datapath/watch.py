@@ -1,9 +1,9 @@
-"""The failure detector for hosts to which the mesh has no route.
+"""The failure detector for hosts to which the mesh has no route, or only a doubted one.
 
 Such a host may only lack its daemon: then its kernel still forwards frames, and answers echoes. Otherwise it
 has failed, and DNS, published ports and gateways fail over to other hosts.
 
-Echoes are counted, not timed, so a daemon that was stalled raises no false alarm. Hosts with a route get no
+Echoes are counted, not timed, so a daemon that was stalled raises no false alarm. Other hosts get no
 echoes from here: an idle cluster has no additional traffic.
 """
 

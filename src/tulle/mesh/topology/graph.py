@@ -36,7 +36,7 @@ def bits(mask: int) -> list[int]:
 class Graph:
     """All peers and their connections.
 
-    Three counters show what has changed: ``generation`` any connection or peer, ``claims_generation`` the
+    Three counters show what has changed: ``generation`` the peers and ``listed``, ``claims_generation`` the
     connections that a peer reports as established, ``mutual_generation`` the mutual ones. Most updates do not
     affect container frames.
     """
@@ -49,6 +49,8 @@ class Graph:
         self.listed: list[int] = []
         self.mutual: list[int] = []
         self._established: list[int] = []
+        self._dropped: dict[int, int] = {}
+        """By peer: its formerly mutual connections that only the other end has reported as lost."""
         self._bit: dict[PeerName, int] = {}
         self._free: list[int] = []
 
@@ -81,6 +83,11 @@ class Graph:
         """Whether this peer reports a connection as established, and the other end does not."""
         bit = self._bit.get(name)
         return bit is not None and self._established[bit] != self.mutual[bit]
+
+    def dropped_by_half(self) -> list[PeerName]:
+        """The peers that have lost at least half of their mutual connections without reporting that."""
+        dropped = self._dropped.items()
+        return [self.names[bit] for bit, lost in dropped if lost.bit_count() >= self.mutual[bit].bit_count()]
 
     def put(self, peer: PeerSummary) -> None:
         """Replace a peer's connections. Unknown neighbours are added."""
@@ -156,16 +163,21 @@ class Graph:
         return bit
 
     def _set(self, me: int, listed: int, established: int) -> None:
-        if listed == self.listed[me] and established == self._established[me]:
-            return
-        self.generation += 1
+        self.generation += listed != self.listed[me]
         changed = established ^ self._established[me]
         self.claims_generation += bool(changed)
         self.listed[me] = listed
         self._established[me] = established
         for other in bits(changed):
             if not self._established[other] >> me & 1:
+                self._set_dropped(me, other, False)
                 continue
+            self._set_dropped(other, me, not established >> other & 1)
             self.mutual_generation += 1
             self.mutual[me] ^= 1 << other
             self.mutual[other] ^= 1 << me
+
+    def _set_dropped(self, peer: int, neighbour: int, is_dropped: bool) -> None:
+        others = self._dropped.pop(peer, 0) & ~(1 << neighbour)
+        if dropped := others | is_dropped << neighbour:
+            self._dropped[peer] = dropped

@@ -58,6 +58,10 @@ class Routes:
         """Whether a neighbour has lost its link to this peer, and the peer has not reported the same."""
         return peer != self._me and self._graph.is_contradicted(peer)
 
+    def dropped_by_half(self) -> list[PeerName]:
+        """The peers for which ``may_have_failed`` holds for at least half of their links."""
+        return self._graph.dropped_by_half()
+
     def avoiding(self, relay: PeerName) -> Mapping[PeerName, PeerName]:
         """Like ``unicast``, without routes through this peer. Not cached."""
         edges = list(self._graph.mutual)

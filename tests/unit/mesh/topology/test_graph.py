@@ -74,3 +74,18 @@ def test_generation_grows_with_changes_only() -> None:
 def test_removing_an_unknown_peer_is_a_mistake() -> None:
     with pytest.raises(KeyError):
         Graph().remove(names([1]))
+
+
+def test_a_peer_is_dropped_until_it_reports_the_same_loss() -> None:
+    graph = Graph()
+    graph.put(summary(1, 2, 3, 4))
+    assert graph.dropped_by_half() == [], "links that never worked"
+    for neighbour in (2, 3, 4):
+        graph.put(summary(neighbour, 1))
+    generation = graph.generation
+    graph.put(summary(2, edge(1, established=False)))
+    assert (graph.dropped_by_half(), graph.generation) == ([], generation)
+    graph.put(summary(3))
+    assert graph.dropped_by_half() == [1]
+    graph.put(summary(1, 4))
+    assert graph.dropped_by_half() == []
