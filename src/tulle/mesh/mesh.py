@@ -363,6 +363,11 @@ class Mesh:
         return self._topology.graph.claims_generation
 
     @property
+    def gossip_routes_changed_at(self) -> float:
+        """When we last learned that a connection has opened or closed anywhere, on the monotonic clock."""
+        return self._topology_updates.gossip_routes_changed_at
+
+    @property
     def hosts_state(self) -> tuple[object, ...]:
         """Changes with the peers, which of them are reachable, and our own actual and desired links."""
         return self._topology.hosts_revision, self.routes.unicast_all.keys(), self._plan.planned()

@@ -5,6 +5,7 @@ or has restarted also gets the complete state of all channels. A neighbour whose
 all descriptions, unless the difference may be a change in flight.
 """
 
+import math
 from collections.abc import Callable
 from random import Random
 
@@ -58,6 +59,9 @@ class TopologyUpdates:
         self._initial_sync = InitialSync(links)
         self._digest_replies = DigestReplies()
         self._cached_digest = (-1, b"")
+        self._gossip_generation = -1
+        """Gossip takes all open connections, so it loses nothing if only their container frames stop."""
+        self.gossip_routes_changed_at = -math.inf
         self._was_cut_off = False
         """Whether all our links have failed. The others may have forgotten us, although we remember them."""
 
@@ -176,7 +180,10 @@ class TopologyUpdates:
         self._changed(now)
 
     def _changed(self, now: Instant) -> None:
-        self._gossip.topology_changed(now)
+        if self._gossip_generation != self._topology.graph.generation:
+            self._gossip_generation = self._topology.graph.generation
+            self.gossip_routes_changed_at = now.mono
+            self._gossip.topology_changed(now)
         if self.maintenance.changed(now):
             self._topology_gossip.changed((self._me,), now)
         self._on_change(now)
