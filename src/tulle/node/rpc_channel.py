@@ -1,10 +1,14 @@
 """RPC between daemons: a host sends a request to another host, over any number of hops, and gets a response.
 
 A request has a subject, for example "trace", and a body of JSON values. The response is such a body, or an
-error for the user. Nothing is stored or retried: if no response arrives in time, the request fails, and the
-error says why. A request may be lost, so handlers change nothing but what they know about the caller.
+error for the user. If no response arrives in time, the request fails, and the error says why.
+
+A partial mesh opens and closes links routinely, and can lose a message until all routes agree. So a request
+that coincides with such a change is sent once more. As it may be lost or repeated, handlers change nothing
+but what they know about the caller.
 """
 
+import math
 import re
 from typing import Any
 
@@ -30,6 +34,9 @@ BURST, PER_SECOND = 32, 8
 FIRST_VERSION = (0, 5)
 """Earlier versions do not respond."""
 
+RESEND_AFTER = 1.5
+"""Seconds. A change of the topology takes about as long to reach all hosts."""
+
 _FORMAT = 1
 _REQUEST, _RESPONSE, _REFUSAL = range(3)
 _MAX_TEXT = 500
@@ -53,11 +60,13 @@ class RpcRequest(msgspec.Struct, frozen=True):
     body: Any
 
 
-class _Request(msgspec.Struct, frozen=True):
+class _Request(msgspec.Struct):
     peer: PeerName
     label: str
     due: float
     timeout: float
+    message: bytes
+    resend_at: float
 
 
 class RpcChannel(OnlyUnicasts):
@@ -72,6 +81,8 @@ class RpcChannel(OnlyUnicasts):
         self._run = (mesh.config.uid & 0xFFFF_FFFF) << 32
         """Added to tickets, so that responses to an earlier run of this daemon are ignored."""
         self._requests: dict[int, _Request] = {}
+        self._serving: set[tuple[PeerName, int]] = set()
+        """The callers and numbers of the requests that await our response."""
         self._rates = TokenBuckets(BURST, PER_SECOND)
         self._events: list[RpcRequest | Done | Failed] = []
 
@@ -87,7 +98,8 @@ class RpcChannel(OnlyUnicasts):
         message = pack(_FORMAT, _Message(_REQUEST, self._run + ticket, subject, body))
         if len(message) > MAX_BYTES:
             raise UserError(f"a question may have {MAX_BYTES} bytes; this one has {len(message)}")
-        self._requests[ticket] = _Request(peer, label, now.mono + timeout, timeout)
+        resend_at = now.mono + RESEND_AFTER + self._mesh.extra_delay if self._mesh.is_partial else math.inf
+        self._requests[ticket] = _Request(peer, label, now.mono + timeout, timeout, message, resend_at)
         self.outbox.append(Unicast(peer, message))
 
     def cancel(self, ticket: int) -> None:
@@ -100,12 +112,12 @@ class RpcChannel(OnlyUnicasts):
         if len(message) > MAX_BYTES:
             self.refuse(incoming, f"the answer would have {len(message)} bytes, and {MAX_BYTES} are allowed")
         else:
-            self.outbox.append(Unicast(incoming.peer, message))
+            self._finish(incoming, message)
 
     def refuse(self, incoming: RpcRequest, error: str) -> None:
         """Respond with an error."""
         message = _Message(_REFUSAL, incoming.number, error[:_MAX_TEXT], None)
-        self.outbox.append(Unicast(incoming.peer, pack(_FORMAT, message)))
+        self._finish(incoming, pack(_FORMAT, message))
 
     def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
         """See ``Channel``. Raises BadMessage."""
@@ -113,11 +125,7 @@ class RpcChannel(OnlyUnicasts):
         if message is None:
             return
         if message.kind == _REQUEST:
-            incoming = RpcRequest(src, message.number, message.text, message.body)
-            if self._rates.of(src).take(now.mono):
-                self._events.append(incoming)
-            else:
-                self.refuse(incoming, f"more than {PER_SECOND} questions per second are not answered")
+            self._accept(RpcRequest(src, message.number, message.text, message.body), now)
             return
         ticket = message.number - self._run
         request = self._requests.get(ticket)
@@ -130,7 +138,7 @@ class RpcChannel(OnlyUnicasts):
             self._fail(ticket, request, f"does not answer: {shown(message.text, _MAX_TEXT)}", Kind.REFUSED)
 
     def tick(self, now: Instant) -> None:
-        """Fail the requests that have timed out."""
+        """Fail the requests that have timed out, and resend those that may have been lost."""
         for ticket, request in [*self._requests.items()]:
             if now.mono >= request.due:
                 del self._requests[ticket]
@@ -138,15 +146,33 @@ class RpcChannel(OnlyUnicasts):
                     self._fail(ticket, request, reason)
                 else:
                     self._fail(ticket, request, f"has not answered within {request.timeout:g} s", Kind.SILENT)
+            elif now.mono >= request.resend_at:
+                request.resend_at, sent_at = math.inf, request.due - request.timeout
+                if self._mesh.gossip_routes_changed_at > sent_at - RESEND_AFTER:
+                    self.outbox.append(Unicast(request.peer, request.message))
 
     def next_deadline(self) -> float:
         """When to call ``tick`` next, on the monotonic clock."""
-        return min((request.due for request in self._requests.values()), default=float("inf"))
+        deadlines = (min(request.due, request.resend_at) for request in self._requests.values())
+        return min(deadlines, default=math.inf)
 
     def collect(self) -> list[RpcRequest | Done | Failed]:
         """Requests from other hosts, and the results of our own requests, since the last call."""
         events, self._events = self._events, []
         return events
+
+    def _accept(self, incoming: RpcRequest, now: Instant) -> None:
+        if (incoming.peer, incoming.number) in self._serving:
+            return
+        if self._rates.of(incoming.peer).take(now.mono):
+            self._serving.add((incoming.peer, incoming.number))
+            self._events.append(incoming)
+        else:
+            self.refuse(incoming, f"more than {PER_SECOND} questions per second are not answered")
+
+    def _finish(self, incoming: RpcRequest, response: bytes) -> None:
+        self._serving.discard((incoming.peer, incoming.number))
+        self.outbox.append(Unicast(incoming.peer, response))
 
     def _why_unable(self, peer: PeerName) -> str:
         if peer not in self._mesh.routes.unicast_all:

@@ -1,15 +1,20 @@
 """Clusters above the size of a full mesh: what each host spends, and that nothing stops working."""
 
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable
+from functools import partial
+from itertools import count
 from typing import Any
 
 import pytest
 
 from tulle.datapath.traffic_report import TrafficReport
+from tulle.ipam.allocator_events import Done, Failed
 from tulle.mesh.channel import Unicast
 from tulle.mesh.dialing import link_plan
 from tulle.mesh.gossip.packed_message import pack
 from tulle.node.node import Node
+from tulle.node.rpc_channel import RpcRequest
 from tulle.sim.convergence import disagreement
 from tulle.sim.forwarding_walk import direct_both_ways, route_problem
 from tulle.sim.nat import Kind
@@ -181,6 +186,55 @@ def test_loss_short_cuts_and_stalled_daemons_fail_nobody_over() -> None:
     for _ in range(5):
         Stall(5, 3).apply(cluster.world)
         cluster.nobody_fails(4)
+
+
+@pytest.mark.parametrize("hosts", [3, 10, HOSTS])
+def test_a_neighbour_that_hangs_does_not_prevent_a_failover(hosts: int) -> None:
+    cluster = Cluster(hosts)
+    hung = max(cluster.node(2).mesh.neighbours)
+    Stall(hung, 100).apply(cluster.world)
+    cluster.world.crash(2, power=True)
+    others = cluster.nodes(without=[hung])
+    assert cluster.seconds_until(lambda: all(node.failed == {name_of(2)} for node in others)) <= 5
+    for _ in range(15):  # the connections close meanwhile
+        cluster.run(1)
+        assert all(node.failed == {name_of(2)} for node in others)
+    cluster.world.start(2)
+    assert cluster.seconds_until(lambda: not any(node.failed for node in others)) <= 5
+
+
+def test_a_doubted_host_that_replies_over_its_remaining_link_is_not_failed_over() -> None:
+    cluster = Cluster(4)
+    Stall(1, 20).apply(cluster.world)
+    cluster.world.crash(2, power=False)
+    cluster.nobody_fails(10)
+    assert cluster.node(3).mesh.routes.dropped_by_half() == [name_of(2)]
+
+
+def test_requests_survive_the_closing_of_idle_links(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(link_plan, "KEEP_AFTER_TRAFFIC", 1.0)
+    cluster = Cluster()
+    for other in range(2, HOSTS + 1):
+        cluster.exchange_traffic((HOSTS + 1 - other, other))
+    cluster.run(15)
+    results: list[Done | Failed] = []
+    for machine in cluster.world.running():
+        rpc = machine.daemon.node.rpc
+        respond = partial(rpc.respond, body=None)
+        machine.daemon._orders |= {RpcRequest: respond, Done: results.append, Failed: results.append}
+    tickets = count()
+
+    def links() -> int:
+        return sum(len(node.mesh.neighbours) for node in cluster.nodes())
+
+    before = links()
+    cluster.seconds_until(lambda: links() < before, step=0.005)
+    for caller in (machine.daemon for machine in cluster.world.running()):
+        for other in caller.node.mesh.routes.unicast_all:
+            caller.node.rpc.call(next(tickets), other, "traffic", None, 3.0, caller.now)
+        caller.pump()
+    cluster.run(3)
+    assert Counter(map(type, results)) == {Done: next(tickets)}
 
 
 def test_false_suspicions_fail_nobody_over() -> None:

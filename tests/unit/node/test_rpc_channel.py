@@ -103,3 +103,14 @@ def test_an_answer_of_somebody_else_is_ignored() -> None:
     assert one.node.rpc.collect() == []
     with pytest.raises(BadMessage):
         one.node.rpc.receive("weave", message.payload[:-3], TWO, world.now)
+
+
+def test_a_repeated_request_is_served_again_only_after_its_response() -> None:
+    world = World()
+    one, two = world.pair()
+    ask(world, one, 1)
+    ask(world, one, 1)
+    (request,) = two.rpc
+    two.node.rpc.respond(request, None)
+    ask(world, one, 1)
+    assert two.rpc == [request, request]
