@@ -61,15 +61,21 @@ class GrowingCluster:
         self.addresses[host] = str(host.attach(replica, "--hostname", "web").ip)
 
     def wait_for_answers(self, clients: Sequence[Host], serving: Sequence[Host], pause: float) -> None:
-        """Wait until DNS has given the replica on each client host exactly the ``serving`` replicas."""
+        """Wait until DNS gives the replicas on all client hosts exactly the ``serving`` replicas.
+
+        All are asked at once, or their waits for a CPU would add up. In between, only one host is polled.
+        """
         expected = {self.addresses[host] for host in serving}
-        for client in clients:
-            wait_until(
-                lambda client=client: self.answers(client) == expected,
-                PATIENCE,
-                f"host {client.number} resolves {len(expected)} replicas",
-                interval=pause,
-            )
+        lagging = list(clients)
+
+        def all_agree() -> bool:
+            if self.answers(lagging[0]) == expected:
+                answers = zip(clients, pool.map(self.answers, clients), strict=True)
+                lagging[:] = [client for client, answer in answers if answer != expected]
+            return not lagging
+
+        with ThreadPoolExecutor(len(clients)) as pool:
+            wait_until(all_agree, PATIENCE, f"all resolve {len(expected)} replicas", interval=pause)
 
     def answers(self, client: Host) -> set[str]:
         """Over TCP, because a hundred addresses do not fit into a datagram."""
