@@ -98,7 +98,8 @@ class RpcChannel(OnlyUnicasts):
         message = pack(_FORMAT, _Message(_REQUEST, self._run + ticket, subject, body))
         if len(message) > MAX_BYTES:
             raise UserError(f"a question may have {MAX_BYTES} bytes; this one has {len(message)}")
-        resend_at = now.mono + RESEND_AFTER + self._mesh.extra_delay if self._mesh.is_partial else math.inf
+        delay = min(RESEND_AFTER, timeout / 2) + self._mesh.extra_delay
+        resend_at = now.mono + delay if self._mesh.is_partial else math.inf
         self._requests[ticket] = _Request(peer, label, now.mono + timeout, timeout, message, resend_at)
         self.outbox.append(Unicast(peer, message))
 
