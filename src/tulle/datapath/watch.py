@@ -1,4 +1,4 @@
-"""The failure detector for hosts to which the mesh has no route, or only a doubted one.
+"""The failure detector for hosts to which the mesh has no route, or one that may be stale.
 
 Such a host may only lack its daemon: then its kernel still forwards frames, and answers echoes. Otherwise it
 has failed, and DNS, published ports and gateways fail over to other hosts.

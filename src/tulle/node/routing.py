@@ -19,12 +19,12 @@ from tulle.mesh.outages import NOTICE, RESTART, Kept
 from tulle.mesh.peername import PeerName
 from tulle.names.nameserver import Nameserver
 from tulle.node.direct_paths import DirectPaths
-from tulle.node.doubted_hosts import DoubtedHosts
 from tulle.node.mesh_view import view_of
 from tulle.node.multicast import Multicast
 from tulle.node.node_events import NodeEvent, UseGroups, UseTables
 from tulle.node.outage_channel import OutageChannel
 from tulle.node.parts import Parts
+from tulle.node.stale_routes import StaleRoutes
 from tulle.node.transports import Transports
 
 MIN_TABLES_INTERVAL = 0.1
@@ -72,9 +72,9 @@ class Routing:
         """The other hosts that frames reach, with or without a daemon."""
         self._routed: frozenset[PeerName] = frozenset()
         """The hosts with a route in the mesh when the tables were computed."""
-        self._doubted = DoubtedHosts(parts)
+        self._stale_routes = StaleRoutes(parts.mesh, parts.versions, parts.sleeve.schedule)
         self._unanswered: set[ShortId] = set()
-        """The hosts without a route in the mesh, or with a doubted route, that reply to no echoes."""
+        """The hosts without a route in the mesh, or with a stale route, that reply to no echoes."""
         self._saved_peers = _by_address(parts)
         """Peer IDs of the hosts in the tables of an earlier daemon, by IP address."""
         self._given: Tables | None = None
@@ -113,12 +113,12 @@ class Routing:
         """Forget what has expired."""
         self.multicast.channel.tick(now)
         self.stale |= self._forwarding.expire(now) | bool(self.former_neighbours.expire(now.mono))
-        self.stale |= self._doubted.take_due(now.mono)
+        self.stale |= self._stale_routes.take_due(now.mono)
 
     def next_deadline(self) -> float:
         """When ``tick`` or ``update`` has something to do."""
         parts = (self._forwarding, self.multicast, self.former_neighbours)
-        return min(self._due, self._doubted.due, *[part.next_deadline() for part in parts])
+        return min(self._due, self._stale_routes.due, *[part.next_deadline() for part in parts])
 
     def uses_sleeve(self, short_id: ShortId) -> bool:
         """Whether the route to a host begins with the sleeve."""
@@ -162,8 +162,8 @@ class Routing:
 
     def _watch(self, now: Instant) -> None:
         """A host that gossip still reaches has lost its route by missing probes, not by closing its links."""
-        self._doubted.update(now.mono)
-        watched = dict.fromkeys(self._doubted.to_probe, True) | self._forwarding.watched()
+        self._stale_routes.update(now.mono)
+        watched = dict.fromkeys(self._stale_routes.to_probe, True) | self._forwarding.watched()
         connected = self._mesh.routes.unicast_all
         suspects = {host.short_id for host in self._forwarding.without_daemon() if host.name in connected}
         has_working_link = any(map(self._transports.chosen, self._transports.choices))
@@ -178,7 +178,7 @@ class Routing:
         policies."""
         reachable, known = set(self._mesh.routes.unicast), self._mesh.peers().keys() - self._mesh.placeholders
         reachable -= {
-            name for short_id, name in self._doubted.to_probe.items() if short_id in self._unanswered
+            name for short_id, name in self._stale_routes.to_probe.items() if short_id in self._unanswered
         }
         for host in self._forwarding.without_daemon():
             name = self._name_of(host) or self._mesh.short_ids.get(host.short_id)

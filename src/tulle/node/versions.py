@@ -28,6 +28,11 @@ class PeerVersions(PeerValues):
         """
         return _shares_gateways(self.version_of(peer))
 
+    def has_ebpf(self, peer: PeerName) -> bool:
+        """Whether a peer is known to run tulle's data path in the kernel."""
+        version = self.version_of(peer)
+        return bool(version) and not version.endswith(WITHOUT_EBPF)
+
     def version_of(self, peer: PeerName) -> str:
         """The version of a peer; "" if it has announced none, or one that cannot be printed."""
         text = (self.value_of(peer) or b"").rstrip(b"\0").decode(errors="replace")

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from tulle.datapath.probe_schedule import ProbeSchedule
 from tulle.datapath.traffic_report import TrafficReport
 from tulle.ipam.allocator_events import Done, Failed
 from tulle.mesh.channel import Unicast
@@ -15,6 +16,8 @@ from tulle.mesh.dialing import link_plan
 from tulle.mesh.gossip.packed_message import pack
 from tulle.node.node import Node
 from tulle.node.rpc_channel import RpcRequest
+from tulle.node.stale_routes import StaleRoutes
+from tulle.node.versions import PeerVersions
 from tulle.sim.convergence import disagreement
 from tulle.sim.forwarding_walk import direct_both_ways, route_problem
 from tulle.sim.nat import Kind
@@ -203,7 +206,41 @@ def test_a_neighbour_that_hangs_does_not_prevent_a_failover(hosts: int) -> None:
     assert cluster.seconds_until(lambda: not any(node.failed for node in others)) <= 5
 
 
-def test_a_doubted_host_that_replies_over_its_remaining_link_is_not_failed_over() -> None:
+def test_a_daemon_that_restarts_does_not_trust_a_stale_route() -> None:
+    cluster = Cluster(4)
+    Stall(4, 100).apply(cluster.world)
+    cluster.world.crash(2, power=True)
+    cluster.run(6)
+    cluster.world.crash(3, power=False)
+    cluster.world.start(3)
+    cluster.run(10)
+    assert name_of(2) in cluster.node(3).mesh.routes.unicast
+    assert cluster.node(1).failed == cluster.node(3).failed == {name_of(2)}
+
+
+@pytest.mark.parametrize(
+    ("version", "is_probed"), [("0.8.0", True), ("0.8.0+user-space", False), ("", False)]
+)
+def test_a_stale_route_is_probed_only_if_its_relays_forward_echoes(version: str, is_probed: bool) -> None:
+    cluster = Cluster(3)
+    Stall(3, 100).apply(cluster.world)
+    cluster.world.crash(2, power=True)
+    cluster.run(3)
+    mesh, now = cluster.node(1).mesh, cluster.world.machines[1].daemon.now
+    own, *others = (
+        PeerVersions(name_of(number), mesh.peers()[name_of(number)].uid, announced)
+        for number, announced in enumerate(("0.8.0", "0.8.0", version), 1)
+    )
+    own.known_peers(mesh.peers())
+    for other in others:
+        own.merge("weave", other.encode_all("weave", now)[0], name_of(3), False, now)
+    stale_routes = StaleRoutes(mesh, own, ProbeSchedule())
+    stale_routes.update(now.mono)
+    stale_routes.update(stale_routes.due)
+    assert (name_of(2) in stale_routes.to_probe.values()) == is_probed
+
+
+def test_a_host_that_replies_over_its_remaining_link_is_not_failed_over() -> None:
     cluster = Cluster(4)
     Stall(1, 20).apply(cluster.world)
     cluster.world.crash(2, power=False)

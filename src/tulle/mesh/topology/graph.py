@@ -49,8 +49,6 @@ class Graph:
         self.listed: list[int] = []
         self.mutual: list[int] = []
         self._established: list[int] = []
-        self._dropped: dict[int, int] = {}
-        """By peer: its formerly mutual connections that only the other end has reported as lost."""
         self._bit: dict[PeerName, int] = {}
         self._free: list[int] = []
 
@@ -85,9 +83,12 @@ class Graph:
         return bit is not None and self._established[bit] != self.mutual[bit]
 
     def dropped_by_half(self) -> list[PeerName]:
-        """The peers that have lost at least half of their mutual connections without reporting that."""
-        dropped = self._dropped.items()
-        return [self.names[bit] for bit, lost in dropped if lost.bit_count() >= self.mutual[bit].bit_count()]
+        """The peers for which ``is_contradicted`` holds for at least half of their connections."""
+        return [
+            name
+            for name, claimed, mutual in zip(self.names, self._established, self.mutual, strict=True)
+            if claimed != mutual and claimed.bit_count() >= 2 * mutual.bit_count()
+        ]
 
     def put(self, peer: PeerSummary) -> None:
         """Replace a peer's connections. Unknown neighbours are added."""
@@ -170,14 +171,7 @@ class Graph:
         self._established[me] = established
         for other in bits(changed):
             if not self._established[other] >> me & 1:
-                self._set_dropped(me, other, False)
                 continue
-            self._set_dropped(other, me, not established >> other & 1)
             self.mutual_generation += 1
             self.mutual[me] ^= 1 << other
             self.mutual[other] ^= 1 << me
-
-    def _set_dropped(self, peer: int, neighbour: int, is_dropped: bool) -> None:
-        others = self._dropped.pop(peer, 0) & ~(1 << neighbour)
-        if dropped := others | is_dropped << neighbour:
-            self._dropped[peer] = dropped

@@ -79,7 +79,6 @@ def test_removing_an_unknown_peer_is_a_mistake() -> None:
 def test_a_peer_is_dropped_until_it_reports_the_same_loss() -> None:
     graph = Graph()
     graph.put(summary(1, 2, 3, 4))
-    assert graph.dropped_by_half() == [], "links that never worked"
     for neighbour in (2, 3, 4):
         graph.put(summary(neighbour, 1))
     generation = graph.generation

@@ -6,20 +6,21 @@ reports nothing, and must not hold up the failover of the whole cluster.
 
 import math
 
+from tulle.datapath.probe_schedule import ProbeSchedule
 from tulle.datapath.tables import ShortId
+from tulle.mesh.mesh import Mesh
 from tulle.mesh.peername import PeerName
-from tulle.node.parts import Parts
-from tulle.node.versions import WITHOUT_EBPF
+from tulle.node.versions import PeerVersions
 
 DELAY = 1.5
 """Seconds within which the other neighbours, or the host itself, normally report the same loss."""
 
 
-class DoubtedHosts:
-    """A doubt fails nobody over: it only starts probes over the remaining route. Times are monotonic."""
+class StaleRoutes:
+    """Fails nobody over: it only chooses the hosts to probe over their routes. Times are monotonic."""
 
-    def __init__(self, parts: Parts) -> None:
-        self._mesh, self._versions, self._schedule = parts.mesh, parts.versions, parts.sleeve.schedule
+    def __init__(self, mesh: Mesh, versions: PeerVersions | None, schedule: ProbeSchedule) -> None:
+        self._mesh, self._versions, self._schedule = mesh, versions, schedule
         self._probe_from: dict[PeerName, float] = {}
         self.to_probe: dict[ShortId, PeerName] = {}
         self.due = math.inf
@@ -28,10 +29,13 @@ class DoubtedHosts:
     def update(self, now: float) -> None:
         start = now + DELAY + self._schedule.patience
         routes = self._mesh.routes  # the transports probe our own neighbours
-        doubted = [host for host in routes.dropped_by_half() if routes.unicast.get(host, host) != host]
-        self._probe_from = {host: self._probe_from.get(host, start) for host in doubted}
+        suspects = [host for host in routes.dropped_by_half() if routes.unicast.get(host, host) != host]
+        self._probe_from = {host: self._probe_from.get(host, start) for host in suspects}
         self.due = min((at for at in self._probe_from.values() if at > now), default=math.inf)
-        overdue = {host for host, at in self._probe_from.items() if at <= now and self._echoes_reach(host)}
+        overdue = {host for host, at in self._probe_from.items() if at <= now}
+        if overdue and not self._all_handle_echoes():
+            # Probes that have begun continue: a daemon that restarts lacks a version for a moment.
+            overdue.intersection_update(self.to_probe.values())
         owners = self._mesh.short_ids.items() if overdue else ()
         self.to_probe = {ShortId(short_id): host for short_id, host in owners if host in overdue}
 
@@ -42,10 +46,7 @@ class DoubtedHosts:
         self.due = math.inf
         return True
 
-    def _echoes_reach(self, host: PeerName) -> bool:
-        """Weave Net, which has no version, answers none. A host without eBPF does not even relay them."""
-        if self._versions is None:
-            return True
-        versions = map(self._versions.version_of, self._mesh.peers())
-        all_relay = not any(version.endswith(WITHOUT_EBPF) for version in versions)
-        return all_relay and bool(self._versions.value_of(host))
+    def _all_handle_echoes(self) -> bool:
+        """Any host may be on the route of an echo or of its reply."""
+        hosts = self._mesh.self_name, *self._mesh.routes.unicast
+        return self._versions is None or all(map(self._versions.has_ebpf, hosts))
