@@ -91,7 +91,9 @@ class Monitoring:
 
     def _report(self, missed: Set[PeerName], now: Instant) -> None:
         if len(missed) > 1 and missed == self._monitored:
-            return  # our own uplink is the likelier cause, and the suspicions would arrive after its repair
+            # Our own uplink or firewall is the likelier cause, and suspicions would arrive after its repair.
+            self._check(self._links_of, now)
+            return
         older = self._mesh.neighbours_without(Suspicions.name)
         for peer in sorted(missed):
             links = self._links_of.get(peer, set()) - older
