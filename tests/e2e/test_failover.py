@@ -195,7 +195,8 @@ def test_a_daemon_that_hangs_does_not_prevent_the_failover_of_another_host(lab: 
     try:
         lab.partition([observer, hung], [victim])
         wait_until(lambda: replicas[0].resolve("web.tulle.internal.") == sorted(addresses[:2]), 60)
-        assert len(observer.report()["Router"]["UnicastRoutes"]) == 3, "the stale route still exists"
+        wait_until(lambda: len(observer.report()["Router"]["UnicastRoutes"]) == 1, 60, "no stale routes")
+        assert replicas[0].pings(addresses[1])
     finally:
         os.kill(pid, signal.SIGCONT)
     lab.heal()

@@ -221,7 +221,7 @@ class LinkLifecycle:
             self._replace(old, duplicate, now)
 
     def probe(self, link: Link, now: Instant) -> None:
-        """Container frames no longer arrive: ask whether the peer is still there. Only tulle peers reply."""
+        """Ask whether the peer is still there. Only tulle peers reply."""
         if link.hello is not None and link.hello.forwards_topology:
             assert link.peer is not None
             link.probe(now, self._peer_timeouts.seconds(link.peer) + self.extra_delay)

@@ -255,6 +255,12 @@ class Mesh:
             self._lifecycle.probe(known, now)
         self._topology_updates.established(known.peer, established, now)
 
+    def request_heartbeat(self, peer: PeerName, now: Instant, unless_heard_within: float) -> None:
+        """The daemon of this peer may hang: close the link to it, if any, unless it replies soon."""
+        link = self._links.up.get(peer)
+        if link is not None and now.mono > link.last_heard + unless_heard_within + self.extra_delay:
+            self._lifecycle.probe(link, now)
+
     def note_traffic(self, peers: Set[PeerName], now: Instant) -> bool:
         """Containers here exchange packets with these peers. Returns whether that needs further links."""
         needs_more = self._plan.note_traffic(peers, now.mono)

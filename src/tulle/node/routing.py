@@ -113,12 +113,12 @@ class Routing:
         """Forget what has expired."""
         self.multicast.channel.tick(now)
         self.stale |= self._forwarding.expire(now) | bool(self.former_neighbours.expire(now.mono))
-        self.stale |= self._stale_routes.take_due(now.mono)
+        self.stale |= self._stale_routes.tick(now)
 
     def next_deadline(self) -> float:
         """When ``tick`` or ``update`` has something to do."""
-        parts = (self._forwarding, self.multicast, self.former_neighbours)
-        return min(self._due, self._stale_routes.due, *[part.next_deadline() for part in parts])
+        parts = (self._forwarding, self.multicast, self.former_neighbours, self._stale_routes)
+        return min(self._due, *[part.next_deadline() for part in parts])
 
     def uses_sleeve(self, short_id: ShortId) -> bool:
         """Whether the route to a host begins with the sleeve."""
@@ -162,7 +162,7 @@ class Routing:
 
     def _watch(self, now: Instant) -> None:
         """A host that gossip still reaches has lost its route by missing probes, not by closing its links."""
-        self._stale_routes.update(now.mono)
+        self._stale_routes.update(now)
         watched = dict.fromkeys(self._stale_routes.to_probe, True) | self._forwarding.watched()
         connected = self._mesh.routes.unicast_all
         suspects = {host.short_id for host in self._forwarding.without_daemon() if host.name in connected}

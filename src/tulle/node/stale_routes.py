@@ -1,13 +1,15 @@
-"""Finds the hosts that may have failed although the topology still has a route to them.
+"""Notices routes that exist only because a daemon hangs, and so reports no changes of its links.
 
-A route ends when every neighbour of a host has reported the loss of its link. A neighbour whose daemon hangs
-reports nothing, and must not hold up the failover of the whole cluster.
+Normally both ends report the loss of a link, and all neighbours report the loss of a host. If these reports
+contradict each other for longer, the daemons involved must send a heartbeat, or their connections are closed.
+Failover cannot wait for that: a host that has lost half of its links is also probed over its route.
 """
 
 import math
 
 from tulle.datapath.probe_schedule import ProbeSchedule
 from tulle.datapath.tables import ShortId
+from tulle.instant import Instant
 from tulle.mesh.mesh import Mesh
 from tulle.mesh.peername import PeerName
 from tulle.node.versions import PeerVersions
@@ -17,34 +19,45 @@ DELAY = 1.5
 
 
 class StaleRoutes:
-    """Fails nobody over: it only chooses the hosts to probe over their routes. Times are monotonic."""
+    """``to_probe`` are the hosts for the failure detector. Only its echoes can fail them over."""
 
     def __init__(self, mesh: Mesh, versions: PeerVersions | None, schedule: ProbeSchedule) -> None:
         self._mesh, self._versions, self._schedule = mesh, versions, schedule
-        self._probe_from: dict[PeerName, float] = {}
+        self._deadlines: dict[PeerName, float] = {}
+        self._overdue: set[PeerName] = set()
+        """The hosts whose links were still contradicted at their deadline."""
         self.to_probe: dict[ShortId, PeerName] = {}
-        self.due = math.inf
-        """When to call ``update``, even without a change of the topology."""
 
-    def update(self, now: float) -> None:
-        start = now + DELAY + self._schedule.patience
-        routes = self._mesh.routes  # the transports probe our own neighbours
-        suspects = [host for host in routes.dropped_by_half() if routes.unicast.get(host, host) != host]
-        self._probe_from = {host: self._probe_from.get(host, start) for host in suspects}
-        self.due = min((at for at in self._probe_from.values() if at > now), default=math.inf)
-        overdue = {host for host, at in self._probe_from.items() if at <= now}
-        if overdue and not self._all_handle_echoes():
+    def update(self, now: Instant) -> None:
+        """Follow the topology."""
+        routes, deadline = self._mesh.routes, now.mono + DELAY + self._schedule.patience
+        contradicted = routes.unicast.keys() & routes.contradicted()
+        self._overdue &= contradicted
+        self._deadlines = {host: self._deadlines.get(host, deadline) for host in contradicted - self._overdue}
+        suspects = set(filter(self._needs_probes, self._overdue))
+        if suspects and not self._all_handle_echoes():
             # Probes that have begun continue: a daemon that restarts lacks a version for a moment.
-            overdue.intersection_update(self.to_probe.values())
-        owners = self._mesh.short_ids.items() if overdue else ()
-        self.to_probe = {ShortId(short_id): host for short_id, host in owners if host in overdue}
+            suspects.intersection_update(self.to_probe.values())
+        owners = self._mesh.short_ids.items() if suspects else ()
+        self.to_probe = {ShortId(short_id): host for short_id, host in owners if host in suspects}
 
-    def take_due(self, now: float) -> bool:
-        """Whether ``update`` is due; True only once."""
-        if now < self.due:
-            return False
-        self.due = math.inf
-        return True
+    def tick(self, now: Instant) -> bool:
+        """Request the heartbeats that are due. Returns whether to call ``update``."""
+        due = {host for host, deadline in self._deadlines.items() if now.mono >= deadline}
+        for host in due:
+            del self._deadlines[host]
+        self._overdue |= due
+        for host in sorted(due.union(*map(self._mesh.routes.neighbours_of, due))):
+            self._mesh.request_heartbeat(host, now, unless_heard_within=DELAY)
+        return any(map(self._needs_probes, due))
+
+    def next_deadline(self) -> float:
+        return min(self._deadlines.values(), default=math.inf)
+
+    def _needs_probes(self, host: PeerName) -> bool:
+        """The transports probe our own neighbours."""
+        routes = self._mesh.routes
+        return routes.unicast.get(host, host) != host and routes.has_lost_half(host)
 
     def _all_handle_echoes(self) -> bool:
         """Any host may be on the route of an echo or of its reply."""

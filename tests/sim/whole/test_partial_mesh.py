@@ -195,25 +195,28 @@ def test_loss_short_cuts_and_stalled_daemons_fail_nobody_over() -> None:
 def test_a_neighbour_that_hangs_does_not_prevent_a_failover(hosts: int) -> None:
     cluster = Cluster(hosts)
     hung = max(cluster.node(2).mesh.neighbours)
+    linked_to_hung = set(cluster.node(hung).mesh.neighbours)
     Stall(hung, 100).apply(cluster.world)
     cluster.world.crash(2, power=True)
     others = cluster.nodes(without=[hung])
     assert cluster.seconds_until(lambda: all(node.failed == {name_of(2)} for node in others)) <= 5
     for _ in range(15):  # the connections close meanwhile
         cluster.run(1)
-        assert all(node.failed == {name_of(2)} for node in others)
+        # The kernel of the hung host keeps its routes, even those through the failed host.
+        assert all(node.failed - {hung} == {name_of(2)} for node in others)
+        assert not any(hung in node.failed for node in others if node.mesh.self_name in linked_to_hung)
     cluster.world.start(2)
-    assert cluster.seconds_until(lambda: not any(node.failed for node in others)) <= 5
+    assert cluster.seconds_until(lambda: not any(name_of(2) in node.failed for node in others)) <= 5
 
 
 def test_a_daemon_that_restarts_does_not_trust_a_stale_route() -> None:
     cluster = Cluster(4)
     Stall(4, 100).apply(cluster.world)
     cluster.world.crash(2, power=True)
-    cluster.run(6)
+    cluster.run(2)
     cluster.world.crash(3, power=False)
     cluster.world.start(3)
-    cluster.run(10)
+    cluster.run(5)
     assert name_of(2) in cluster.node(3).mesh.routes.unicast
     assert cluster.node(1).failed == cluster.node(3).failed == {name_of(2)}
 
@@ -235,17 +238,23 @@ def test_a_stale_route_is_probed_only_if_its_relays_forward_echoes(version: str,
     for other in others:
         own.merge("weave", other.encode_all("weave", now)[0], name_of(3), False, now)
     stale_routes = StaleRoutes(mesh, own, ProbeSchedule())
-    stale_routes.update(now.mono)
-    stale_routes.update(stale_routes.due)
+    stale_routes.update(now)
+    stale_routes.tick(now.later(2))
+    stale_routes.update(now.later(2))
     assert (name_of(2) in stale_routes.to_probe.values()) == is_probed
 
 
-def test_a_host_that_replies_over_its_remaining_link_is_not_failed_over() -> None:
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_daemon_that_hangs_leaves_the_mesh_when_its_links_are_stale(restarts: bool) -> None:
     cluster = Cluster(4)
-    Stall(1, 20).apply(cluster.world)
+    Stall(4, 100).apply(cluster.world)
     cluster.world.crash(2, power=False)
-    cluster.nobody_fails(10)
-    assert cluster.node(3).mesh.routes.dropped_by_half() == [name_of(2)]
+    cluster.nobody_fails(1)
+    if restarts:
+        cluster.world.start(2)
+    cluster.nobody_fails(12)
+    assert not any(name_of(4) in node.mesh.routes.unicast for node in cluster.nodes(without=[4]))
+    assert route_problem(list(cluster.world.machines.values())) == ""
 
 
 def test_requests_survive_the_closing_of_idle_links(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,6 +8,8 @@ established; only these carry container frames.
 """
 
 from collections.abc import Iterable
+from itertools import compress
+from operator import ne
 
 from tulle.mesh.peer_summary import PeerSummary
 from tulle.mesh.peername import UNKNOWN_PEER, PeerName
@@ -82,13 +84,14 @@ class Graph:
         bit = self._bit.get(name)
         return bit is not None and self._established[bit] != self.mutual[bit]
 
-    def dropped_by_half(self) -> list[PeerName]:
-        """The peers for which ``is_contradicted`` holds for at least half of their connections."""
-        return [
-            name
-            for name, claimed, mutual in zip(self.names, self._established, self.mutual, strict=True)
-            if claimed != mutual and claimed.bit_count() >= 2 * mutual.bit_count()
-        ]
+    def contradicted(self) -> list[PeerName]:
+        """All peers for which ``is_contradicted`` holds."""
+        return list(compress(self.names, map(ne, self._established, self.mutual)))
+
+    def has_lost_half(self, name: PeerName) -> bool:
+        """Whether at least half of the connections that this peer reports as established are not mutual."""
+        bit = self._bit[name]
+        return self._established[bit].bit_count() >= 2 * self.mutual[bit].bit_count()
 
     def put(self, peer: PeerSummary) -> None:
         """Replace a peer's connections. Unknown neighbours are added."""

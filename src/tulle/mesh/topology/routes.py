@@ -58,9 +58,13 @@ class Routes:
         """Whether a neighbour has lost its link to this peer, and the peer has not reported the same."""
         return peer != self._me and self._graph.is_contradicted(peer)
 
-    def dropped_by_half(self) -> list[PeerName]:
-        """The peers for which ``may_have_failed`` holds for at least half of their links."""
-        return self._graph.dropped_by_half()
+    def contradicted(self) -> list[PeerName]:
+        """The peers that report a working link, while its other end does not."""
+        return self._graph.contradicted()
+
+    def has_lost_half(self, peer: PeerName) -> bool:
+        """Whether that is so for at least half of this peer's links."""
+        return self._graph.has_lost_half(peer)
 
     def avoiding(self, relay: PeerName) -> Mapping[PeerName, PeerName]:
         """Like ``unicast``, without routes through this peer. Not cached."""

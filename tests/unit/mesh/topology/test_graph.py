@@ -76,15 +76,16 @@ def test_removing_an_unknown_peer_is_a_mistake() -> None:
         Graph().remove(names([1]))
 
 
-def test_a_peer_is_dropped_until_it_reports_the_same_loss() -> None:
+def test_a_peer_is_contradicted_until_it_reports_the_same_loss() -> None:
     graph = Graph()
     graph.put(summary(1, 2, 3, 4))
     for neighbour in (2, 3, 4):
         graph.put(summary(neighbour, 1))
     generation = graph.generation
     graph.put(summary(2, edge(1, established=False)))
-    assert (graph.dropped_by_half(), graph.generation) == ([], generation)
+    assert (graph.contradicted(), graph.generation) == ([1], generation)
+    assert not graph.has_lost_half(PeerName(1))
     graph.put(summary(3))
-    assert graph.dropped_by_half() == [1]
+    assert graph.has_lost_half(PeerName(1))
     graph.put(summary(1, 4))
-    assert graph.dropped_by_half() == []
+    assert graph.contradicted() == []
