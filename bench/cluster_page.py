@@ -16,14 +16,15 @@ between batches, but not the measurements at smaller sizes. Each figure is from 
 {idle}
 Failover ends when DNS on up to five hosts has only the remaining replicas. Recovery ends when it has all
 replicas on all hosts at once. **All daemons share two cores**, and every daemon handles every failure.
-With 100 hosts, both cores are busy throughout a failover. The simulated hosts never wait for a CPU.
+With 100 hosts, the times therefore follow the machine's speed, which varies by half between runs. The
+simulated hosts never wait for a CPU.
 
 {failures}
 ### Joins and failures
 
 **Simulated**, without encryption, containers or probes: what each host spends in the 45 s after an event,
 including its idle gossip. CPU time grows because each host computes a route and a broadcast tree for every
-other host.
+other host. The bytes are upper bounds: the measured commit gossiped all host names until the first container.
 
 {events}"""
 _SETUPS = {
