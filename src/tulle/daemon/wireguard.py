@@ -2,18 +2,13 @@
 
 import asyncio
 from dataclasses import replace
-from random import Random
 
 from tulle.config.options import LaunchOptions
 from tulle.core.kernel import NO_EBPF, NO_WIREGUARD, WireguardUse
-from tulle.datapath.probe_schedule import ProbeSchedule
-from tulle.datapath.wireguard import WireguardTransport
 from tulle.host.netlink import interfaces
 from tulle.host.wireguard.device import NO_MODULE, device_name, is_available
-from tulle.host_keys.channel import MembersChannel
 from tulle.host_keys.host_key import HostKey
-from tulle.mesh.peername import PeerName
-from tulle.node.wireguard_keys import WireguardKeys, private_key
+from tulle.node.wireguard_keys import private_key
 
 
 async def choose_wireguard(options: LaunchOptions, host_key: HostKey, *, in_kernel: bool) -> WireguardUse:
@@ -26,26 +21,3 @@ async def choose_wireguard(options: LaunchOptions, host_key: HostKey, *, in_kern
     if not await asyncio.to_thread(is_available):
         return WireguardUse(None, NO_MODULE, True)  # an unloaded module has removed the device
     return WireguardUse(private_key(host_key.seed), "", True)
-
-
-def wireguard_parts(
-    options: LaunchOptions,
-    name: PeerName,
-    members: MembersChannel | None,
-    key: bytes | None,
-    rng: Random,
-    schedule: ProbeSchedule,
-) -> tuple[WireguardTransport | None, WireguardKeys | None]:
-    """The transport, and the keys of all hosts. Without ``key`` the transport only reports why it is not
-    used."""
-    if members is None:
-        return None, None
-    watch_uid = rng.getrandbits(64)
-    if key is None:
-        return WireguardTransport(
-            b"", options.mtu, options.port, watch_uid, lambda _: "turned off here"
-        ), None
-    keys = WireguardKeys(name, key, members)
-    return WireguardTransport(
-        keys.public, options.mtu, options.port, watch_uid, keys.identify, schedule
-    ), keys

@@ -11,18 +11,18 @@ from ipaddress import ip_interface
 from random import Random
 from typing import Any, Protocol, cast
 
+import msgspec
+
 from tulle.datapath.sleeve.commands import ReceivedMessage, UdpAddress
-from tulle.datapath.sleeve.transport import SleeveTransport
 from tulle.datapath.tables import Tables
 from tulle.datapath.vxlan import VxlanTransport
 from tulle.events import Log
 from tulle.host_keys.channel import MembersChannel, ThisHost
 from tulle.host_keys.host_key import HostKey
-from tulle.host_keys.session import host_key_sessions
 from tulle.instant import Instant
 from tulle.ipam.allocator_events import Done, Failed
 from tulle.ipam.config import Consensus, IpamConfig
-from tulle.mesh.mesh import Mesh, MeshConfig
+from tulle.mesh.mesh import MeshConfig
 from tulle.mesh.mesh_events import Address, CloseLink, Dial, LinkId, Resolve, Writable
 from tulle.mesh.peer_addresses import is_ipv6
 from tulle.mesh.peername import PeerName
@@ -35,13 +35,10 @@ from tulle.names.network_answers import NetworkAnswers
 from tulle.names.resolver import Resolver
 from tulle.networks.address_choice import reserve_of
 from tulle.networks.channel import NetworkChannel
-from tulle.networks.stored_networks import restored_networks
-from tulle.node.announced_addresses import AnnouncedAddresses
-from tulle.node.direct_paths import DirectPaths
-from tulle.node.node import Node, Parts
+from tulle.node.node import Node
 from tulle.node.node_events import Frame, RunSleeveCommand, UseTables
 from tulle.node.reach import outside
-from tulle.node.records import restored_known_peers, restored_short_id
+from tulle.node.wiring import NodeConfig, create_parts
 from tulle.node.write_ahead import synchronous
 from tulle.sim.clock import Clock
 from tulle.sim.connection_ends import own_address
@@ -49,7 +46,7 @@ from tulle.sim.counting_allocator import CountingAllocator
 from tulle.sim.disk import Disk
 from tulle.sim.kernel import Kernel
 from tulle.sim.network import Network
-from tulle.sim.settings import DOMAIN, PORT, Settings, host_of
+from tulle.sim.settings import DOMAIN, PORT, Settings
 from tulle.sim.sleeve import SimulatedSleeve
 from tulle.sim.transport import SimulatedTransport
 from tulle.sim.users import Watcher
@@ -242,7 +239,6 @@ class Daemon:
     def _make_node(self, number: int, settings: Settings, rng: Random, adopted: Tables | None) -> Node:
         records = self._machine.disk.load()
         uid = rng.randrange(1, 1 << 64)
-        short_id = restored_short_id(records)
         members = self._make_members(number, settings, rng, records)
         mesh_config = MeshConfig(
             name=self.name,
@@ -254,33 +250,24 @@ class Daemon:
             discovery=settings.discovery,
             full_mesh_limit=MAX_PEERS if number in settings.weave_net else settings.full_mesh_limit,
             transports=("fastdp", "sleeve") if settings.sleeve else ("fastdp",),
-            short_id=short_id,
-            known_peers=restored_known_peers(records),
         )
         is_weave_net = number in settings.weave_net
         bootstrap = Consensus(len(self._machine.targets) + 1) if is_weave_net else settings.bootstrap(number)
         reserve = None if is_weave_net else reserve_of(settings.universe)
         ipam_config = IpamConfig(self.name, uid, settings.universe, settings.universe, bootstrap, reserve)
-        sleeve = SleeveTransport(self.name, DEFAULT_MTU, PORT)
-        transport = self.reach or VxlanTransport(
-            None, DEFAULT_MTU, PORT + 1, rng.getrandbits(64), sleeve.schedule
+        voted = partial(self._machine.watcher.voted, self._machine) if settings.audit else None
+        parts = create_parts(
+            NodeConfig(mesh_config, DEFAULT_MTU, ipam_config, DOMAIN),
+            members,
+            records,
+            rng,
+            partial(WeaveNetAllocator if is_weave_net else CountingAllocator, voted=voted),
+            WeaveNetSession if is_weave_net else WeaveSession,
         )
-        session = WeaveNetSession if is_weave_net else WeaveSession
-        mesh = Mesh(mesh_config, rng, host_key_sessions(members) if members is not None else session)
-        has_direct_paths = settings.sleeve and settings.discovery
-        parts = Parts(
-            mesh=mesh,
-            ipam=self._make_allocator(ipam_config, rng, records, settings),
-            names=Nameserver(self.name, DOMAIN, records),
-            vxlan=cast(VxlanTransport, transport),
-            sleeve=sleeve,
-            direct_paths=DirectPaths(mesh, sleeve, settings.universe, rng, members)
-            if has_direct_paths
-            else None,
-            networks=NetworkChannel(self.name, restored_networks(records)),
-            members=members,
-            addresses=AnnouncedAddresses(self.name, uid, PORT) if settings.both else None,
-        )
+        if is_weave_net:
+            parts = msgspec.structs.replace(parts, keys=None, versions=None, ports=None, addresses=None)
+        if self.reach is not None:
+            parts = msgspec.structs.replace(parts, vxlan=cast(VxlanTransport, self.reach))
         return Node(parts, synchronous(self._machine.disk.commit), self.now, adopted)
 
     def _make_members(
@@ -291,17 +278,6 @@ class Daemon:
             return None
         key = HostKey.from_seed(self._machine.host_key())
         return MembersChannel(ThisHost(key, self.name, f"h{number}", password), rng, records)
-
-    def _make_allocator(
-        self, config: IpamConfig, rng: Random, records: list[tuple[str, str, bytes]], settings: Settings
-    ) -> CountingAllocator:
-        kind = WeaveNetAllocator if host_of(self.name) in settings.weave_net else CountingAllocator
-        return kind(
-            config,
-            rng,
-            records,
-            partial(self._machine.watcher.voted, self._machine) if settings.audit else None,
-        )
 
     def _close_link(self, order: CloseLink) -> None:
         self._machine.watcher.closed_link(self._machine, order.reason)

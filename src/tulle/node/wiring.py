@@ -1,0 +1,111 @@
+"""Creates the parts of a node. The daemon and the simulator both use this, so they run the same node."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from random import Random
+
+from tulle import __version__
+from tulle.datapath.probe_schedule import ProbeSchedule
+from tulle.datapath.sleeve.transport import SleeveTransport
+from tulle.datapath.vxlan import VxlanTransport
+from tulle.datapath.wireguard import WireguardTransport
+from tulle.host_keys.channel import MembersChannel
+from tulle.host_keys.session import host_key_sessions
+from tulle.ipam.allocator import Allocator
+from tulle.ipam.config import IpamConfig
+from tulle.ipam.stored_addresses import RecordTuple
+from tulle.mesh.mesh import Mesh, MeshConfig
+from tulle.mesh.wire_protocol.weave.session import WeaveSession
+from tulle.names.nameserver import Nameserver
+from tulle.networks.channel import NetworkChannel
+from tulle.networks.stored_networks import restored_networks
+from tulle.node.announced_addresses import AnnouncedAddresses
+from tulle.node.closed_ports import ClosedPorts
+from tulle.node.direct_paths import DirectPaths
+from tulle.node.keys import PublicKeys
+from tulle.node.parts import Parts
+from tulle.node.records import restored_known_peers, restored_short_id
+from tulle.node.starting_pods import StartingPods
+from tulle.node.versions import WITHOUT_EBPF, PeerVersions
+from tulle.node.wireguard_direct_paths import WireguardDirectPaths
+from tulle.node.wireguard_keys import WireguardKeys
+from tulle.resources.channel import SettingsChannel
+
+_TURNED_OFF = "turned off here"
+
+
+@dataclass(frozen=True, slots=True)
+class NodeConfig:
+    """What the options and the kernel decide about a node.
+
+    - ``mesh``: without the fields that come from stored records.
+    - ``ipam``, ``dns_domain``, ``wireguard_key``: None turns that part off.
+    - ``closed_ports``: ports that containers must not reach, in addition to the mesh ports.
+    - ``no_ebpf``, ``no_wireguard``: why this host cannot use it; empty if it can.
+    """
+
+    mesh: MeshConfig
+    mtu: int
+    ipam: IpamConfig | None
+    dns_domain: str | None
+    wireguard_key: bytes | None = field(default=None, repr=False)
+    closed_ports: tuple[int, ...] = ()
+    kubernetes: bool = False
+    no_ebpf: str = ""
+    no_wireguard: str = ""
+
+
+def create_parts(
+    config: NodeConfig,
+    members: MembersChannel | None,
+    records: Sequence[RecordTuple],
+    rng: Random,
+    new_allocator: Callable[[IpamConfig, Random, Sequence[RecordTuple]], Allocator] = Allocator,
+    keyless_session: type[WeaveSession] = WeaveSession,
+) -> Parts:
+    """All parts of a node. With the last two arguments, the simulator imitates Weave Net peers."""
+    name, uid, port, password = config.mesh.name, config.mesh.uid, config.mesh.port, config.mesh.password
+    mesh_config = replace(
+        config.mesh, short_id=restored_short_id(records), known_peers=restored_known_peers(records)
+    )
+    mesh = Mesh(mesh_config, rng, keyless_session if members is None else host_key_sessions(members))
+    sleeve = SleeveTransport(name, config.mtu, port)
+    wireguard, wireguard_keys = _wireguard(config, members, rng, sleeve.schedule)
+    subnet = None if config.ipam is None else config.ipam.allocation_range
+    direct_paths = None
+    if mesh_config.discovery and sleeve.name in mesh_config.transports:
+        encrypted = WireguardDirectPaths(wireguard, rng) if wireguard and wireguard_keys else None
+        direct_paths = DirectPaths(mesh, sleeve, subnet, rng, members, encrypted=encrypted)
+    return Parts(
+        mesh=mesh,
+        ipam=None if config.ipam is None else new_allocator(config.ipam, rng, records),
+        names=None if config.dns_domain is None else Nameserver(name, config.dns_domain, records),
+        vxlan=VxlanTransport(None, config.mtu, port + 1, rng.getrandbits(64), sleeve.schedule),
+        sleeve=sleeve,
+        direct_paths=direct_paths,
+        keys=PublicKeys(name, uid, password, config.mtu, rng, members) if password else None,
+        networks=None if subnet is None else NetworkChannel(name, restored_networks(records), subnet),
+        versions=PeerVersions(name, uid, __version__ + (WITHOUT_EBPF if config.no_ebpf else "")),
+        members=members,
+        settings=SettingsChannel(records),
+        ports=ClosedPorts(name, uid, [*range(port, port + 3), *config.closed_ports]),
+        addresses=AnnouncedAddresses(name, uid, port) if mesh_config.discovery else None,
+        starting_pods=StartingPods(name) if config.kubernetes else None,
+        wireguard=wireguard,
+        wireguard_keys=wireguard_keys,
+        no_tunnels=config.no_ebpf or _TURNED_OFF,
+        no_wireguard=config.no_wireguard,
+    )
+
+
+def _wireguard(
+    config: NodeConfig, members: MembersChannel | None, rng: Random, schedule: ProbeSchedule
+) -> tuple[WireguardTransport | None, WireguardKeys | None]:
+    """The transport, and the keys of all hosts. Without a key, the transport only reports why it is off."""
+    if members is None:
+        return None, None
+    mtu, port, watch_uid = config.mtu, config.mesh.port, rng.getrandbits(64)
+    if config.wireguard_key is None:
+        return WireguardTransport(b"", mtu, port, watch_uid, lambda _: _TURNED_OFF), None
+    keys = WireguardKeys(config.mesh.name, config.wireguard_key, members)
+    return WireguardTransport(keys.public, mtu, port, watch_uid, keys.identify, schedule), keys
