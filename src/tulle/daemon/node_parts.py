@@ -4,6 +4,7 @@ import json
 from collections.abc import Sequence
 from random import Random
 
+from tulle import __version__
 from tulle.config.options import LaunchOptions, shared_values
 from tulle.config.shared_options import LEARNED
 from tulle.core.kernel import NO_EBPF, Kernel
@@ -28,6 +29,7 @@ def create_node_parts(
     uid = new_uid(rng)
     config = NodeConfig(
         mesh=_mesh_config(options, identity, uid, _transports(options, kernel)),
+        version=__version__,
         mtu=options.mtu,
         ipam=_ipam_config(options, identity.name, uid),
         dns_domain=None if options.no_dns else options.dns_domain,

@@ -4,7 +4,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from random import Random
 
-from tulle import __version__
 from tulle.datapath.probe_schedule import ProbeSchedule
 from tulle.datapath.sleeve.transport import SleeveTransport
 from tulle.datapath.vxlan import VxlanTransport
@@ -45,6 +44,7 @@ class NodeConfig:
     """
 
     mesh: MeshConfig
+    version: str
     mtu: int
     ipam: IpamConfig | None
     dns_domain: str | None
@@ -85,7 +85,7 @@ def create_parts(
         direct_paths=direct_paths,
         keys=PublicKeys(name, uid, password, config.mtu, rng, members) if password else None,
         networks=None if subnet is None else NetworkChannel(name, restored_networks(records), subnet),
-        versions=PeerVersions(name, uid, __version__ + (WITHOUT_EBPF if config.no_ebpf else "")),
+        versions=PeerVersions(name, uid, config.version + (WITHOUT_EBPF if config.no_ebpf else "")),
         members=members,
         settings=SettingsChannel(records),
         ports=ClosedPorts(name, uid, [*range(port, port + 3), *config.closed_ports]),

@@ -52,6 +52,9 @@ from tulle.sim.transport import SimulatedTransport
 from tulle.sim.users import Watcher
 from tulle.sim.weave_net import WeaveNetAllocator, WeaveNetSession
 
+VERSION = "99.0.0"
+"""Has all features. It is fixed, so that a release changes no run."""
+
 FASTEST_TICK = 0.0005
 """Minimum seconds between two ticks: event loops are no faster."""
 
@@ -257,7 +260,7 @@ class Daemon:
         ipam_config = IpamConfig(self.name, uid, settings.universe, settings.universe, bootstrap, reserve)
         voted = partial(self._machine.watcher.voted, self._machine) if settings.audit else None
         parts = create_parts(
-            NodeConfig(mesh_config, DEFAULT_MTU, ipam_config, DOMAIN),
+            NodeConfig(mesh_config, VERSION, DEFAULT_MTU, ipam_config, DOMAIN),
             members,
             records,
             rng,
