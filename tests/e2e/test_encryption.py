@@ -2,6 +2,7 @@
 
 import secrets
 import struct
+import time
 from collections.abc import Generator
 from contextlib import ExitStack
 from pathlib import Path
@@ -153,3 +154,25 @@ def test_a_revoked_host_exchanges_nothing_more(lab: Lab) -> None:
     wait_until(lambda: boxes[0].pings(addresses[1]), what="a ping between the others")
     wait_until(lambda: not boxes[0].pings(addresses[2], wait=1), what="the end of the tunnel to the outcast")
     assert not boxes[2].pings(addresses[1], wait=1)
+
+
+def test_no_third_host_reads_unicast_for_a_host_that_is_down_or_removed(lab: Lab) -> None:
+    marker = secrets.token_bytes(16)
+    one, two, three = lab.cluster(3, "--password", PASSWORD, "--no-fastdp")
+    sender = one.container("app")
+    one.attach(sender)
+    address = three.attach(three.container("db")).ip
+    wait_until(lambda: sender.pings(address), what="a ping")
+    with Wiretap(two, "tulle-tap") as tap, sender.socket() as udp:
+
+        def send_for_three_seconds() -> None:
+            for _ in range(60):
+                udp.sendto(marker, (str(address), 7777))
+                time.sleep(0.05)
+
+        three.stop()
+        send_for_three_seconds()
+        assert not tap.heard(marker), "relayed without the key"
+        one.tulle("host", "revoke", three.short)
+        send_for_three_seconds()
+        assert not tap.heard(marker), "flooded without the route"

@@ -222,7 +222,8 @@ class Kernel:
             self._held = tables
             return
         change = self.path.apply(tables)
-        if change.drop_routes:
+        # Frames to a forgotten MAC address are flooded, so that all hosts could read them.
+        if change.drop_routes and not self.sleeve.is_encrypted:
             self.path.forget_peers(change.drop_routes)
         hops = [hop for hops in (tables.direct, tables.routes) for hop in hops.values()]
         self._uses_sleeve = any(hop.transport is TransportKind.SLEEVE for hop in hops)

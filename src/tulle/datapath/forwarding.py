@@ -12,7 +12,8 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from tulle.datapath.outages import Outage, Outages
-from tulle.datapath.tables import MAX_CHILDREN, Hop, HopId, ShortId, Tables, Tree
+from tulle.datapath.tables import MAX_CHILDREN, Hop, HopId, ShortId, Tables, TransportKind, Tree
+from tulle.datapath.wireguard import is_inside
 from tulle.instant import Instant
 from tulle.mesh.outages import RESTART, Kept
 from tulle.mesh.peername import PeerName
@@ -319,6 +320,7 @@ class _Builder:
                 self._without_daemon[peer] for peer in sorted(host.neighbours & self._without_daemon.keys())
             ]
             relays = [outage for outage in others if not outage.neighbours.isdisjoint(self._live)]
+            relays = [outage for outage in relays if not _uses_wireguard(outage.direct)]
             return min(relays, key=lambda outage: outage.direct is None, default=host)
         return host
 
@@ -400,6 +402,10 @@ class _Builder:
         if leaf is source or leaf.name is None or source.name in leaf.neighbours:
             return False
         return self._broadcast_trees.nearest(source.neighbours, leaf.neighbours) == self._view.me
+
+
+def _uses_wireguard(hop: Hop | None) -> bool:
+    return hop is not None and hop.transport is TransportKind.VXLAN and is_inside(hop.remote_ip)
 
 
 def _distinct(children: list[tuple[ShortId, Hop]], parent: HopId | None) -> tuple[tuple[ShortId, Hop], ...]:

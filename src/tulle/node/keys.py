@@ -5,14 +5,19 @@ sign it, so no other host can announce a key for them, and the password is not n
 key is also in a channel of its own, and the shared secret depends on the password.
 
 Keys from before a peer's last start are ignored, because it no longer has the private key.
+
+A missing key fails closed: frames are dropped. The exception is a *keyless* peer, such as Weave Net, which is
+no member and has never announced a key.
 """
 
+import math
 from collections.abc import Mapping
 from random import Random
 
 from tulle.datapath.sleeve.commands import EncryptEndToEnd
 from tulle.errors import BadMessage
 from tulle.host_keys.channel import MembersChannel
+from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 from tulle.node.nat_traversal.agreement import End, common_secret, public_key
 from tulle.node.nat_traversal.path_offers import KEY_SIZE
@@ -20,6 +25,9 @@ from tulle.node.peer_values import PeerValues
 
 SIGNED = "relayed"
 """The name under which members publish their keys."""
+
+KEY_DELAY = 5.0
+"""Seconds within which the key of a new peer follows its description in the topology."""
 
 _PURPOSE, _SIGNED_PURPOSE = b"tulle end to end 1", b"tulle end to end 2"
 _SIGNED = b"s"
@@ -53,28 +61,49 @@ class PublicKeys(PeerValues):
         """The generation, and the members' data, at the last ``collect``."""
         self._keys: Mapping[PeerName, bytes] | None = None
         """The keys that the sleeve has."""
+        self._had_key: set[PeerName] = set()
+        """The peers with an unsigned key at any time."""
+        self._awaited_until: dict[PeerName, float] = {}
+        self._keyless: frozenset[PeerName] = frozenset()
         if members is not None:
             members.publish(SIGNED, self._public)
 
-    def collect(self) -> list[EncryptEndToEnd]:
+    def collect(self, now: Instant) -> list[EncryptEndToEnd]:
         """The keys for the sleeve, if they have changed."""
         view = self._members.view if self._members is not None else None
-        if self._seen[0] == self.generation and self._seen[1] is view:
+        if self._seen[0] == self.generation and self._seen[1] is view and now.mono < self.next_deadline():
             return []
-        self._seen, before = (self.generation, view), self._keys
-        self._keys = {name: key for name in self._known if (key := self._key_of(name)) and name != self._me}
-        return (
-            [EncryptEndToEnd(self._me, self._mtu, self._keys, self._common)] if self._keys != before else []
-        )
+        self._seen, before = (self.generation, view), (self._keys, self._keyless)
+        others = self._known.keys() - {self._me}
+        self._keys = {name: key for name in others if (key := self._key_of(name))}
+        self._find_keyless(others - view.keys.keys() if view else others, now.mono)
+        if (self._keys, self._keyless) == before:
+            return []
+        return [EncryptEndToEnd(self._me, self._mtu, self._keys, self._common, self._keyless)]
 
-    def knows(self, peer: PeerName) -> bool:
-        """Whether frames to this peer are encrypted end to end over relays."""
-        return peer != self._me and self._key_of(peer) is not None
+    def next_deadline(self) -> float:
+        """When ``tick`` or ``collect`` has something to do."""
+        return min(super().next_deadline(), min(self._awaited_until.values(), default=math.inf))
+
+    def _find_keyless(self, non_members: set[PeerName], now: float) -> None:
+        self._had_key |= non_members & self._records.keys()
+        candidates = non_members - self._had_key
+        deadlines = {
+            peer: self._awaited_until.get(peer, now + KEY_DELAY) for peer in candidates - self._keyless
+        }
+        self._awaited_until = {peer: deadline for peer, deadline in deadlines.items() if now < deadline}
+        self._keyless = frozenset(candidates - self._awaited_until.keys())
+
+    def protects(self, peer: PeerName) -> bool:
+        """Whether relayed frames to this peer are encrypted for it, or else dropped."""
+        return peer not in self._keyless
 
     def _key_of(self, peer: PeerName) -> bytes | None:
         """The key of a peer; with an additional byte if it is signed."""
-        signed = self._members.published(peer, SIGNED) if self._members is not None else None
-        return self.value_of(peer) if signed is None else signed + _SIGNED
+        if self._members is None or not self._members.has_key(peer):
+            return self.value_of(peer)
+        signed = self._members.published(peer, SIGNED)  # any relay could forge the unsigned key
+        return None if signed is None else signed + _SIGNED
 
     def _common(self, peer: PeerName, key: bytes) -> bytes | None:
         """The secret shared with a peer that has this key; None if the key is invalid."""

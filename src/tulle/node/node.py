@@ -249,8 +249,8 @@ class Node:
 
     def encrypts_end_to_end(self, peer: PeerName) -> bool:
         """Whether relays cannot read frames to this peer. This does not include broadcasts."""
-        known = self.keys is not None and self.keys.knows(peer)
-        return known and self._routing.uses_sleeve(self._datapath.short_id_of(peer) or ShortId(-1))
+        is_protected = self.keys is not None and self.keys.protects(peer)
+        return is_protected and self._routing.uses_sleeve(self._datapath.short_id_of(peer) or ShortId(-1))
 
     @property
     def generation(self) -> tuple[int, ...]:
@@ -346,7 +346,7 @@ class Node:
         self._routing.update(now)
         self._state.report_changes()
         if self.keys is not None:
-            self._events += [RunSleeveCommand(order) for order in self.keys.collect()]
+            self._events += [RunSleeveCommand(order) for order in self.keys.collect(now)]
         self._events += self.rpc.collect()
 
     def _round(self, now: Instant) -> int:

@@ -329,6 +329,15 @@ def test_a_relay_without_a_daemon_gets_no_frames_that_only_wireguard_encrypts() 
     assert forwarding.update(picture, network.now).routes[ShortId(4)] == before[ShortId(4)]
 
 
+def test_the_last_wireguard_neighbour_without_a_daemon_is_no_relay(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(f"{Network.__module__}.ip_of", lambda number: f"240.0.0.{number}")
+    network = Network([(1, 2), (2, 3)])
+    relay = sleeve_hop(ShortId(2))
+    network.nodes[1].forwarding.update(replace(network.picture(1), relays={PeerName(2): relay}), network.now)
+    network.kill(2)
+    assert network.nodes[1].tables.routes[ShortId(3)] == relay
+
+
 def test_a_daemon_that_restarts_when_another_has_just_died_keeps_sending_there() -> None:
     """It stopped when it had lost the link, but the others still reported theirs."""
     network = Network(FULL4)

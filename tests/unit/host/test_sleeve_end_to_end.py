@@ -62,8 +62,8 @@ class End:
             self.sealed.take(memoryview(frame))
 
 
-def addressed(frame: bytes, dst: int = 2, src: int = 1, via: int = 3) -> bytes:
-    header = TAP_HEADER.pack(0x7A, 64, dst, src, via, 0x0800)
+def addressed(frame: bytes, dst: int = 2, src: int = 1, via: int = 3, hops_left: int = 64) -> bytes:
+    header = TAP_HEADER.pack(0x7A, hops_left, dst, src, via, 0x0800)
     return frame[: VNET.size] + header + frame[PREFIX:]
 
 
@@ -135,7 +135,9 @@ def test_forged_replayed_and_foreign_packets_are_dropped_and_counted() -> None:
     assert other.sealed.unknown_datagrams == 1, "nobody has a key for the relay"
     assert len(other.got) == 1
     third = End(RELAY)
-    assert not third.sealed.send(memoryview(bytearray(SMALL))), "it started elsewhere"
+    assert not third.sealed.send(memoryview(bytearray(addressed(SMALL, hops_left=63)))), (
+        "it started elsewhere"
+    )
 
 
 def test_a_peer_can_only_send_in_its_own_name() -> None:
@@ -156,11 +158,25 @@ def test_a_peer_can_only_send_in_its_own_name() -> None:
     assert other.sealed.dropped == 2
 
 
-def test_without_a_key_frames_are_sent_unchanged() -> None:
-    one = End(A, keys={})
+def test_frames_are_dropped_if_the_key_is_missing_or_invalid_or_the_destination_is_unknown() -> None:
+    for end, frame in (
+        (End(A, keys={}), SMALL),
+        (End(A, common=lambda peer, key: None), SMALL),
+        (End(A), addressed(SMALL, dst=99)),
+    ):
+        assert end.send(frame) == []
+        assert end.sealed.without_key == 1
+
+
+def test_own_frames_are_encrypted_even_if_another_host_has_taken_our_short_id() -> None:
+    (parcel,) = End(A).send(addressed(SMALL, src=3))
+    assert b"hello" not in parcel
+
+
+def test_frames_to_a_keyless_peer_are_sent_unchanged() -> None:
+    one = End(A)
+    one.sealed.set_keys(EncryptEndToEnd(A, MTU, {}, one.common, keyless=frozenset({B})))
     assert not one.sealed.send(memoryview(bytearray(SMALL)))
-    weak = End(A, common=lambda peer, key: None)
-    assert not weak.sealed.send(memoryview(bytearray(SMALL)))
 
 
 def test_new_keys_begin_a_new_session_and_end_the_old_one() -> None:

@@ -18,7 +18,7 @@ from tulle.mesh.gossip.early_records import MAX_RECORDS as MAX_STRANGERS
 from tulle.mesh.gossip.peer_records import MIN_INTERVAL
 from tulle.mesh.peer_summary import PeerSummary
 from tulle.mesh.peername import PeerName
-from tulle.node.keys import PublicKeys
+from tulle.node.keys import KEY_DELAY, PublicKeys
 
 ME, FRIEND, OTHER = PeerName(1), PeerName(2), PeerName(3)
 UID = 77
@@ -48,7 +48,7 @@ def tell(one: PublicKeys, payload: bytes, mono: float = 0) -> frozenset[object]:
 
 
 def order_of(one: PublicKeys) -> EncryptEndToEnd:
-    (order,) = one.collect()
+    (order,) = one.collect(at(0))
     return order
 
 
@@ -98,10 +98,10 @@ def test_new_keys_are_reported_once_and_forwarded() -> None:
     one, payload = keys(), everything(keys(FRIEND, 2))
     assert set(order_of(one).keys) == set()
     assert tell(one, payload) == {FRIEND}
-    assert one.knows(FRIEND)
+    assert one.value_of(FRIEND)
     assert set(order_of(one).keys) == {FRIEND}
     assert tell(one, payload) == frozenset()
-    assert one.collect() == []
+    assert one.collect(at(0)) == []
     assert one.encode_some("weave", frozenset((FRIEND,)), at(0)) == [payload]
     assert one.encode_some("weave", frozenset((OTHER,)), at(0)) == []
 
@@ -128,20 +128,20 @@ def test_departed_and_unknown_peers_are_forgotten() -> None:
     one = keys()
     tell(one, everything(keys(FRIEND, 2)))
     one.peers_gone([FRIEND, ME])
-    assert not one.knows(FRIEND)
+    assert not one.value_of(FRIEND)
     assert everything(one) == everything(keys())
     for number in range(MAX_STRANGERS + 5):
         tell(one, everything(keys(PeerName(100 + number), 2)))
     assert everything(one) == everything(keys()), "strangers are not passed on"
     first, last = PeerName(100), PeerName(100 + MAX_STRANGERS)
     one.known_peers({first: life(first), last: life(last)})
-    assert one.knows(first)
-    assert not one.knows(last), "there were too many by then"
+    assert one.value_of(first)
+    assert not one.value_of(last), "there were too many by then"
     one.known_peers({})
     assert one.next_deadline() == STRANGERS_KEPT
     one.tick(at(STRANGERS_KEPT))
     one.known_peers({first: life(first)})
-    assert not one.knows(first)
+    assert not one.value_of(first)
 
 
 def test_keys_from_before_a_restart_are_not_used() -> None:
@@ -150,10 +150,10 @@ def test_keys_from_before_a_restart_are_not_used() -> None:
     assert set(order_of(one).keys) == {FRIEND}
     one.known_peers({FRIEND: life(FRIEND, UID + 1)})
     one.topology_changed()
-    assert not one.knows(FRIEND)
+    assert not one.value_of(FRIEND)
     assert order_of(one).keys == {}
     one.topology_changed()
-    assert one.collect() == [], "nothing new"
+    assert one.collect(at(0)) == [], "nothing new"
 
 
 def test_unknown_formats_are_ignored() -> None:
@@ -207,7 +207,7 @@ def test_keys_for_relayed_traffic_of_members_do_not_depend_on_the_password() -> 
     before = shared(*map(order_of, hosts))
     lab.hosts[1].rotate(b"a new password")
     lab.settle()
-    assert [host.collect() for host in hosts] == [[], []]
+    assert [host.collect(at(0)) for host in hosts] == [[], []]
     assert before == shared(
         EncryptEndToEnd(ME, 1376, hosts[0]._keys or {}, hosts[0]._common),
         EncryptEndToEnd(FRIEND, 1376, hosts[1]._keys or {}, hosts[1]._common),
@@ -221,7 +221,7 @@ def test_nobody_else_can_announce_the_key_of_a_member() -> None:
     true = order_of(hosts[0]).keys
     assert set(true) == {FRIEND, OTHER}
     tell(hosts[0], everything(keys(FRIEND, 99)))
-    assert hosts[0].collect() == []
+    assert hosts[0].collect(at(0)) == []
 
 
 def test_with_older_versions_the_current_password_is_used() -> None:
@@ -234,3 +234,22 @@ def test_with_older_versions_the_current_password_is_used() -> None:
     tell(ours, everything(old))
     tell(old, everything(ours))
     shared(order_of(ours), order_of(old))
+
+
+def test_only_a_peer_that_never_announces_a_key_becomes_keyless() -> None:
+    one = keys()
+    tell(one, everything(keys(FRIEND, 2)))
+    assert not order_of(one).keyless
+    one.peers_gone([FRIEND])
+    assert not order_of(one).keyless
+    assert one.next_deadline() == KEY_DELAY
+    assert [order.keyless for order in one.collect(at(KEY_DELAY))] == [{OTHER}]
+
+
+def test_a_member_without_a_signed_key_is_never_keyless() -> None:
+    lab = Lab(2)
+    ours = signing(lab, 1)
+    lab.introduce()
+    tell(ours, everything(keys(FRIEND, 99)))
+    assert order_of(ours).keys == {}
+    assert ours.collect(at(KEY_DELAY)) == []

@@ -121,12 +121,14 @@ class EncryptEndToEnd:
 
     ``keys`` are the peers' public keys. ``common`` returns the secret that we share with the owner of a key,
     or None. ``mtu`` is the overlay's: encrypted frames travel in packets like ordinary container traffic.
+    Only frames to ``keyless`` peers are relayed as they are. Frames to other peers without a key are dropped.
     """
 
     me: PeerName
     mtu: int
     keys: Mapping[PeerName, bytes]
     common: Callable[[PeerName, bytes], bytes | None] = field(repr=False, compare=False)
+    keyless: frozenset[PeerName] = frozenset()
 
 
 SleeveCommand = OpenPath | ClosePath | UsePath | SendMessage | SetPeerNames | EncryptEndToEnd

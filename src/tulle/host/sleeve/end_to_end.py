@@ -94,7 +94,9 @@ class EndToEndEncryption:
 
     def __init__(self, outlets: EndToEndOutputs, clock: Callable[[], float] = time.monotonic) -> None:
         self.active = False
-        """Whether any peer has a key."""
+        """Whether the cluster is encrypted."""
+        self.without_key = 0
+        """Frames that were dropped because the key of their destination is unknown."""
         self.unknown_datagrams = 0
         """Datagrams that belong to no session."""
         self._dropped = 0
@@ -133,16 +135,17 @@ class EndToEndEncryption:
     # Out
 
     def send(self, frame: memoryview) -> bool:
-        """Encrypt a frame that goes over a neighbour to another host; False if it is not from this host."""
+        """Encrypt or drop a frame that goes over a relay. False: the caller forwards it as it is."""
         header = vnet_header.read_tap_header(frame)
-        names = self._outlets.names
-        peer = names.get(ShortId(header.dst))
-        if peer is None or self._name(header.src) != self._me:
+        peer = self._name(header.dst)
+        # The source's short id cannot identify our frames: another host may just have taken it.
+        is_in_transit = header.hops_left < vnet_header.HOPS
+        if is_in_transit or self._settings is None or peer in self._settings.keyless:
             return False
-        sender = self._senders.get(peer) or self._begin(peer)
-        if sender is None:
-            return False
-        sender.packets.set_target(header._replace(hops_left=vnet_header.HOPS))
+        if peer is None or (sender := self._senders.get(peer) or self._begin(peer)) is None:
+            self.without_key += 1
+            return True
+        sender.packets.set_target(header)
         sender.outward.frame(frame)
         self._waiting.add(peer)
         return True

@@ -119,6 +119,11 @@ class Sleeve:
         """Execute a command. Commands for paths that are not open are ignored."""
         self._handlers[type(order)](order)
 
+    @property
+    def is_encrypted(self) -> bool:
+        """Whether other hosts must not read this host's unicast."""
+        return self._end_to_end.active
+
     def count(self, path: PathId) -> PathCounters:
         """The packet counters of a path."""
         found = self._paths.get(path)
@@ -144,7 +149,7 @@ class Sleeve:
         return {
             "sleeve_strangers": unknown + self.socket.refused,
             "sleeve_dropped": dropped + self._end_to_end.dropped,
-            "sleeve_undelivered": self.undelivered,
+            "sleeve_undelivered": self.undelivered + self._end_to_end.without_key,
         }
 
     def close(self) -> None:
