@@ -8,6 +8,7 @@ from tulle.core.requests import NetworkReport
 from tulle.features.map.host_view import HostView, host_view, with_traffic
 from tulle.features.traffic.schema import HostTraffic, PeerTraffic
 from tulle.mesh.views import DialFailure
+from tulle.report.problem_list import with_all_problems
 from tulle.report.schema import (
     ConnectionAttrs,
     ConnectionReport,
@@ -99,7 +100,7 @@ class Example:
     def report(self, host: int = 0) -> Report:
         """The report of one host."""
         others = [other for other in self._reached if other != host]
-        return Report(
+        report = Report(
             ready=True,
             version="0.4.0",
             router=RouterReport(
@@ -130,6 +131,7 @@ class Example:
                 if box.host == host
             ],
         )
+        return with_all_problems(report)
 
     def traffic(self, host: int = 0) -> HostTraffic:
         """The present traffic of one host: the less, the greater the sum of two numbers."""

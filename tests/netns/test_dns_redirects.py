@@ -436,7 +436,7 @@ def test_what_keeps_containers_from_the_server_is_reported(
                 while True:
                     await reachability.check()
                     await reconciler.check()
-                    if expected("".join(reconciler.problems())):
+                    if expected("".join(map(str, reconciler.problems()))):
                         return
 
         await until(no_problem)

@@ -102,7 +102,7 @@ def test_a_firewall_of_the_bridge_accepts_its_frames_or_is_reported(
         reconciler = Reconciler([firewall])
         await reconciler.check()
         await firewall.stop()
-        return reconciler.problems()
+        return list(map(str, reconciler.problems()))
 
     host.nft(
         "table bridge filter { chain FORWARD { type filter hook forward priority -200; policy drop; }; }"
@@ -215,7 +215,7 @@ def test_a_rule_of_the_user_that_drops_everything_is_reported(
         for _ in range(2):
             await reconciler.check(complete=False)
         await firewall.stop()
-        return reconciler.problems()
+        return list(map(str, reconciler.problems()))
 
     setting = Path("/proc/sys/net/bridge/bridge-nf-call-iptables")
     if not setting.exists() or shutil.which(program) is None:

@@ -68,7 +68,7 @@ def test_chains_that_nobody_else_may_change_are_reported(host: Namespace, run: R
             await firewall.start()
             reconciler = Reconciler([firewall])
             assert not await reconciler.check()
-            said = reconciler.problems()
+            said = list(map(str, reconciler.problems()))
             await firewall.remove()
         return said
 
@@ -104,7 +104,7 @@ def test_the_report_ends_when_the_owner_has_rules_for_tulle(
         reconciler = Reconciler([firewall])
         await reconciler.check()
         await firewall.remove()
-        return reconciler.problems()
+        return list(map(str, reconciler.problems()))
 
     command = ["nsenter", f"--net={host.path}", "nft", "-i"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True) as owner:

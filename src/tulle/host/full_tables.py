@@ -9,6 +9,7 @@ from pathlib import Path
 import msgspec
 
 from tulle.host.maps.connections import MAX_CONNECTIONS
+from tulle.problems import Code, Problem
 
 log = logging.getLogger(__name__)
 
@@ -30,9 +31,11 @@ _TABLES = (
     _Table("neighbour table of IPv6", "ndisc_cache", "table_fulls", "net.ipv6.neigh.default.gc_thresh3"),
     _Table("connection tracking table", "nf_conntrack", "drop", "net.netfilter.nf_conntrack_max"),
 )
-_CONNECTIONS_FULL = (
+_CONNECTIONS_FULL = Problem(
+    Code.KERNEL_TABLE_FULL,
     f"tulle's connection table is full ({MAX_CONNECTIONS} open connections), so containers here refuse new"
-    " connections through other hosts; run replicas on more hosts"
+    " connections through other hosts",
+    "run replicas on more hosts",
 )
 
 
@@ -42,7 +45,7 @@ class FullTables:
     def __init__(self, directory: Path = Path("/proc/net/stat")) -> None:
         self._directory = directory
         self._counts = {table: self._count(table) for table in _TABLES}
-        self._full_until: dict[str, float] = {}
+        self._full_until: dict[Problem, float] = {}
         self._refused: int | None = None
 
     def check(self, now: float, refused: int = 0) -> None:
@@ -59,7 +62,7 @@ class FullTables:
             self._full_until[problem] = now + SHOWN_FOR
         self._full_until = {problem: until for problem, until in self._full_until.items() if until > now}
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         """One line for each table that was full within the last minute, with the remedy."""
         return list(self._full_until)
 
@@ -76,8 +79,9 @@ class FullTables:
         return sum(int(row.split()[at], 16) for row in rows)
 
 
-def _described(table: _Table) -> str:
-    return (
-        f"the kernel's {table.name} is full, so packets are lost; raise its limit:"
-        f" sysctl -w {table.limit}=NUMBER, and a file in /etc/sysctl.d for the next boot"
+def _described(table: _Table) -> Problem:
+    return Problem(
+        Code.KERNEL_TABLE_FULL,
+        f"the kernel's {table.name} is full, so packets are lost",
+        f"raise its limit: sysctl -w {table.limit}=NUMBER, and a file in /etc/sysctl.d for the next boot",
     )

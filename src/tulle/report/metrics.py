@@ -10,7 +10,6 @@ from prometheus_client.registry import Collector
 
 from tulle.names.short_names import container_name
 from tulle.networks.container_reference import EXPOSED_HOST
-from tulle.report.problems import find_problems
 from tulle.report.schema import (
     CONNECTION_STATES,
     DIRECT_PATH_STATES,
@@ -70,7 +69,7 @@ def metrics(report: Report) -> Iterator[Metric]:
     for kind, count in sorted(report.repairs.items()):
         repairs.add_metric([kind], count)
     yield repairs
-    yield _gauge("tulle_problems", "Problems that `tulle status` lists.", len(find_problems(report)))
+    yield _gauge("tulle_problems", "Problems that `tulle status` lists.", len(report.problems))
 
 
 def _mesh(report: Report) -> Iterator[Metric]:

@@ -1,4 +1,4 @@
-"""Finds problems in the report. Each is one line: what is wrong, what it means, and what to do."""
+"""Derives problems from the state in the report: connections, members, IPAM and DNS."""
 
 from collections import Counter
 from ipaddress import IPv4Address, IPv4Network
@@ -9,6 +9,7 @@ from tulle.mesh.views import DialFailure
 from tulle.mtu import fitting_mtu
 from tulle.names.catalog import Owner, owner_of
 from tulle.names.short_names import some_of
+from tulle.problems import Code, Problem
 from tulle.report.schema import (
     ConnectionReport,
     DirectPathReport,
@@ -27,10 +28,9 @@ MAX_LOST_HOSTS = 5
 """Unreachable hosts that get a line each. After a partition, there can be a hundred."""
 
 
-def find_problems(report: Report) -> list[str]:
-    """All problems: first the daemon's warnings, then the problems derived from the report."""
-    problems = list(report.warnings)
-    problems += _about_docker(report)
+def find_problems(report: Report) -> list[Problem]:
+    """The problems that follow from the report's state."""
+    problems = _about_docker(report)
     if any(
         member.name == report.router.name and member.state in ("revoked", "excluded")
         for member in report.members
@@ -53,7 +53,7 @@ def waiting_for(report: Report) -> str:
     if ipam is None or ipam.leaving:
         return ipam_status(report)
     if not ipam.entries:
-        return _no_ring(ipam) if ipam.paxos is not None else ""
+        return str(_no_ring(ipam)) if ipam.paxos is not None else ""
     away = some_of(label(share.peer, share.nickname) for share in shares(report) if not share.reachable)
     out_of_reach = f"; out of reach: {away}" if away else ""
     if ipam.pending_claims:
@@ -98,16 +98,18 @@ def others(report: Report) -> list[ConnectionReport]:
     ]
 
 
-def _about_docker(report: Report) -> list[str]:
+def _about_docker(report: Report) -> list[Problem]:
     """Failures of the network driver and the API proxy. An engine that is not running is not a problem."""
     if report.docker is None:
         return []
     offered = {"network driver": report.docker.driver, "API proxy": report.docker.proxy}
     failed = [(name, state) for name, state in offered.items() if state not in DOCKER_STATES]
-    return [f"the {name} for Docker has {state}" for name, state in failed]
+    return [
+        Problem(Code.DOCKER_SERVICE_FAILED, f"the {name} for Docker has {state}") for name, state in failed
+    ]
 
 
-def _about_members(report: Report) -> list[str]:
+def _about_members(report: Report) -> list[Problem]:
     nicknames = Counter(member.nick_name for member in report.members)
     late = [member for member in report.members if member.state == "outdated"]
     if not late:
@@ -118,12 +120,17 @@ def _about_members(report: Report) -> list[str]:
     )
     gone = ", and `tulle host rm --force` removes those that never will"
     return [
-        f"the latest password and revocations have not reached {hosts} yet; hosts that are off receive them"
-        f" when they return{'' if any(member.name in report.router.awaited for member in late) else gone}"
+        Problem(
+            Code.MEMBER_OUTDATED,
+            f"the latest password and revocations have not reached {hosts} yet",
+            "hosts that are off receive them when they"
+            f" return{'' if any(member.name in report.router.awaited for member in late) else gone}",
+            hosts=tuple(member.name for member in late),
+        )
     ]
 
 
-def _about_domains(report: Report) -> list[str]:
+def _about_domains(report: Report) -> list[Problem]:
     """Hosts with another DNS domain: none of their names is in the domain of this host."""
     if report.dns is None:
         return []
@@ -138,39 +145,49 @@ def _about_domains(report: Report) -> list[str]:
         return []
     hosts = ", ".join(label(peer, host_names[peer]) for peer in sorted(others))
     return [
-        f"containers here do not find the names of {hosts}: those are not in the domain"
-        f" {report.dns.domain}; give all hosts the same --dns-domain"
+        Problem(
+            Code.DNS_DOMAIN_MISMATCH,
+            f"containers here do not find the names of {hosts}: those are not in the domain"
+            f" {report.dns.domain}",
+            "give all hosts the same --dns-domain",
+            hosts=tuple(sorted(others)),
+        )
     ]
 
 
-def _about_connections(report: Report) -> list[str]:
+def _about_connections(report: Report) -> list[Problem]:
     """Connections that are down, except to hosts that ``_about_addresses`` reports."""
     lost = {share.peer for share in shares(report) if not share.reachable}
     connections = [connection for connection in others(report) if connection.peer not in lost]
     problems = []
     explained = " ".join(report.ipam.incompatible) if report.ipam is not None else ""  # has its own lines
     down = [connection for connection in connections if connection.state in ("failed", "retrying")]
-    for never, outlook in (
-        (False, "down and will be tried again"),
-        (True, "refused and will not be tried again"),
+    for never, code, outlook in (
+        (False, Code.CONNECTION_DOWN, "down and will be tried again"),
+        (True, Code.CONNECTION_REFUSED, "refused and will not be tried again"),
     ):
         group = [connection for connection in down if connection.final == never]
         if group:
-            noun, gone = "connections are", "; `tulle host forget` gives up hosts that are gone"
+            noun, gone = "connections are", "`tulle host forget` gives up hosts that are gone"
             if len(group) == 1:
                 noun = "connection is"
-                gone = f"; `tulle host forget {group[0].address}` gives up a host that is gone"
+                gone = f"`tulle host forget {group[0].address}` gives up a host that is gone"
             reasons = ["" if connection.reason in explained else connection.reason for connection in group]
             returning = [
                 connection.failure == DialFailure.REJECTED or connection.peer in report.router.awaited
                 for connection in group
             ]
-            remedy = by_place("" if all(returning) else gone, f"; {DAEMON_PODS} shows the daemons")
-            problems.append(f"{len(group)} {noun} {outlook}{_main_reason(reasons)}{remedy}")
+            remedy = by_place("" if all(returning) else gone, f"{DAEMON_PODS} shows the daemons")
+            facts = f"{len(group)} {noun} {outlook}{_main_reason(reasons)}"
+            problems.append(Problem(code, facts, remedy, _peers(group)))
     return problems + about_paths(report)
 
 
-def about_paths(report: Report) -> list[str]:
+def _peers(connections: list[ConnectionReport]) -> tuple[str, ...]:
+    return tuple(sorted({connection.peer for connection in connections if connection.peer}))
+
+
+def about_paths(report: Report) -> list[Problem]:
     """Connections that are slow, lose frames or carry none."""
     connections = others(report)
     known, problems = nicknames(report), []
@@ -183,8 +200,13 @@ def about_paths(report: Report) -> list[str]:
     if without_traffic:
         noun = "peer is" if len(without_traffic) == 1 else "peers are"
         problems.append(
-            f"{len(without_traffic)} {noun} connected, but no frames get through; `tulle status connections`"
-            f" shows the reason for {some_of(names[connection.address] for connection in without_traffic)}"
+            Problem(
+                Code.PATH_BLOCKED,
+                f"{len(without_traffic)} {noun} connected, but no frames get through",
+                "`tulle status connections` shows the reason for"
+                f" {some_of(names[connection.address] for connection in without_traffic)}",
+                _peers(without_traffic),
+            )
         )
     slow = [
         connection
@@ -194,8 +216,13 @@ def about_paths(report: Report) -> list[str]:
     if slow:
         noun = "connection does" if len(slow) == 1 else "connections do"
         problems.append(
-            f"{len(slow)} {noun} not use the fastest transport; `tulle status connections` shows the reason"
-            f" for {some_of(names[connection.address] for connection in slow)}"
+            Problem(
+                Code.TRANSPORT_DEGRADED,
+                f"{len(slow)} {noun} not use the fastest transport",
+                "`tulle status connections` shows the reason for"
+                f" {some_of(names[connection.address] for connection in slow)}",
+                _peers(slow),
+            )
         )
     lossy = [
         f"{connection.attrs.loss:.0%} to {names[connection.address]}"
@@ -205,11 +232,11 @@ def about_paths(report: Report) -> list[str]:
         and connection.attrs.loss >= MUCH_LOSS
     ]
     if lossy:
-        problems.append(f"the underlay loses packets: {some_of(lossy)}")
+        problems.append(Problem(Code.PACKET_LOSS, f"the underlay loses packets: {some_of(lossy)}"))
     return problems
 
 
-def _about_routes(report: Report) -> list[str]:
+def _about_routes(report: Report) -> list[Problem]:
     """Hosts that gossip reaches and frames do not. In a partial mesh, no connection may show that."""
     router = report.router
     routed = {router.name, *(route.dest for route in router.unicast_routes)}
@@ -221,10 +248,17 @@ def _about_routes(report: Report) -> list[str]:
     is_partial_mesh = router.idle_peers or len(router.peers) > FULL_MESH_LIMIT
     if not hosts or not is_partial_mesh:
         return []
-    return [f"no frames get through to {some_of(hosts)}; `tulle status connections` there shows the reason"]
+    return [
+        Problem(
+            Code.PATH_BLOCKED,
+            f"no frames get through to {some_of(hosts)}",
+            "`tulle status connections` there shows the reason",
+            hosts=tuple(sorted(failed)),
+        )
+    ]
 
 
-def _about_fragments(report: Report) -> list[str]:
+def _about_fragments(report: Report) -> list[Problem]:
     """Paths on which WireGuard fragments every full-size packet."""
     known = nicknames(report)
     paths: list[ConnectionReport | DirectPathReport] = [
@@ -240,9 +274,12 @@ def _about_fragments(report: Report) -> list[str]:
     if not too_small:
         return []
     return [
-        f"full-size packets to {some_of(too_small)} are fragmented, which is slow: the MTU {report.mtu} does"
-        f" not fit the underlay; run `tulle set --mtu {min(fitting.values())}` on all hosts, and restart the"
-        " containers"
+        Problem(
+            Code.MTU_TOO_LARGE,
+            f"full-size packets to {some_of(too_small)} are fragmented, which is slow: the MTU {report.mtu}"
+            " does not fit the underlay",
+            f"run `tulle set --mtu {min(fitting.values())}` on all hosts, and restart the containers",
+        )
     ]
 
 
@@ -254,7 +291,7 @@ def _main_reason(reasons: list[str]) -> str:
     return f"{'' if number == len(reasons) else ', mostly'}: {reason}"
 
 
-def _about_addresses(report: Report, ipam: IpamReport) -> list[str]:
+def _about_addresses(report: Report, ipam: IpamReport) -> list[Problem]:
     lost = [share for share in shares(report) if not share.reachable]
     nicknames = Counter(
         [*{peer.nick_name for peer in report.router.peers}, *[share.nickname for share in lost]]
@@ -262,33 +299,49 @@ def _about_addresses(report: Report, ipam: IpamReport) -> list[str]:
     problems = [_missing(report, ipam, share, nicknames[share.nickname] == 1) for share in lost]
     if others_lost := lost[MAX_LOST_HOSTS:]:
         names = some_of(share.nickname or share.peer for share in others_lost)
-        problems[MAX_LOST_HOSTS:] = [f"also unreachable: {names}; `tulle status ipam` lists all"]
+        problems[MAX_LOST_HOSTS:] = [
+            Problem(
+                Code.HOST_UNREACHABLE,
+                f"also unreachable: {names}",
+                "`tulle status ipam` lists all",
+                hosts=tuple(share.peer for share in others_lost),
+            )
+        ]
     if not ipam.entries and ipam.paxos is not None:
         problems.append(_no_ring(ipam))
     elif ipam.entries and ipam.pending_allocates:
         waiting = len(ipam.pending_allocates)
         verb = "request waits" if waiting == 1 else "requests wait"
         problems.append(
-            f"{waiting} {verb} for an address: our part of the range is used up and no peer that can be "
-            "reached has given us more"
+            Problem(
+                Code.ADDRESSES_EXHAUSTED,
+                f"{waiting} {verb} for an address: our part of the range is used up and no peer that can be"
+                " reached has given us more",
+            )
         )
     if ipam.leaving:
         problems.append(
-            "this host is leaving the cluster and allocates no addresses; `tulle cluster leave` finishes"
-            " that, `tulle daemon stop` and `tulle daemon run` let it stay"
+            Problem(
+                Code.HOST_LEAVING,
+                "this host is leaving the cluster and allocates no addresses",
+                "`tulle cluster leave` finishes that, `tulle daemon stop` and `tulle daemon run` let it stay",
+            )
         )
-    problems += ipam.incompatible
+    problems += [Problem(Code.HOST_INCOMPATIBLE, facts) for facts in ipam.incompatible]
     problems += [
-        f"{conflict.address} of {conflict.container} now belongs to another peer,"
-        f" {label(conflict.owner, conflict.owner_nickname)}; detach and attach that container to give it a"
-        " new address"
+        Problem(
+            Code.ADDRESS_CONFLICT,
+            f"{conflict.address} of {conflict.container} now belongs to another peer,"
+            f" {label(conflict.owner, conflict.owner_nickname)}",
+            "detach and attach that container to give it a new address",
+        )
         for conflict in ipam.conflicts
         if conflict.owner not in {share.peer for share in lost}
     ]
     return problems + _used_elsewhere(report, ipam)
 
 
-def _used_elsewhere(report: Report, ipam: IpamReport) -> list[str]:
+def _used_elsewhere(report: Report, ipam: IpamReport) -> list[Problem]:
     """Addresses that belong to containers here, but according to DNS also to a container on another host."""
     lost = {conflict.address for conflict in ipam.conflicts}
     ours = {
@@ -308,25 +361,37 @@ def _used_elsewhere(report: Report, ipam: IpamReport) -> list[str]:
         and IPv4Address(entry.address) in IPv4Network(ipam.range)
     }
     return [
-        f"{address} of {ours[address]} is used by {container} on {label(origin, nicknames.get(origin, ''))}"
-        " too; detach and attach that container to give it a new address"
+        Problem(
+            Code.ADDRESS_CONFLICT,
+            f"{address} of {ours[address]} is used by {container} on"
+            f" {label(origin, nicknames.get(origin, ''))} too",
+            "detach and attach that container to give it a new address",
+        )
         for address, container, origin in sorted(others)
     ]
 
 
-def _missing(report: Report, ipam: IpamReport, share: Share, unique: bool) -> str:
+def _missing(report: Report, ipam: IpamReport, share: Share, unique: bool) -> Problem:
     """An unreachable host. ``unique``: no other peer has its host name, as happens when a host has lost its
     state."""
-    who = label(share.peer, share.nickname)
+    who, hosts = label(share.peer, share.nickname), (share.peer,)
     owned = f"{share.addresses * 100 / max(ipam.range_num_ips, 1):.1f}% of the addresses"
     remedy = f"`tulle host rm --force {share.nickname if share.nickname and unique else share.peer}`"
     state = next((member.state for member in report.members if member.name == share.peer), "")
     if state == "revoked":
-        return f"{who} was revoked and still owns {owned}; run {remedy} on one host to free them"
+        return Problem(
+            Code.ADDRESSES_STRANDED,
+            f"{who} was revoked and still owns {owned}",
+            f"run {remedy} on one host to free them",
+            hosts=hosts,
+        )
     if state == "excluded":
-        return (
-            f"{who} was expelled with a revoked host and still owns {owned}: start it with the current"
-            f" password or a join token to admit it again, or run {remedy} on one host to free them"
+        return Problem(
+            Code.ADDRESSES_STRANDED,
+            f"{who} was expelled with a revoked host and still owns {owned}:",
+            f"start it with the current password or a join token to admit it again, or run {remedy} on one"
+            " host to free them",
+            hosts=hosts,
         )
     failed = [connection for connection in report.router.connections if connection.peer == share.peer]
     rejected = next((connection for connection in failed if connection.failure == DialFailure.REJECTED), None)
@@ -336,37 +401,64 @@ def _missing(report: Report, ipam: IpamReport, share: Share, unique: bool) -> st
         unreachable.name == share.peer and unreachable.forwarding for unreachable in report.router.unreachable
     ):
         if any(connection.failure != DialFailure.CLOSED for connection in failed):
-            return (
-                f"the daemon of {who} cannot be reached{reason}, but its containers can. Start it if it does"
-                f" not run; otherwise let TCP port {report.router.port} pass between the hosts"
+            return Problem(
+                Code.DAEMON_UNREACHABLE,
+                f"the daemon of {who} cannot be reached{reason}, but its containers can.",
+                f"Start it if it does not run; otherwise let TCP port {report.router.port} pass between the"
+                " hosts",
+                hosts=hosts,
             )
-        return (
-            f"the daemon of {who} does not run; its containers continue, but nothing changes there. {start}"
+        return Problem(
+            Code.DAEMON_UNREACHABLE,
+            f"the daemon of {who} does not run; its containers continue, but nothing changes there.",
+            start,
+            hosts=hosts,
         )
     if rejected is not None:
-        return f"peer {who} does not connect and owns {owned}: {rejected.reason}"
+        return Problem(
+            Code.CONNECTION_REFUSED,
+            f"peer {who} does not connect and owns {owned}: {rejected.reason}",
+            hosts=hosts,
+        )
     if any(connection.failure == DialFailure.CLOSED for connection in failed):
-        return f"peer {who} owns {owned}, and its host responds, but no daemon runs there. {start}"
+        return Problem(
+            Code.DAEMON_UNREACHABLE,
+            f"peer {who} owns {owned}, and its host responds, but no daemon runs there.",
+            start,
+            hosts=hosts,
+        )
     if share.peer in report.router.awaited:
         if all(unreachable.name != share.peer for unreachable in report.router.unreachable):
-            return f"peer {who} has not been reached since this daemon started, and owns {owned}{reason}"
-        return (
-            f"peer {who} has been unreachable for a short time and owns {owned}{reason}; it may be restarting"
+            return Problem(
+                Code.HOST_UNREACHABLE,
+                f"peer {who} has not been reached since this daemon started, and owns {owned}{reason}",
+                hosts=hosts,
+            )
+        return Problem(
+            Code.HOST_UNREACHABLE,
+            f"peer {who} has been unreachable for a short time and owns {owned}{reason}; it may be"
+            " restarting",
+            hosts=hosts,
         )
-    return (
-        f"peer {who} cannot be reached and owns {owned}{reason}; if it is gone for good, run {remedy} on one"
-        " host"
+    return Problem(
+        Code.HOST_UNREACHABLE,
+        f"peer {who} cannot be reached and owns {owned}{reason}",
+        f"if it is gone for good, run {remedy} on one host",
+        hosts=hosts,
     )
 
 
-def _no_ring(ipam: IpamReport) -> str:
+def _no_ring(ipam: IpamReport) -> Problem:
     assert ipam.paxos is not None
     if not ipam.paxos.elector:
-        return (
-            "no addresses can be allocated yet: this host is an observer; connect it to another one (`tulle"
-            " host connect HOST`)"
+        return Problem(
+            Code.IPAM_BOOTSTRAP_PENDING,
+            "no addresses can be allocated yet: this host is an observer",
+            "connect it to another one (`tulle host connect HOST`)",
         )
-    return (
+    return Problem(
+        Code.IPAM_BOOTSTRAP_PENDING,
         f"no addresses can be allocated yet: {ipam.paxos.quorum} hosts must be connected first (now:"
-        f" {ipam.paxos.known_nodes}); start the others, or `tulle host connect` to one of them"
+        f" {ipam.paxos.known_nodes})",
+        "start the others, or `tulle host connect` to one of them",
     )

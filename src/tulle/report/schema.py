@@ -408,6 +408,20 @@ class UnappliedReport(_Shape, frozen=True, kw_only=True):
     remedy: str
 
 
+class ProblemReport(_Shape, frozen=True, kw_only=True):
+    """New: a ``Problem``. ``text``: its line in ``status``. ``cause``: the index of the problem from which it
+    follows. ``code`` and ``severity`` are strings, because a newer daemon may have more of them.
+    """
+
+    code: str
+    severity: str
+    text: str
+    facts: str
+    remedy: str
+    hosts: list[str] = field(default_factory=list)
+    cause: int | None = None
+
+
 class Report(_Shape, frozen=True, kw_only=True):
     """The complete report. ``ipam``, ``dns`` and ``docker`` are None if turned off.
 
@@ -416,7 +430,8 @@ class Report(_Shape, frozen=True, kw_only=True):
     - ``containers``, ``docker``, ``pid``, ``network_traffic``, and ``started`` (RFC 3339).
     - ``mtu``: the containers' MTU.
     - ``members``: the hosts with a key.
-    - ``warnings``: the current problems, one line each.
+    - ``problems``: all current problems.
+    - ``warnings``: the text of the problems that cannot be derived from the other keys.
     - ``repairs``: how often something that other processes changed on this host was restored, by kind.
     - ``plugins``: the plugins installed for engines other than Docker.
     - ``plugin_advice``: what to do for engines that cannot use tulle, by engine.
@@ -438,6 +453,7 @@ class Report(_Shape, frozen=True, kw_only=True):
     pid: int = 0
     mtu: int = field(name="MTU", default=0)
     started: str = ""
+    problems: list[ProblemReport] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     repairs: dict[str, int] = field(default_factory=dict)
     plugins: list[str] = field(default_factory=list)

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from tulle.names.short_names import short_id
 from tulle.networks.container_reference import EXPOSED_HOST
 from tulle.report.openness import openness
-from tulle.report.problems import find_problems, ipam_status
+from tulle.report.problems import ipam_status
 from tulle.report.schema import (
     CONNECTION_STATES,
     DIRECT_PATH_STATES,
@@ -45,7 +45,7 @@ def summary(report: Report) -> str:
 
 def attention(report: Report) -> str:
     """The problems, each with what to do; "" if there are none."""
-    problems = find_problems(report)
+    problems = [problem.text for problem in report.problems]
     return "\nAttention:\n" + _lines(f" * {problem}" for problem in problems) if problems else ""
 
 

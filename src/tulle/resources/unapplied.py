@@ -8,6 +8,8 @@ from collections.abc import Sequence
 
 import msgspec
 
+from tulle.problems import Code, Problem, limited
+
 MAX_LINES = 20
 RECREATE = "create the container again"
 """The end of most remedies: the labels of a container never change."""
@@ -24,12 +26,12 @@ class Unapplied(msgspec.Struct, frozen=True, order=True):
         return f"{self.subject} {self.reason}; {self.remedy}"
 
 
-def as_lines(unapplied: Sequence[Unapplied]) -> list[str]:
+def as_problems(unapplied: Sequence[Unapplied]) -> list[Problem]:
     """For ``status`` and the map, which have to stay readable."""
-    lines = [str(item) for item in unapplied[:MAX_LINES]]
-    if (more := len(unapplied) - MAX_LINES) > 0:
-        lines.append(f"{more} more labels and settings are not in effect; `tulle report` lists all")
-    return lines
+    problems = (
+        Problem(Code.SETTING_UNAPPLIED, f"{item.subject} {item.reason}", item.remedy) for item in unapplied
+    )
+    return limited(problems, MAX_LINES, "labels and settings are not in effect", "`tulle report` lists all")
 
 
 def label_of(key: str, container: str) -> str:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from tulle.host.programs import compiled
 from tulle.networks.network import Network
+from tulle.problems import Code, Problem
 from tulle.runtimes.cni import files as cni_files
 from tulle.runtimes.cni.files import CniFiles
 from tulle.runtimes.engine_files import EngineFiles
@@ -72,10 +73,13 @@ class InstalledFiles:
         return "see what `tulle status` says about Podman and CNI"
 
     @property
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         """Which networks have another name in an engine of this host."""
         return [
-            f"{engine} here has a network {name} of its own, so the {name} of all hosts is called {here}"
+            Problem(
+                Code.NETWORK_RENAMED,
+                f"{engine} here has a network {name} of its own, so the {name} of all hosts is called {here}",
+            )
             for engine, renamed in {_CNI: self._cni.renamed, _PODMAN: self._podman.renamed}.items()
             for name, here in renamed.items()
         ]

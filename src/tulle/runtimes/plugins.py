@@ -14,6 +14,7 @@ from tulle.core.feature import Feature
 from tulle.core.requests import NetworkRequest
 from tulle.errors import UserError
 from tulle.host.checks import Check
+from tulle.problems import Problem
 from tulle.runtimes.cni.protocol import Cni
 from tulle.runtimes.connecting import Connecting
 from tulle.runtimes.installed_files import InstalledFiles
@@ -69,7 +70,7 @@ class Plugins(Feature):
         """See ``InstalledFiles.for_podman``."""
         return self._files.for_podman(container) if self._files is not None else ""
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         """Which networks have another name in an engine, and whether Podman's files cannot be read."""
         renamed = self._files.problems if self._files is not None else []
         return [*renamed, *self.podman.problems()]

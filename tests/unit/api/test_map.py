@@ -4,14 +4,14 @@ import asyncio
 import json
 from typing import Any
 
-import msgspec
 import pytest
-from report.reports import troubled
+from report.reports import troubled, with_problems
 
 from api.conftest import Ask
 from api.fake_daemon import FakeDaemon
 from tulle.features.map.host_view import ContainerView, HostView, PathView
 from tulle.features.traffic.schema import HostTraffic, TrafficReport
+from tulle.problems import Code, Problem
 
 
 @pytest.fixture
@@ -73,7 +73,7 @@ async def test_only_what_has_changed_is_sent_when_it_changes(ask: Ask, daemon: F
     waiting = asyncio.create_task(data(ask, before["version"]))
     await asyncio.sleep(0.1)
     assert not waiting.done()
-    daemon.current = msgspec.structs.replace(daemon.current, warnings=["something is wrong"])
+    daemon.current = with_problems(daemon.current, Problem(Code.STATE_UNWRITABLE, "something is wrong"))
     after = await waiting
     assert not after["complete"]
     assert [list(one) for one in after["sections"].values()] == [["problems", "paths", "containers"]]

@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 from api.fake_daemon import FakeDaemon
+from report.reports import with_problems
 
 from cli.conftest import Run
 from tulle import __version__
@@ -27,6 +28,7 @@ from tulle.core.requests import (
 from tulle.errors import UserError
 from tulle.networks.address_arguments import AutoAddress, ManualAddress
 from tulle.networks.container_reference import EXTERNAL, ContainerRef
+from tulle.problems import Code, Problem
 from tulle.report import tables as status_tables
 from tulle.report.schema import ConnectionReport, ContainerReport
 
@@ -299,7 +301,7 @@ def test_forgetting_somebody_unknown_is_noted(tulle: Run, daemon: FakeDaemon) ->
 def test_the_check_has_the_exit_statuses_of_monitoring(tulle: Run, daemon: FakeDaemon) -> None:
     got = tulle("status", "--check")
     assert (got.status, got.out) == (0, "OK: the daemon is ready and sees no problem\n")
-    daemon.current = msgspec.structs.replace(daemon.current, warnings=["the disk is full"])
+    daemon.current = with_problems(daemon.current, Problem(Code.STATE_UNWRITABLE, "the disk is full"))
     got = tulle("status", "--check")
     assert (got.status, got.out) == (1, "WARNING: the disk is full\n")
     daemon.ready = False

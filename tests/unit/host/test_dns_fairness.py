@@ -9,8 +9,10 @@ import dns.rcode
 import pytest
 from fake_dns import asking, free_port, resolv_conf, says, serving, until, world
 
+from problem_codes import provoked_alone
 from tulle.host.dns import tcp
 from tulle.host.dns.fair_queue import MAX_PENDING, FairQueue
+from tulle.problems import Code
 
 HELD = b"held"
 """Names with this label get no answer from the other server."""
@@ -47,7 +49,7 @@ async def test_the_busiest_container_loses_its_queries(tmp_path: Path) -> None:
         while not refused.replies.empty():
             reply, _ = refused.replies.get_nowait()
             assert dns.message.from_wire(reply).rcode() == dns.rcode.SERVFAIL
-        (problem,) = server.problems()
+        problem = provoked_alone(Code.DNS_QUERIES_REFUSED, server.problems())
         assert problem.startswith("127.0.0.8 sends more DNS queries than other DNS servers answer")
 
 

@@ -2,7 +2,9 @@
 
 from pathlib import Path
 
+from problem_codes import provoked_alone
 from tulle.host.full_tables import SHOWN_FOR, FullTables
+from tulle.problems import Code
 
 ARP = "entries  allocs   table_fulls\n0000006b 000061b0 {:08x}\n0000006b 00000001 {:08x}\n"
 
@@ -15,11 +17,11 @@ def test_packets_that_are_lost_from_now_on_are_reported_for_a_while(tmp_path: Pa
     assert tables.problems() == [], "what happened before the start is over"
     statistics.write_text(ARP.format(7, 17))
     tables.check(2.0)
-    (problem,) = tables.problems()
+    problem = provoked_alone(Code.KERNEL_TABLE_FULL, tables.problems())
     assert "neighbour table is full" in problem
     assert "net.ipv4.neigh.default.gc_thresh3" in problem
     tables.check(2.0 + SHOWN_FOR - 1)
-    assert tables.problems() == [problem]
+    assert list(map(str, tables.problems())) == [problem]
     tables.check(2.0 + SHOWN_FOR)
     assert tables.problems() == []
 

@@ -6,11 +6,13 @@ from typing import Any
 
 import pytest
 
+from problem_codes import provoked_alone
 from tulle.errors import UserError
 from tulle.host.reconcile import reconciler as module
 from tulle.host.reconcile.objects import Link
 from tulle.host.reconcile.reconciler import Difference, KernelObjects, Reconciler
 from tulle.host.reconcile.repair_limit import LIMIT, MAX_PAUSE, PERIOD, RepairLimit
+from tulle.problems import Code
 
 
 class Found(dict[str, Any]):
@@ -92,7 +94,8 @@ async def test_what_cannot_be_restored_is_a_problem_until_it_is_right(
     reconciler = Reconciler([thing])
     for _ in range(3):
         assert await reconciler.check() == []
-    assert reconciler.problems() == ["the route was removed and cannot be restored: the kernel says no"]
+    problem = provoked_alone(Code.REPAIR_FAILED, reconciler.problems())
+    assert problem == "the route was removed and cannot be restored: the kernel says no"
     assert len(caplog.records) == 1
     thing.wrong = ""
     await reconciler.check()
@@ -106,7 +109,7 @@ async def test_a_fight_is_given_up_and_said_once(caplog: pytest.LogCaptureFixtur
     for _ in range(2 * LIMIT):
         await reconciler.check()
     assert len(thing.restored) == reconciler.repairs["route"] == LIMIT
-    (problem,) = reconciler.problems()
+    problem = provoked_alone(Code.REPAIR_PAUSED, reconciler.problems())
     assert problem.startswith("systemd-network keeps changing the route: it was removed")
     assert module._REMEDIES["systemd-network"] in problem
     assert caplog.text.count("keeps changing") == 1
@@ -130,7 +133,7 @@ async def test_a_fight_stays_a_problem_if_the_other_program_is_slow(caplog: pyte
         thing.wrong = "was removed"
         await reconciler.check()
     assert len(thing.restored) == LIMIT
-    (problem,) = reconciler.problems()
+    problem = provoked_alone(Code.REPAIR_PAUSED, reconciler.problems())
     assert "keeps changing the route" in problem
     assert caplog.text.count("keeps changing") == 1
     thing.wrong = ""

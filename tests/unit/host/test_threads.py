@@ -9,6 +9,7 @@ from ipaddress import IPv4Address
 
 import pytest
 
+from problem_codes import provoked
 from tulle.errors import shortage
 from tulle.host import threads
 from tulle.host.dns.reachability import Reachability
@@ -16,6 +17,7 @@ from tulle.host.reconcile.reconciler import Reconciler
 from tulle.host.sleeve.event_loop import DirectLoop
 from tulle.host.threads import Workers, run_in_new_thread
 from tulle.networks.endpoints import Container
+from tulle.problems import Code, Problem
 
 
 def refuse(_run: Callable[[], None], _arguments: tuple[()]) -> int:
@@ -44,16 +46,16 @@ def test_threads_that_cannot_be_started_are_an_error_at_once(monkeypatch: pytest
 
 
 def test_a_lack_of_threads_is_reported_while_it_lasts(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def problems() -> str:
+    async def problems() -> list[Problem]:
         await reachability.check()
         await reconciler.check()
-        return "".join(reconciler.problems())
+        return reconciler.problems()
 
     async def look() -> None:
         with monkeypatch.context() as scarce:
             scarce.setattr(threads, "start_new_thread", refuse)
-            assert "TasksMax=" in await problems()
-        assert await problems() == ""
+            assert "TasksMax=" in provoked(Code.KERNEL_UNREADABLE, await problems())
+        assert await problems() == []
 
     gone = Container("web", "", "/proc/0/ns/net")
     reachability = Reachability(IPv4Address("127.0.0.1"), [53], "tulle.internal.", "tulle", lambda: [gone])

@@ -6,6 +6,8 @@ from typing import Any
 
 import msgspec
 
+from tulle.problems import Code, Problem
+from tulle.report.problem_list import problem_report, with_all_problems
 from tulle.report.schema import Report
 
 DATA = Path(__file__).parents[2] / "data" / "api"
@@ -13,7 +15,8 @@ DATA = Path(__file__).parents[2] / "data" / "api"
 
 def recorded(name: str) -> Report:
     """A report that the original made. Its nulls stand for empty lists and absent parts."""
-    return msgspec.convert(_without_null(json.loads((DATA / f"report-{name}.json").read_text())), Report)
+    report = msgspec.convert(_without_null(json.loads((DATA / f"report-{name}.json").read_text())), Report)
+    return with_problems(report)
 
 
 def _without_null(value: Any) -> Any:
@@ -26,4 +29,10 @@ def _without_null(value: Any) -> Any:
 
 def troubled() -> Report:
     """A report of our own in which everything that can be wrong is wrong."""
-    return msgspec.convert(json.loads((DATA / "report-troubled.json").read_text()), Report, strict=True)
+    report = msgspec.convert(json.loads((DATA / "report-troubled.json").read_text()), Report, strict=True)
+    return with_problems(report, *(Problem(Code.STATE_DAMAGED, text) for text in report.warnings))
+
+
+def with_problems(report: Report, *problems: Problem) -> Report:
+    """The report of a daemon whose components have these problems."""
+    return with_all_problems(msgspec.structs.replace(report, problems=list(map(problem_report, problems))))

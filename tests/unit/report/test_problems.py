@@ -5,9 +5,11 @@ from typing import Any
 import msgspec
 import pytest
 
+from problem_codes import provoked, provoked_alone
 from report.reports import recorded, troubled
 from tulle.mesh.views import DialFailure
 from tulle.networks.container_reference import EXTERNAL
+from tulle.problems import Code
 from tulle.report.openness import openness
 from tulle.report.problems import find_problems, ipam_status, waiting_for
 from tulle.report.schema import (
@@ -23,6 +25,10 @@ from tulle.report.schema import (
     UnreachableReport,
 )
 from tulle.report.tables import status
+
+
+def lines_of(report: Report) -> list[str]:
+    return list(map(str, find_problems(report)))
 
 
 def with_ipam(**changes: Any) -> Report:
@@ -51,7 +57,8 @@ def entry(peer: str, known: bool) -> IpamEntry:
 def test_what_cannot_be_offered_to_docker_is_a_problem() -> None:
     docker = DockerReport(engine="not there", driver="failed: the path is taken", proxy="running")
     report = msgspec.structs.replace(recorded("three-peers"), docker=docker)
-    assert find_problems(report) == ["the network driver for Docker has failed: the path is taken"]
+    line = provoked_alone(Code.DOCKER_SERVICE_FAILED, find_problems(report))
+    assert line == "the network driver for Docker has failed: the path is taken"
 
 
 STATES: list[tuple[dict[str, Any], str]] = [
@@ -86,18 +93,18 @@ def test_allocation_that_is_off_has_no_state() -> None:
 
 
 def test_all_is_well() -> None:
-    assert find_problems(recorded("three-peers")) == []
+    assert lines_of(recorded("three-peers")) == []
 
 
 def test_a_peer_that_is_gone_names_the_remedy() -> None:
-    (line,) = find_problems(recorded("peer-dead"))
+    line = provoked_alone(Code.HOST_UNREACHABLE, find_problems(recorded("peer-dead")))
     assert "02:00:00:00:00:03(h3) cannot be reached and owns 25.0%" in line
     assert "`tulle host rm --force h3`" in line
 
 
 def test_many_lost_peers_share_a_line() -> None:
     entries = [entry(f"02:00:00:00:01:{number:02}", known=False) for number in range(99)]
-    *single, rest = find_problems(with_ipam(entries=entries))
+    *single, rest = lines_of(with_ipam(entries=entries))
     assert len(single) == 5
     assert rest.endswith("and 89 more; `tulle status ipam` lists all")
 
@@ -106,7 +113,9 @@ def test_a_host_that_only_lacks_its_daemon_is_not_removed() -> None:
     report = recorded("peer-dead")
     silent = UnreachableReport(name="02:00:00:00:00:03", last_reached="2026-12-01T10:00:00Z", forwarding=True)
     router = msgspec.structs.replace(report.router, unreachable=[silent])
-    problems = "; ".join(find_problems(msgspec.structs.replace(report, router=router)))
+    problems = provoked(
+        Code.DAEMON_UNREACHABLE, find_problems(msgspec.structs.replace(report, router=router))
+    )
     assert "the daemon of 02:00:00:00:00:03(h3) does not run" in problems
     assert "host rm" not in problems
 
@@ -121,7 +130,9 @@ def test_a_daemon_behind_a_firewall_may_run(failure: str, told: str) -> None:
     silent = UnreachableReport(name=gone, last_reached="2026-12-01T10:00:00Z", forwarding=True)
     down = lost(gone, failure, "it says so")
     router = msgspec.structs.replace(report.router, unreachable=[silent], connections=[down])
-    assert told in "; ".join(find_problems(msgspec.structs.replace(report, router=router)))
+    assert told in provoked(
+        Code.DAEMON_UNREACHABLE, find_problems(msgspec.structs.replace(report, router=router))
+    )
 
 
 def test_one_line_says_all_about_a_missing_host() -> None:
@@ -129,15 +140,17 @@ def test_one_line_says_all_about_a_missing_host() -> None:
     down = lost("02:00:00:00:00:03", DialFailure.SILENT, "no route to host")
     router = msgspec.structs.replace(report.router, connections=[down])
     report = msgspec.structs.replace(report, router=router)
-    (line,) = find_problems(report)
+    line = provoked_alone(Code.HOST_UNREACHABLE, find_problems(report))
     assert "25.0% of the addresses (no route to host); if it is gone for good, run `tulle host rm" in line
     member = MemberReport(name="02:00:00:00:00:03", nick_name="h3", key="", state="revoked")
-    (line,) = find_problems(msgspec.structs.replace(report, members=[member]))
+    line = provoked_alone(
+        Code.ADDRESSES_STRANDED, find_problems(msgspec.structs.replace(report, members=[member]))
+    )
     assert "was revoked and still owns 25.0% of the addresses; run `tulle host rm --force h3`" in line
 
 
 def test_everything_wrong_is_listed_with_the_daemons_own_warnings_first() -> None:
-    lines = find_problems(troubled())
+    lines = [problem.text for problem in troubled().problems]
     assert lines[0].startswith("the state file was damaged")
     assert [line[:30] for line in lines[1:]] == [
         "1 connection is down and will ",
@@ -166,7 +179,7 @@ def test_a_host_that_answers_is_not_gone(failure: str, state: str, told: str) ->
         router=msgspec.structs.replace(report.router, connections=[down]),
         members=[MemberReport(name=gone, nick_name="h3", key="", state=state)] if state else [],
     )
-    (line,) = find_problems(report)
+    (line,) = lines_of(report)
     assert told in line
     assert ("host rm" in line) == bool(state)
 
@@ -176,7 +189,7 @@ def test_a_host_that_may_be_restarting_is_not_removed() -> None:
     lost = UnreachableReport(name="02:00:00:00:00:03", last_reached="2026-01-01T00:00:00Z")
     router = msgspec.structs.replace(report.router, awaited=[lost.name], unreachable=[lost])
     report = msgspec.structs.replace(report, router=router)
-    (line,) = find_problems(report)
+    line = provoked_alone(Code.HOST_UNREACHABLE, find_problems(report))
     assert line.endswith(
         "(h3) has been unreachable for a short time and owns 25.0% of the addresses; it may be restarting"
     )
@@ -186,7 +199,9 @@ def test_a_host_that_may_be_restarting_is_not_removed() -> None:
 def test_a_new_daemon_does_not_know_how_long_a_host_has_been_away() -> None:
     report = recorded("peer-dead")
     router = msgspec.structs.replace(report.router, awaited=["02:00:00:00:00:03"], unreachable=[])
-    (line,) = find_problems(msgspec.structs.replace(report, router=router))
+    line = provoked_alone(
+        Code.HOST_UNREACHABLE, find_problems(msgspec.structs.replace(report, router=router))
+    )
     assert line.endswith(
         "(h3) has not been reached since this daemon started, and owns 25.0% of the addresses"
     )
@@ -208,20 +223,20 @@ def test_an_mtu_that_wireguard_fragments(
     connection = ConnectionReport(address=address, outbound=True, state="established", info="", attrs=attrs)
     report = recorded("three-peers")
     router = msgspec.structs.replace(report.router, connections=[connection])
-    lines = find_problems(msgspec.structs.replace(report, router=router, mtu=1376))
+    lines = lines_of(msgspec.structs.replace(report, router=router, mtu=1376))
     assert len(lines) == (advised is not None)
     assert all(f"run `tulle set --mtu {advised}` on all hosts" in line for line in lines)
 
 
 def test_too_few_peers_for_an_election() -> None:
     paxos = PaxosReport(elector=True, known_nodes=1, quorum=2)
-    (line,) = find_problems(with_ipam(entries=[], paxos=paxos))
+    line = provoked_alone(Code.IPAM_BOOTSTRAP_PENDING, find_problems(with_ipam(entries=[], paxos=paxos)))
     assert "2 hosts must be connected first (now: 1)" in line
 
 
 def test_an_observer_alone() -> None:
     paxos = PaxosReport(elector=False, known_nodes=0, quorum=0)
-    (line,) = find_problems(with_ipam(entries=[], paxos=paxos))
+    line = provoked_alone(Code.IPAM_BOOTSTRAP_PENDING, find_problems(with_ipam(entries=[], paxos=paxos)))
     assert "this host is an observer" in line
 
 
@@ -253,7 +268,7 @@ def test_connections_in_trouble(state: str, failure: str, final: bool, text: str
         attrs=ConnectionAttrs(reason="blocked"),
     )
     router = msgspec.structs.replace(report.router, connections=[one])
-    lines = find_problems(msgspec.structs.replace(report, router=router))
+    lines = lines_of(msgspec.structs.replace(report, router=router))
     assert [line.split(";")[0] for line in lines] == ([] if text is None else [text])
 
 
@@ -264,7 +279,7 @@ def test_a_network_that_loses_many_packets(loss: float, told: bool) -> None:
     one = ConnectionReport(address="10.0.0.9:6783", outbound=True, state="established", info="", attrs=attrs)
     router = msgspec.structs.replace(report.router, connections=[one])
     line = "the underlay loses packets: 25% to 10.0.0.9:6783"
-    assert find_problems(msgspec.structs.replace(report, router=router)) == [line] * told
+    assert lines_of(msgspec.structs.replace(report, router=router)) == [line] * told
 
 
 def test_the_main_reason_of_several_connections() -> None:
@@ -274,7 +289,7 @@ def test_the_main_reason_of_several_connections() -> None:
     def told(*reasons: str) -> str:
         found = [lost("", DialFailure.SILENT, reason) for reason in reasons]
         router = msgspec.structs.replace(report.router, connections=found)
-        return find_problems(msgspec.structs.replace(report, router=router))[0]
+        return lines_of(msgspec.structs.replace(report, router=router))[0]
 
     refused, unreachable = "revoked; run this", "no route to host"
     assert "3 connections are down and will be tried again, mostly: revoked; run this; " in told(
@@ -291,11 +306,9 @@ def test_the_main_reason_of_several_connections() -> None:
 
 def test_a_revoked_host_is_not_told_to_remove_all_others() -> None:
     report = with_ipam(entries=[entry("02:00:00:00:00:09", known=False)])
-    assert any("host rm" in line for line in find_problems(report))
+    assert any("host rm" in line for line in lines_of(report))
     own = MemberReport(name=report.router.name, nick_name="h1", key="", state="revoked")
-    assert not any(
-        "host rm" in line for line in find_problems(msgspec.structs.replace(report, members=[own]))
-    )
+    assert not any("host rm" in line for line in lines_of(msgspec.structs.replace(report, members=[own])))
 
 
 def test_a_host_that_was_installed_again_is_not_confused_with_its_former_self() -> None:
@@ -305,11 +318,11 @@ def test_a_host_that_was_installed_again_is_not_confused_with_its_former_self() 
         MemberReport(name=name, nick_name=called, key="", state=state) for name, called, state in states
     ]
     report = msgspec.structs.replace(recorded("three-peers"), members=members)
-    (line,) = find_problems(report)
+    line = provoked_alone(Code.MEMBER_OUTDATED, find_problems(report))
     assert "have not reached 02::1, db yet" in line
     assert "host rm" in line
     router = msgspec.structs.replace(report.router, awaited=["02::3"])
-    (line,) = find_problems(msgspec.structs.replace(report, router=router))
+    line = provoked_alone(Code.MEMBER_OUTDATED, find_problems(msgspec.structs.replace(report, router=router)))
     assert "host rm" not in line, "it may be restarting"
 
 
@@ -336,7 +349,7 @@ def test_the_owner_of_an_address_hears_who_else_has_it() -> None:
         containers=[ContainerReport(container="netns:mine", addresses=["10.32.0.1/12"])],
         dns=msgspec.structs.replace(report.dns, entries=entries),
     )
-    (line,) = find_problems(doubled)
+    line = provoked_alone(Code.ADDRESS_CONFLICT, find_problems(doubled))
     assert line.startswith("10.32.0.1 of netns:mine is used by netns:other on 02:00:00:00:00:02(h2) too;")
 
 
@@ -353,7 +366,7 @@ def test_a_host_with_another_domain_is_named() -> None:
         )
     ]
     dns = msgspec.structs.replace(report.dns, domain="tulle.internal.", entries=entries)
-    (line,) = find_problems(msgspec.structs.replace(report, dns=dns))
+    line = provoked_alone(Code.DNS_DOMAIN_MISMATCH, find_problems(msgspec.structs.replace(report, dns=dns)))
     assert "do not find the names of 02:00:00:00:00:02(h2): those are not in the domain tulle" in line
 
 
@@ -361,7 +374,9 @@ def test_a_nickname_that_somebody_else_has_now_is_no_remedy() -> None:
     report = recorded("peer-dead")
     heirs = [msgspec.structs.replace(peer, nick_name="h3") for peer in report.router.peers[:1]]
     router = msgspec.structs.replace(report.router, peers=heirs)
-    (line,) = find_problems(msgspec.structs.replace(report, router=router))
+    line = provoked_alone(
+        Code.HOST_UNREACHABLE, find_problems(msgspec.structs.replace(report, router=router))
+    )
     assert "`tulle host rm --force 02:00:00:00:00:03`" in line
 
 
@@ -371,7 +386,7 @@ def test_nor_is_one_that_two_lost_peers_had() -> None:
     lost = next(entry for entry in report.ipam.entries if not entry.is_known_peer)
     other = msgspec.structs.replace(lost, peer="02:00:00:00:00:04")
     ipam = msgspec.structs.replace(report.ipam, entries=[*report.ipam.entries, other])
-    lines = find_problems(msgspec.structs.replace(report, ipam=ipam))
+    lines = lines_of(msgspec.structs.replace(report, ipam=ipam))
     assert ["`tulle host rm --force 02:00:00:00:00:0" in line for line in lines] == [True, True]
 
 
@@ -392,8 +407,10 @@ def test_a_failed_host_without_a_connection_is_a_problem() -> None:
     report = recorded("three-peers")
     idle, failed = (peer for peer in report.router.peers if peer.name != report.router.name)
     partial = msgspec.structs.replace(report.router, connections=[], idle_peers=[idle.name])
-    assert find_problems(msgspec.structs.replace(report, router=partial)) == []
+    assert lines_of(msgspec.structs.replace(report, router=partial)) == []
     routes = [route for route in partial.unicast_routes if route.dest != failed.name]
     blocked = msgspec.structs.replace(partial, unicast_routes=routes)
-    (problem,) = find_problems(msgspec.structs.replace(report, router=blocked))
+    problem = provoked_alone(
+        Code.PATH_BLOCKED, find_problems(msgspec.structs.replace(report, router=blocked))
+    )
     assert problem.startswith(f"no frames get through to {failed.nick_name};")

@@ -8,7 +8,7 @@ import os
 import msgspec
 import pytest
 
-from report.reports import DATA, recorded, troubled
+from report.reports import DATA, recorded, troubled, with_problems
 from tulle.report import tables as status_tables
 from tulle.report.schema import ConnectionAttrs, ConnectionReport, MemberReport, Report, Traffic
 
@@ -56,7 +56,7 @@ def test_who_was_refused_for_its_addresses_is_in_the_views() -> None:
     text = "<-10.0.0.9:40000: its address range is 10.40.0.0/16 but ours is 10.32.0.0/12"
     told = msgspec.structs.replace(report, ipam=msgspec.structs.replace(report.ipam, incompatible=[text]))
     assert f"refused: {text}" in status_tables.ipam(told)
-    assert f" * {text}" in status_tables.status(told)
+    assert f" * {text}" in status_tables.status(with_problems(told))
 
 
 @pytest.mark.parametrize(

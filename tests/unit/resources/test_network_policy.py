@@ -9,7 +9,9 @@ import pytest
 
 import policy_model as model
 from policy_model import Json
+from problem_codes import provoked
 from tulle.networks.ipv6 import with_prefix
+from tulle.problems import Code
 from tulle.resources.kubernetes import NetworkPolicy, Object, Pod
 from tulle.resources.network_policy.compiler import PolicyCompiler
 from tulle.resources.network_policy.pod_index import Sandbox
@@ -165,7 +167,7 @@ def test_a_sandbox_without_a_pod_is_isolated_and_reported() -> None:
     compiler = PolicyCompiler("n1")
     compiler.set_sandboxes({int(WEB): Sandbox("x/web")})
     assert not accepts_client(compiler.ruleset())
-    assert "x/web" in compiler.problems()[0]
+    assert "x/web" in provoked(Code.KUBE_POD_UNKNOWN, compiler.problems())
 
 
 @pytest.mark.parametrize(
@@ -175,7 +177,7 @@ def test_a_peer_that_is_not_understood_allows_nothing_and_is_reported(peer: Json
     compiler = protected_web(peer)
     compiler.set_pod("x/friend", msgspec.convert(FRIEND, Pod))
     assert not accepts_client(compiler.ruleset())
-    assert "the NetworkPolicy x/p" in compiler.problems()[0]
+    assert "the NetworkPolicy x/p" in provoked(Code.KUBE_POLICY_INVALID, compiler.problems())
 
 
 def test_a_pod_changes_only_the_sets_that_select_it() -> None:

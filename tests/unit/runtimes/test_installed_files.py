@@ -3,8 +3,10 @@ from pathlib import Path
 
 import pytest
 
+from problem_codes import provoked
 from tulle.host.programs import compiled
 from tulle.networks.network import Network
+from tulle.problems import Code
 from tulle.runtimes.installed_files import InstalledFiles
 
 SHOP = Network(name="shop", subnet="10.40.1.0/24")
@@ -225,7 +227,7 @@ def test_an_engine_s_own_network_keeps_its_name(tmp_path: Path, networks: Path) 
         made.update([SHOP])
         described = json.loads((networks / "99-tulle_shop.conflist").read_text())
         assert (described["name"], described["plugins"][0]["network"]) == ("shop.tulle", "shop")
-        assert "the shop of all hosts is called shop.tulle" in made.problems[0]
+        assert "the shop of all hosts is called shop.tulle" in provoked(Code.NETWORK_RENAMED, made.problems)
         own.unlink(missing_ok=True)
 
 

@@ -19,6 +19,7 @@ from tulle.ipam.allocator import Allocator
 from tulle.ipam.config import Consensus, Observer
 from tulle.ipam.stored_addresses import RING
 from tulle.node.node import Node
+from tulle.problems import Code, Problem
 
 CHECK_INTERVAL, REPAIR_INTERVAL = 2.0, 60.0
 """Seconds between two checks before and after the bridge has its mark."""
@@ -62,15 +63,18 @@ class SharedRange:
             self._marked = index
         return CHECK_INTERVAL if self._marked is None else REPAIR_INTERVAL
 
-    def warnings(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         """What to do while no other host has sent the IPAM ring."""
         ipam = self._runner.node.ipam
         if not self.lost or ipam is None or ipam.ring.owners:
             return []
         return [
-            "the state of this host is lost, and only other hosts know which addresses are free: run `tulle"
-            " daemon stop` and `tulle daemon run PEER` with one of them; containers stay connected. If no"
-            " other host is left, start with --ipalloc-init consensus=1"
+            Problem(
+                Code.IPAM_STATE_LOST,
+                "the state of this host is lost, and only other hosts know which addresses are free:",
+                "run `tulle daemon stop` and `tulle daemon run PEER` with one of them; containers stay"
+                " connected. If no other host is left, start with --ipalloc-init consensus=1",
+            )
         ]
 
 

@@ -9,6 +9,7 @@ from ipaddress import IPv4Interface
 from tulle.core.ipam.addresses import Addresses
 from tulle.host.containers.weave_veths import WeaveVeth, list_weave_veths
 from tulle.host.tasks import Tasks
+from tulle.problems import Code, Problem
 
 HOLDER = "weave-net:"
 """The prefix of the holders of these addresses."""
@@ -59,7 +60,7 @@ class WeaveLeftovers:
         if holder.startswith(HOLDER):
             await self.update()
 
-    def warnings(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         """A warning that lists some of these containers; none if there are none."""
         if not self._ports:
             return []
@@ -71,7 +72,11 @@ class WeaveLeftovers:
         others = sorted({port.bridge for port in self._ports} - {self._bridge})
         reach = f"; those on the bridge {others[0]} reach no container of this network" if others else ""
         return [
-            "containers are still connected by Weave Net, as `weave reset` was not run:"
-            f" {some}{more}{reach}. Their addresses stay reserved. For each, run `ip link delete PORT`, then"
-            " attach the container with its address (`tulle container attach ADDRESS CONTAINER`)"
+            Problem(
+                Code.WEAVE_LEFTOVERS,
+                "containers are still connected by Weave Net, as `weave reset` was not run:"
+                f" {some}{more}{reach}. Their addresses stay reserved.",
+                "For each, run `ip link delete PORT`, then attach the container with its address (`tulle"
+                " container attach ADDRESS CONTAINER`)",
+            )
         ]

@@ -27,6 +27,7 @@ from tulle.networks.network import SHARED, Network, check_size
 from tulle.networks.subnets import check_apart
 from tulle.networks.zones import zone_of
 from tulle.node.node_events import AddressesGiven, NetworksChanged
+from tulle.problems import Code, Problem
 
 log = logging.getLogger(__name__)
 
@@ -247,7 +248,7 @@ class IsolatedNetworks:
         """Whether a container of this host is on the network with this id, or was until a moment ago."""
         return ident in self._just_ended or self._endpoints.is_used(ident)
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         """What keeps containers here and on other hosts from reaching each other, a line for each problem."""
         overlaps = self.channel.overlaps() if self._runner.node.networks is not None else ()
         return [
@@ -255,14 +256,17 @@ class IsolatedNetworks:
             *self._created_twice(),
             *self._changed_on_some_hosts(),
             *(
-                f"the networks {network.name} ({network.subnet}) and {other.name} ({other.subnet}) overlap,"
-                " so a host may be unable to start containers of both; remove one, and create it with"
-                " another --subnet"
+                Problem(
+                    Code.NETWORKS_OVERLAP,
+                    f"the networks {network.name} ({network.subnet}) and {other.name} ({other.subnet})"
+                    " overlap, so a host may be unable to start containers of both",
+                    "remove one, and create it with another --subnet",
+                )
                 for network, other in overlaps
             ),
         ]
 
-    def _used_twice(self) -> list[str]:
+    def _used_twice(self) -> list[Problem]:
         """Chosen addresses of isolated networks that a container on another host has, too."""
         chosen = {
             (network.name, address.ip): self.channel.hosts.holder(network, address.ip)
@@ -272,13 +276,17 @@ class IsolatedNetworks:
             if address.ip not in network.shared_addresses
         }
         return [
-            f"{address} on the network {name} belongs to a container here and to one on"
-            f" {self._runner.node.mesh.label(holder)}; remove one of them, and create it with another address"
+            Problem(
+                Code.ADDRESS_CONFLICT,
+                f"{address} on the network {name} belongs to a container here and to one on"
+                f" {self._runner.node.mesh.label(holder)}",
+                "remove one of them, and create it with another address",
+            )
             for (name, address), holder in sorted(chosen.items())
             if holder is not None
         ]
 
-    def _created_twice(self) -> list[str]:
+    def _created_twice(self) -> list[Problem]:
         """A line if containers here are on other networks than the containers of other hosts, but with the
         same network names.
         """
@@ -295,18 +303,24 @@ class IsolatedNetworks:
         if not apart:
             return []
         return [
-            f"containers here do not reach other hosts' containers on the network {', '.join(apart)}, which"
-            " was created twice, for example during a partition. Stop all its containers on this host for 10"
-            " seconds, and start them again"
+            Problem(
+                Code.NETWORK_SPLIT,
+                f"containers here do not reach other hosts' containers on the network {', '.join(apart)},"
+                " which was created twice, for example during a partition.",
+                "Stop all its containers on this host for 10 seconds, and start them again",
+            )
         ]
 
-    def _changed_on_some_hosts(self) -> list[str]:
+    def _changed_on_some_hosts(self) -> list[Problem]:
         """A line for each changed network whose earlier definition still has containers, on any host."""
         label = self._runner.node.mesh.label
         return [
-            f"the network {network.name} was changed, but containers on {', '.join(map(label, users))}"
-            " still use its earlier definition and do not reach the others; run"
-            " `docker compose up -d --force-recreate` with the changed file there"
+            Problem(
+                Code.NETWORK_SPLIT,
+                f"the network {network.name} was changed, but containers on {', '.join(map(label, users))}"
+                " still use its earlier definition and do not reach the others",
+                "run `docker compose up -d --force-recreate` with the changed file there",
+            )
             for network in self.all()
             if self.channel.is_superseded(network) and (users := self.channel.hosts.users(network))
         ]

@@ -16,6 +16,7 @@ from tulle.core.node.rpc import Rpc
 from tulle.core.node.runner import NodeRunner
 from tulle.errors import Kind, UserError
 from tulle.mesh.peername import PeerName, format_name
+from tulle.problems import Code, Problem
 from tulle.resources.channel import ID_SIZE, Drain
 
 SUBJECT = "drained"
@@ -145,17 +146,27 @@ class Drains:
     # -- status
 
     def reports(self) -> list[DrainReport]:
+        return list(self._reports().values())
+
+    def _reports(self) -> dict[PeerName, DrainReport]:
         """Each drained host once. A user's drain outlasts a shutdown's drain."""
         by_user = {drain.host for drain in self._all() if not drain.for_shutdown}
         hosts = dict.fromkeys(PeerName(drain.host) for drain in self._all())
-        return [DrainReport(self._name(host), host not in by_user) for host in hosts]
+        return {host: DrainReport(self._name(host), host not in by_user) for host in hosts}
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         """A line for each drained host, so that none is forgotten."""
-        return [
-            f"{report.host} is drained until it has restarted, because it is shutting down"
-            if report.for_shutdown
-            else f"{report.host} is drained: it gets new connections only where no other backend or gateway"
-            f" is left; `tulle drain --undo {report.host}` ends that"
-            for report in self.reports()
-        ]
+        problems = []
+        for host, report in self._reports().items():
+            if report.for_shutdown:
+                facts = f"{report.host} is drained until it has restarted, because it is shutting down"
+                remedy = ""
+            else:
+                facts = (
+                    f"{report.host} is drained: it gets new connections only where no other backend or"
+                    " gateway"
+                    " is left"
+                )
+                remedy = f"`tulle drain --undo {report.host}` ends that"
+            problems.append(Problem(Code.HOST_DRAINED, facts, remedy, hosts=(format_name(host),)))
+        return problems

@@ -7,6 +7,7 @@ from tulle.core.feature import Feature, Routes
 from tulle.features.drain.drains import Drains
 from tulle.features.drain.routes import DrainRoutes
 from tulle.host.checks import Check
+from tulle.problems import Problem
 
 
 class Draining(Feature):
@@ -27,5 +28,5 @@ class Draining(Feature):
         if self._runner.node.drained:
             self._cleanup.request()
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         return self._drains.problems()

@@ -26,8 +26,9 @@ from tulle.host.netlink import interfaces
 from tulle.host.netlink.reserved_subnets import local_addresses
 from tulle.host.probes.uplinks import attached_subnets
 from tulle.host.vxlan.device import KernelPath
-from tulle.mesh.peername import PeerName
+from tulle.mesh.peername import PeerName, format_name
 from tulle.networks.network import SHARED, Network
+from tulle.problems import Code, Problem
 from tulle.resources.channel import ID_SIZE, Gateway, check
 from tulle.resources.egress import INTERNET, Subnet, contains, parse_check, parse_outside, shown
 from tulle.resources.gateway_reports import GatewayReports
@@ -363,35 +364,57 @@ class EgressGateways:
             f" or run `tulle gateway rm {_arguments(gateway.subnet)} --network {gateway.network}`"
         )
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         """The gateways that are not in effect, or use a standby host: a line for each."""
         found = []
         for gateway, report in zip(self._choices, self.reports(), strict=True):
-            reasons = "; ".join(f"{host}: {problem}" for host, problem in report.problems.items())
             if problem := self._network_problem(gateway):
-                found.append(f"the gateway to {shown(gateway.subnet)} has no effect: {problem}")
-            elif not report.through:
                 found.append(
-                    f"packets {gateway.traffic} are dropped, as no gateway is left ({reasons}); {_REMEDY}"
+                    Problem(
+                        Code.GATEWAY_UNAPPLIED,
+                        f"the gateway to {shown(gateway.subnet)} has no effect: {problem}",
+                    )
                 )
-            elif reasons:
-                found.append(f"packets {gateway.traffic} leave through {report.through} ({reasons})")
-        found += filter(None, [self._write_problem()])
+            elif report.problems or not report.through:
+                found.append(self._failover_problem(gateway, report))
+        if refusal := self._write_problem():
+            found.append(Problem(Code.GATEWAY_UNAPPLIED, refusal))
         return [*found, *self._conflicts(), *self._routes_without_setting()]
 
-    def _conflicts(self) -> list[str]:
+    def _failover_problem(self, gateway: Gateway, report: GatewayReport) -> Problem:
+        reasons = "; ".join(f"{host}: {problem}" for host, problem in report.problems.items())
+        affected = [host for host in map(PeerName, gateway.hosts) if self._host_problem(gateway, host)]
+        hosts = tuple(map(format_name, affected))
+        if not report.through:
+            facts = f"packets {gateway.traffic} are dropped, as no gateway is left ({reasons})"
+            return Problem(Code.GATEWAY_DOWN, facts, _REMEDY, hosts)
+        is_planned = all(self._health(gateway, host) is Health.DRAINED for host in affected)
+        code = Code.GATEWAY_DRAINED if is_planned else Code.GATEWAY_DEGRADED
+        return Problem(
+            code, f"packets {gateway.traffic} leave through {report.through} ({reasons})", hosts=hosts
+        )
+
+    def _conflicts(self) -> list[Problem]:
         in_effect = set(self.all())
         return [
-            f"the gateway for packets {gateway.traffic} was set twice during a partition, and"
-            f" {', '.join(self._hosts.name(PeerName(host)) for host in gateway.hosts)} lost; set it again"
+            Problem(
+                Code.GATEWAY_UNAPPLIED,
+                f"the gateway for packets {gateway.traffic} was set twice during a partition, and"
+                f" {', '.join(self._hosts.name(PeerName(host)) for host in gateway.hosts)} lost",
+                "set it again",
+            )
             for gateway in self._node.settings.of_kind(Gateway)
             if gateway not in in_effect
         ]
 
-    def _routes_without_setting(self) -> list[str]:
+    def _routes_without_setting(self) -> list[Problem]:
         return [
-            f"packets to {shown(subnet)} use a gateway that this host's database lacks, until another host"
-            f" sends the settings; set it again, or run `tulle gateway rm {_arguments(subnet)}`"
+            Problem(
+                Code.GATEWAY_UNAPPLIED,
+                f"packets to {shown(subnet)} use a gateway that this host's database lacks, until another"
+                " host sends the settings",
+                f"set it again, or run `tulle gateway rm {_arguments(subnet)}`",
+            )
             for subnet in dict.fromkeys(destination.prefix for destination in self._earlier.remote())
         ]
 

@@ -12,6 +12,7 @@ from tulle.host.probes.uplinks import mac_towards
 from tulle.names.nameserver import Nameserver
 from tulle.names.short_names import short_name, some_of
 from tulle.networks.endpoints import Endpoint, Endpoints
+from tulle.problems import Code, Problem
 from tulle.resources.channel import Gateway
 from tulle.resources.egress import contains
 
@@ -50,12 +51,15 @@ class EgressBypasses:
             if sibling.network.name in networks
         }
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         """A line for each gateway that containers do not use."""
         return [
-            f"packets {gateway.traffic} do not use the gateway if they come from {self._listed(found)}:"
-            " their route uses another network, as for attached containers and those with -p. Start them"
-            " only on tulle networks, and publish their ports with `tulle port add`"
+            Problem(
+                Code.GATEWAY_BYPASSED,
+                f"packets {gateway.traffic} do not use the gateway if they come from {self._listed(found)}:"
+                " their route uses another network, as for attached containers and those with -p.",
+                "Start them only on tulle networks, and publish their ports with `tulle port add`",
+            )
             for gateway, found in self._found.items()
         ]
 

@@ -27,6 +27,7 @@ from tulle.networks.ipv6 import subnet_with_prefix, with_prefix
 from tulle.networks.network import SHARED, Network
 from tulle.networks.zones import zone_of
 from tulle.node.wireguard_keys import PUBLISHED
+from tulle.problems import Code, Problem, limited
 from tulle.resources.channel import ID_SIZE
 from tulle.resources.gateway_reports import GatewayReports
 from tulle.resources.vpn import Client, check_client_name, holder_of
@@ -266,7 +267,7 @@ class VpnClients:
             return f"none of its gateways works ({listed}); bring one back, or {again} with --through"
         return ""
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         """The clients that are not in effect."""
         found = [(report.name, report.problem) for report in self.reports() if report.problem]
         admitted = set(self.all())
@@ -275,12 +276,11 @@ class VpnClients:
             for client in self._node.settings.of_kind(Client)
             if client not in admitted
         ]
-        lines = [f"VPN client {name}: {problem}" for name, problem in dict.fromkeys(found)]
-        if len(lines) > _MAX_SHOWN:
-            lines[_MAX_SHOWN:] = [
-                f"{len(lines) - _MAX_SHOWN} more VPN clients have problems; see `tulle client ls`"
-            ]
-        return lines
+        problems = [
+            Problem(Code.VPN_CLIENT_UNAVAILABLE, f"VPN client {name}: {problem}")
+            for name, problem in dict.fromkeys(found)
+        ]
+        return limited(problems, _MAX_SHOWN, "VPN clients have problems", "see `tulle client ls`")
 
     def _why_refused(self, client: Client) -> str:
         members = self._node.members

@@ -32,6 +32,7 @@ from tulle.names.hostname import is_under
 from tulle.names.short_names import some_of
 from tulle.networks.network import Network
 from tulle.networks.zones import zone_of
+from tulle.problems import Code, Problem, limited
 from tulle.resources.backend_index import BackendIndex
 from tulle.resources.channel import ID_SIZE, PublishedPort, check
 from tulle.resources.ingress import (
@@ -54,7 +55,7 @@ _TOO_MANY = f"only the first {MAX_PORTS} ports are published"
 _CLOSED = "this host does not let others publish it (--published-ports)"
 _OTHER_ADDRESS = "this host does not publish ports on that address (--published-addresses)"
 _MAX_SHOWN = 5
-"""Maximum number of problems in the status."""
+"""Maximum number of problems with one code in the status."""
 CHECK_INTERVAL = 2.0
 """Seconds between two checks of the ports that local processes use."""
 
@@ -305,46 +306,63 @@ class IngressController:
             for port_status in self.status
         ]
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         """Hosts that cannot take part, ports that should forward to backends here and do not, and ports that
         several names want.
         """
         problems = [
-            f"port {port_status.port} forwards to {port_status.service.name} on other hosts, but not here:"
-            f" {port_status.problem}"
+            Problem(
+                Code.PORT_UNAVAILABLE,
+                f"port {port_status.port} forwards to {port_status.service.name} on other hosts, but not"
+                f" here: {port_status.problem}",
+            )
             for port_status in self.status
             if port_status.problem not in ("", _CLOSED, _OTHER_ADDRESS) and port_status.service.targets
         ]
         problems += [
-            f"a part of the range {port_status.port} is not open here: {port_status.gaps}"
+            Problem(
+                Code.PORT_UNAVAILABLE,
+                f"a part of the range {port_status.port} is not open here: {port_status.gaps}",
+            )
             for port_status in self.status
             if port_status.gaps not in ("", _CLOSED)
         ]
         problems += [
-            f"port {port_status.port} of all hosts forwards to {port_status.service.name}, but"
-            f" {some_of(port_status.service.others)} published it, too; choose another port there"
+            Problem(
+                Code.PORT_CONFLICT,
+                f"port {port_status.port} of all hosts forwards to {port_status.service.name}, but"
+                f" {some_of(port_status.service.others)} published it, too",
+                "choose another port there",
+            )
             for port_status in self.status
             if port_status.service.others
         ]
         problems += [
-            f"port {port_status.port} forwards only to {port_status.service.name} of the project"
-            f" {projects[0]}, although {some_of(projects[1:])} has a service with that name; give each its"
-            " own name and port"
+            Problem(
+                Code.PORT_CONFLICT,
+                f"port {port_status.port} forwards only to {port_status.service.name} of the project"
+                f" {projects[0]}, although {some_of(projects[1:])} has a service with that name",
+                "give each its own name and port",
+            )
             for port_status in self.status
             if (projects := port_status.service.projects)
         ]
         problems[:0] = self._hosts_left_out() if self.status else []
-        more = [f"{len(problems) - _MAX_SHOWN} more published ports have problems; `tulle port ls` lists all"]
-        return problems[:_MAX_SHOWN] + (more if len(problems) > _MAX_SHOWN else [])
+        return limited(problems, _MAX_SHOWN, "published ports have problems", "`tulle port ls` lists all")
 
-    def _hosts_left_out(self) -> list[str]:
+    def _hosts_left_out(self) -> list[Problem]:
         mesh, versions = self._node.mesh, self._node.versions
         others = sorted(mesh.routes.unicast_all.keys() - {mesh.self_name})
         unable = [mesh.label(peer) for peer in others if versions and not versions.shares_gateways(peer)]
         if not unable:
             return []
         hosts = some_of(unable)
-        return [f"published ports leave out {hosts} and the containers there: they need tulle 0.6, with eBPF"]
+        return [
+            Problem(
+                Code.HOST_TOO_OLD,
+                f"published ports leave out {hosts} and the containers there: they need tulle 0.6, with eBPF",
+            )
+        ]
 
     def changed(self) -> None:
         """Names or settings may have changed."""

@@ -12,6 +12,7 @@ from tulle.host.checks import Check
 from tulle.mesh.mesh import Mesh
 from tulle.mesh.peername import PeerName
 from tulle.names.short_names import some_of
+from tulle.problems import Code, Problem
 from tulle.resources.ingress import Port
 
 SUBJECT = "ingress-extended-ports"
@@ -44,7 +45,7 @@ class OlderHosts:
         except UserError:  # reported by ``problems``
             return False
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         hosts = sorted(
             self._mesh.label(host) for (host, _), confirmed in self._confirmed.items() if not confirmed
         )
@@ -52,6 +53,10 @@ class OlderHosts:
         if not hosts or not ports:
             return []
         return [
-            f"{some_of(hosts)} did not confirm opening {some_of(ports)}: ranges, addresses and affinity need"
-            " a version after 0.6; run `tulle host upgrade`"
+            Problem(
+                Code.HOST_TOO_OLD,
+                f"{some_of(hosts)} did not confirm opening {some_of(ports)}: ranges, addresses and affinity"
+                " need a version after 0.6",
+                "run `tulle host upgrade`",
+            )
         ]

@@ -19,6 +19,7 @@ from tulle.host.fast_path import tcx
 from tulle.host.netlink import qdiscs
 from tulle.host.vxlan.device import KernelPath
 from tulle.networks.endpoints import Endpoint
+from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import Pod
 
 _PLUGIN = "bandwidth"
@@ -45,19 +46,26 @@ async def limit(core: Core, request: ConnectRequest, endpoint: Endpoint) -> None
         ) from error
 
 
-def problems(pods: Iterable[Pod]) -> list[str]:
+def problems(pods: Iterable[Pod]) -> list[Problem]:
     """Why the annotations of this node's pods have no effect."""
     chain, found = cni_files.active_chain(), []
     if chain.has(_PLUGIN) and not tcx.is_available():
         found.append(
-            f"pods with an egress limit fail, because the plugin {_PLUGIN} needs Linux 6.6 beside tulle;"
-            f" remove it from {chain.file}: tulle applies the bandwidth annotations itself"
+            Problem(
+                Code.KUBE_BANDWIDTH,
+                f"pods with an egress limit fail, because the plugin {_PLUGIN} needs Linux 6.6 beside tulle",
+                f"remove it from {chain.file}: tulle applies the bandwidth annotations itself",
+            )
         )
     lacking = [entry for entry in chain.callers if not cni_files.has_capability(entry, "bandwidth")]
     limited = next((pod for pod in pods if pod.has_bandwidth_limit), None) if lacking else None
     if limited is not None:
         found.append(
-            f'the bandwidth annotations of {limited.key} do not reach tulle; add "bandwidth": true to the'
-            f" capabilities of {lacking[0]['type']} in {chain.file}, and recreate the pod"
+            Problem(
+                Code.KUBE_BANDWIDTH,
+                f"the bandwidth annotations of {limited.key} do not reach tulle",
+                f'add "bandwidth": true to the capabilities of {lacking[0]["type"]} in {chain.file}, and'
+                " recreate the pod",
+            )
         )
     return found

@@ -17,6 +17,7 @@ from tulle.config.options import DEFAULT_RANGE, DUAL_STACK, IPV4
 from tulle.errors import UserError
 from tulle.features.kubernetes.client import NOT_FOUND, ApiError, Client
 from tulle.networks.ipv6 import PREFIX
+from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import KeyValues, Node, ServiceCidr
 
 Network = IPv4Network | IPv6Network
@@ -62,25 +63,36 @@ class ClusterRanges(msgspec.Struct, frozen=True, kw_only=True):
         overlapping = next(filter(pods.overlaps, _ipv4((*self.services, *self.api_server))), None)
         return str(overlapping or "").removesuffix("/32")
 
-    def problems(self, pods: IPv4Network, has_ipv6: bool) -> list[str]:
+    def problems(self, pods: IPv4Network, has_ipv6: bool) -> list[Problem]:
         """Why tulle's range does not fit this cluster."""
         better, found = self.best_range(), []
         if services := self.services_in(pods):
             found.append(
-                f"the pod range {pods} overlaps the Services ({services}), which pods cannot reach;"
-                f" {how_to_change(better)}"
+                Problem(
+                    Code.KUBE_POD_RANGE,
+                    f"the pod range {pods} overlaps the Services ({services}), which pods cannot reach",
+                    how_to_change(better),
+                )
             )
         elif expected := self._other_range(pods):
             change = "" if better == pods else f", or {how_to_change(better)}"
             found.append(
-                f"the pod range is {pods}, but the cluster's is {expected}, so Services hide the addresses of"
-                f" clients from policies; set kube-proxy's clusterCIDR to {pods} and restart it{change}"
+                Problem(
+                    Code.KUBE_POD_RANGE,
+                    f"the pod range is {pods}, but the cluster's is {expected}, so Services hide the"
+                    " addresses of clients from policies",
+                    f"set kube-proxy's clusterCIDR to {pods} and restart it{change}",
+                )
             )
         ipv6 = [network for network in self.of_proxy or () if isinstance(network, IPv6Network)]
         if has_ipv6 and ipv6 and not any(map(PREFIX.subnet_of, ipv6)):
             found.append(
-                f"pods have IPv6 addresses in {PREFIX}, not in {ipv6[0]}, so Services hide the addresses of"
-                f" clients from policies; set kube-proxy's clusterCIDR to {pods},{PREFIX} and restart it"
+                Problem(
+                    Code.KUBE_POD_RANGE,
+                    f"pods have IPv6 addresses in {PREFIX}, not in {ipv6[0]}, so Services hide the addresses"
+                    " of clients from policies",
+                    f"set kube-proxy's clusterCIDR to {pods},{PREFIX} and restart it",
+                )
             )
         return found
 

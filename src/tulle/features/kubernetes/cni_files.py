@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from tulle.host.programs import compiled
+from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import Pod
 from tulle.runtimes.cni.files import OF_PACKAGE, entries
 from tulle.runtimes.cni.protocol import PIN_REQUEST
@@ -125,14 +126,18 @@ def active_chain() -> Chain:
     return next(_chains(), Chain(_NETWORKS / _OURS, []))
 
 
-def problems() -> list[str]:
+def problems() -> list[Problem]:
     """The networks that the runtime prefers to tulle. A copy of tulle's network, or Multus, is fine."""
     found = []
     for chain in _chains():
         if chain.calls_tulle or chain.file.name >= _OURS:
             break
         found.append(
-            f"new pods do not use tulle, because {chain.file} comes first; remove that file from the node"
+            Problem(
+                Code.KUBE_CNI_UNUSED,
+                f"new pods do not use tulle, because {chain.file} comes first",
+                "remove that file from the node",
+            )
         )
     return found
 
@@ -149,16 +154,19 @@ class UncalledPlugin:
         waiting = () if self.was_called else (pod.key for pod in pods if pod.waits_for_network)
         self._waiting_since = {key: self._waiting_since.get(key, now) for key in waiting}
 
-    def problems(self, now: float) -> list[str]:
+    def problems(self, now: float) -> list[Problem]:
         late = sorted(key for key, since in self._waiting_since.items() if now - since >= MAX_UNCALLED)
         if self.was_called or not late:
             return []
         known = containerd_plugin_directories()
         hint = f" (/{_CONTAINERD} has {', '.join(known)})" if known else ""
         return [
-            f"the pod {late[0]} waits, and the container runtime has not called tulle's CNI plugin. If"
-            " `kubectl describe pod` blames the network, set the CNI directories of the Helm chart or the"
-            f" manifest to the runtime's directories{hint}"
+            Problem(
+                Code.KUBE_CNI_UNUSED,
+                f"the pod {late[0]} waits, and the container runtime has not called tulle's CNI plugin.",
+                "If `kubectl describe pod` blames the network, set the CNI directories of the Helm chart or"
+                f" the manifest to the runtime's directories{hint}",
+            )
         ]
 
 

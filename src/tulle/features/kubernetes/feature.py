@@ -26,6 +26,7 @@ from tulle.features.kubernetes.runtime import Runtime
 from tulle.host.checks import Check
 from tulle.host.firewall.pods import remove_policy_tables
 from tulle.networks.endpoints import Change, Endpoint
+from tulle.problems import Code, Problem
 from tulle.resources.channel import Gateway
 from tulle.trace.facts import PolicyQuery, PolicyVerdict
 
@@ -120,14 +121,24 @@ class Kubernetes(Feature):
         if self._peers is not None:
             self._peers.learning.request()
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         parts = self._nodes, self._range, self._secret, self._runtime
         found = [problem for part in parts for problem in part.problems()]
         if reason := next((watch.problem for watch in self._watches if watch.problem), ""):
-            found.append(f"{reason}. Running pods keep their network and policies; new pods have to wait")
+            found.append(
+                Problem(
+                    Code.KUBE_API_UNAVAILABLE,
+                    f"{reason}. Running pods keep their network and policies; new pods have to wait",
+                )
+            )
         settings = self._core.runner.node.settings
         if settings is not None and any(not gateway.network for gateway in settings.of_kind(Gateway)):
-            found.append(f"{_NOT_FOR_PODS['POST /gateways']}; only containers on other hosts use them")
+            found.append(
+                Problem(
+                    Code.GATEWAY_BYPASSED,
+                    f"{_NOT_FOR_PODS['POST /gateways']}; only containers on other hosts use them",
+                )
+            )
         return found + (self._policies.problems() if self._policies is not None else [])
 
     async def _ready(self, request: web.Request) -> web.Response:

@@ -24,6 +24,7 @@ from tulle.mesh.peer_addresses import parse_ip_address
 from tulle.mesh.peername import PeerName, format_name
 from tulle.names.short_names import some_of
 from tulle.networks.container_reference import EXPOSED_HOST
+from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import KeyValues, Node, NodeCondition
 from tulle.resources.network_policy.ruleset import Address
 
@@ -40,7 +41,7 @@ _READY = NodeCondition("Ready", "True")
 _AVAILABLE = '{"status":{"conditions":[{"type":"NetworkUnavailable","status":"False"}]}}'
 
 
-def peer_addresses(nodes: Iterable[Node], own_name: str) -> tuple[list[str], list[str]]:
+def peer_addresses(nodes: Iterable[Node], own_name: str) -> tuple[list[str], list[Problem]]:
     """An address of each other node, and the problems with those that are invalid."""
     addresses, problems = set(), []
     for node in nodes:
@@ -48,18 +49,27 @@ def peer_addresses(nodes: Iterable[Node], own_name: str) -> tuple[list[str], lis
             try:
                 addresses.add(check_target(node.peer_address))
             except UserError as error:
-                problems.append(f"correct the annotation tulle/peer-address of the Node {node.key}: {error}")
+                problems.append(
+                    Problem(
+                        Code.KUBE_NODE_ADDRESS,
+                        f"correct the annotation tulle/peer-address of the Node {node.key}: {error}",
+                    )
+                )
     return sorted(addresses), problems
 
 
-def shared_addresses(nodes: Iterable[Node]) -> list[str]:
+def shared_addresses(nodes: Iterable[Node]) -> list[Problem]:
     """The problems with Nodes that have the same address, such as virtual machines behind their own NAT."""
     names = defaultdict(list)
     for node in nodes:
         names[node.peer_address].append(node.key)
     return [
-        f"the Nodes {some_of(sorted(sharing))} have the same address {address}, so other nodes cannot connect"
-        " to them; give each kubelet its own --node-ip, or each Node the annotation tulle/peer-address"
+        Problem(
+            Code.KUBE_NODE_ADDRESS,
+            f"the Nodes {some_of(sorted(sharing))} have the same address {address}, so other nodes cannot"
+            " connect to them",
+            "give each kubelet its own --node-ip, or each Node the annotation tulle/peer-address",
+        )
         for address, sharing in sorted(names.items())
         if address and len(sharing) > 1
     ]
@@ -96,7 +106,7 @@ class Nodes:
         self._departed_since: dict[PeerName, float] = {}
         self._stalled_since: dict[tuple[str, str], float] = {}
         self._compared: tuple[bytes, str] | None = None
-        self._address_problems: list[str] = []
+        self._address_problems: list[Problem] = []
         self._mismatch = False
         self._had_peer = False
         targets = Check("the list of nodes", self._connect)
@@ -151,23 +161,37 @@ class Nodes:
         self._had_peer |= bool(self._mesh.routes.unicast_all)
         return self._had_peer or not self._targets
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         found, place = [*self._address_problems], self.place
         if self.registry.is_complete and self.registry.only is None:
-            found.append(f"{place} is missing; apply tulle's manifest again")
+            found.append(
+                Problem(Code.KUBE_MANIFEST_INCOMPLETE, f"{place} is missing", "apply tulle's manifest again")
+            )
         own = self._nodes.objects.get(self._name)
         if own is not None and _UNAVAILABLE in own.status.conditions:
             found.append(
-                "no pod is scheduled here, because the Node has the condition NetworkUnavailable; run"
-                f" `kubectl patch node {self._name} --subresource=status -p '{_AVAILABLE}'`"
+                Problem(
+                    Code.KUBE_NETWORK_UNAVAILABLE,
+                    "no pod is scheduled here, because the Node has the condition NetworkUnavailable",
+                    f"run `kubectl patch node {self._name} --subresource=status -p '{_AVAILABLE}'`",
+                )
             )
         if self._mismatch:
-            found.append(f"{place} has an IPAM ring that does not fit this node's ring; {RESET_NODE}")
+            found.append(
+                Problem(
+                    Code.KUBE_RING_MISMATCH,
+                    f"{place} has an IPAM ring that does not fit this node's ring",
+                    RESET_NODE,
+                )
+            )
         moment = now().mono
         found += [
-            f"the addresses of the former node {former} are not reclaimed, because {claimant} has claimed"
-            f" them and is unreachable; bring {claimant} back, or run `kubectl delete node {claimant}` if it"
-            " is gone for good"
+            Problem(
+                Code.KUBE_RECLAIM_STALLED,
+                f"the addresses of the former node {former} are not reclaimed, because {claimant} has claimed"
+                " them and is unreachable",
+                f"bring {claimant} back, or run `kubectl delete node {claimant}` if it is gone for good",
+            )
             for former, claimant in sorted(self._stalled_claims())
             if moment - self._stalled_since.get((former, claimant), moment) >= CLAIM_REPORT_DELAY
         ]

@@ -15,6 +15,7 @@ from tulle.core.core import Core
 from tulle.features.kubernetes import stored
 from tulle.features.kubernetes.client import ApiError, Client, Watch
 from tulle.host.checks import Check
+from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import KeyValues
 
 log = logging.getLogger(__name__)
@@ -77,14 +78,17 @@ class PasswordSecret:
         self.check = Check("the Secret with the password", self._reconcile, _INTERVAL, expected=(ApiError,))
         self.watch = Watch(client, client.own("secrets"), KeyValues, self.check.request, NAME)
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         if self.watch.is_complete and self.watch.only is None:
-            return [_missing(self._client)]
+            return [Problem(Code.KUBE_MANIFEST_INCOMPLETE, _missing(self._client))]
         if self._is_foreign:
             return [
-                f"the Secret {self._client.namespace}/{NAME} has another password than this node, so new"
-                " nodes cannot join; remove it there, or set it with `tulle cluster rotate --password-file"
-                " FILE`"
+                Problem(
+                    Code.KUBE_PASSWORD_MISMATCH,
+                    f"the Secret {self._client.namespace}/{NAME} has another password than this node, so new"
+                    " nodes cannot join",
+                    "remove it there, or set it with `tulle cluster rotate --password-file FILE`",
+                )
             ]
         return []
 

@@ -22,6 +22,7 @@ from tulle.host import route_conflicts
 from tulle.host.checks import Check
 from tulle.ipam.config import Observer, network_range
 from tulle.ipam.ring import Ring
+from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import KeyValues
 
 log = logging.getLogger(__name__)
@@ -57,7 +58,8 @@ class PodRange:
         self._range = core.addresses.allocator.config.allocation_range
         self._cluster: ClusterRanges | None = None
         self._read_at = self._started = now().mono
-        self._unreadable = self._refusal = ""
+        self._unreadable: Problem | None = None
+        self._refusal: Problem | None = None
         self._request = ""
         """The last request for a range that has been handled."""
         self.check = Check("the pod range", self._reconcile, _PROBLEM_INTERVAL, expected=(ApiError,))
@@ -69,12 +71,15 @@ class PodRange:
         found = self._nodes.registry.only
         return found is not None and found.data.get(registry.NEW_RANGE_ENTRY, "") != self._request
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         options, found = self._core.options, [*filter(None, [self._unreadable, self._refusal])]
         if options.chosen_range is not None and options.chosen_range != self._range:
             found.append(
-                f"TULLE_IPALLOC_RANGE has no effect, because the cluster uses {self._range} already; remove"
-                f" the variable, or {how_to_change(options.chosen_range)}"
+                Problem(
+                    Code.KUBE_POD_RANGE,
+                    f"TULLE_IPALLOC_RANGE has no effect, because the cluster uses {self._range} already",
+                    f"remove the variable, or {how_to_change(options.chosen_range)}",
+                )
             )
         if self._cluster is not None:
             found += self._cluster.problems(self._range, options.has_ipv6)
@@ -90,10 +95,13 @@ class PodRange:
             await self._read_cluster()
         try:
             wanted = await requested_range(found, self._cluster or ClusterRanges(), self._core.options)
-            self._refusal = ""
+            self._refusal = None
         except UserError as error:
             wanted = None
-            self._refusal = f"correct or remove {registry.NEW_RANGE_ENTRY} in {self._nodes.place}: {error}"
+            self._refusal = Problem(
+                Code.KUBE_POD_RANGE,
+                f"correct or remove {registry.NEW_RANGE_ENTRY} in {self._nodes.place}: {error}",
+            )
         if wanted not in (None, self._range):
             await self._start_afresh(f"the pod range changes from {self._range} to {wanted}")
             return None
@@ -105,12 +113,16 @@ class PodRange:
     async def _read_cluster(self) -> None:
         try:
             self._cluster = await cluster_ranges.read(self._client, self._nodes.all)
-            self._read_at, self._unreadable = now().mono, ""
+            self._read_at, self._unreadable = now().mono, None
         except ApiError as error:
             if not error.is_forbidden:
                 raise
             self._cluster, self._read_at = ClusterRanges(), now().mono
-            self._unreadable = f"the ranges of the cluster are unknown; apply tulle's manifest again: {error}"
+            self._unreadable = Problem(
+                Code.KUBE_MANIFEST_INCOMPLETE,
+                "the ranges of the cluster are unknown",
+                f"apply tulle's manifest again: {error}",
+            )
 
     async def _start_afresh(self, reason: str) -> None:
         runner = self._core.runner

@@ -23,6 +23,7 @@ from tulle.host.netlink import interfaces
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.tasks import uncancelled
 from tulle.node.starting_pods import StartingPod
+from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import NetworkPolicy, Object, Pod, PodIp
 from tulle.resources.network_policy.compiler import PolicyCompiler
 from tulle.resources.network_policy.pod_index import Sandbox
@@ -55,7 +56,7 @@ class Policies:
         """The pods of this node, and whether their Pod objects still lack the address."""
         self.listeners: list[Callable[[], None]] = []
         """Called when ``connected_pods`` has changed."""
-        self._problems: list[str] = []
+        self._problems: list[Problem] = []
         self._write_error = ""
         self.ruleset: Ruleset | None = None
         """What the kernel enforces; None until this daemon has written it."""
@@ -83,13 +84,19 @@ class Policies:
             async with self._lock:
                 await asyncio.to_thread(self._tables.close)
 
-    def problems(self) -> list[str]:
-        found = [*self._problems, *filter(None, [self._write_error])]
+    def problems(self) -> list[Problem]:
+        found = [*self._problems]
+        if self._write_error:
+            found.append(Problem(Code.KUBE_POLICY_UNENFORCED, self._write_error))
         isolates = self.ruleset is not None and any(self.ruleset.isolated.values())
         if isolates and interfaces.index_of(_IPVS_LINK) is not None:
             found.append(
-                "kube-proxy uses IPVS, with which network policies are not enforced correctly for Services;"
-                " switch it to iptables or nftables, and reboot this node"
+                Problem(
+                    Code.KUBE_POLICY_UNENFORCED,
+                    "kube-proxy uses IPVS, with which network policies are not enforced correctly for"
+                    " Services",
+                    "switch it to iptables or nftables, and reboot this node",
+                )
             )
         return found
 

@@ -10,6 +10,7 @@ from tulle.core.requests import Connect, ConnectRequest
 from tulle.features.kubernetes import bandwidth, cni_files
 from tulle.host.checks import Check
 from tulle.networks.endpoints import CNI, Endpoint
+from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import Pod
 
 _INTERVAL = 30.0
@@ -38,9 +39,9 @@ class Runtime:
         """Why the runtime cannot call tulle; "" if nothing is known against it."""
         return self._installed.obstacle() if self._installed is not None else ""
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         if obstacle := self.unavailable():
-            return [obstacle]
+            return [Problem(Code.KUBE_CNI_UNUSED, obstacle)]
         unused = cni_files.problems() or self._plugin.problems(time.monotonic())
         return unused + bandwidth.problems(self._pods())
 

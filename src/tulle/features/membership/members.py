@@ -29,6 +29,7 @@ from tulle.host_keys.password_manager import new_password
 from tulle.host_keys.weak_password import COMMENT_AS_PASSWORD, is_comment
 from tulle.mesh.peername import PeerName
 from tulle.node.node_events import NewPassword
+from tulle.problems import Code, Problem
 
 log = logging.getLogger(__name__)
 
@@ -172,19 +173,19 @@ class Members:
         except OSError as error:
             log.warning("the password could not be written to %s: %s", self._file, error.strerror)
 
-    def warnings(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         """Problems with the membership of this host."""
         members, mesh = self._runner.node.members, self._runner.node.mesh
         if members is None:
             return []
         alone = not members.has_joined and not mesh.target_views()
         password = members.changed_password or members.given or b""
-        warnings = [members.problem] if members.problem else []
+        problems = [Problem(Code.NOT_A_MEMBER, members.problem)] if members.problem else []
         if alone:
-            warnings.append(NOT_JOINED)
+            problems.append(Problem(Code.NOT_JOINED, NOT_JOINED))
         if is_comment(password.decode(errors="replace")):
-            warnings.append(COMMENT_AS_PASSWORD)
-        return warnings
+            problems.append(Problem(Code.PASSWORD_IS_COMMENT, COMMENT_AS_PASSWORD))
+        return problems
 
     def _without_key(self, force: bool, except_for: PeerName | None) -> list[str]:
         """The hosts without a key, which a new password disconnects. Raises UserError without ``force``.

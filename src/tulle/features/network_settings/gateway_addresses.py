@@ -17,6 +17,7 @@ from tulle.host.checks import Check
 from tulle.host.netlink.reserved_subnets import set_local_addresses
 from tulle.networks.endpoints import Change
 from tulle.networks.network import Network
+from tulle.problems import Code, Problem
 
 INTERVAL = 5.0
 """Seconds between two comparisons while there are such addresses, because other processes may change
@@ -39,11 +40,14 @@ class GatewayAddresses(Feature):
         if self._wanted() != self._addresses:
             self._check.request()
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         return [
-            f"containers on the network {network.name} have the default gateway {network.gateway}, but no"
-            " container has this address; start the router, or create the network without a gateway, so that"
-            " each host is the gateway"
+            Problem(
+                Code.DEFAULT_GATEWAY_MISSING,
+                f"containers on the network {network.name} have the default gateway {network.gateway}, but no"
+                " container has this address",
+                "start the router, or create the network without a gateway, so that each host is the gateway",
+            )
             for network in self._endpoints.networks()
             if network.gateway and not network.internal and self._lacks_router(network)
         ]

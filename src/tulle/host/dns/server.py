@@ -24,6 +24,7 @@ from tulle.host.firewall.resolver_port import FOR_HOST, PRIVATE_PORTS, ResolverP
 from tulle.host.socket_addresses import is_own_address
 from tulle.names.question import bare_error
 from tulle.names.resolver import Answers, Verdict
+from tulle.problems import Code, Problem
 
 FALLBACK_TIMEOUT = 5.0
 _SAME_PORT_TRIES = 10
@@ -84,7 +85,7 @@ class DnsServer:
         """Whether the port is open."""
         return bool(self._ports)
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         """The containers that recently sent too many queries for names outside the cluster."""
         servers = ", ".join(self.upstream.servers())
         remedy = "find out what it looks up"
@@ -94,8 +95,12 @@ class DnsServer:
                 f" {self.upstream.path}, or {remedy}"
             )
         return [
-            f"{self._name_of(client)} sends more DNS queries than other DNS servers answer, and"
-            f" {refusals.number} were refused, so that other containers are not delayed; {remedy}"
+            Problem(
+                Code.DNS_QUERIES_REFUSED,
+                f"{self._name_of(client)} sends more DNS queries than other DNS servers answer, and"
+                f" {refusals.number} were refused, so that other containers are not delayed",
+                remedy,
+            )
             for client, refusals in self.upstream.queue.refusals().items()
         ]
 

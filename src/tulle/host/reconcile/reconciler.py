@@ -40,6 +40,7 @@ from tulle.host.netlink.requests import Rtnl
 from tulle.host.reconcile.objects import KernelObject, differences
 from tulle.host.reconcile.repair_limit import RepairLimit
 from tulle.host.tasks import Tasks
+from tulle.problems import Code, Problem
 
 log = logging.getLogger(__name__)
 
@@ -138,8 +139,8 @@ class Reconciler:
         """The number of repairs by kind."""
         self._parts = list(parts)
         self._repair_limit = RepairLimit()
-        self._problems: dict[str, str] = {}
-        self._left_alone: dict[str, str] = {}
+        self._problems: dict[str, Problem] = {}
+        self._left_alone: dict[str, Problem] = {}
         """The problem with each object that is left alone; it is reported when the object differs again."""
         self._changed_by: dict[str, str] = {}
         """The process that changed objects of a kind since the last comparison."""
@@ -177,7 +178,7 @@ class Reconciler:
             notifications.close()
         await self._tasks.stop()
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         """The differences that are not restored at the moment, one line each."""
         return list(self._problems.values())
 
@@ -205,7 +206,9 @@ class Reconciler:
                         if str(found) not in restored and await self._restore(found):
                             restored[str(found)] = found
                 if len(restored) == before:
-                    self._problems = {what: text for what, text in self._problems.items() if what in seen}
+                    self._problems = {
+                        what: problem for what, problem in self._problems.items() if what in seen
+                    }
                     break
             repairs = [difference for difference in restored.values() if not difference.expected]
             if repairs and by_others:
@@ -216,7 +219,10 @@ class Reconciler:
         try:
             return await part.differences(complete)
         except (OSError, UserError) as error:
-            self._report(type(part).__name__, f"the state of this machine cannot be read: {error}")
+            self._report(
+                type(part).__name__,
+                Problem(Code.KERNEL_UNREADABLE, f"the state of this machine cannot be read: {error}"),
+            )
             seen.add(type(part).__name__)
             return []
 
@@ -230,7 +236,7 @@ class Reconciler:
             await found.restore()
         except (OSError, UserError) as error:
             reason = error.strerror if isinstance(error, OSError) and error.strerror else error
-            self._report(str(found), f"{found} and cannot be restored: {reason}")
+            self._report(str(found), Problem(Code.REPAIR_FAILED, f"{found} and cannot be restored: {reason}"))
             return False
         if found.expected:
             return True
@@ -244,17 +250,19 @@ class Reconciler:
     def _leave_alone(self, found: Difference, pause: float) -> None:
         process = self._last_changed_by.get(str(found), "")
         remedy = _REMEDIES.get(process, "find out which process does that and have it leave tulle's alone")
-        text = (
+        problem = Problem(
+            Code.REPAIR_PAUSED,
             f"{process or 'another process'} keeps changing {found.what}: it {found.wrong} each time it was"
-            f" restored. It is left alone for {pause:.0f} s; {remedy}"
+            f" restored. It is left alone for {pause:.0f} s",
+            remedy,
         )
-        self._left_alone[str(found)] = text
-        self._report(str(found), text)
+        self._left_alone[str(found)] = problem
+        self._report(str(found), problem)
 
-    def _report(self, what: str, text: str) -> None:
-        if self._problems.get(what) != text:
-            log.error("%s", text)
-        self._problems[what] = text
+    def _report(self, what: str, problem: Problem) -> None:
+        if self._problems.get(what) != problem:
+            log.error("%s", problem)
+        self._problems[what] = problem
 
     def _log_repairs(self, restored: Sequence[Difference]) -> None:
         processes = {

@@ -3,6 +3,7 @@ size."""
 
 from collections.abc import Iterable, Mapping
 
+from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import NetworkPolicy, Object, Pod
 from tulle.resources.network_policy.pod_index import PodIndex, Sandbox
 from tulle.resources.network_policy.ruleset import DIRECTIONS, CompiledPolicy, Ruleset, port_member
@@ -63,11 +64,15 @@ class PolicyCompiler:
         """Whether a Pod object has this address. Another thread may ask while changes are made."""
         return address in self._index.listed_by
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         found = [problem for translation in self._translations.values() for problem in translation.problems]
         return found + [
-            f"the API server does not know the pod {self._index.sandboxes[address].pod_key} on this node, so"
-            " it is isolated; remove its sandbox with `crictl rmp`"
+            Problem(
+                Code.KUBE_POD_UNKNOWN,
+                f"the API server does not know the pod {self._index.sandboxes[address].pod_key} on this node,"
+                " so it is isolated",
+                "remove its sandbox with `crictl rmp`",
+            )
             for address in sorted(self._unknown_sandboxes())
         ]
 

@@ -10,6 +10,7 @@ from ipaddress import IPv4Address, ip_address, ip_network
 import msgspec
 
 from tulle.networks.ipv6 import with_prefix
+from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import (
     Direction,
     IpBlock,
@@ -62,7 +63,7 @@ class Translation:
         self.source, self._nodes, self.depends_on_nodes = policy, nodes, False
         self._key, self._namespace = policy.key, policy.metadata.namespace
         self.sets: dict[str, SetDefinition] = {}
-        self.problems: list[str] = []
+        self.problems: list[Problem] = []
         self.selection = Selection(self._namespace, policy.spec.pod_selector, is_local=True)
         self.subjects = self._define(self.selection)
         self.policies: dict[str, CompiledPolicy] = {}
@@ -125,7 +126,13 @@ class Translation:
         return name
 
     def _report(self, what: str) -> None:
-        self.problems.append(f"the NetworkPolicy {self._key} has {what}, which allows nothing; correct it")
+        self.problems.append(
+            Problem(
+                Code.KUBE_POLICY_INVALID,
+                f"the NetworkPolicy {self._key} has {what}, which allows nothing",
+                "correct it",
+            )
+        )
 
 
 def _ranges(block: IpBlock) -> list[AddressRange]:

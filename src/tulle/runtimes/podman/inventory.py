@@ -21,6 +21,7 @@ from tulle.core.containers.inventory import ContainerInfo, RunState, Runtime
 from tulle.host.checks import Check
 from tulle.networks.container_reference import is_engine_id
 from tulle.networks.endpoints import PODMAN, Change, Engine
+from tulle.problems import Code, Problem
 from tulle.resources.labels import Labels, is_declaration
 from tulle.runtimes.podman import storage
 from tulle.runtimes.podman.database import (
@@ -164,12 +165,16 @@ class PodmanInventory:
         has_files = any(version for version, _ in self._running.values())
         return IDLE_POLL if has_files else ABSENT_POLL
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         """Why the health of connected containers is not followed."""
         if len(self._errors) < 2 or not self._databases:
             return []
         return [
-            f"Podman's health checks have no effect, because {self._errors[-1]}; run `podman system check`"
+            Problem(
+                Code.PODMAN_UNREADABLE,
+                f"Podman's health checks have no effect, because {self._errors[-1]}",
+                "run `podman system check`",
+            )
         ]
 
     def _scan(

@@ -10,6 +10,7 @@ import pytest
 from announcements import describe
 
 from core.node.test_runner import Rig
+from problem_codes import provoked_alone
 from tulle.core.ipam.addresses import Addresses
 from tulle.core.networks import host_routes as module
 from tulle.core.networks.advertiser import Advertiser
@@ -24,6 +25,7 @@ from tulle.mesh.peername import PeerName
 from tulle.networks.channel import NetworkChannel
 from tulle.networks.endpoints import Container, Endpoint, Endpoints
 from tulle.networks.network import Network
+from tulle.problems import Code
 
 SMALLEST = IPv4Network("198.18.0.0/28")
 
@@ -96,7 +98,7 @@ async def test_containers_on_two_networks_of_one_name_are_a_problem(networks: Is
     networks.channel.hosts.known_peers({PeerName(77)})
     for payload in elsewhere.hosts.encode_all("weave", now()):
         networks.channel.hosts.merge("weave", payload, PeerName(77), True, now())
-    (said,) = networks.problems()
+    said = provoked_alone(Code.NETWORK_SPLIT, networks.problems())
     assert "on the network shop, which was created twice" in said
     networks.changed(networks._endpoints.remove("tl1"))
     join(networks, preferred, "198.18.0.5/28")
@@ -113,7 +115,7 @@ async def test_an_address_that_was_chosen_on_two_hosts_is_a_problem(networks: Is
     networks.channel.hosts.known_peers({PeerName(77)})
     for payload in elsewhere.hosts.encode_all("weave", now()):
         networks.channel.hosts.merge("weave", payload, PeerName(77), True, now())
-    (said,) = networks.problems()
+    said = provoked_alone(Code.ADDRESS_CONFLICT, networks.problems())
     assert "10.9.0.5 on the network shop belongs to a container here and to one on" in said
 
 

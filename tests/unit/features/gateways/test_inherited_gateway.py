@@ -4,11 +4,13 @@ from unittest.mock import Mock
 
 import pytest
 
+from problem_codes import provoked
 from tulle.datapath.tables import ShortId
 from tulle.features.gateways import egress, hosts
 from tulle.features.gateways.earlier_routes import EarlierRoutes
 from tulle.host.maps.egress import Destination
 from tulle.mesh.peername import PeerName
+from tulle.problems import Code
 from tulle.resources.channel import Gateway
 from tulle.resources.egress import INTERNET
 from tulle.resources.gateway_reports import GatewayReports
@@ -58,4 +60,6 @@ async def test_a_setting_that_arrives_late_waits_for_its_host(
     path.egress.gateways.apply.side_effect = OSError("no memory")
     with pytest.raises(OSError, match="no memory"):
         await gateways.update(path)
-    assert "the kernel refused the routes to egress gateways (no memory)" in "".join(gateways.problems())
+    assert "the kernel refused the routes to egress gateways (no memory)" in provoked(
+        Code.GATEWAY_UNAPPLIED, gateways.problems()
+    )

@@ -7,8 +7,10 @@ from typing import Any
 import pytest
 
 from features.kubernetes.fake_api import FakeApi
+from problem_codes import provoked_alone
 from tulle.features.kubernetes import cluster_ranges
 from tulle.features.kubernetes.cluster_ranges import ClusterRanges
+from tulle.problems import Code
 from tulle.resources.kubernetes import Node, NodeSpec, ServiceCidr, ServiceCidrSpec
 
 DEFAULT = IPv4Network("10.32.0.0/12")
@@ -61,7 +63,7 @@ def test_a_new_installation_fits_its_cluster(settings: dict[str, str], expected:
     ],
 )
 def test_a_range_that_does_not_fit_is_reported(settings: dict[str, str], problem: str) -> None:
-    (reported,) = cluster(**settings).problems(DEFAULT, has_ipv6=True)
+    reported = provoked_alone(Code.KUBE_POD_RANGE, cluster(**settings).problems(DEFAULT, has_ipv6=True))
     assert problem in reported
 
 

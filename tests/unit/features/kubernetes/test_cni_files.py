@@ -5,9 +5,11 @@ from typing import Any
 import msgspec
 import pytest
 
+from problem_codes import provoked_alone
 from tulle.features.kubernetes import bandwidth, cni_files
 from tulle.host.fast_path import tcx
 from tulle.host.programs import compiled
+from tulle.problems import Code
 from tulle.resources.kubernetes import Pod
 from tulle.runtimes.cni.files import conflist
 
@@ -51,7 +53,7 @@ def pod(annotation: str = "other", **spec: Any) -> Pod:
 )
 def test_a_network_that_comes_first(node: Path, first: Any, is_reported: bool) -> None:
     write(node, "00-first.conf", first)
-    assert ["00-first.conf comes first" in problem for problem in cni_files.problems()] == [
+    assert ["00-first.conf comes first" in str(problem) for problem in cni_files.problems()] == [
         True
     ] * is_reported
 
@@ -104,7 +106,7 @@ def test_a_runtime_that_never_calls_the_plugin_is_reported(node: Path) -> None:
     for now in (0, late - 1):
         plugin.observe([pod()], now)
         assert plugin.problems(now) == []
-    (problem,) = plugin.problems(late)
+    problem = provoked_alone(Code.KUBE_CNI_UNUSED, plugin.problems(late))
     assert "default/web" in problem
     assert "/opt/kube/bin" in problem
     plugin.was_called = True
@@ -117,7 +119,7 @@ def test_bandwidth_annotations_that_do_not_reach_tulle_are_reported(node: Path) 
     multus = MULTUS | {"clusterNetwork": "tulle"}
     write(node, "00-multus.conf", multus)
     assert bandwidth.problems([pod()]) == []
-    (problem,) = bandwidth.problems(limited)
+    problem = provoked_alone(Code.KUBE_BANDWIDTH, bandwidth.problems(limited))
     assert "multus-shim in" in problem
     write(node, "00-multus.conf", multus | {"capabilities": {"bandwidth": True}})
     assert bandwidth.problems(limited) == []

@@ -6,12 +6,14 @@ import sys
 import msgspec
 import pytest
 
+from problem_codes import provoked
 from tulle.config.options import FlagError, parse_options
 from tulle.features.kubernetes.nodes import departed_peers, may_bootstrap, peer_addresses
 from tulle.features.kubernetes.pods import next_address
 from tulle.features.kubernetes.registry import Registration, claim_entry, peer_entry
 from tulle.ipam.ring import Range
 from tulle.mesh.peername import PeerName
+from tulle.problems import Code
 from tulle.resources.kubernetes import KeyValues, Node
 
 
@@ -75,7 +77,7 @@ def test_the_peers_are_the_other_linux_nodes() -> None:
     ]
     addresses, (problem,) = peer_addresses(nodes, "own")
     assert addresses == ["198.51.100.4:7000", "[2001:db8::2]"]
-    assert "Node typo" in problem
+    assert "Node typo" in provoked(Code.KUBE_NODE_ADDRESS, [problem])
 
 
 @pytest.mark.parametrize(

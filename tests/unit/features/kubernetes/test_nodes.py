@@ -10,12 +10,14 @@ import pytest
 from virtual_clock import VirtualLoop
 
 from features.kubernetes.fake_api import FakeApi
+from problem_codes import provoked_alone
 from tulle.features.kubernetes import nodes as module
 from tulle.features.kubernetes import registry
 from tulle.features.kubernetes.client import NODES
 from tulle.features.kubernetes.nodes import CLAIM_REPORT_DELAY, GRACE, Nodes
 from tulle.ipam.ring import TAKEOVER_STEP, Entry, Ring
 from tulle.mesh.peername import PeerName, parse_name
+from tulle.problems import Code
 from tulle.resources.kubernetes import Metadata, Node
 
 PEERS = {"n1": PeerName(1), "n2": PeerName(2), "n3": PeerName(3)}
@@ -95,7 +97,7 @@ def test_the_claim_of_an_unreachable_node_is_reported_until_its_node_is_deleted(
     nodes = cluster.start("n1")
     cluster.assert_no_problems(nodes, CLAIM_REPORT_DELAY)
     cluster.advance(MARGIN)
-    (problem,) = nodes.problems()
+    problem = provoked_alone(Code.KUBE_RECLAIM_STALLED, nodes.problems())
     assert "the addresses of the former node n3 are not reclaimed" in problem
     assert "`kubectl delete node n2`" in problem
     assert cluster.takeovers == []

@@ -34,6 +34,7 @@ from tulle.host.netlink.interfaces import uses_ipv6
 from tulle.host.waiting import wait_until
 from tulle.networks.network import HOST_ADDRESS, SHARED, SWARM_ENGINE, Network
 from tulle.networks.subnets import check_apart
+from tulle.problems import Code, Problem
 from tulle.runtimes.docker.client import DockerClient, EngineRefused
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork, inspect_network, list_networks
 from tulle.runtimes.docker.plugin.ipam_driver import Ipam
@@ -147,16 +148,22 @@ class IsolatedNetworkSync:
         }
         return {name: here for name, here in names.items() if here != name}
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         """Which cluster-wide networks containers here cannot join, or not by their name."""
         there = self._taken.union(network.name for network in self.networks.all())
         renamed = [
-            f"Docker here has a network {name} of its own, so the {name} of all hosts is called {here}. To"
-            f" join that, run {self._leave_first(name, here)}`docker network connect {here} CONTAINER`"
+            Problem(
+                Code.NETWORK_RENAMED,
+                f"Docker here has a network {name} of its own, so the {name} of all hosts is called {here}.",
+                f"To join that, run {self._leave_first(name, here)}`docker network connect {here} CONTAINER`",
+            )
             for name, here in self.renamed().items()
         ]
         refused = [
-            f"Docker containers here cannot use tulle's network {name}: {reason}"
+            Problem(
+                Code.DOCKER_NETWORK_REFUSED,
+                f"Docker containers here cannot use tulle's network {name}: {reason}",
+            )
             for name, reason in self._refused.items()
             if name in there
         ]

@@ -25,6 +25,7 @@ from tulle.errors import UserError
 from tulle.host.checks import RETRY_DELAY
 from tulle.host.store import Record
 from tulle.networks.endpoints import DOCKER_NETWORK, Change, Endpoint
+from tulle.problems import Problem
 from tulle.resources.unapplied import Unapplied
 from tulle.runtimes.docker.client import DockerClient, Event, Summary
 from tulle.runtimes.docker.plugin import fail_fast_file, unapplied_options
@@ -265,7 +266,7 @@ class Plugin:
         elif before is not None and before.lacks_network and not after.lacks_network:
             self._rechecks.request(self._adopt_running)
 
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         """What keeps Docker containers from joining networks."""
         return self._isolated.problems() if self._isolated is not None else []
 

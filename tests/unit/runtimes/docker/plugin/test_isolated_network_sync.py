@@ -9,11 +9,13 @@ import msgspec
 import pytest
 from announcements import describe
 
+from problem_codes import provoked, provoked_alone
 from tulle.errors import UserError
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 from tulle.networks.channel import NetworkChannel
 from tulle.networks.network import HOST_ADDRESS, Network
+from tulle.problems import Code
 from tulle.runtimes.docker.client import DockerClient, EngineRefused
 from tulle.runtimes.docker.plugin import isolated_network_sync
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork
@@ -311,7 +313,7 @@ async def test_an_engine_keeps_its_own_network_of_that_name(engine: FakeEngine) 
     await engine.ours.synchronize()
     assert names(engine) == ["shop", "shop.tulle"]
     assert engine.ours.renamed() == {"shop": "shop.tulle"}
-    (said,) = engine.ours.problems()
+    said = provoked_alone(Code.NETWORK_RENAMED, engine.ours.problems())
     assert "docker network connect shop.tulle" in said
 
     del engine.there["own"]
@@ -398,7 +400,9 @@ async def test_a_setting_of_a_network_whose_name_exists_takes_effect_or_is_repor
         assert set(engine.ours.networks.channel.live) == {existing.id, latest.id}
     else:
         assert latest == existing
-        assert any(f"with other settings ({named})" in line for line in engine.ours.problems())
+        assert f"with other settings ({named})" in provoked(
+            Code.DOCKER_NETWORK_REFUSED, engine.ours.problems()
+        )
 
 
 @pytest.mark.parametrize("by_compose", [False, True])

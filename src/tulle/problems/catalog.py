@@ -1,0 +1,387 @@
+"""The catalog of problems: each code with its severity, its meaning and its usual remedy.
+
+Operators alert on codes and silence them, so a released code keeps its name. ``docs/reference/problems.md``
+is generated from this file.
+"""
+
+from enum import Enum, StrEnum, unique
+
+
+class Severity(StrEnum):
+    """``ERROR``: traffic or new containers fail. ``WARNING``: something is degraded or not in effect.
+    ``INFO``: an operator has asked for this state.
+    """
+
+    ERROR = "error"
+    WARNING = "warning"
+    INFO = "info"
+
+
+@unique
+class Code(Enum):
+    """A kind of problem. Users see ``HOST_DRAINED`` as ``host-drained``."""
+
+    def __init__(self, severity: Severity, meaning: str, remedy: str) -> None:
+        self.severity = severity
+        self.meaning = meaning
+        self.remedy = remedy
+
+    def __str__(self) -> str:
+        return self.name.lower().replace("_", "-")
+
+    # -- This host ------------------------------------------------------------------------------------------
+
+    STATE_UNWRITABLE = (
+        Severity.ERROR,
+        "The state directory cannot be written, so no new address or DNS name is assigned.",
+        "Free disk space, or make the directory writable. The daemon recovers by itself.",
+    )
+    STATE_DAMAGED = (
+        Severity.WARNING,
+        "At its start, the daemon found its state damaged, missing, or written on another machine.",
+        "Check that the networks and settings are complete, then restart the daemon to clear the message. On"
+        " a cloned machine, stop the daemon, remove the state directory and join again.",
+    )
+    SAFEGUARD_UNWRITABLE = (
+        Severity.WARNING,
+        "A file that keeps encryption or allow rules in force after a loss of the state cannot be written.",
+        "Make the directory in the message writable.",
+    )
+    HOST_OVERLOADED = (
+        Severity.WARNING,
+        "The daemon often waits for a CPU, which delays connections and DNS answers.",
+        "Move containers to another host, or limit their CPU time.",
+    )
+    SETTING_UNAPPLIED = (
+        Severity.WARNING,
+        "A label, driver option or setting is not in effect.",
+        "Correct it as the message says. To change a label, recreate the container.",
+    )
+    HOST_DRAINED = (
+        Severity.INFO,
+        "A host is drained: other backends and egress gateways get the new connections.",
+        "Run `tulle drain --undo HOST` after the maintenance.",
+    )
+
+    # -- Kernel and firewall --------------------------------------------------------------------------------
+
+    KERNEL_UNREADABLE = (
+        Severity.ERROR,
+        "The daemon cannot read links, routes or firewall rules, so it cannot repair them.",
+        "Remove the cause in the message, often a limit on memory, files or threads.",
+    )
+    REPAIR_FAILED = (
+        Severity.ERROR,
+        "A link, route, sysctl or firewall rule is wrong or blocked, and the daemon cannot restore it.",
+        "Remove the cause in the message. The daemon keeps trying.",
+    )
+    REPAIR_PAUSED = (
+        Severity.ERROR,
+        "Another process keeps changing one of tulle's kernel objects, so the daemon has paused its repairs.",
+        "Configure that process, often a network manager or firewall, to leave tulle's objects alone.",
+    )
+    KERNEL_TABLE_FULL = (
+        Severity.ERROR,
+        "The neighbour table, conntrack or tulle's connection table was full within the last minute.",
+        "Raise the sysctl in the message. For tulle's own table, run replicas on more hosts.",
+    )
+    ROUTE_CONFLICT = (
+        Severity.WARNING,
+        "A route of this host overlaps the containers' address range.",
+        "Remove or narrow the route, or use another `--ipalloc-range` on all hosts.",
+    )
+    MACHINE_SHADOWED = (
+        Severity.WARNING,
+        "A container has the address of an external machine, which this host no longer reaches.",
+        "Add a host route to that machine, or run `tulle set --no-host-access`.",
+    )
+
+    # -- Connections between hosts --------------------------------------------------------------------------
+
+    HOST_UNREACHABLE = (
+        Severity.ERROR,
+        "A host that owns addresses is unreachable.",
+        "Start it, or repair the underlay. If it is gone for good, run `tulle host rm --force HOST` on one"
+        " host.",
+    )
+    DAEMON_UNREACHABLE = (
+        Severity.ERROR,
+        "Another host is up, but its daemon is stopped or unreachable.",
+        "Run `tulle up` there, and allow TCP port 6783 between the hosts.",
+    )
+    CONNECTION_DOWN = (
+        Severity.WARNING,
+        "A control connection has failed, and is retried.",
+        "`tulle status connections` shows why. `tulle host forget HOST` gives up a host that is gone.",
+    )
+    CONNECTION_REFUSED = (
+        Severity.ERROR,
+        "This host and another host reach each other, but one of them refuses the connection.",
+        "`tulle status connections` shows why, for example a different password.",
+    )
+    PATH_BLOCKED = (
+        Severity.ERROR,
+        "Gossip reaches a host, but container traffic does not.",
+        "Allow UDP ports 6783 and 6784 between the hosts.",
+    )
+    TRANSPORT_DEGRADED = (
+        Severity.WARNING,
+        "A connection has fallen back to a slower transport.",
+        "`tulle status connections` shows why. Often UDP port 6784 is blocked.",
+    )
+    PACKET_LOSS = (
+        Severity.WARNING,
+        "Probes to another host are lost.",
+        "Check the underlay, and the load of both hosts.",
+    )
+    MTU_TOO_LARGE = (
+        Severity.WARNING,
+        "Full-size packets do not fit the underlay, and are fragmented.",
+        "Set the `--mtu` from the message on all hosts, and restart the containers.",
+    )
+    DUPLICATE_PEER_ID = (
+        Severity.ERROR,
+        "Two hosts have the same peer ID, usually because one is a clone.",
+        "On the clone, stop the daemon, remove the state directory and join again.",
+    )
+    HOST_INCOMPATIBLE = (
+        Severity.ERROR,
+        "A host has another address range, or belongs to a cluster with a separate IPAM bootstrap.",
+        "Give all hosts the same `--ipalloc-range`. `tulle join HOST` moves a single host to the other"
+        " cluster.",
+    )
+    HOST_TOO_OLD = (
+        Severity.WARNING,
+        "A host lacks the version, or the eBPF support, that a published port or egress gateway needs.",
+        "Run `tulle host upgrade`.",
+    )
+
+    # -- Membership -----------------------------------------------------------------------------------------
+
+    NOT_A_MEMBER = (
+        Severity.ERROR,
+        "This host was revoked or expelled, so the other hosts refuse it.",
+        "Join again with the current password or a join token. A revoked host needs `tulle cluster leave"
+        " --force` first.",
+    )
+    NOT_JOINED = (
+        Severity.ERROR,
+        "This host has a password or join token, but has not reached its cluster.",
+        "Run `tulle host connect HOST` with a host of that cluster.",
+    )
+    PASSWORD_IS_COMMENT = (
+        Severity.WARNING,
+        "The cluster's password looks like a comment from a settings file, so it may be guessable.",
+        "Run `tulle cluster rotate`.",
+    )
+    MEMBER_OUTDATED = (
+        Severity.WARNING,
+        "The latest password and revocations have not reached a host.",
+        "Start that host. If it is gone for good, run `tulle host rm --force HOST`.",
+    )
+
+    # -- IPAM -----------------------------------------------------------------------------------------------
+
+    IPAM_BOOTSTRAP_PENDING = (
+        Severity.ERROR,
+        "No address can be allocated until a majority of the first hosts have met.",
+        "Start the other hosts, or run `tulle host connect HOST`.",
+    )
+    IPAM_STATE_LOST = (
+        Severity.ERROR,
+        "This host has lost its state, and no other host has sent the IPAM ring yet.",
+        "Start the daemon with the address of another host. If none is left, start it with `--ipalloc-init"
+        " consensus=1`.",
+    )
+    ADDRESSES_EXHAUSTED = (
+        Severity.ERROR,
+        "Containers wait for addresses, because no reachable host has free ones.",
+        "Remove containers, or free the addresses of former hosts with `tulle host rm`.",
+    )
+    ADDRESSES_STRANDED = (
+        Severity.WARNING,
+        "A revoked or expelled host still owns addresses.",
+        "Run `tulle host rm --force HOST` on one host.",
+    )
+    ADDRESS_CONFLICT = (
+        Severity.ERROR,
+        "The address of a container here is also used or owned by another host.",
+        "Give one of the containers a new address: recreate it, or detach and attach it.",
+    )
+    HOST_LEAVING = (
+        Severity.WARNING,
+        "This host has begun to leave the cluster, and allocates no addresses.",
+        "Finish with `tulle cluster leave`, or restart the daemon to stay.",
+    )
+
+    # -- Networks and DNS -----------------------------------------------------------------------------------
+
+    NETWORK_SPLIT = (
+        Severity.ERROR,
+        "Containers use different definitions of one network, and do not reach each other.",
+        "Restart or recreate the containers on the hosts in the message.",
+    )
+    NETWORKS_OVERLAP = (
+        Severity.WARNING,
+        "Two networks have overlapping subnets.",
+        "Remove one, and create it with another `--subnet`.",
+    )
+    DEFAULT_GATEWAY_MISSING = (
+        Severity.WARNING,
+        "No container has the address that a network specifies as its default gateway.",
+        "Start the router container, or create the network without a gateway.",
+    )
+    DNS_DOMAIN_MISMATCH = (
+        Severity.WARNING,
+        "Another host uses another DNS domain, so its names do not resolve here.",
+        "Give all hosts the same `--dns-domain`.",
+    )
+    DNS_QUERIES_REFUSED = (
+        Severity.WARNING,
+        "A container sends more queries than the upstream DNS servers answer.",
+        "Check the host's DNS servers, and what the container looks up.",
+    )
+
+    # -- Container engines ----------------------------------------------------------------------------------
+
+    DOCKER_HUNG = (
+        Severity.ERROR,
+        "Docker accepts connections, but does not respond.",
+        "Run `systemctl restart docker`.",
+    )
+    DOCKER_SERVICE_FAILED = (
+        Severity.ERROR,
+        "tulle's network driver or API proxy for Docker has failed.",
+        "Remove the cause in the message. `tulle logs` has the details.",
+    )
+    DOCKER_NETWORK_REFUSED = (
+        Severity.WARNING,
+        "Docker containers on this host cannot join one of the cluster's networks.",
+        "Remove or change the local Docker network that conflicts with it.",
+    )
+    NETWORK_RENAMED = (
+        Severity.WARNING,
+        "An engine has a local network with the name of a tulle network, which is called `NAME.tulle` there.",
+        "Use that name, or remove the local network.",
+    )
+    PODMAN_UNREADABLE = (
+        Severity.WARNING,
+        "Podman's database cannot be read, so health checks have no effect.",
+        "Run `podman system check`.",
+    )
+    WEAVE_LEFTOVERS = (
+        Severity.WARNING,
+        "Containers are still connected by Weave Net, and their addresses stay reserved.",
+        "Delete each host-side veth in the message, and attach its container with the same address.",
+    )
+
+    # -- Published ports, egress gateways and VPN clients ---------------------------------------------------
+
+    PORT_UNAVAILABLE = (
+        Severity.WARNING,
+        "A published port, or a part of a range, is not open on this host.",
+        "Stop the process that uses the port, or publish another port. `tulle port ls` shows the reason.",
+    )
+    PORT_CONFLICT = (
+        Severity.WARNING,
+        "Several services or Compose projects publish the same port, and only one gets it.",
+        "Give each service its own name and port.",
+    )
+    GATEWAY_DOWN = (
+        Severity.ERROR,
+        "No host of an egress gateway works, so its packets are dropped.",
+        "Repair one of the hosts, or add another. `tulle gateway ls` shows what is wrong with each.",
+    )
+    GATEWAY_DEGRADED = (
+        Severity.WARNING,
+        "A host of an egress gateway has failed, and another host forwards the traffic.",
+        "Repair the host. `tulle gateway ls` shows what is wrong with it.",
+    )
+    GATEWAY_DRAINED = (
+        Severity.INFO,
+        "A host of an egress gateway is drained.",
+        "Run `tulle drain --undo HOST` after the maintenance.",
+    )
+    GATEWAY_UNAPPLIED = (
+        Severity.WARNING,
+        "An egress gateway's setting and the routes in effect differ.",
+        "Set the gateway again, or remove it. If the kernel refused the routes, the daemon keeps trying.",
+    )
+    GATEWAY_BYPASSED = (
+        Severity.WARNING,
+        "Some containers or pods do not use an egress gateway, because their route uses another network.",
+        "Connect the containers only to tulle networks. Pods cannot use egress gateways.",
+    )
+    VPN_CLIENT_UNAVAILABLE = (
+        Severity.WARNING,
+        "A VPN client cannot connect, or is not in effect.",
+        "`tulle client ls` shows why. Repair its VPN endpoint, or remove the client and add it again.",
+    )
+
+    # -- Kubernetes -----------------------------------------------------------------------------------------
+
+    KUBE_API_UNAVAILABLE = (
+        Severity.ERROR,
+        "The daemon cannot watch the API server. Running pods keep working; new pods wait.",
+        "Check the API server, and this node's route and credentials for it.",
+    )
+    KUBE_MANIFEST_INCOMPLETE = (
+        Severity.ERROR,
+        "tulle's ConfigMap, its Secret or one of its permissions is missing.",
+        "Apply the manifest or the Helm chart again.",
+    )
+    KUBE_PASSWORD_MISMATCH = (
+        Severity.WARNING,
+        "The Secret has another password than the cluster, so new nodes cannot join.",
+        "Remove the password from the Secret, or set it with `tulle cluster rotate --password-file FILE`.",
+    )
+    KUBE_NODE_ADDRESS = (
+        Severity.ERROR,
+        "A Node's address is invalid, or several Nodes have the same address.",
+        "Give each kubelet its own `--node-ip`, or correct the annotation `tulle/peer-address`.",
+    )
+    KUBE_NETWORK_UNAVAILABLE = (
+        Severity.ERROR,
+        "The Node has the condition `NetworkUnavailable`, so no pod is scheduled on it.",
+        "Clear the condition with the `kubectl patch` command in the message.",
+    )
+    KUBE_RING_MISMATCH = (
+        Severity.ERROR,
+        "This node's IPAM ring does not fit the ring in the ConfigMap.",
+        "Drain the node, remove its `/var/lib/tulle` and reboot it.",
+    )
+    KUBE_RECLAIM_STALLED = (
+        Severity.WARNING,
+        "The node that reclaims a deleted node's addresses is unreachable.",
+        "Bring that node back, or delete its Node too.",
+    )
+    KUBE_POD_RANGE = (
+        Severity.WARNING,
+        "The pod range overlaps the Services, or differs from the configured or the cluster's range.",
+        "Change the pod range or kube-proxy's `clusterCIDR`, as the message says.",
+    )
+    KUBE_CNI_UNUSED = (
+        Severity.ERROR,
+        "The container runtime does not call tulle's CNI plugin.",
+        "Remove CNI configurations that come first, and set the chart's CNI directories to the runtime's.",
+    )
+    KUBE_BANDWIDTH = (
+        Severity.WARNING,
+        "The CNI configuration keeps the pods' bandwidth annotations from working.",
+        "Change the file as the message says, and recreate the pods.",
+    )
+    KUBE_POLICY_INVALID = (
+        Severity.WARNING,
+        "A NetworkPolicy has an invalid part, which allows nothing.",
+        "Correct the NetworkPolicy.",
+    )
+    KUBE_POLICY_UNENFORCED = (
+        Severity.ERROR,
+        "Network policies cannot be enforced correctly on this node.",
+        "Use a kernel with nftables for the families inet and bridge, and kube-proxy without IPVS.",
+    )
+    KUBE_POD_UNKNOWN = (
+        Severity.WARNING,
+        "The API server does not know a pod that runs on this node, so the pod is isolated.",
+        "Remove its sandbox with `crictl rmp`.",
+    )

@@ -1,0 +1,43 @@
+"""One occurrence of a problem."""
+
+from collections import Counter
+from collections.abc import Iterable
+
+import msgspec
+
+from tulle.problems.catalog import Code
+
+
+class Problem(msgspec.Struct, frozen=True):
+    """Something that needs an operator's attention.
+
+    ``facts``: what is wrong, with names and numbers. ``remedy``: what to do in this case; if it is empty, the
+    catalog's remedy applies. ``hosts``: the peer IDs of the hosts that it is about, which link it to a cause.
+    """
+
+    code: Code
+    facts: str
+    remedy: str = ""
+    hosts: tuple[str, ...] = ()
+
+    def __str__(self) -> str:
+        """One line. A semicolon precedes the remedy, unless the facts end with their own punctuation."""
+        if not self.remedy:
+            return self.facts
+        separator = " " if self.facts.endswith((".", ":")) else "; "
+        return f"{self.facts}{separator}{self.remedy}"
+
+
+def limited(problems: Iterable[Problem], limit: int, rest: str, remedy: str) -> list[Problem]:
+    """At most ``limit`` problems of each code, so that no code hides another, and then "N more ``rest``"."""
+    counts = Counter[Code]()
+    shown = []
+    for problem in problems:
+        counts[problem.code] += 1
+        if counts[problem.code] <= limit:
+            shown.append(problem)
+    return shown + [
+        Problem(code, f"{count - limit} more {rest}", remedy)
+        for code, count in counts.items()
+        if count > limit
+    ]
