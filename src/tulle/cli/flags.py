@@ -58,6 +58,12 @@ FLAGS = (
     Flag("no_pm_qos", None, "Save power: let CPUs sleep while the daemon carries frames; more latency."),
     Flag("mtu", "BYTES", "MTU of the containers' interfaces.", str(DEFAULT_MTU)),
     Flag(
+        "container_ipv6",
+        "MODE",
+        "When new networks have IPv6: always, or on-request as on a Docker bridge.",
+        "always",
+    ),
+    Flag(
         "ipalloc_init",
         "MODE",
         "IPAM bootstrap, in which the first hosts divide the range: consensus[=N], seed=MAC,... or observer.",
@@ -163,7 +169,7 @@ TOPICS = {
     ),
     "Other hosts": "password host name no_discovery conn_limit",
     "Container network": "mtu no_fastdp no_bypass no_pm_qos bridge interface ipalloc_default_subnet"
-    " published_ports published_addresses no_host_access",
+    " container_ipv6 published_ports published_addresses no_host_access",
     "DNS": "no_dns dns_domain dns_listen_address dns_ttl dns_fallback_timeout resolv_conf",
     "Control and monitoring": "foreground socket state_dir status_group status_addr http_addr",
     "Docker": "docker_api no_plugin plugin_name plugin_v2 no_proxy",

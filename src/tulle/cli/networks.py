@@ -61,6 +61,7 @@ def list_networks(session: Session, as_json: bool) -> None:
     help="Its containers accept only what their allow rules permit; see `policy`.",
 )
 @click.option("--ipv4-only", is_flag=True, help="Its containers get no IPv6 addresses.")
+@click.option("--ipv6", is_flag=True, help="IPv6 addresses, even with --container-ipv6 on-request.")
 @list_option(
     "--shared-address",
     "shared_addresses",
@@ -99,11 +100,14 @@ def _require_same(network: Any, options: dict[str, Any]) -> None:
     from tulle.networks.options import ipv6
 
     subnet, shared = network["subnet"], network["shared_addresses"]
+    allows_ipv6 = ipv6(network["options"])
+    has_ipv6 = network.get("ipv6", allows_ipv6)  # daemons up to version 0.8 lack the field
     is_same = {
         "--subnet": parse_subnet(options["subnet"] or subnet) == parse_subnet(subnet),
         "--internal": options["internal"] == network["internal"],
         "--default-deny": options["closed"] == network["closed"],
-        "--ipv4-only": options["ipv4_only"] != ipv6(network["options"]),
+        "--ipv4-only": not has_ipv6 if options["ipv4_only"] else allows_ipv6,
+        "--ipv6": has_ipv6 or not options["ipv6"],
         "--shared-address": {*map(parse_ip, options["shared_addresses"])} == {*map(parse_ip, shared)},
     }
     if differing := [flag for flag, same in is_same.items() if not same]:

@@ -22,6 +22,7 @@ def differing_options(report: Mapping[str, Any], shared: Mapping[str, str | None
         "trusted_subnets": report["Router"]["TrustedSubnets"],
         "ipalloc_range": report["IPAM"]["Range"] if report["IPAM"] else "",
         "dns_domain": report["DNS"]["Domain"] if report["DNS"] else shared.get("dns_domain"),
+        "container_ipv6": report.get("ContainerIPv6"),
         "mtu": str(report.get("MTU", "")),
     }
     given = {field: value for field, value in shared.items() if value is not None}

@@ -38,6 +38,8 @@ DEFAULT_RESOLV_CONF = "/etc/resolv.conf"
 DEFAULT_BOOTSTRAP = Consensus()
 IPV4, DUAL_STACK = "ipv4", "ipv4,ipv6"
 """The values of ``ip_families``."""
+ALWAYS, ON_REQUEST = "always", "on-request"
+"""The values of ``container_ipv6``."""
 _NEXT_SETTING = re.compile(r"\n\s*(export\s+)?[A-Za-z_]\w*=")
 RawValue = str | bool | Sequence[str]
 Raw = Mapping[str, RawValue | None]
@@ -72,6 +74,7 @@ class LaunchOptions(ProxyOptions):
     no_host_access: bool = False
     no_pm_qos: bool = False
     mtu: int = DEFAULT_MTU
+    container_ipv6: str = ALWAYS
     bridge: str = "tulle"
     interface: str = "tulle0"
     ipalloc_init: Bootstrap = DEFAULT_BOOTSTRAP
@@ -108,6 +111,11 @@ class LaunchOptions(ProxyOptions):
     def has_ipv6(self) -> bool:
         """Whether containers get IPv6 addresses where the kernel allows it."""
         return self.ip_families != IPV4
+
+    @property
+    def ipv6_by_default(self) -> bool:
+        """Whether a network has IPv6 although its user has not requested it."""
+        return self.container_ipv6 == ALWAYS
 
     @property
     def default_subnet(self) -> IPv4Network | None:
@@ -182,6 +190,12 @@ def _families(text: str) -> str:
     return families
 
 
+def _ipv6_mode(text: str) -> str:
+    if text.lower() not in (ALWAYS, ON_REQUEST):
+        raise UserError(f"{text[:60]!r} is not a mode; use {ALWAYS} or {ON_REQUEST}")
+    return text.lower()
+
+
 def _number(low: int, high: int, what: str) -> Callable[[str], int]:
     return lambda text: flag_values.whole_number(text, low, high, what)
 
@@ -200,6 +214,7 @@ PARSERS: Mapping[str, Callable[[str], Any]] = {
     "conn_limit": _number(0, 10_000, "a number of connections (0: no limit)"),
     "trusted_subnets": flag_values.subnets,
     "mtu": _number(576, 65_485, "an MTU in bytes"),
+    "container_ipv6": _ipv6_mode,
     "bridge": flag_values.bridge_name,
     "interface": flag_values.interface_name,
     "plugin_name": flag_values.interface_name,
@@ -319,6 +334,7 @@ def _check_kubernetes(options: LaunchOptions) -> None:
         "resume": (options.resume, "the peers of a Kubernetes node are the other nodes"),
         "no_dns": (options.no_dns, "pods do not use tulle's DNS, but its address is their default gateway"),
         "ipalloc_range": (options.ipalloc_range is None, "pods need addresses"),
+        "container_ipv6": (not options.ipv6_by_default, "--ip-families decides whether pods have IPv6"),
         "cni": (options.cni is False, "Kubernetes connects pods with CNI"),
         "socket": (options.socket != DEFAULT_SOCKET, f"the CNI plugin uses {DEFAULT_SOCKET}"),
         "docker_api": (bool(options.docker_api), "a Kubernetes node connects only pods"),

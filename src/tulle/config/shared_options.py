@@ -2,8 +2,8 @@
 
 from collections.abc import Mapping
 
-SHARED = ("port", "mtu", "ipalloc_range", "dns_domain", "trusted_subnets")
-LEARNED = ("mtu", "ipalloc_range", "dns_domain")
+SHARED = ("port", "mtu", "ipalloc_range", "dns_domain", "container_ipv6", "trusted_subnets")
+LEARNED = ("mtu", "ipalloc_range", "dns_domain", "container_ipv6")
 """What ``join --password-file`` takes from the cluster. Only a user turns encryption off for a subnet."""
 
 

@@ -41,6 +41,7 @@ def kernel_plan(
             resolver=resolver,
             resolver_mac=mac if resolver is not None else None,
             ipv6=options.has_ipv6 and interfaces.uses_ipv6(options.mtu),
+            ipv6_by_default=options.ipv6_by_default,
         ),
         port=options.port,
         host=options.host or "",

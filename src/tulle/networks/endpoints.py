@@ -92,7 +92,8 @@ class Endpoint:
     empty if the engine names it. ``addresses`` were allocated to it. ``engine_network``: the id of the
     network in Docker, or of the container in CNI and Podman, even if a user has attached it. ``ipv6``: it
     also has the IPv6 addresses that follow from ``addresses``. ``has_egress``: its default route for IPv6
-    points to this host, or will; that is not stored.
+    points to this host, or will; that is not stored. ``requests_ipv6``: what its Docker network says,
+    if ``network`` does not decide that; not stored either.
     """
 
     container: Container
@@ -106,6 +107,7 @@ class Endpoint:
     engine_network: str = ""
     ipv6: bool = False
     has_egress: bool = False
+    requests_ipv6: bool | None = None
 
     @property
     def ipv6_addresses(self) -> tuple[IPv6Interface, ...]:

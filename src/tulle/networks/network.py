@@ -6,7 +6,7 @@ they have created one network.
 
 from functools import cached_property, lru_cache
 from hashlib import blake2b
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address, IPv4Network, IPv6Network
 
 import msgspec
 
@@ -33,6 +33,15 @@ HOST_ADDRESS = f"{OWN_LABELS}host-address"
 
 IP_RANGE = f"{OWN_LABELS}ip-range"
 """The label with ``Network.ip_range``."""
+
+IPV6_LABEL = f"{OWN_LABELS}ipv6"
+"""The label of networks that were created with Docker's ``--ipv6``."""
+
+IPV4_ONLY = f"{OWN_LABELS}ipv4-only"
+"""The label of networks without IPv6 because it was not requested. Compose would reject an added option."""
+
+ENGINE_IPV6_SUBNET = f"{OWN_LABELS}engine-ipv6-subnet"
+"""The label with ``Network.engine_ipv6_subnet``."""
 
 _ID_SIZE = 8
 
@@ -100,9 +109,23 @@ class Network(msgspec.Struct, frozen=True, dict=True, kw_only=True):
     def ipv6(self) -> bool:
         """Whether its containers get IPv6 addresses; even if the option is not valid."""
         try:
-            return chosen_options.ipv6(self.options)
+            return chosen_options.ipv6(self.options, default=IPV4_ONLY not in self.labels)
         except UserError:
             return True
+
+    def with_ipv6_default(self, default: bool) -> "Network":
+        """This new network, which keeps ``default`` for good unless its user has turned IPv6 on or off."""
+        if default or IPV6_LABEL in self.labels or chosen_options.specifies_ipv6(self.options):
+            return self
+        return msgspec.structs.replace(self, labels={**self.labels, IPV4_ONLY: "true"})
+
+    @cached_property
+    def engine_ipv6_subnet(self) -> IPv6Network | None:
+        """The subnet from which Docker gives containers a second IPv6 address on the host ``engine``."""
+        try:
+            return IPv6Network(self.labels[ENGINE_IPV6_SUBNET])
+        except (KeyError, ValueError):
+            return None
 
     @cached_property
     def host_address(self) -> IPv4Address | None:

@@ -37,9 +37,14 @@ def closed(options: Mapping[str, str]) -> bool:
     return _switch(options, (CLOSED,), False)
 
 
-def ipv6(options: Mapping[str, str]) -> bool:
+def ipv6(options: Mapping[str, str], default: bool = True) -> bool:
     """Whether containers get IPv6 addresses. Raises UserError if that is not valid."""
-    return _switch(options, IPV6, True)
+    return _switch(options, IPV6, default)
+
+
+def specifies_ipv6(options: Mapping[str, str]) -> bool:
+    """Whether the user has turned IPv6 on or off."""
+    return _first(options, IPV6) is not None
 
 
 def check(options: Mapping[str, str]) -> None:

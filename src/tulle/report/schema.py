@@ -452,6 +452,7 @@ class Report(_Shape, frozen=True, kw_only=True):
     docker: DockerReport | None = None
     pid: int = 0
     mtu: int = field(name="MTU", default=0)
+    container_ipv6: str = field(name="ContainerIPv6", default="always")
     started: str = ""
     problems: list[ProblemReport] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)

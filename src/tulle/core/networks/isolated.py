@@ -52,8 +52,10 @@ class IsolatedNetworks:
         path: Callable[[], DataPath],
         bridge: str,
         endpoints: Endpoints,
+        ipv6_by_default: bool = True,
     ) -> None:
         """``path`` returns the current data path, ``endpoints`` are the containers of this host."""
+        self.ipv6_by_default = ipv6_by_default
         self._runner = runner
         self._path = path
         self._bridge = bridge
@@ -154,7 +156,7 @@ class IsolatedNetworks:
                 shared=tuple(map(str, wanted.shared_addresses)),
                 options=dict(wanted.options),
                 labels=dict(wanted.labels),
-            )
+            ).with_ipv6_default(self.ipv6_by_default)
         )
 
     def reports(self) -> list[NetworkReport]:
@@ -173,6 +175,7 @@ class IsolatedNetworks:
             subnet=network.subnet,
             internal=network.internal,
             closed=network.closed,
+            ipv6=network.ipv6,
             gateway=network.gateway,
             shared_addresses=list(network.shared),
             options=network.options,

@@ -77,6 +77,12 @@ def added(
     return requests
 
 
+def engine_route(index: int, network: Network) -> list[Request]:
+    """Reach the addresses that ``docker inspect`` shows on the host that created the network."""
+    subnet = network.engine_ipv6_subnet
+    return [] if subnet is None else [netlink.on_link_route(index, subnet, yielding=True)]
+
+
 def default_gateway(
     index: int, network: Network, addresses: Sequence[IPv4Interface], gateway_mac: str | None
 ) -> list[Request]:

@@ -31,6 +31,7 @@ class CreatedNetwork(msgspec.Struct):
 
     name: str
     internal: bool = False
+    ipv6_enabled: bool = False
     subnets: list[Subnet] | None = None
     options: dict[str, str] | None = None
     labels: dict[str, str] | None = None
@@ -53,6 +54,8 @@ def network_request(asked: CreatedNetwork) -> NetworkRequest:
         gateway = None  # the usual one, which stands for the host
     chosen = dict(_options(asked.options or {}))
     options.check(chosen)
+    if asked.ipv6_enabled and not options.specifies_ipv6(chosen):
+        chosen[options.IPV6[0]] = "true"
     return NetworkRequest(
         asked.name,
         subnet,
@@ -65,12 +68,14 @@ def network_request(asked: CreatedNetwork) -> NetworkRequest:
 
 def is_same(wanted: NetworkRequest, there: Network) -> bool:
     """Whether an existing network has everything that a user asks for."""
-    chosen = [read(wanted.options) for read in (options.mtu, options.multicast, options.closed, options.ipv6)]
+    chosen = [read(wanted.options) for read in (options.mtu, options.multicast, options.closed)]
+    other_options = wanted.options.keys() - set(options.IPV6)
     return (
         wanted.internal == there.internal
         and wanted.subnet in (None, there.range)
         and wanted.gateway in ("", there.gateway)
-        and (not wanted.options or chosen == [there.mtu, there.multicast, there.closed, there.ipv6])
+        and (not other_options or chosen == [there.mtu, there.multicast, there.closed])
+        and options.ipv6(wanted.options, default=there.ipv6) == there.ipv6
     )
 
 
@@ -78,7 +83,10 @@ def _without_effect(asked: CreatedNetwork) -> Iterator[tuple[str, str]]:
     """The options that tulle does not have, and what to do instead."""
     subnets = asked.subnets or []
     if any(":" in subnet.subnet for subnet in subnets):
-        yield "--subnet with IPv6", "every container has an IPv6 address that follows from its IPv4 address"
+        yield (
+            "--subnet with IPv6",
+            "with --ipv6, a container has an IPv6 address that follows from its IPv4 address",
+        )
     if any(subnet.lease_range for subnet in subnets):
         yield "--ip-range", "tulle chooses addresses that are free on all hosts; `podman run --ip` sets one"
     if (asked.ipam_options or {}).get("driver", "host-local") != "host-local":

@@ -43,6 +43,11 @@ class ListedNetwork(msgspec.Struct, frozen=True, rename="pascal"):
         return [config for config in self.ipam.config or () if config.subnet and ":" not in config.subnet]
 
     @property
+    def ipv6_subnet(self) -> str:
+        """Its first IPv6 subnet; empty without one."""
+        return next((config.subnet for config in self.ipam.config or () if ":" in config.subnet), "")
+
+    @property
     def subnet_is_chosen(self) -> bool:
         """Whether a user is known to have chosen its subnet: Docker lists its own choice with a gateway."""
         return any(not config.gateway or config.ip_range or config.auxiliary for config in self._subnets())
@@ -57,7 +62,7 @@ class ListedNetwork(msgspec.Struct, frozen=True, rename="pascal"):
         mine, theirs = ([IPv4Network(config.subnet) for config in each._subnets()] for each in (self, other))
         return any(subnet.overlaps(another) for subnet in mine for another in theirs)
 
-    def as_network(self, driver: str, largest_mtu: int, multicast: bool) -> NetworkRecord:
+    def as_network(self, driver: str, largest_mtu: int, multicast: bool, ipv6: bool = True) -> NetworkRecord:
         """The same record as if the engine had just created the network. Raises UserError."""
         data = [
             IpamData(
@@ -75,7 +80,9 @@ class ListedNetwork(msgspec.Struct, frozen=True, rename="pascal"):
             plugin_messages.GENERIC: self.options or {},
             plugin_messages.INTERNAL: self.internal,
         }
-        return make_network(NetworkCreation(self.id, options, data), largest_mtu, multicast)
+        return make_network(
+            NetworkCreation(self.id, options, data), largest_mtu, multicast, ipv6 or self.enable_ipv6
+        )
 
 
 async def list_networks(engine: DockerClient) -> list[ListedNetwork]:

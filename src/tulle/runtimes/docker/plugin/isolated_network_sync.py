@@ -32,14 +32,13 @@ from tulle.core.networks.isolated import RESTART_TIME, IsolatedNetworks
 from tulle.errors import UserError
 from tulle.host.netlink.interfaces import uses_ipv6
 from tulle.host.waiting import wait_until
-from tulle.networks.network import HOST_ADDRESS, SHARED, SWARM_ENGINE, Network
+from tulle.networks.network import HOST_ADDRESS, IPV6_LABEL, SHARED, SWARM_ENGINE, Network
 from tulle.networks.subnets import check_apart
 from tulle.problems import Code, Problem
 from tulle.runtimes.docker.client import DockerClient, EngineRefused
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork, inspect_network, list_networks
 from tulle.runtimes.docker.plugin.ipam_driver import Ipam
 from tulle.runtimes.docker.plugin.network_definitions import (
-    IPV6_LABEL,
     compose_project,
     definition,
     differences,
@@ -189,6 +188,7 @@ class IsolatedNetworkSync:
         listed = await self._find(ident)
         record = self._known.get(ident)
         wanted = definition(listed, record, self.networks.own_name, self._ipam.covers(record.subnet))
+        wanted = wanted.with_ipv6_default(self.networks.ipv6_by_default)
         existing = self.networks.channel.find(listed.name)
         if existing is None:
             network = self._create_new(wanted, listed)

@@ -8,12 +8,10 @@ Nothing is written here. A setting that the user gave must never be dropped beca
 from collections.abc import Mapping
 from ipaddress import IPv4Address
 
-from tulle.networks.network import HOST_ADDRESS, IP_RANGE, OWN_LABELS, Network
+from tulle.networks.network import ENGINE_IPV6_SUBNET, HOST_ADDRESS, IP_RANGE, IPV6_LABEL, OWN_LABELS, Network
+from tulle.networks.options import specifies_ipv6
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork
 from tulle.runtimes.docker.plugin.network_records import NetworkRecord
-
-IPV6_LABEL = f"{OWN_LABELS}ipv6"
-"""The label of networks that were created with ``--ipv6``."""
 
 _COMPOSE = "com.docker.compose."
 _PROJECT, _HASH, _VERSION = (f"{_COMPOSE}{name}" for name in ("project", "config-hash", "version"))
@@ -37,6 +35,8 @@ def definition(listed: ListedNetwork, record: NetworkRecord, engine: str, in_sha
     labels = dict(listed.labels or {})
     if listed.enable_ipv6:
         labels[IPV6_LABEL] = "true"
+    if listed.enable_ipv6 and listed.ipv6_subnet:
+        labels[ENGINE_IPV6_SUBNET] = listed.ipv6_subnet
     if ip_ranges := listed.ip_ranges():
         labels[IP_RANGE] = str(ip_ranges[0])
     if is_default and not in_shared_range and gateway in next(record.subnet.subnets(2)):
@@ -71,6 +71,10 @@ def differences(wanted: Network, existing: Network, subnet_is_chosen: bool) -> l
         for name, value in _settings(wanted).items()
         if value != theirs[name] and (is_complete or value != defaults[name])
     ]
+    # A network keeps the cluster's IPv6 default of its creation, so only a user's choice is a difference.
+    is_chosen = specifies_ipv6(wanted.options) or (is_complete and specifies_ipv6(existing.options))
+    if is_chosen and wanted.ipv6 != existing.ipv6:
+        found.append("tulle.ipv6")
     if wanted.subnet != existing.subnet and (subnet_is_chosen or _file_changed(wanted, existing)):
         found.append("--subnet")
     # Networks from version 0.7 have not recorded their range, so a missing one alone is no difference.
@@ -94,7 +98,6 @@ def _settings(network: Network) -> dict[str, object]:
         "tulle.mtu": network.mtu,
         "tulle.multicast": network.multicast,
         "tulle.closed": network.closed,
-        "tulle.ipv6": network.ipv6,
     }
 
 

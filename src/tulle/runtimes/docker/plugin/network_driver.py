@@ -65,7 +65,7 @@ class InterfaceOptions(msgspec.Struct, frozen=True):
     """How containers are connected to the bridge.
 
     ``prefix`` is the name of their interfaces without its number, ``resolver`` the address of this host's DNS
-    server. ``multicast``: the default for the multicast route.
+    server. ``multicast``: the default for the multicast route. ``ipv6``: the default for new networks.
     """
 
     bridge: str
@@ -73,6 +73,7 @@ class InterfaceOptions(msgspec.Struct, frozen=True):
     mtu: int
     resolver: IPv4Address | None
     multicast: bool = True
+    ipv6: bool = True
 
 
 def veth_of(endpoint_id: str) -> str:
@@ -120,7 +121,7 @@ class Driver:
         """Apply the current settings to the endpoints that a previous daemon created."""
         for endpoint in self.endpoints():
             self.networks.joined.add(endpoint.engine_network)
-            await self._note_gateway(endpoint.veth)
+            await self._note_settings(endpoint.veth)
         if not self.containers.veths.up_to_date:
             for endpoint in self.endpoints():
                 network = self.networks.find(endpoint.engine_network)
@@ -129,12 +130,14 @@ class Driver:
                 self._background.spawn(self.containers.veths.complete(endpoint.veth))
         await self.route()
 
-    async def _note_gateway(self, veth: str) -> None:
-        """Record whether the host is an endpoint's default gateway, before its interface is completed."""
+    async def _note_settings(self, veth: str) -> None:
+        """Record whether an endpoint gets a default gateway and IPv6, before its interface is completed."""
         async with self.containers.veths.locked(veth) as endpoint:
             if endpoint is not None:
                 network = self.networks.find(endpoint.engine_network)
                 has_egress = self._routed is not None and network is not None and network.routed
+                if network is not None and (network.isolated is None or network.swarm):
+                    endpoint = replace(endpoint, requests_ipv6=network.ipv6)
                 self.containers.veths.put(replace(endpoint, has_egress=has_egress))
 
     async def route(self) -> None:
@@ -169,7 +172,7 @@ class Driver:
 
     async def create_network(self, request: NetworkCreation) -> Response:
         """Handle ``docker network create``."""
-        network = make_network(request, self._wire.mtu, self._wire.multicast)
+        network = make_network(request, self._wire.mtu, self._wire.multicast, self._wire.ipv6)
         if self.isolated is None:
             network = msgspec.structs.replace(network, isolated=None)
             if not network.own_ipam and self._scope == "local":
@@ -283,7 +286,7 @@ class Driver:
             )
         if self._routing is not None:
             await asyncio.shield(self._routing)
-        await self._note_gateway(endpoint.veth)
+        await self._note_settings(endpoint.veth)
         await self.containers.veths.moved(endpoint.veth, container)
         to_host = self._route_to_host(record, sandbox, others)
         routes = [MULTICAST] if record.multicast and not others else []

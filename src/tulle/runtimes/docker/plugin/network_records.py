@@ -46,7 +46,8 @@ class NetworkRecord(msgspec.Struct, frozen=True):
     ``reserved`` addresses are not allocated automatically. ``isolated`` is the id of the isolated network on
     all hosts; None: it is a part of the shared network; empty: it was just created and is not published yet.
     ``swarm`` is its name if a swarm has created it to be isolated. ``eth_names``: its interfaces are named as
-    on a bridge; False for networks of version 0.7 and earlier.
+    on a bridge; False for networks of version 0.7 and earlier. ``ipv6``: whether its containers get IPv6
+    addresses, if it belongs to a swarm or to the shared network.
     """
 
     ident: str
@@ -60,6 +61,7 @@ class NetworkRecord(msgspec.Struct, frozen=True):
     isolated: str | None = None
     swarm: str = ""
     eth_names: bool = False
+    ipv6: bool = True
 
     @property
     def subnet(self) -> IPv4Network:
@@ -160,8 +162,10 @@ class NetworkRecords:
         )
 
 
-def make_network(request: NetworkCreation, largest_mtu: int, multicast: bool = True) -> NetworkRecord:
-    """The network that a request describes; ``multicast`` is the default. Raises UserError."""
+def make_network(
+    request: NetworkCreation, largest_mtu: int, multicast: bool = True, ipv6: bool = True
+) -> NetworkRecord:
+    """The network that a request describes; ``multicast`` and ``ipv6`` are defaults. Raises UserError."""
     if not request.ipv4:
         raise UserError("a tulle network needs an IPv4 subnet; leave out --ipv4=false (enable_ipv4: false)")
     if len(request.ipv4) > 1:
@@ -190,6 +194,7 @@ def make_network(request: NetworkCreation, largest_mtu: int, multicast: bool = T
         isolated=isolated,
         swarm=given.get(SWARM, ""),
         eth_names=True,
+        ipv6=ipv6 or bool(request.ipv6) or network_options.ipv6(given, default=False),
     )
 
 

@@ -313,7 +313,7 @@ class Plugin:
             return
         try:
             wire = self._options.wire
-            network = listed.as_network(self._options.name, wire.mtu, wire.multicast)
+            network = listed.as_network(self._options.name, wire.mtu, wire.multicast, wire.ipv6)
             if self._isolated is not None:
                 network = self._isolated.link_listed(listed, network)
             self._networks.add(network)

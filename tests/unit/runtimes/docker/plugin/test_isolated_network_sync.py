@@ -31,6 +31,7 @@ TWO = PeerName(2)
 class Here:
     """The daemon's side of networks."""
 
+    ipv6_by_default = True
     own_name = "02:00:00:00:00:01"
 
     def __init__(self) -> None:
