@@ -10,10 +10,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
-from tulle.advice import DAEMON_PODS, by_place
 from tulle.api.unix_http import DEFAULT_SOCKET, MAX_URL, URL_TOO_LONG, send_request
 from tulle.errors import UserError
 from tulle.host.system_calls import pidfd_open
+from tulle.kubernetes_remedies import DAEMON_PODS
 
 TIMEOUT = 30.0
 """Timeout in seconds, except for requests that may wait without limit."""
@@ -158,7 +158,8 @@ class Client:
             advice = "start it with `tulle up`; a new host needs `tulle init` or `tulle join`"
             if self._command != "tulle":
                 advice = f"start it with `{self._command} launch`, or `systemctl start tulle` for a service"
-            advice = by_place(advice, f"the log of its pod says why: see {DAEMON_PODS}")
+            if in_daemon_pod():
+                advice = f"the log of its pod says why: see {DAEMON_PODS}"
             return NotRunning(f"the daemon is not running (nothing answers on {self.path}); {advice}")
         if isinstance(error, PermissionError):
             return UserError(
@@ -170,3 +171,8 @@ class Client:
         if isinstance(error, OSError) and error.strerror and not isinstance(error, ConnectionError):
             return UserError(f"cannot connect to the daemon at {self.path}: {error.strerror.lower()}")
         return UserError("the daemon exited or failed before it answered; see its log")
+
+
+def in_daemon_pod() -> bool:
+    """Whether this command runs in a pod of tulle's DaemonSet."""
+    return os.environ.get("TULLE_KUBERNETES", "").lower() in ("1", "true", "yes", "on")

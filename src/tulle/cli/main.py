@@ -23,11 +23,9 @@ def main() -> None:
 
         status = plain_status(sys.argv[0], sys.argv[1:])
         if status is None:
-            from tulle.advice import set_on_node
             from tulle.cli.command_line import run
             from tulle.cli.program_name import personality_of
 
-            set_on_node(os.environ.get("TULLE_KUBERNETES", "").lower() in ("1", "true", "yes", "on"))
             gc.freeze()
             gc.enable()
             status = run(personality_of(sys.argv[0]), sys.argv[1:])

@@ -10,8 +10,7 @@ from typing import Any
 
 import click
 
-from tulle.advice import DELETE_NODE, by_place
-from tulle.api.client import Client
+from tulle.api.client import Client, in_daemon_pod
 from tulle.api.validation import check_target
 from tulle.cli.program_name import WEAVE
 from tulle.cli.progress import explain_delay
@@ -29,6 +28,7 @@ from tulle.cli.session import (
     say_table,
 )
 from tulle.errors import UserError
+from tulle.kubernetes_remedies import DELETE_NODE
 from tulle.mesh.peer_addresses import parse_target
 from tulle.mesh.peername import called
 
@@ -273,7 +273,7 @@ def _checked_hosts(client: Client, peers: Sequence[str]) -> list[str]:
             which = f"several hosts are called {peer}" if hosts else f"there is no host {peer!r}"
             raise UserError(f"{which}; `status ipam` lists all with their names. Nothing was changed")
         if hosts[0] == report["Router"]["Name"]:
-            how = by_place("`cluster leave` removes", f"{DELETE_NODE} remove")
+            how = f"{DELETE_NODE} remove" if in_daemon_pod() else "`cluster leave` removes"
             raise UserError(f"{peer} is this host, which only {how}. Nothing was changed")
         found.setdefault(hosts[0], peer)
     return [*found.values()]

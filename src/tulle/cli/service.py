@@ -17,7 +17,7 @@ from pathlib import Path
 import click
 
 from tulle import __version__
-from tulle.advice import DAEMON_PODS, by_place
+from tulle.api.client import in_daemon_pod
 from tulle.api.unix_http import DEFAULT_SOCKET
 from tulle.cli.admission import UNAUTHENTICATED, wait_for_admission
 from tulle.cli.flags import shared_options
@@ -36,6 +36,7 @@ from tulle.cli.settings_file import PASSWORD, SETTINGS, is_set, read_settings
 from tulle.errors import UserError
 from tulle.host import safeguards
 from tulle.host.atomic_files import write_private
+from tulle.kubernetes_remedies import DAEMON_PODS
 
 SYSTEMD = Path("/run/systemd/system")
 """Exists if systemd runs."""
@@ -116,12 +117,11 @@ def install(
         raise click.UsageError(str(error)) from None
     need_root("enable")
     if not SYSTEMD.exists():
+        if in_daemon_pod():
+            raise UserError(f"on a Kubernetes node, the DaemonSet starts the daemon; see {DAEMON_PODS}")
         raise UserError(
-            by_place(
-                "this machine does not use systemd: `tulle init` or `tulle join` starts a new host; after"
-                " that, use `tulle daemon run`, or let your supervisor run `tulle daemon run --foreground`",
-                f"on a Kubernetes node, the DaemonSet starts the daemon; see {DAEMON_PODS}",
-            )
+            "this machine does not use systemd: `tulle init` or `tulle join` starts a new host; after"
+            " that, use `tulle daemon run`, or let your supervisor run `tulle daemon run --foreground`"
         )
     changes = _changed_settings(peers, cni, invitation, given)
     _checked_settings(changes)

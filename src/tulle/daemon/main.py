@@ -13,7 +13,6 @@ from functools import partial
 from logging.handlers import RotatingFileHandler
 from typing import Any
 
-from tulle.advice import set_on_node
 from tulle.config.options import LaunchOptions, parse_options
 from tulle.daemon.journald import formatter_for
 from tulle.daemon.log_limit import LogLimit
@@ -43,7 +42,6 @@ def main() -> int:
         options = parse_options(flags)
     except UserError as error:
         return _fail(str(error), 2)
-    set_on_node(options.kubernetes)
     _set_up_logging(options, background)
     for library in ("asyncio", "aiohttp"):  # at debug level they log a traceback for every malformed request
         logging.getLogger(library).setLevel(max(logging.INFO, logging.getLogger().level))

@@ -10,7 +10,6 @@ from random import Random
 
 import msgspec
 
-from tulle.advice import RESET_NODE, by_place
 from tulle.errors import UserError
 from tulle.host_keys.admission_chain import chain
 from tulle.host_keys.admitted_by import Origin, origins
@@ -41,6 +40,7 @@ from tulle.host_keys.statement_contents import (
 )
 from tulle.host_keys.statement_store import StatementStore
 from tulle.instant import Instant
+from tulle.kubernetes_remedies import RESET_NODE
 from tulle.mesh.channel import Keys, Merged, Outgoing
 from tulle.mesh.peername import PeerName, format_name
 
@@ -57,27 +57,11 @@ NOT_JOINED = (
 )
 
 
-def _old_password() -> str:
-    move = by_place(". To move this host to another cluster, run `tulle cluster leave` first", "")
-    return (
-        "the password that this host was launched with is not the current one and is ignored: the host is"
-        " known by its key. To change the password of all hosts, run `tulle cluster rotate --password-file"
-        f" FILE`{move}"
-    )
-
-
-def _readmit() -> str:
-    return by_place(
-        "to admit it again, run `tulle cluster leave --force` on it, and join it with the current password or"
-        " a join token",
-        f"to admit a node again, {RESET_NODE}",
-    )
-
-
 class ThisHost(msgspec.Struct, frozen=True):
     """``password``: the password given at launch; None: the host joined with a join token.
 
     ``joins``: it was launched to connect to others, which were there before.
+    ``kubernetes``: it is a Kubernetes node, where remedies differ.
     """
 
     key: HostKey
@@ -86,6 +70,25 @@ class ThisHost(msgspec.Struct, frozen=True):
     password: bytes | None
     invitation: Invitation | None = None
     joins: bool = False
+    kubernetes: bool = False
+
+
+def _old_password(me: ThisHost) -> str:
+    move = "" if me.kubernetes else ". To move this host to another cluster, run `tulle cluster leave` first"
+    return (
+        "the password that this host was launched with is not the current one and is ignored: the host is"
+        " known by its key. To change the password of all hosts, run `tulle cluster rotate --password-file"
+        f" FILE`{move}"
+    )
+
+
+def _readmit(me: ThisHost) -> str:
+    if me.kubernetes:
+        return f"to admit a node again, {RESET_NODE}"
+    return (
+        "to admit it again, run `tulle cluster leave --force` on it, and join it with the current password or"
+        " a join token"
+    )
 
 
 class MembersChannel:
@@ -116,7 +119,7 @@ class MembersChannel:
         if me.invitation is not None and me.invitation.key not in self.view.sets.known:
             self.admit(me.invitation.inviter, me.invitation.key)
         if me.password is not None and self.view.password is not None and me.password != self.password:
-            self._store.log("info", _old_password())
+            self._store.log("info", _old_password(me))
 
     @property
     def view(self) -> View:
@@ -163,7 +166,7 @@ class MembersChannel:
         own = self.own.public
         if self.is_revoked(own):
             return (
-                f"this host was revoked by {self._revoker(own)}: {_readmit()}. Until then other hosts"
+                f"this host was revoked by {self._revoker(own)}: {_readmit(self._me)}. Until then other hosts"
                 f" refuse it{self._answer}"
             )
         if own in self.view.present or self._left:
@@ -177,12 +180,14 @@ class MembersChannel:
         """Why a host with this peer ID and key may not connect; "" if it may."""
         view = self.view
         if key in view.sets.revoked:
-            return f"{self._store.label(key)} was revoked by {self._revoker(key)}: {_readmit()}"
+            return f"{self._store.label(key)} was revoked by {self._revoker(key)}: {_readmit(self._me)}"
         self._damaged_revocations = {
             place for place in self._damaged_revocations if place not in self._store.statements.all
         }
         if any(place.slot == key for place in self._damaged_revocations):
-            return f"{self._store.label(key)} was revoked, according to a damaged record: {_readmit()}"
+            return (
+                f"{self._store.label(key)} was revoked, according to a damaged record: {_readmit(self._me)}"
+            )
         host = view.descriptions.get(key)
         if host is not None and host.name != name and host.name in self._passwords.peers:
             return (
@@ -193,7 +198,7 @@ class MembersChannel:
         known, rank = view.keys.get(name, key), self._store.seniority.rank
         if known == key or rank(key) < rank(known):
             return ""
-        reset = by_place("run `tulle cluster leave` on the copy", RESET_NODE)
+        reset = RESET_NODE if self._me.kubernetes else "run `tulle cluster leave` on the copy"
         return (
             f"the name {format_name(name)} belongs to a host with the key {fingerprint(known)}, and this one"
             f" has {fingerprint(key)}. If it is a copy of that host, {reset}."

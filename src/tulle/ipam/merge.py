@@ -15,7 +15,7 @@ break such ties differently (Weave Net).
 from dataclasses import replace
 from typing import NamedTuple
 
-from tulle.ipam.required_settings import other_bootstrap, other_range
+from tulle.ipam.required_settings import OTHER_BOOTSTRAP, other_range
 from tulle.ipam.ring import MAX_ENTRIES, Entry, Ring
 
 
@@ -35,7 +35,7 @@ def check_compatible(mine: Ring, theirs: Ring) -> None:
     if mine.range != theirs.range:
         raise RingMismatch(other_range(mine.range, theirs.range))
     if mine.seeds and theirs.seeds and mine.seeds != theirs.seeds:
-        raise RingMismatch(other_bootstrap())
+        raise RingMismatch(OTHER_BOOTSTRAP)
 
 
 def repairing_merge(mine: Ring, theirs: Ring) -> Repaired:

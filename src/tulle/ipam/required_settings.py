@@ -7,7 +7,6 @@ their rings can never be merged. So they refuse each other in the handshake.
 from hashlib import blake2b
 from ipaddress import IPv4Address, summarize_address_range
 
-from tulle.advice import RESET_NODE, by_place
 from tulle.ipam.ring import Range, Ring
 from tulle.mesh.links.required_settings import RequiredSetting
 
@@ -18,16 +17,11 @@ OTHER_RANGE = (
     "its address range is {theirs} but ours is {ours}: the two hosts were started with different ranges;"
     " restart the wrong one with the same --ipalloc-range as the others"
 )
-
-
-def other_bootstrap() -> str:
-    """The error message for a ring with different seeds."""
-    remedy = by_place(
-        "`tulle join HOST` moves a host that is alone to the other cluster, with its containers; otherwise"
-        " `tulle cluster leave` those of one",
-        f"If `tulle status` on a node says that its IPAM ring does not fit, {RESET_NODE}",
-    )
-    return f"its address range was divided separately from ours: both clusters began alone. {remedy}"
+OTHER_BOOTSTRAP = (
+    "its address range was divided separately from ours: both clusters began alone. `tulle join HOST` moves a"
+    " host that is alone to the other cluster, with its containers; otherwise `tulle cluster leave` those of"
+    " one. On Kubernetes, see `tulle status` on each node"
+)
 
 
 def required_settings(ring: Ring) -> tuple[RequiredSetting, ...]:
@@ -36,7 +30,7 @@ def required_settings(ring: Ring) -> tuple[RequiredSetting, ...]:
     of_range = RequiredSetting(RANGE_FEATURE, ours, OTHER_RANGE.replace("{ours}", ours))
     if not ring.seeds:
         return (of_range,)
-    return of_range, RequiredSetting(BOOTSTRAP_FEATURE, _digest(ring), other_bootstrap())
+    return of_range, RequiredSetting(BOOTSTRAP_FEATURE, _digest(ring), OTHER_BOOTSTRAP)
 
 
 def other_range(mine: Range, theirs: Range) -> str:

@@ -1,10 +1,10 @@
 """Continues from the stored state after a restart."""
 
-from tulle.advice import RESET_NODE, by_place
 from tulle.ipam.config import IpamConfig, Seed
 from tulle.ipam.journal import Journal
 from tulle.ipam.owned_ranges import OwnedRanges
 from tulle.ipam.stored_addresses import RING, RING_KEY, Restored
+from tulle.kubernetes_remedies import RESET_NODE
 from tulle.mesh.peername import UNKNOWN_PEER, format_name
 
 
@@ -18,7 +18,7 @@ def resume(previous: Restored, config: IpamConfig, owned: OwnedRanges, journal: 
         journal.log("error", problem)
     stored = previous.ring
     if previous.ring_unreadable:
-        reset = by_place("run `tulle cluster leave` and `tulle init`", RESET_NODE)
+        reset = f"run `tulle cluster leave` and `tulle init` (Kubernetes: {RESET_NODE})"
         journal.log(
             "error",
             "the stored division of the address range cannot be read: addresses are allocated again after a"

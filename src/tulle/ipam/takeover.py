@@ -24,12 +24,12 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from tulle.advice import DELETE_NODE, by_place
 from tulle.errors import UserError
 from tulle.instant import Instant
 from tulle.ipam.journal import Journal
 from tulle.ipam.owned_ranges import OwnedRanges
 from tulle.ipam.ring import Range
+from tulle.kubernetes_remedies import DELETE_NODE
 from tulle.mesh.peername import PeerName
 
 OTHERS_TIMEOUT = 1.0
@@ -90,7 +90,7 @@ class Takeovers:
     def start(self, ticket: int, peer: PeerName, force: bool, now: Instant) -> None:
         """Begin; the response comes through the journal."""
         if peer == self._owned.me:
-            how = by_place("`tulle cluster leave` on it", DELETE_NODE)
+            how = f"`tulle cluster leave` on it (Kubernetes: {DELETE_NODE})"
             self._journal.refuse(ticket, UserError(f"this host cannot remove itself; use {how}"))
             return
         if self._closed is not None:
@@ -111,7 +111,7 @@ class Takeovers:
             return ""
         who = self._label(peer)
         if peer in self._reachable:
-            how = by_place("run `tulle cluster leave` there", f"remove a node with {DELETE_NODE}")
+            how = f"run `tulle cluster leave` there (Kubernetes: {DELETE_NODE})"
             return (
                 f"{who} is reachable now, so its addresses are in use: {how}, or,"
                 " if another host pretends to be it, add --force"

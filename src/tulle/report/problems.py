@@ -3,7 +3,7 @@
 from collections import Counter
 from ipaddress import IPv4Address, IPv4Network
 
-from tulle.advice import DAEMON_PODS, by_place
+from tulle.kubernetes_remedies import DAEMON_PODS
 from tulle.mesh.config import FULL_MESH_LIMIT
 from tulle.mesh.views import DialFailure
 from tulle.mtu import fitting_mtu
@@ -177,7 +177,9 @@ def _about_connections(report: Report) -> list[Problem]:
                 connection.failure == DialFailure.REJECTED or connection.peer in report.router.awaited
                 for connection in group
             ]
-            remedy = by_place("" if all(returning) else gone, f"{DAEMON_PODS} shows the daemons")
+            remedy = "" if all(returning) else gone
+            if report.kubernetes:
+                remedy = f"{DAEMON_PODS} shows the daemons"
             facts = f"{len(group)} {noun} {outlook}{_main_reason(reasons)}"
             problems.append(Problem(code, facts, remedy, _peers(group)))
     return problems + about_paths(report)
@@ -396,7 +398,7 @@ def _missing(report: Report, ipam: IpamReport, share: Share, unique: bool) -> Pr
     failed = [connection for connection in report.router.connections if connection.peer == share.peer]
     rejected = next((connection for connection in failed if connection.failure == DialFailure.REJECTED), None)
     reason = next((f" ({connection.reason})" for connection in failed if connection.reason), "")
-    start = by_place("Start it with `tulle up`", f"For a node, see {DAEMON_PODS}")
+    start = f"For a node, see {DAEMON_PODS}" if report.kubernetes else "Start it with `tulle up`"
     if unique and any(
         unreachable.name == share.peer and unreachable.forwarding for unreachable in report.router.unreachable
     ):

@@ -430,6 +430,7 @@ class Report(_Shape, frozen=True, kw_only=True):
     - ``containers``, ``docker``, ``pid``, ``network_traffic``, and ``started`` (RFC 3339).
     - ``mtu``: the containers' MTU.
     - ``members``: the hosts with a key.
+    - ``kubernetes``: whether this host is a Kubernetes node, where remedies differ.
     - ``problems``: all current problems.
     - ``warnings``: the text of the problems that cannot be derived from the other keys.
     - ``repairs``: how often something that other processes changed on this host was restored, by kind.
@@ -454,6 +455,7 @@ class Report(_Shape, frozen=True, kw_only=True):
     mtu: int = field(name="MTU", default=0)
     container_ipv6: str = field(name="ContainerIPv6", default="always")
     started: str = ""
+    kubernetes: bool = False
     problems: list[ProblemReport] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     repairs: dict[str, int] = field(default_factory=dict)

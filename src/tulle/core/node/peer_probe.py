@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 from enum import Enum, auto
 
-from tulle.advice import DELETE_NODE, by_place
+from tulle.kubernetes_remedies import DELETE_NODE
 from tulle.mesh.mesh_events import Address
 from tulle.mesh.peer_addresses import format_address
 
@@ -45,14 +45,13 @@ def describe_probe(address: Address | None, state: PortState) -> str:
     if address is None:
         return "Its last address is not known."
     where = format_address(address)
-    on_node = f"If it is a node, use {DELETE_NODE} instead."
+    on_node = f"For a Kubernetes node, use {DELETE_NODE}."
     match state:
         case PortState.OPEN:
             leave = "Only if `tulle status -v` there shows this ID, run `tulle cluster leave` there instead."
-            remedy = by_place(leave, on_node)
-            return f"A process listens at {where}, but has not connected with this peer ID. {remedy}"
+            return f"A process listens at {where}, but has not connected with this peer ID. {leave} {on_node}"
         case PortState.CLOSED:
             leave = "If it is still that host, run `tulle up` and then `tulle cluster leave` there instead."
-            return f"A machine answers at {where}, but no daemon. {by_place(leave, on_node)}"
+            return f"A machine answers at {where}, but no daemon. {leave} {on_node}"
         case PortState.SILENT:
             return f"Nothing answers at {where}."

@@ -9,7 +9,6 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from tulle.advice import DELETE_NODE
 from tulle.api.responses import text
 from tulle.core.core import Core
 from tulle.core.feature import Feature, Routes
@@ -25,6 +24,7 @@ from tulle.features.kubernetes.policy_peers import PolicyPeers
 from tulle.features.kubernetes.runtime import Runtime
 from tulle.host.checks import Check
 from tulle.host.firewall.pods import remove_policy_tables
+from tulle.kubernetes_remedies import DELETE_NODE
 from tulle.networks.endpoints import Change, Endpoint
 from tulle.problems import Code, Problem
 from tulle.resources.channel import Gateway

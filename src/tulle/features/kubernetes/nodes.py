@@ -9,7 +9,6 @@ import logging
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Set
 
-from tulle.advice import RESET_NODE
 from tulle.api.validation import check_target
 from tulle.config.options import DUAL_STACK
 from tulle.core.core import Core
@@ -20,6 +19,7 @@ from tulle.features.kubernetes.client import NODES, Client, Watch
 from tulle.host.checks import Check
 from tulle.ipam.merge import RingMismatch, repairing_merge
 from tulle.ipam.ring import Ring
+from tulle.kubernetes_remedies import RESET_NODE
 from tulle.mesh.peer_addresses import parse_ip_address
 from tulle.mesh.peername import PeerName, format_name
 from tulle.names.short_names import some_of

@@ -7,12 +7,12 @@ from itertools import takewhile
 
 import msgspec
 
-from tulle.advice import DAEMON_PODS, RESET_NODE, by_place
 from tulle.core.node.rpc import Rpc
 from tulle.errors import UserError
 from tulle.host.firewall.drops import find_drops
 from tulle.host.probes import packets
 from tulle.host.threads import run_in_new_thread
+from tulle.kubernetes_remedies import DAEMON_PODS, RESET_NODE
 from tulle.mesh.mesh import Mesh
 from tulle.mesh.mesh_events import Address
 from tulle.mesh.peername import format_name, parse_name
@@ -104,7 +104,7 @@ class Hops:
         if out is not None:
             name = there if out == peer else here
             problem = f"{name} was expelled from the cluster with `host revoke`"
-            reset = by_place(f"run `tulle cluster leave --force` on {name}", RESET_NODE)
+            reset = RESET_NODE if report.kubernetes else f"run `tulle cluster leave --force` on {name}"
             before = f"{reset}, and " if states[out] == "revoked" else ""
             advice = f"if {name} should return, {before}launch it with the current password or a join token"
         elif rejected:
@@ -137,7 +137,7 @@ class Hops:
 def _start(report: Report, host: str) -> str:
     """How to start the daemon of a host. Where hosts have keys, none can run Weave Net."""
     on_host = f"run `tulle up` on {host}" + ("" if report.members else ", or `weave launch` for Weave Net")
-    return by_place(on_host, f"if {host} is a node, see {DAEMON_PODS}")
+    return f"if {host} is a node, see {DAEMON_PODS}" if report.kubernetes else on_host
 
 
 async def _knock(address: Address) -> tuple[bool, PortAnswer]:

@@ -10,11 +10,11 @@ from ipaddress import IPv4Address, IPv6Address
 
 import msgspec
 
-from tulle.advice import DAEMON_PODS, by_place
 from tulle.api.validation import parse_port
 from tulle.core.containers.lookup import has_name
 from tulle.features.trace.rpc import TraceRpc
 from tulle.host.containers import naming
+from tulle.kubernetes_remedies import DAEMON_PODS
 from tulle.mesh.peer_addresses import parse_ip_address, split_port
 from tulle.mesh.peername import called, format_name
 from tulle.names.catalog import Kind, Owner, encode_name
@@ -189,9 +189,10 @@ def _owner(report: Report, text: str) -> Location | None:
 def _alone(report: Report) -> Hop:
     """Hosts that were launched without a peer each form a cluster of their own."""
     here = report.router.nick_name
-    advice = by_place(
-        f"if there are others, run `tulle join HOST` on {here}, with the address of one of them",
-        f"if there are other nodes, see {DAEMON_PODS}",
+    advice = (
+        f"if there are other nodes, see {DAEMON_PODS}"
+        if report.kubernetes
+        else f"if there are others, run `tulle join HOST` on {here}, with the address of one of them"
     )
     return Hop(at=here, to="other hosts", problem=f"{here} is the only host of its network", advice=advice)
 
