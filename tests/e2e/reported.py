@@ -46,7 +46,7 @@ def saved_peers(host: Host) -> int:
 def forget_peers(host: Host) -> None:
     """As if a host without a daemon had stopped soon after it had met the others."""
     with closing(sqlite3.connect(host.state / "tulle.db")) as state, state:
-        state.execute("DELETE FROM records WHERE kind = 'node' AND key = 'peers'")
+        state.execute("DELETE FROM records WHERE kind = 'node' AND key IN ('peers', 'address-book')")
 
 
 class Observed:

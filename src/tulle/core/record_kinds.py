@@ -20,7 +20,7 @@ from tulle.ipam import stored_addresses
 from tulle.mesh.peername import UNKNOWN_PEER
 from tulle.names import stored_names
 from tulle.networks import stored_networks
-from tulle.node.records import restored_short_id
+from tulle.node.records import ADDRESS_BOOK, BookRow, restored_short_id
 from tulle.resources import channel as settings
 
 
@@ -87,6 +87,7 @@ CORE_KINDS = (
         key="peers",
         of_cluster=True,
     ),
+    RecordKind("node", json_of(list[BookRow]), FROM_OTHERS, key=ADDRESS_BOOK, of_cluster=True),
     RecordKind(stored_addresses.HELD, _is_ipam_state, "running containers keep their addresses"),
     RecordKind(stored_addresses.RING, _is_ipam_state, FROM_OTHERS, of_cluster=True, substitute=unchanged),
     RecordKind(stored_addresses.VOTE, _is_ipam_state, of_cluster=True),

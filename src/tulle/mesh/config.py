@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from ipaddress import IPv4Network, IPv6Network, ip_address
 
-from tulle.mesh.mesh_events import Address
+from tulle.mesh.mesh_events import Address, HostAddresses
 from tulle.mesh.peername import PeerName
 
 DEFAULT_PORT = 6783
@@ -22,7 +22,8 @@ class MeshConfig:
     - ``discovery``: also connect to peers that are known only from gossip.
     - ``full_mesh_limit``: the number of hosts up to which discovery connects to all (``dialing.link_plan``).
     - ``trusted_subnets``: where frames are not encrypted if the other end agrees.
-    - ``known_peers``: addresses of peers from the previous run.
+    - ``known_peers``: the addresses of the previous run's links, which are restored.
+    - ``address_book``: the addresses of all hosts from the previous run.
     - ``host_key``: the public key of this host, empty if it has none.
     - ``cluster_options``: the value of the feature ``OPTIONS``; empty: it is not sent.
     """
@@ -41,6 +42,7 @@ class MeshConfig:
     host_key: bytes = b""
     cluster_options: str = ""
     full_mesh_limit: int = FULL_MESH_LIMIT
+    address_book: Mapping[PeerName, HostAddresses] = field(default_factory=dict)
 
     def trusts(self, ip: str) -> bool:
         """Whether this address is in a trusted subnet."""

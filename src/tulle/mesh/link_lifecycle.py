@@ -267,13 +267,13 @@ class LinkLifecycle:
             raise
 
     def _check_known(self, link: Link, theirs: PeerHello) -> None:
-        if not link.outbound or self._connector.is_configured(link.remote):
+        """A search must not merge two clusters, if a lost host's address has passed to another cluster."""
+        if self._connector.is_known(theirs.name):
             return
-        if self._connector.expects_at(theirs.name, link.remote):
-            return
-        known = self._topology.peers.get(theirs.name)
-        if known is None:
+        if link.outbound and not self._connector.is_configured(link.remote):
             raise Unacceptable(f"{format_name(theirs.name)} at this discovered address is not a known peer")
+        if not link.outbound and theirs.seeks not in (None, self._config.name):
+            raise Unacceptable(f"{format_name(self._config.name)} is there, not the peer that was looked for")
 
     def _check_expected(self, link: Link, theirs: PeerHello) -> None:
         """Refuse a connection that was meant for another peer, if there is already a link to the peer that it
@@ -446,7 +446,7 @@ class LinkLifecycle:
         """Update the state of the dialled address after its connection has closed."""
         self._connector.refresh_soon(now)
         if reason == IDLE and link.peer is not None:
-            self._connector.link_retired(link.peer)
+            self._connector.book.retire_link(link.peer)
         elif was_up and not link.outbound and link.peer is not None and reason != DUPLICATE:
             self._connector.lost_inbound(link.peer, reason, failure)
         dial_target = self._connector.dial_target(link.remote) if link.outbound else None

@@ -13,7 +13,6 @@ from tulle.instant import Instant
 from tulle.mesh.channel import Channel
 from tulle.mesh.config import MeshConfig
 from tulle.mesh.dialing.connector import Connector
-from tulle.mesh.dialing.link_plan import Need
 from tulle.mesh.gossip.router import GossipRouter
 from tulle.mesh.inbound import Content, Inbound
 from tulle.mesh.link_lifecycle import DUPLICATE, IDLE, LinkLifecycle, SessionFactory
@@ -23,7 +22,7 @@ from tulle.mesh.links.problems import ProblemKind, Problems
 from tulle.mesh.links.required_settings import RequiredSetting
 from tulle.mesh.links.send_queue import StatePart
 from tulle.mesh.links.table import LinkTable
-from tulle.mesh.mesh_events import Address, CloseLink, LinkId, Log, MeshEvent, Writable
+from tulle.mesh.mesh_events import Address, CloseLink, HostAddresses, LinkId, Log, MeshEvent, Writable
 from tulle.mesh.peer_addresses import format_address, source
 from tulle.mesh.peer_summary import PeerSummary
 from tulle.mesh.peername import PeerName
@@ -87,7 +86,7 @@ class Mesh:
             send_description=topology_gossip.send_now,
             is_partial_mesh=lambda: self.is_partial,
         )
-        self._connector = Connector(config, rng, self._topology, self._links, emit)
+        self._connector = Connector(config, rng, self._topology, self.routes, self._links, emit)
         self._topology_updates = TopologyUpdates(
             self._topology,
             self.routes,
@@ -139,7 +138,7 @@ class Mesh:
 
         The limit on links is checked after the handshake, so that the other end learns the reason.
         """
-        newcomer, is_known = source(remote[0]), lambda: self._connector.knows(remote[0])
+        newcomer, is_known = source(remote[0]), lambda: remote[0] in self.host_addresses()
         unfinished = self._unfinished_by_source()
         excess = _excess(newcomer, unfinished, is_known)
         if excess == newcomer or not self._accept_limit.take(newcomer, is_known, now.mono):
@@ -152,7 +151,7 @@ class Mesh:
 
     def dialled(self, link: LinkId, target: Address, local: Address, now: Instant) -> None:
         """A Dial succeeded."""
-        if self._connector.is_overtaken(target, now):
+        if self._connector.is_redundant(target, now):
             self._events.append(CloseLink(link, DUPLICATE))
             return
         opened = self._lifecycle.open(link, target, local, True, now)
@@ -296,8 +295,8 @@ class Mesh:
         """
         self._connector.set_discovered_address(peer, address, now)
 
-    def set_announced(self, announced: Mapping[PeerName, tuple[Address, ...]], now: Instant) -> None:
-        """Set the addresses that other peers have announced, for connections to them."""
+    def set_announced(self, announced: Mapping[PeerName, HostAddresses], now: Instant) -> None:
+        """Set the addresses that peers have announced, including this host."""
         self._connector.set_announced(announced, now)
 
     def set_directly_reachable(self, peers: Set[PeerName], now: Instant) -> None:
@@ -321,6 +320,7 @@ class Mesh:
         self._topology_updates.maintenance.hold_down = hold_down
         extra_delay = _MESSAGES_IN_A_ROW * patience
         self._lifecycle.extra_delay = self._connector.extra_delay = extra_delay
+        self._connector.search.extra_delay = patience
         self._gossip.set_extra_delay(extra_delay)
 
     @property
@@ -329,7 +329,7 @@ class Mesh:
         return self._lifecycle.extra_delay
 
     def forget_peer(self, peer: PeerName) -> None:
-        """This peer was removed from the cluster: do not dial it after a restart."""
+        """This peer was removed from the cluster: do not search for it."""
         self._connector.forget_peer(peer)
 
     def peer_left(self, peer: PeerName) -> None:
@@ -401,12 +401,12 @@ class Mesh:
         return self._connector.views()
 
     def address_of(self, name: PeerName) -> Address | None:
-        """The last known address of this peer, from our link or, in a partial mesh, from other links."""
-        return self.link_address_of(name) or self._plan.last_addresses.get(name)
+        """The last known address of this peer, from our link or from the links of other hosts."""
+        return self._connector.book.address_of(name)
 
     def link_address_of(self, name: PeerName) -> Address | None:
         """The address of this peer when there last was a link to it, if known."""
-        return self._connector.last_address(name)
+        return self._connector.book.last_links.get(name)
 
     def host_responds(self, peer: PeerName) -> bool:
         """Whether the host of a peer without a link responded to the last connection attempt."""
@@ -454,7 +454,7 @@ class Mesh:
 
     def needs_link(self, peer: PeerName) -> bool:
         """Whether this host should reach this peer directly. If not, it will when there is traffic."""
-        return self._plan.need(peer) is Need.LINK
+        return self._plan.wants_link(peer)
 
     def natives(self) -> frozenset[PeerName]:
         """The neighbours that run tulle."""
@@ -487,7 +487,7 @@ class Mesh:
 
     def _close_idle_links(self, now: Instant) -> None:
         self._review_at = now.mono + REVIEW_SECONDS
-        if self._plan.review(self.routes.unicast.keys(), now.mono):
+        if self._plan.review(now.mono):
             self._connector.refresh_soon(now)
         self._close_all(self._plan.surplus_links(self.links_in_use, now.mono), IDLE, now)
 

@@ -112,6 +112,25 @@ class ShortIdChanged(msgspec.Struct, frozen=True):
     short_id: int
 
 
+class HostAddresses(msgspec.Struct, frozen=True):
+    """A host's entry in the address book, the latest addresses first.
+
+    ``announced``: its own addresses, the first of which is in ``subnet``. ``dialled``: where hosts have
+    connected to it. ``guessed``: where its connections came from, with our own port.
+    """
+
+    announced: tuple[Address, ...] = ()
+    subnet: str = ""
+    dialled: tuple[Address, ...] = ()
+    guessed: tuple[Address, ...] = ()
+
+
+class AddressBookChanged(msgspec.Struct, frozen=True):
+    """The entries to store for the next start; see ``MeshConfig.address_book``."""
+
+    entries: Mapping[PeerName, HostAddresses]
+
+
 class KnownPeersChanged(msgspec.Struct, frozen=True):
     """The addresses to store for the next start; see ``MeshConfig.known_peers``."""
 
@@ -130,5 +149,6 @@ MeshEvent = (
     | PeersGone
     | ShortIdChanged
     | KnownPeersChanged
+    | AddressBookChanged
     | Log
 )

@@ -13,9 +13,10 @@ Time           s      What is kept so long                    Reason
                       only the kernels still use
 ``SILENCE``    60     paths while no echo is answered; after  short underlay outages, and a
                       our own restart, saved names and the    restart of all daemons, take less
-                      search for former neighbours
+                      links of the last run
 ``ABSENCE``    300    every advice to remove the host         machines restart in less
-``SEARCH``     3600   the search for a host that left         no other host may know its address
+``SEARCH``     3600   a lost host's place on the rings, and   longer outages are rare; the search for the
+                      its failed connections in ``status``    host never ends
 =============  =====  ======================================  ==============================================
 
 The sleeve ends with its daemon, so none of this keeps its paths.

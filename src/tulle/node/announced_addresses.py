@@ -1,30 +1,34 @@
-"""Gossips the addresses of hosts that have more than one.
+"""Gossips the addresses and the subnet of each host, for the address book.
 
-The topology lists only addresses that have connections. Without this channel, a multi-homed host could not be
-found on its second underlay when the first fails, or by hosts that are only on the second.
+The topology lists only addresses that have connections. Without this channel, hosts behind one NAT router
+could not find each other, and a multi-homed host could not be found on its second underlay.
 """
 
 import struct
 from collections.abc import Mapping
-from ipaddress import IPv4Address, IPv6Address
+from functools import lru_cache
+from ipaddress import IPv4Address, IPv6Address, ip_network
 
 from tulle.instant import Instant
-from tulle.mesh.mesh_events import Address
+from tulle.mesh.mesh_events import Address, HostAddresses
 from tulle.mesh.peer_addresses import is_ipv6
 from tulle.mesh.peername import PeerName
+from tulle.mesh.topology.topology import MAX_PEERS
 from tulle.networks.ipv6 import PREFIX
 from tulle.node.peer_values import PeerValues
 from tulle.node.reach import Interface, Reach
 
-_VALUE = struct.Struct(">4s16sH4s4s2x")
+_VALUE = struct.Struct(">4s16sH4s4sBx")
 """Up to three IPv4 addresses and one IPv6 address. Before version 0.6, only the first of each were used."""
 _NONE = bytes(_VALUE.size)
 _MAX_IPV4 = 3
+_USUAL_PREFIX = {4: 24, 6: 64}
+"""Replaces the host prefix (/32, /128) with which some clouds configure every interface."""
 
 
 class AnnouncedAddresses(PeerValues):
-    """The channel "tulle-addresses": IPv4 address, IPv6 address, mesh port, two more IPv4 addresses. Hosts
-    with one address announce nothing, and hosts that used to have more announce zeros."""
+    """The channel "tulle-addresses": IPv4 address, IPv6 address, mesh port, two more IPv4 addresses, and
+    the prefix length of the first address. Up to 0.8, that was 0, and a single address was not announced."""
 
     name = "tulle-addresses"
     what = "addresses"
@@ -36,45 +40,52 @@ class AnnouncedAddresses(PeerValues):
         self._has: frozenset[int] = frozenset()
         """The IP versions that this host has."""
         self._seen = -1
-        self.of_others: Mapping[PeerName, tuple[Address, ...]] = {}
-        """The addresses of other hosts, at the last call of ``changed``."""
+        self.by_host: Mapping[PeerName, HostAddresses] = {}
+        """The announcements of all hosts, at the last call of ``changed``."""
 
     def set_own(self, interfaces: Mapping[Interface, Reach], now: Instant) -> None:
         """Set the addresses of this host, the most important of each family first."""
-        reachable = [address.ip for address, reach in interfaces.items() if reach is Reach.NETWORK]
-        outside = [ip for ip in reachable if not _is_nobody(ip)]
-        self._has = frozenset(ip.version for ip in outside)
-        ipv4 = [ip.packed for ip in outside if ip.version == 4][:_MAX_IPV4]
-        ipv6 = [ip.packed for ip in outside if ip.version == 6][:1]
-        first, second, third = [*ipv4, *[bytes(4)] * _MAX_IPV4][:_MAX_IPV4]
-        several = len(ipv4) + len(ipv6) > 1
-        value = _VALUE.pack(first, *ipv6 or [bytes(16)], self._port, second, third) if several else _NONE
+        outside = [at for at, reach in interfaces.items() if reach is Reach.NETWORK and not _is_nobody(at.ip)]
+        self._has = frozenset(address.version for address in outside)
+        value = _encode(outside, self._port) if outside else _NONE
         assert self._own is not None
         self._own = self._own._replace(value=value)
         if value != _NONE or self._me in self._records:
             self._announce(now)
 
     def changed(self) -> bool:
-        """Whether ``of_others`` has changed since the last call."""
+        """Whether ``by_host`` has changed since the last call."""
         if self._seen == self.generation:
             return False
-        self._seen, before = self.generation, self.of_others
-        values = {peer: self.value_of(peer) for peer in self._known if peer != self._me}
-        self.of_others = {
-            peer: addresses for peer, value in values.items() if value and (addresses := _addresses(value))
-        }
-        return self.of_others != before
+        self._seen, before = self.generation, self.by_host
+        decoded = {peer: _decode(value) for peer in self._known if (value := self.value_of(peer))}
+        self.by_host = {peer: entry for peer, entry in decoded.items() if entry.announced}
+        return self.by_host != before
 
     def reachable(self, peer: PeerName) -> list[Address]:
         """A peer's addresses in the IP versions that this host has."""
-        return [at for at in self.of_others.get(peer, ()) if (6 if is_ipv6(at[0]) else 4) in self._has]
+        announced = self.by_host.get(peer, HostAddresses()).announced
+        return [at for at in announced if (6 if is_ipv6(at[0]) else 4) in self._has]
 
 
-def _addresses(value: bytes) -> tuple[Address, ...]:
+def _encode(interfaces: list[Interface], port: int) -> bytes:
+    ipv4 = [address.packed for address in interfaces if address.version == 4]
+    ipv6 = next((address.packed for address in interfaces if address.version == 6), bytes(16))
+    first, second, third = [*ipv4, *[bytes(4)] * _MAX_IPV4][:_MAX_IPV4]
+    subnet = min(interfaces, key=lambda address: address.version).network
+    prefix = _USUAL_PREFIX[subnet.version] if subnet.num_addresses == 1 else subnet.prefixlen
+    return _VALUE.pack(first, ipv6, port, second, third, prefix)
+
+
+@lru_cache(maxsize=MAX_PEERS)  # all values are read again whenever a host comes or goes
+def _decode(value: bytes) -> HostAddresses:
     """The announced addresses that are valid for a host."""
-    first, ipv6, port, second, third = _VALUE.unpack(value)
-    ips = (IPv4Address(first), IPv6Address(ipv6), IPv4Address(second), IPv4Address(third))
-    return tuple((str(ip), port) for ip in ips if port and not _is_nobody(ip))
+    first, ipv6, port, second, third, prefix = _VALUE.unpack(value)
+    candidates = (IPv4Address(first), IPv6Address(ipv6), IPv4Address(second), IPv4Address(third))
+    ips = [ip for ip in candidates if port and not _is_nobody(ip)]
+    has_subnet = ips and 0 < prefix <= ips[0].max_prefixlen
+    subnet = str(ip_network(f"{ips[0]}/{prefix}", strict=False)) if has_subnet else ""
+    return HostAddresses(tuple((str(ip), port) for ip in ips), subnet)
 
 
 def _is_nobody(ip: IPv4Address | IPv6Address) -> bool:

@@ -259,7 +259,7 @@ class NodeDatapath:
     def use_announced_addresses(self, now: Instant) -> None:
         """Try the addresses that others announce, if these have changed."""
         if self._addresses is not None and self._addresses.changed():
-            self._mesh.set_announced(self._addresses.of_others, now)
+            self._mesh.set_announced(self._addresses.by_host, now)
             for link, choice in self.transports.choices.items():
                 if choice.is_cut_off:
                     self._try_announced_addresses(link, now)

@@ -28,6 +28,7 @@ from tulle.host_keys.member_events import FormerMembers, PasswordChanged
 from tulle.instant import Instant
 from tulle.mesh.inbound import Content
 from tulle.mesh.mesh_events import (
+    AddressBookChanged,
     CloseLink,
     Dial,
     KnownPeersChanged,
@@ -55,7 +56,7 @@ from tulle.node.node_events import (
 )
 from tulle.node.parts import Parts
 from tulle.node.reach import Interface, Reach
-from tulle.node.records import known_peers_record, short_id_record
+from tulle.node.records import address_book_record, known_peers_record, short_id_record
 from tulle.node.rpc_channel import RpcChannel
 from tulle.node.shared_state import SharedState
 from tulle.node.write_ahead import Write
@@ -400,6 +401,8 @@ class Node:
                 self._transports.control(link, transport, tag, payload, now)
             case KnownPeersChanged(peers):
                 self.keep(known_peers_record(peers))
+            case AddressBookChanged(entries):
+                self.keep(address_book_record(entries))
             case ShortIdChanged(short_id):
                 self._own_short_id(ShortId(short_id), now)
             case TopologyChanged() if self.mesh.hosts_state == self._hosts_state:
@@ -450,6 +453,9 @@ class Node:
         """Stop dialling hosts that were removed or have left. A host that has returned has a new UID."""
         for peer in self._state.removed_peers():
             self._routing.forget_outage(peer)
+            self.mesh.forget_peer(peer)
+        for peer in self._state.ended_memberships():
+            self.mesh.forget_peer(peer)
         if not self._departures.changed:
             return
         self._departures.changed = False

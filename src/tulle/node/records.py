@@ -1,4 +1,4 @@
-"""The stored records of the node: its short id and its former neighbours."""
+"""The stored records of the node: its short id, its former neighbours and its address book."""
 
 from collections.abc import Iterable, Iterator, Mapping
 
@@ -6,11 +6,14 @@ import msgspec
 
 from tulle.datapath.tables import SHORT_IDS, ShortId
 from tulle.events import Save
-from tulle.mesh.mesh_events import Address
+from tulle.mesh.mesh_events import Address, HostAddresses
 from tulle.mesh.peer_addresses import encode_address, parse_address
 from tulle.mesh.peername import PeerName, format_name, parse_name
 
 _KIND, _KEY, _PEERS = "node", "short-id", "peers"
+ADDRESS_BOOK = "address-book"
+BookRow = tuple[str, list[str], str, list[str], list[str]]
+"""A peer ID and the fields of ``HostAddresses``."""
 _MAX_DIGITS = 4
 
 
@@ -48,3 +51,38 @@ def restored_known_peers(records: Iterable[tuple[str, str, bytes]]) -> dict[Peer
         except ValueError:
             return {}
     return peers
+
+
+def address_book_record(entries: Mapping[PeerName, HostAddresses]) -> Save:
+    """The record of the hosts that the node searches for after a restart."""
+    rows: list[BookRow] = [
+        (
+            format_name(peer),
+            _texts(entry.announced),
+            entry.subnet,
+            _texts(entry.dialled),
+            _texts(entry.guessed),
+        )
+        for peer, entry in entries.items()
+    ]
+    return Save(_KIND, ADDRESS_BOOK, msgspec.json.encode(rows))
+
+
+def restored_address_book(records: Iterable[tuple[str, str, bytes]]) -> dict[PeerName, HostAddresses]:
+    """The stored entries; none if the record is invalid."""
+    value = next(saved_values(records, _KIND, ADDRESS_BOOK), b"[]")
+    try:
+        return {
+            parse_name(name): HostAddresses(_parsed(announced), subnet, _parsed(dialled), _parsed(guessed))
+            for name, announced, subnet, dialled, guessed in msgspec.json.decode(value, type=list[BookRow])
+        }
+    except ValueError:
+        return {}
+
+
+def _texts(addresses: Iterable[Address]) -> list[str]:
+    return list(map(encode_address, addresses))
+
+
+def _parsed(texts: Iterable[str]) -> tuple[Address, ...]:
+    return tuple(filter(None, map(parse_address, texts)))

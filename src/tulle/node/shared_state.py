@@ -52,6 +52,8 @@ class SharedState:
         self._services_seen = -1, -1, -1
         self._ipv6_seen = 0
         self._owners = parts.ipam.ring.owners if parts.ipam else frozenset()
+        self._members = parts.members
+        self._member_keys = parts.members.view.keys if parts.members else {}
         for part in by_peer:
             part.known_peers(mesh.peers())
         if parts.ipam:  # each needs the other, so neither can be an argument of the other's constructor
@@ -150,3 +152,10 @@ class SharedState:
             return frozenset()
         before, self._owners = self._owners, self._ipam.ring.owners
         return before.difference(self._owners, self._mesh.routes.unicast_all)
+
+    def ended_memberships(self) -> Set[PeerName]:
+        """The hosts that have stopped being members since the last call, even if that happened long ago."""
+        if self._members is None or self._members.view.keys is self._member_keys:
+            return frozenset()
+        before, self._member_keys = self._member_keys, self._members.view.keys
+        return before.keys() - self._member_keys.keys()

@@ -23,7 +23,7 @@ from tulle.node.closed_ports import ClosedPorts
 from tulle.node.direct_paths import DirectPaths
 from tulle.node.keys import PublicKeys
 from tulle.node.parts import Parts
-from tulle.node.records import restored_known_peers, restored_short_id
+from tulle.node.records import restored_address_book, restored_known_peers, restored_short_id
 from tulle.node.starting_pods import StartingPods
 from tulle.node.versions import WITHOUT_EBPF, PeerVersions
 from tulle.node.wireguard_direct_paths import WireguardDirectPaths
@@ -66,7 +66,10 @@ def create_parts(
     """All parts of a node. With the last two arguments, the simulator imitates Weave Net peers."""
     name, uid, port, password = config.mesh.name, config.mesh.uid, config.mesh.port, config.mesh.password
     mesh_config = replace(
-        config.mesh, short_id=restored_short_id(records), known_peers=restored_known_peers(records)
+        config.mesh,
+        short_id=restored_short_id(records),
+        known_peers=restored_known_peers(records),
+        address_book=restored_address_book(records),
     )
     mesh = Mesh(mesh_config, rng, keyless_session if members is None else host_key_sessions(members))
     sleeve = SleeveTransport(name, config.mtu, port)

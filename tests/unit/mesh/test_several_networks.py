@@ -3,7 +3,16 @@
 import pytest
 
 from mesh.stage import Stage
-from tulle.mesh.mesh_events import Address, CloseLink, Dial, LinkDown, LinkId, LinkUp, MeshEvent
+from tulle.mesh.mesh_events import (
+    Address,
+    CloseLink,
+    Dial,
+    HostAddresses,
+    LinkDown,
+    LinkId,
+    LinkUp,
+    MeshEvent,
+)
 from tulle.mesh.peername import PeerName
 from tulle.mesh.wire_protocol import Heartbeat
 
@@ -28,7 +37,7 @@ def connected(stage: Stage, target: Address, number: int = 0) -> LinkId:
     stage.pass_time(0)
     link = stage.dialled(target)
     stage.receive_hello(link, 2, number, preference=0)
-    stage.mesh.set_announced({PEER: (PUBLIC, PRIVATE)}, stage.now)
+    stage.mesh.set_announced({PEER: HostAddresses((PUBLIC, PRIVATE))}, stage.now)
     return link
 
 
@@ -84,6 +93,6 @@ def test_an_older_version_is_not_dialled_again() -> None:
     stage.mesh.connect([PUBLIC[0]], False, stage.now)
     stage.pass_time(0)
     stage.receive_hello(stage.dialled(PUBLIC), 2)
-    stage.mesh.set_announced({PEER: (PUBLIC, PRIVATE)}, stage.now)
+    stage.mesh.set_announced({PEER: HostAddresses((PUBLIC, PRIVATE))}, stage.now)
     stage.mesh.connect([PRIVATE[0]], False, stage.now)
     assert dials(stage.pass_time(30)) == []

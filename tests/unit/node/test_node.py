@@ -12,7 +12,7 @@ from tulle.datapath.transport import SendControl, SendFrame
 from tulle.datapath.wireguard import WireguardPeer
 from tulle.errors import StorageError, UserError
 from tulle.ipam.election import ALL_VOTES_TIMEOUT
-from tulle.mesh.dialing.known_peers import SAVE_SECONDS
+from tulle.mesh.dialing.address_book import SAVE_SECONDS
 from tulle.mesh.outages import NOTICE
 from tulle.mesh.peername import PeerName
 from tulle.node.node_events import Frame, UseWireguard

@@ -1,8 +1,8 @@
 """Decides which addresses to connect to, and when.
 
-These are the targets that an operator configured and, with discovery, the addresses of known peers without a
-link. Each has a ``DialTarget`` with its own retry interval. In a large cluster, ``link_plan`` selects among
-both kinds: all hosts are usually configured with the same few targets, or with all hosts.
+These are the targets that an operator configured and, with discovery, those in the ``address_book``. Each has
+a ``DialTarget`` with its own retry interval. ``link_plan`` selects among both kinds, since all hosts are
+usually configured with the same few targets, or with all hosts. ``search`` paces the dials beyond the plan.
 
 A host may be reached at several addresses (``configured_targets``). While the preferred address is
 unreachable, another address is used. Each connection tells the other end how much its address is preferred,
@@ -14,24 +14,27 @@ other's limit on new connections.
 """
 
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence, Set
-from itertools import chain
+from collections.abc import Callable, Mapping, Sequence, Set
+from itertools import chain, islice
 from random import Random
 
 from tulle.instant import Instant
 from tulle.mesh.config import MeshConfig
+from tulle.mesh.dialing.address_book import AddressBook
 from tulle.mesh.dialing.configured_targets import BOTH_FAMILIES, ConfiguredTarget, ConfiguredTargets
-from tulle.mesh.dialing.discovery import Discovery, accepts_connections
-from tulle.mesh.dialing.known_peers import MAX_KNOWN_PEERS, KnownPeers
+from tulle.mesh.dialing.discovery import Discovery
 from tulle.mesh.dialing.link_plan import LinkPlan, Need
+from tulle.mesh.dialing.search import Search
+from tulle.mesh.dialing.sites import outside_ip
 from tulle.mesh.dialing.target import DialTarget
 from tulle.mesh.links.connection import Link
 from tulle.mesh.links.table import LinkTable
-from tulle.mesh.mesh_events import Address, Dial, KnownPeersChanged, MeshEvent, Resolve, TopologyChanged
+from tulle.mesh.mesh_events import Address, Dial, HostAddresses, MeshEvent, Resolve, TopologyChanged
 from tulle.mesh.peer_addresses import format_address, is_ipv6
 from tulle.mesh.peername import PeerName
 from tulle.mesh.token_bucket import TokenBucket
-from tulle.mesh.topology.topology import Topology
+from tulle.mesh.topology.routes import Routes
+from tulle.mesh.topology.topology import MAX_PEERS, Topology
 from tulle.mesh.views import DialFailure, TargetState, TargetView
 
 DIAL_DELAY_SECONDS = 1.0
@@ -43,26 +46,23 @@ IPV4_HEAD_START_SECONDS = 0.05
 """If a host has addresses of both families, IPv6 is used only if it is faster by this time: its packets have
 larger headers, and fewer networks let them through.
 """
-LOST_PEER_DELAY_SECONDS = 10.0
-"""Additional delay for a peer that is not in the topology: hosts that are configured to connect to it go
-first.
-"""
 RESOLVE_SECONDS = 30.0
 """How often a host name is resolved again while there is no link to it."""
 
 _REFRESH_SECONDS = 0.05
 _REFRESH_SECONDS_PER_CONNECTION = 1e-5
-"""Discovery reads all connections in the topology, so it runs less often the more there are."""
+"""A refresh takes longer in a larger topology, so it runs less often there."""
 
 _DIRECT_PATH_DELAY_SECONDS = 240.0
 """Additional retry interval for peers that container frames already reach directly."""
 
 _LOOPBACK = frozenset(("127.0.0.1", "::1"))
 
+MAX_DISCOVERED_TARGETS = 2 * MAX_PEERS
+"""Limits how many addresses other peers can make us dial."""
+
 _DIAL_BURST = 10
 _DIALS_PER_SECOND = 20
-_FALLBACK_INTERVAL = 2.0
-"""Seconds between fallback dials, to all hosts together."""
 
 
 class Connector:
@@ -73,6 +73,7 @@ class Connector:
         config: MeshConfig,
         rng: Random,
         topology: Topology,
+        routes: Routes,
         links: LinkTable,
         emit: Callable[[MeshEvent], None],
     ) -> None:
@@ -81,21 +82,18 @@ class Connector:
         self._topology = topology
         self._links = links
         self._emit = emit
-        self.plan = LinkPlan(config, topology, links)
-        self._discovery = Discovery(topology, config.port)
+        self.book = AddressBook(config, topology)
+        self.plan = LinkPlan(config, topology, routes, links, self.book)
+        self._discovery = Discovery(topology, self.book, config.port)
+        self.search = Search(links, rng)
         self.extra_delay = 0.0
-        """Further seconds before each fallback dial, and for the other end to dial, during overload."""
+        """Further seconds for the other end to dial, during overload."""
         self._planned = self.plan.planned()
         self._configured_peers: Set[PeerName | None] = frozenset()
-        self._fallback_at = math.inf
-        """When the next fallback dial is allowed; infinite while none is needed."""
         self._configured = ConfiguredTargets(config.port)
-        self._discovered: dict[PeerName, Address] = {}
-        self._announced: dict[PeerName, tuple[Address, ...]] = {}
-        """Includes former neighbours, which are also dialled at these addresses."""
         self._reachable_directly: frozenset[PeerName] = frozenset()
-        self._searched: frozenset[Address] = frozenset()
-        self._known_peers = KnownPeers(config.known_peers)
+        self._absent: Set[PeerName] = frozenset()
+        """The hosts that the topology lacked at the last refresh."""
         self._dial_targets: dict[Address, DialTarget] = {}
         self._left: set[PeerName] = set()
         """Former neighbours that have left the cluster."""
@@ -104,6 +102,7 @@ class Connector:
         follow.
         """
         self._refresh_at = math.inf
+        self._check_plan_at = math.inf
         self._dial_limit = TokenBucket(_DIAL_BURST, _DIALS_PER_SECOND)
         self._tick_at = math.inf
 
@@ -120,13 +119,13 @@ class Connector:
     def forget(self, texts: Sequence[str], now: Instant) -> None:
         """Stop connecting to these targets. Open connections stay."""
         for addresses in map(self._configured.remove, texts):
-            self._known_peers.forget(addresses, ())
-            self.plan.end_search(addresses)
+            for peer in self.book.hosts_at(addresses):
+                self.book.remove(peer)
         self._refresh(now)
 
     def forget_peer(self, peer: PeerName) -> None:
         """This peer was removed from the cluster."""
-        self._known_peers.forget((), (peer,))
+        self.book.remove(peer)
         self.plan.forget(peer)
         self._refresh_at = self._tick_at = -math.inf
 
@@ -134,14 +133,6 @@ class Connector:
         """This peer has left the cluster."""
         self._left.add(peer)
         self.forget_peer(peer)
-
-    def link_retired(self, peer: PeerName) -> None:
-        """The link to this peer was closed because it was idle, so a restarted daemon need not restore it."""
-        self._known_peers.forget((), (peer,))
-
-    def last_address(self, peer: PeerName) -> Address | None:
-        """The address of this peer when there last was a link to it."""
-        return self._known_peers.addresses.get(peer)
 
     def expects(self, ip: str) -> bool:
         """Whether the host at this IP address may connect again: it was not removed, and its last handshake
@@ -152,24 +143,12 @@ class Connector:
             for dial_target in self._dial_targets.values()
         ):
             return False
-        known = self._known_peers.addresses
-        named = self._configured.addresses()
-        return len(known) >= MAX_KNOWN_PEERS or any(at[0] == ip for at in (*known.values(), *named))
-
-    def knows(self, ip: str) -> bool:
-        """Whether this is the address of a target, of a peer in the topology, or of a former neighbour."""
-        addresses = chain(
-            self._dial_targets, self._known_peers.addresses.values(), self.plan.last_addresses.values()
-        )
-        return any(known == ip for known, _ in addresses)
+        return any(at[0] == ip for at in chain(self.book.last_links.values(), self._configured.addresses()))
 
     def host_addresses(self) -> frozenset[str]:
-        """The IP addresses of linked peers, of peers in the topology, and of targets."""
+        """The IP addresses of linked peers, of the hosts in the address book, and of targets."""
         linked = [link.remote for link in self._links.up.values()]
-        heard_of = self._discovery.addresses(self._links.up)
-        announced = chain.from_iterable(self._announced.values())
-        known = (*self._dial_targets, *self._known_peers.addresses.values())
-        return frozenset(ip for ip, _ in (*linked, *heard_of, *announced, *known))
+        return self.book.ips() | {ip for ip, _ in (*linked, *self._dial_targets)}
 
     def targets(self) -> list[str]:
         """The configured targets, in order."""
@@ -186,43 +165,34 @@ class Connector:
         """Container traffic found this peer at this address, so it may be possible to dial it. None: no
         longer there.
         """
-        if self._discovered.get(peer) == address:
+        if self.book.direct_paths.get(peer) == address:
             return
         if address is None:
-            del self._discovered[peer]
+            del self.book.direct_paths[peer]
         else:
-            self._discovered[peer] = address
+            self.book.direct_paths[peer] = address
             self._retry_now(address, now)
         self.refresh_soon(now)
 
-    def set_announced(self, announced: Mapping[PeerName, tuple[Address, ...]], now: Instant) -> None:
+    def set_announced(self, announcements: Mapping[PeerName, HostAddresses], now: Instant) -> None:
         """Set the addresses that the peers in the topology have announced."""
-        neighbours = self._known_peers.addresses
-        former = {peer: addresses for peer, addresses in self._announced.items() if peer in neighbours}
-        self._announced = former | dict(announced)
+        moved = {peer for peer, entry in announcements.items() if self.book.note_announced(peer, entry)}
+        for target in self._dial_targets.values():
+            if target.peer in moved and target.expected_peer is not None and not target.busy:
+                target.peer = target.expected_peer  # which may have that address now
         self.refresh_soon(now)
 
     def connected(self, link: Link, now: Instant) -> None:
-        """Store the address of a peer with a new link. For an inbound one, the port is the last known or our
-        own.
-        """
-        peer = link.peer
-        if peer is None:
-            return
-        known = self._known_peers.addresses.get(peer)
-        if link.outbound:
-            address = link.remote
-        elif known is not None and known[0] == link.remote[0]:
-            address = known
-        else:
-            address = (link.remote[0], self._config.port)
-        self._left.discard(peer)
-        self._known_peers.connected(peer, address, now.mono)
-        self._tick_at = min(self._tick_at, self._known_peers.next_deadline())
+        """There is a new link."""
+        assert link.peer is not None
+        self._left.discard(link.peer)
+        self.plan.restoring.discard(link.peer)
+        self.book.note_link(link.peer, link.remote, link.outbound)
+        self.refresh_soon(now)
 
     def lost_inbound(self, peer: PeerName, reason: str, failure: DialFailure) -> None:
         """The inbound connection from this peer has closed."""
-        known = self._known_peers.addresses
+        known = self.book.last_links
         self._last_errors = {name: why for name, why in self._last_errors.items() if name in known} | {
             peer: (reason, failure)
         }
@@ -230,11 +200,9 @@ class Connector:
             if target.peer == peer and not target.busy:
                 target.error, target.failure = reason, failure
 
-    def expects_at(self, peer: PeerName, address: Address) -> bool:
-        """Whether this peer may be at this address although it is not in the topology."""
-        if self.plan.lost_addresses().get(address) == peer:
-            return True
-        return self._known_peers.expects_at(peer, address) or address in self._announced.get(peer, ())
+    def is_known(self, peer: PeerName) -> bool:
+        """Whether this peer belongs to the cluster, even if it is lost."""
+        return peer in self._topology.peers or peer in self.book.entries
 
     def set_directly_reachable(self, peers: Set[PeerName], now: Instant) -> None:
         """Container frames reach these peers without a link, so dialling them is less urgent."""
@@ -249,8 +217,8 @@ class Connector:
     def local_ips_changed(self, ips: Set[str], inside: Set[str], now: Instant) -> None:
         """Our IP addresses changed: retry failed targets and replace stale links. ``inside``: the local
         addresses with no other host behind them."""
-        outside = {is_ipv6(ip) for ip in ips - _LOOPBACK - inside}
-        self._configured.own_families = outside or BOTH_FAMILIES
+        self.search.own_ips = ips - _LOOPBACK - inside
+        self._configured.own_families = set(map(is_ipv6, self.search.own_ips)) or BOTH_FAMILIES
         for target in self._dial_targets.values():
             if target.link is not None and target.link.stale:
                 target.release()
@@ -263,22 +231,29 @@ class Connector:
         """The state of the connection attempts to this address."""
         return self._dial_targets.get(address)
 
-    def is_overtaken(self, address: Address, now: Instant) -> bool:
-        """Whether this new connection is redundant because a connection to the same host over the other IP
-        version was faster. If the faster connection fails, this address is tried again."""
+    def is_redundant(self, address: Address, now: Instant) -> bool:
+        """Whether to close this new connection before its handshake. If needed, it is tried again.
+
+        All pending dials of a sweep succeed together when an outage ends, and a few of them suffice.
+        """
         target = self._dial_targets.get(address)
-        if (
-            target is None
-            or self._is_better(target.address, target.peer)
-            or not any(
-                (link := self._dial_targets[other].link) and not link.stale
-                for other in self._same_host(address)
-            )
-        ):
+        if target is None:
+            return False
+        need = self._need(target)
+        if need is Need.SEARCH and now.mono < self.search.paused_until():
+            target.last_attempt = -math.inf
+        elif need is not Need.NONE and not self._is_overtaken(target):
             return False
         target.superseded(self._rng, now.mono)
         self.refresh_soon(now)
         return True
+
+    def _is_overtaken(self, target: DialTarget) -> bool:
+        """Whether a connection to the same host over the other IP version was faster."""
+        links = (self._dial_targets[other].link for other in self._same_host(target.address))
+        return not self._is_better(target.address, target.peer) and any(
+            link is not None and not link.stale for link in links
+        )
 
     def _same_host(self, address: Address) -> list[Address]:
         """The addresses of the other family at which the same host is dialled."""
@@ -318,7 +293,7 @@ class Connector:
         """Whether a peer without a link responded to the last attempt, which shows that its host is up."""
         alive = (DialFailure.CLOSED, DialFailure.REJECTED)
         return any(
-            dial_target.peer == peer and dial_target.failure in alive
+            dial_target.peer == peer and dial_target.failure in alive and self._is_reported(dial_target)
             for dial_target in self._dial_targets.values()
         )
 
@@ -327,22 +302,23 @@ class Connector:
         target = self._dial_targets.get(address)
         if target is not None and target.busy:
             target.failed(reason, self._rng, now.mono, failure)
-            if failure is DialFailure.CLOSED and target.expected_peer is not None:
-                self._known_peers.refused(target.expected_peer, now.mono)
-                self.plan.end_search((address,))
             if target.expected_peer in self._reachable_directly:
                 target.due += _DIRECT_PATH_DELAY_SECONDS
             self.refresh_soon(now)
 
     def topology_changed(self, now: Instant) -> None:
-        if not self.plan.is_fulfilled:
-            self.refresh_soon(now)
+        """Update the list of targets after a short delay, unless only distant links have changed."""
+        self._check_plan_at = min(self._check_plan_at, now.mono + self._refresh_delay)
+        self._tick_at = min(self._tick_at, self._check_plan_at)
 
     def refresh_soon(self, now: Instant) -> None:
         """Peers or links changed: update the list of targets after a short delay."""
-        pause = max(_REFRESH_SECONDS, _REFRESH_SECONDS_PER_CONNECTION * self._topology.size)
-        self._refresh_at = min(self._refresh_at, now.mono + pause)
+        self._refresh_at = min(self._refresh_at, now.mono + self._refresh_delay)
         self._tick_at = min(self._tick_at, self._refresh_at)
+
+    @property
+    def _refresh_delay(self) -> float:
+        return max(_REFRESH_SECONDS, _REFRESH_SECONDS_PER_CONNECTION * self._topology.size)
 
     # -- time --------------------------------------------------------------------------------------------
 
@@ -354,104 +330,120 @@ class Connector:
         """Start everything that is due."""
         if now.mono < self._tick_at:
             return
+        if now.mono >= self._check_plan_at:
+            self._check_plan_at = math.inf
+            if not self.plan.is_fulfilled:
+                self._refresh_at = now.mono
         if now.mono >= self._refresh_at:
             self._refresh(now)
-        if self._known_peers.save_is_due(now.mono):
-            self._emit(KnownPeersChanged(dict(self._known_peers.addresses)))
+        for event in self.book.collect(now.mono):
+            self._emit(event)
         self._resolve(now)
         self._expire(now)
         self._dial(now)
         self._schedule(now)
 
     def _refresh(self, now: Instant) -> None:
-        self._refresh_at = math.inf
-        known = self._discover(now) if self._config.discovery else {}
-        peer_by_address = {at: peer for at, peer in known.items() if self._need(peer) is not Need.NONE}
-        named = dict.fromkeys(self._configured.addresses())
-        for address in self._dial_targets.keys() - peer_by_address.keys() - named.keys():
-            if not self._dial_targets[address].busy:
-                del self._dial_targets[address]
-        for address in sorted({**named, **peer_by_address}, key=lambda address: is_ipv6(address[0])):
-            if address not in self._dial_targets:
-                name = None if address in named else peer_by_address[address]
-                delay = 0.0 if name is None else self._dial_delay(name)
-                target = self._dial_targets[address] = DialTarget(address, now.mono + delay, name)
-                if name in self._last_errors:
-                    target.error, target.failure = self._last_errors[name]
-                if is_ipv6(address[0]) and self._same_host(address):
-                    target.due += IPV4_HEAD_START_SECONDS
+        self._refresh_at = self._check_plan_at = math.inf
+        self._discovery.update()
+        self.book.follow_topology(now.mono)
+        wanted: dict[Address, PeerName | None] = dict.fromkeys(self._configured.addresses())
+        if self._config.discovery:
+            self._update_plan(now)
+            wanted = {**self._discovered_targets(now), **wanted}
+        self._reconcile_targets(wanted, now)
         if self.plan.is_partial:
-            for address in named.keys() & known.keys():
-                if self._dial_targets[address].peer not in self._topology.peers:
-                    self._dial_targets[address].peer = known[address]
-            self._configured_peers = {self._dial_targets[address].peer for address in named}
-        if not any(self._need(target.peer) is Need.FALLBACK for target in self._dial_targets.values()):
-            self._fallback_at = math.inf
-        elif self._fallback_at == math.inf:  # the planned links go first, and usually suffice
-            self._fallback_at = now.mono + LOST_PEER_DELAY_SECONDS * (1 + self._rng.random())
+            self._identify_configured_targets()
+        needs_fallbacks = Need.FALLBACK in map(self._need, self._dial_targets.values())
+        self.search.update(self.plan.lost, self.plan.reached, needs_fallbacks, now.mono)
         self._tick_at = now.mono
 
-    def _discover(self, now: Instant) -> dict[Address, PeerName]:
-        """Update the plan, and return all usable addresses of the peers without a link."""
-        linked = self._links.not_stale
-        found = self._discovery.addresses(linked)
-        self.plan.update(found, now.mono)
+    def _update_plan(self, now: Instant) -> None:
+        self.plan.update(now.mono)
         if (planned := self.plan.planned()) != self._planned:
             self._planned = planned
             self._emit(TopologyChanged())  # direct paths follow the plan, too
+        present = self._topology.peers.keys()
+        self._reset_backoff(self._absent & present, now)
+        self._absent = self.book.hosts() - present
+
+    def _discovered_targets(self, now: Instant) -> dict[Address, PeerName]:
+        """The usable addresses of the hosts to dial."""
+        unlinked = self.book.hosts() - self._links.not_stale
+        hosts = {host for host in unlinked if self._need_of_host(host) is not Need.NONE}
         if self.plan.is_learning(now.mono):
             self._refresh_at = now.mono + DIAL_DELAY_SECONDS
-            found = {at: peer for at, peer in found.items() if at in self._dial_targets}
-        found |= {at: peer for peer, at in self._discovered.items() if peer not in linked}
-        if self.plan.is_partial:
-            self._known_peers.end_restoring(self._topology.peers, now.mono)
-        searched = self._known_peers.to_search(self._is_present, now.mono)
-        missed = self.plan.lost_addresses() | {at: peer for peer, at in searched.items()}
-        missed |= {at: peer for peer in searched for at in self._announced.get(peer, ())}
-        self._reset_backoff(self._searched - missed.keys())
-        self._searched = frozenset(missed)
+            hosts &= self._absent | {target.expected_peer for target in self._dial_targets.values()}
         # A host that replaces a lost host may have its address.
-        found = missed | found if self.plan.is_partial else found | missed
-        unlinked = self._topology.peers.keys() - linked
-        found |= {at: peer for peer in unlinked & self._announced.keys() for at in self._announced[peer]}
-        return {at: peer for at, peer in found.items() if is_ipv6(at[0]) in self._configured.own_families}
+        owners = self.book.owners(hosts & self._absent) | self.book.owners(hosts - self._absent)
+        families, own = self._configured.own_families, self.book.announced(self._config.name)
+        usable = ((at, host) for at, host in owners.items() if is_ipv6(at[0]) in families and at not in own)
+        return dict(islice(usable, MAX_DISCOVERED_TARGETS))
 
-    def _need(self, peer: PeerName | None) -> Need:
-        """The links of the last run are restored, because the kernel may be using them."""
+    def _reconcile_targets(self, wanted: Mapping[Address, PeerName | None], now: Instant) -> None:
+        """``wanted`` has the peer to look for at each address, or None if any peer is accepted."""
+        for address, target in list(self._dial_targets.items()):
+            if target.busy:
+                continue
+            if address not in wanted or wanted[address] not in (None, target.expected_peer):
+                del self._dial_targets[address]
+        for address in sorted(wanted.keys() - self._dial_targets.keys(), key=lambda at: (is_ipv6(at[0]), at)):
+            peer = wanted[address]
+            target = self._dial_targets[address] = DialTarget(
+                address, now.mono + self._dial_delay(peer), peer
+            )
+            if peer in self._last_errors:
+                target.error, target.failure = self._last_errors[peer]
+            if is_ipv6(address[0]) and self._same_host(address):
+                target.due += IPV4_HEAD_START_SECONDS
+
+    def _identify_configured_targets(self) -> None:
+        """Look up who is at each configured address, so that only planned links are dialled."""
+        present = self._topology.peers.keys()
+        targets = [self._dial_targets[address] for address in self._configured.addresses()]
+        if unidentified := [target for target in targets if target.peer not in present]:
+            owners = self.book.owners(self._absent) | self.book.owners(present - {self._config.name})
+            for target in unidentified:
+                target.peer = owners.get(target.address, target.peer)
+        self._configured_peers = {target.peer for target in targets}
+
+    def _need(self, target: DialTarget) -> Need:
+        if target.peer is None:
+            return Need.LINK
+        need = self._need_of_host(target.peer)
+        if need in (Need.SEARCH, Need.FALLBACK) and self.plan.wants_link(target.peer):
+            return Need.LINK if self.is_configured(target.address) else need
+        return need
+
+    def _need_of_host(self, peer: PeerName) -> Need:
         if peer in self._links.up and self.extra_delay:
             return Need.NONE  # a silent link is probably only slow
-        if peer is None or peer in self._links.up or self._known_peers.is_from_last_run(peer):
+        if peer in self._links.up or peer in self.plan.restoring:
             return Need.LINK
         need = self.plan.need(peer)
         # Such a link may be the spare between two sites.
         is_spare = need is Need.NONE and peer in self._configured_peers and peer in self.plan.off_rings
         return Need.FALLBACK if is_spare else need
 
-    def _reset_backoff(self, addresses: Iterable[Address]) -> None:
+    def _reset_backoff(self, returned: Set[PeerName], now: Instant) -> None:
         """These peers are in the topology again: ignore earlier failures."""
-        for address in addresses:
-            target = self._dial_targets.get(address)
-            if target is not None and target.busy:
+        for target in [target for target in self._dial_targets.values() if target.peer in returned]:
+            if target.busy:
                 target.reset_backoff()
-            elif target is not None:
-                del self._dial_targets[address]
+            else:
+                self._retry_now(target.address, now.later(self._dial_delay(target.expected_peer)))
 
-    def _dial_delay(self, peer: PeerName) -> float:
+    def _dial_delay(self, peer: PeerName | None) -> float:
         """How long to wait for a discovered peer to connect to us first."""
-        if self._known_peers.is_from_last_run(peer):
+        if peer is None or peer in self.plan.restoring or peer > self._config.name:
             return 0.0
-        delay = self._delay_for_higher_name() if peer < self._config.name else 0.0
-        near = peer in self._discovered or self._is_present(peer)
-        return delay if near else delay + LOST_PEER_DELAY_SECONDS
+        return self._delay_for_higher_name()
 
     def _delay_for_higher_name(self) -> float:
         if self.plan.is_partial:
             return DIAL_DELAY_SECONDS + self.extra_delay
         of_all = DIAL_DELAY_SECONDS_PER_PEER * len(self._topology.peers)
         return min(DIAL_DELAY_SECONDS + of_all, MAX_DIAL_DELAY_SECONDS)
-
-    def _is_present(self, peer: PeerName) -> bool:
-        return peer in self._links.not_stale or peer in self._topology.peers
 
     def _resolve(self, now: Instant) -> None:
         for configured in self._configured:
@@ -466,60 +458,62 @@ class Connector:
                 target.failed("no answer", self._rng, now.mono)
 
     def _dial(self, now: Instant) -> None:
-        due = [target for target in self._waiting_targets() if self._due(target) <= now.mono]
+        planned, searched = self._waiting_targets()
+        due = [target for target in planned if target.due <= now.mono]
         self._rng.shuffle(due)
-        planned = [target for target in due if self._need(target.peer) is Need.LINK]
-        if fallbacks := [target for target in due if self._need(target.peer) is Need.FALLBACK]:
-            planned.append(min(fallbacks, key=self._fallback_order))
-            self._fallback_at = now.mono + _FALLBACK_INTERVAL
-        for target in planned[: self._free_slots()]:
-            if not self._dial_limit.take(now.mono):
-                break
+        chosen = [target for target in due[: self._free_slots()] if self._dial_limit.take(now.mono)]
+        if searched:
+            chosen += self.search.choose(searched, self.plan.near(), self._is_promising, now.mono)
+        for target in chosen:
             target.dial(now.mono)
             self._emit(Dial(target.address))
 
-    def _fallback_order(self, target: DialTarget) -> tuple[bool, float]:
-        """All targets take turns, but the first attempts go to the most promising."""
-        is_promising = target.peer in self._configured_peers or accepts_connections(
-            self._topology, target.peer
-        )
-        return not is_promising or target.error is not None, target.due
-
-    def _due(self, target: DialTarget) -> float:
-        return (
-            target.due
-            if self._need(target.peer) is Need.LINK
-            else max(target.due, self._fallback_at + self.extra_delay)
-        )
+    def _is_promising(self, target: DialTarget) -> bool:
+        """Whether the address has accepted connections, and is not private to another site."""
+        if target.expected_peer is None:
+            return True
+        entry = self.book.entries.get(target.expected_peer, HostAddresses())
+        if target.address not in entry.dialled:
+            return False
+        own_router = outside_ip(self.book.entries.get(self._config.name, HostAddresses()))
+        return outside_ip(entry) in ("", own_router, target.address[0])
 
     def _schedule(self, now: Instant) -> None:
-        self._refresh_at = min(self._refresh_at, self._known_peers.next_expiry(now.mono))
-        moments = [self._refresh_at, self._known_peers.next_deadline()]
+        self._refresh_at = min(self._refresh_at, self.plan.next_deadline())
+        moments = [self._refresh_at, self._check_plan_at, self.book.next_deadline()]
         moments += [configured.resolve_at for configured in self._configured]
         moments += [target.deadline for target in self._dial_targets.values() if target.deadline is not None]
-        waiting = self._waiting_targets() if self._free_slots() > 0 else []
-        if waiting:
-            allowed_at = self._dial_limit.ready_at(now.mono)
-            moments.append(max(allowed_at, min(map(self._due, waiting))))
+        planned, searched = self._waiting_targets()
+        if planned and self._free_slots():
+            moments.append(max(self._dial_limit.ready_at(now.mono), min(target.due for target in planned)))
+        if searched:
+            moments.append(self.search.next_deadline(searched, now.mono))
         self._tick_at = min(moments)
 
     def _free_slots(self) -> int:
-        """How many more dials the connection limit allows."""
-        in_progress = sum(target.busy and target.link is None for target in self._dial_targets.values())
+        """How many more planned dials the connection limit allows. Dials to lost hosts mostly fail."""
+        dialling = [target for target in self._dial_targets.values() if target.busy and target.link is None]
+        in_progress = sum(self._need(target) is Need.LINK for target in dialling)
         return max(0, self._config.conn_limit - len(self._links.up) - in_progress)
 
-    def _waiting_targets(self) -> list[DialTarget]:
-        """Targets that are to be dialled when they are due."""
+    def _waiting_targets(self) -> tuple[list[DialTarget], list[DialTarget]]:
+        """The targets to dial when they are due: for planned links, and for the search."""
+        if len(self._links.up) >= self._config.conn_limit:
+            return [], []
         reached = self._reached_by_inbound().keys() | self._spare_addresses()
         connected = self._links.not_stale
-        return [
-            target
-            for target in self._dial_targets.values()
-            if not (target.busy or target.gave_up or self._is_out_of_reach(target.address))
-            and (target.peer not in connected or self._is_better(target.address, target.peer))
-            and target.address not in reached
-            and self._need(target.peer) is not Need.NONE
-        ]
+        by_need: dict[Need, list[DialTarget]] = {need: [] for need in Need}
+        for target in self._dial_targets.values():
+            if (
+                target.busy
+                or target.gave_up
+                or target.address in reached
+                or self._is_out_of_reach(target.address)
+            ):
+                continue
+            if target.peer not in connected or self._is_better(target.address, target.peer):
+                by_need[self._need(target)].append(target)
+        return by_need[Need.LINK], by_need[Need.SEARCH] + by_need[Need.FALLBACK]
 
     def _reached_by_inbound(self) -> dict[Address, Link]:
         """Targets without a configured port whose host has connected to us."""
@@ -535,12 +529,15 @@ class Connector:
     def _spare_addresses(self) -> set[Address]:
         """Unused addresses of connected peers: announced addresses, unless a user prefers them, and the
         addresses of DNS names whose hosts are all connected."""
-        linked_peers = self._announced.keys() & self._links.not_stale if self._announced else ()
+        multihomed = [peer for peer in self._links.not_stale if len(self.book.announced(peer)) > 1]
         spare = {
             at
-            for peer in linked_peers
-            for at in self._announced[peer]
-            if self._link_at(at) is None and not self._is_better(at, peer)
+            for peer in multihomed
+            for at in self.book.announced(peer)
+            if at in self._dial_targets
+            and self._dial_targets[at].expected_peer in (None, peer)  # another site may use it too
+            and self._link_at(at) is None
+            and not self._is_better(at, peer)
         }
         for configured in self._configured:
             if configured.hosts < len(configured.ips):
@@ -582,9 +579,24 @@ class Connector:
             if not addresses:
                 views.append(self._unresolved(configured))
         for address, target in self._dial_targets.items():
-            if address not in shown and self._link_at(address) is None:
+            if address not in shown and self._link_at(address) is None and self._is_reported(target):
                 views.append(self._view(target, None))
         return views
+
+    def _is_reported(self, target: DialTarget) -> bool:
+        """Whether ``status`` shows this target. Most addresses of an endless search say nothing new."""
+        peer = target.expected_peer
+        if (
+            peer is None
+            or self.is_configured(target.address)
+            or target.address == self.book.direct_paths.get(peer)
+        ):
+            return True
+        if target.address != self.book.address_of(peer):
+            return False
+        if peer in self._topology.peers or peer in self.plan.restoring:
+            return True
+        return self.plan.was_recently_lost(peer) and target.failure is not DialFailure.CLOSED
 
     def _link_at(self, address: Address) -> Link | None:
         """The link to the peer at this address."""
@@ -600,7 +612,7 @@ class Connector:
         link = self._link_at(target.address)
         state = target.state(link)
         left = target.peer in self._left and target.peer not in self._topology.peers
-        is_idle = target.peer in self._topology.peers and self._need(target.peer) is not Need.LINK
+        is_idle = target.peer in self._topology.peers and self._need(target) is not Need.LINK
         if link is None and (left or is_idle or self._is_out_of_reach(target.address)):
             state = TargetState.IGNORED
         waiting = state in (TargetState.WAITING, TargetState.FAILED)

@@ -1,11 +1,12 @@
 """Decides which hosts this host needs links to, so that their number does not grow with the cluster.
 
 A small cluster is a full mesh. In a larger cluster, a *partial mesh*, a host needs links to its ring
-neighbours (``topology.rings``) and to the hosts with which it exchanges container traffic.
+neighbours (``topology.rings``), to its neighbours on the ring of its site (``sites``), and to the hosts with
+which it exchanges container traffic.
 
-The rings may not fit the underlay: hosts fail, and NAT or firewalls block links. So a host also makes slow
-*fallback* dials: to hosts that frames do not reach, and to any host while it has too few links. And a link is
-closed only if working ring links connect its ends, so closing many concurrently cannot split the mesh.
+The rings may not fit the underlay: hosts fail, and NAT or firewalls block links. So a host also dials the
+hosts that frames do not reach, and any host while it has too few links (``search``). And a link is closed
+only if working ring links connect its ends, so closing many concurrently cannot split the mesh.
 
 A lost host keeps its place on the rings. So a restart or an outage causes no new links among the others.
 """
@@ -15,12 +16,14 @@ from collections.abc import Iterable, Mapping, Set
 from enum import Enum, auto
 
 from tulle.mesh.config import MeshConfig
+from tulle.mesh.dialing.address_book import AddressBook
+from tulle.mesh.dialing.sites import sites_of
 from tulle.mesh.links.connection import Link
 from tulle.mesh.links.table import LinkTable
-from tulle.mesh.mesh_events import Address
-from tulle.mesh.outages import SEARCH
+from tulle.mesh.outages import SEARCH, SILENCE
 from tulle.mesh.peername import PeerName
-from tulle.mesh.topology.rings import ring_neighbours
+from tulle.mesh.topology.rings import ring_neighbours, site_neighbours
+from tulle.mesh.topology.routes import Routes
 from tulle.mesh.topology.topology import MAX_PEERS, Topology
 from tulle.mesh.views import LinkState
 
@@ -32,13 +35,14 @@ MAX_LEARNING = 10.0
 """Seconds for which a host that has just found the cluster waits for the rest of the topology."""
 MIN_WORKING_LINKS = 3
 MAX_FALLBACK_LINKS = 12
-"""A host with this many links looks for no more, even if they carry no frames: its UDP is blocked."""
+"""A host with this many links that carry no frames gets no more: its UDP is blocked."""
 
 
 class Need(Enum):
     """Whether a host is dialled."""
 
     LINK = auto()
+    SEARCH = auto()
     FALLBACK = auto()
     NONE = auto()
 
@@ -46,23 +50,31 @@ class Need(Enum):
 class LinkPlan:
     """The desired links. Call ``update`` after changes of the topology. Times are monotonic seconds."""
 
-    def __init__(self, config: MeshConfig, topology: Topology, links: LinkTable) -> None:
+    def __init__(
+        self, config: MeshConfig, topology: Topology, routes: Routes, links: LinkTable, book: AddressBook
+    ) -> None:
         self._config = config
         self._topology = topology
+        self._routes = routes
         self._links = links
+        self._book = book
         self._hosts: set[PeerName] = {config.name}
         """The hosts on the rings."""
         self._rings: Mapping[PeerName, Set[PeerName]] = {}
         """The ring neighbours of each host; empty in a full mesh."""
         self._lost_at: dict[PeerName, float] = {}
-        self._addresses: dict[PeerName, list[Address]] = {}
-        """Where to look for each host if it gets lost."""
-        self.last_addresses: dict[PeerName, Address] = {}
-        """The address of each host of a partial mesh, even after the search for it has ended."""
+        """When each host on the rings left the topology."""
+        self._site: Set[PeerName] = frozenset()
+        self._site_neighbours: Set[PeerName] = frozenset()
+        self.restoring = set(config.known_peers)
+        """The neighbours of the last run that have no link yet. The kernel may still use their paths."""
+        self._restoring_until = math.inf
+        self.reached: Set[PeerName] = frozenset()
+        """The hosts that frames reach."""
+        self.lost: Set[PeerName] = frozenset()
+        """The other hosts in the address book, if a link to them could help."""
         self.off_rings: Set[PeerName] = frozenset()
         """The hosts to which working ring links do not connect this host."""
-        self._cut_off: Set[PeerName] = frozenset()
-        """The hosts that gossip reaches and frames do not, if they have room for another link."""
         self._reviewed = self._followed = self._followed_hosts = -1
         """The revisions of the topology at the last ``review`` and ``update``."""
         self._traffic_at: dict[PeerName, float] = {}
@@ -82,14 +94,14 @@ class LinkPlan:
         if planned is None or self._followed_hosts != self._topology.hosts_revision:
             return False
         missing = (planned - self._links.not_stale) & self._topology.peers.keys()
-        return not (missing or self._lacks_links or self._cut_off)
+        return not (missing or self._lacks_links) and self.reached == self._routes.unicast.keys()
 
     def is_learning(self, now: float) -> bool:
         """Whether much of the topology is still in flight. Links chosen from a part would soon be closed."""
         return now < self._learning_until and len(self._topology.placeholders) > MIN_WORKING_LINKS
 
-    def update(self, discovered: Mapping[Address, PeerName], now: float) -> None:
-        """Follow the topology, in which hosts without a link have the ``discovered`` addresses."""
+    def update(self, now: float) -> None:
+        """Follow the topology and the address book."""
         self._followed, self._followed_hosts = self._topology.revision, self._topology.hosts_revision
         present = self._topology.peers.keys()
         if len(present) > 1:
@@ -101,35 +113,57 @@ class LinkPlan:
             self._rings = {}
         elif self._rings.keys() != self._hosts:
             self._rings, self._reviewed = ring_neighbours(self._hosts), -1
-        current: dict[PeerName, list[Address]] = {}
-        for address, host in discovered.items():
-            current.setdefault(host, []).append(address)
-        self._addresses = {host: at for host, at in self._addresses.items() if host in self._hosts} | current
-        if self.is_partial:
-            kept = self.last_addresses if len(self.last_addresses) <= 2 * MAX_PEERS else {}
-            self.last_addresses = kept | {host: addresses[0] for host, addresses in current.items()}
-        working = sum(link.state is LinkState.ESTABLISHED for link in self._links.up.values())
-        self._lacks_links = working < MIN_WORKING_LINKS and len(self._links.up) < MAX_FALLBACK_LINKS
+        self._update_site()
+        self._end_restoring(now)
+        self.reached = frozenset(self._routes.unicast)
+        self.lost = set(filter(self._is_worth_searching, self._book.searchable_hosts() - self.reached))
+        # The site's ring is no substitute for links to the rest of the cluster.
+        site_only = self._site_neighbours - self._rings.get(self._config.name, frozenset())
+        links = [link for host, link in self._links.up.items() if host not in site_only]
+        working = sum(link.state is LinkState.ESTABLISHED for link in links)
+        self._lacks_links = working < MIN_WORKING_LINKS and len(links) < MAX_FALLBACK_LINKS
+
+    def next_deadline(self) -> float:
+        """When ``update`` has something to do."""
+        return self._restoring_until if self.restoring else math.inf
+
+    def _update_site(self) -> None:
+        me = self._config.name
+        sites = sites_of(me, self._book.entries)
+        self._site = set[PeerName]().union(*sites)
+        rings = [site & self._hosts for site in sites] if self._rings else []
+        self._site_neighbours = {host for ring in rings for host in site_neighbours(me, ring)}
+
+    def _end_restoring(self, now: float) -> None:
+        self._restoring_until = min(self._restoring_until, now + SILENCE)
+        self.restoring &= self._book.last_links.keys()
+        if now >= self._restoring_until:
+            for host in self.restoring & self._topology.peers.keys() if self._rings else ():
+                self._book.retire_link(host)
+            self.restoring.clear()
+
+    def _is_worth_searching(self, host: PeerName) -> bool:
+        description = self._topology.peers.get(host)
+        if description is None:
+            return True
+        theirs = sum(not connection.established for connection in description.connections)
+        ours = sum(link.state is LinkState.PENDING and not link.stale for link in self._links.up.values())
+        return host not in self._topology.placeholders and max(theirs, ours) < MAX_FALLBACK_LINKS
 
     def note_traffic(self, hosts: Iterable[PeerName], now: float) -> bool:
         """Containers here exchange packets with these hosts. Returns whether that needs further links."""
         times = dict.fromkeys(hosts, now)
-        needs_more = any(self.need(host) is not Need.LINK for host in times)
+        needs_more = not all(map(self.wants_link, times))
         self._traffic_at |= times
         return needs_more
 
-    def review(self, routed: Set[PeerName], now: float) -> bool:
-        """Follow slow changes. Frames reach the ``routed`` hosts. Returns whether to call ``update``."""
-        before, peers = (self.off_rings, self._cut_off), self._topology.peers
+    def review(self, now: float) -> bool:
+        """Follow slow changes. Returns whether to call ``update``."""
+        before = self.off_rings
         if self._reviewed != self._topology.revision:
             self._reviewed = self._topology.revision
-            self.off_rings = peers.keys() - self._reached_over_rings()
-            self._cut_off = {
-                host
-                for host in self.off_rings - routed
-                if max(len(peers[host].connections), len(self._links.up)) < MAX_FALLBACK_LINKS
-            }
-        has_changed = self._followed != self._topology.revision or before != (self.off_rings, self._cut_off)
+            self.off_rings = self._topology.peers.keys() - self._reached_over_rings()
+        has_changed = self._followed != self._topology.revision or before != self.off_rings
         return self._expire(now) or has_changed
 
     def _expire(self, now: float) -> bool:
@@ -142,26 +176,35 @@ class LinkPlan:
         """This host was removed from the cluster."""
         self._hosts.discard(host)
 
-    def end_search(self, addresses: Iterable[Address]) -> None:
-        """Do not look for the hosts at these addresses."""
-        ended = set(addresses)
-        self._addresses = {host: at for host, at in self._addresses.items() if ended.isdisjoint(at)}
-
     def planned(self) -> frozenset[PeerName] | None:
         """The hosts that need a link; None: all."""
-        return frozenset({*self._rings[self._config.name], *self._traffic_at}) if self._rings else None
+        if not self._rings:
+            return None
+        return frozenset({*self._rings[self._config.name], *self._site_neighbours, *self._traffic_at})
+
+    def wants_link(self, host: PeerName) -> bool:
+        """Whether this host is among the ``planned`` hosts."""
+        return (
+            not self._rings
+            or host in self._rings[self._config.name]
+            or host in self._site_neighbours
+            or host in self._traffic_at
+        )
 
     def need(self, host: PeerName) -> Need:
-        if not self._rings or host in self._rings[self._config.name] or host in self._traffic_at:
+        is_present = host in self._routes.unicast_all or host in self._book.direct_paths
+        if is_present and self.wants_link(host):
             return Need.LINK
-        if self._lacks_links or host in self._cut_off or host not in self._topology.peers:
-            return Need.FALLBACK
-        return Need.NONE
+        if host in self.lost:
+            return Need.SEARCH
+        return Need.FALLBACK if self._lacks_links or not is_present else Need.NONE
 
-    def lost_addresses(self) -> dict[Address, PeerName]:
-        """The last addresses of lost hosts. In a full mesh, ``known_peers`` has them all."""
-        lost = self._lost_at if self.is_partial else ()
-        return {address: host for host in lost for address in self._addresses.get(host, ())}
+    def near(self) -> Set[PeerName]:
+        """The hosts that are searched first."""
+        return self._site | self._traffic_at.keys()
+
+    def was_recently_lost(self, host: PeerName) -> bool:
+        return host in self._lost_at and (self.is_partial or host in self._book.last_links)
 
     def surplus_links(self, in_use: Set[PeerName], now: float) -> list[Link]:
         """The links to close after a ``review``. The links ``in_use`` carry frames, perhaps as a relay.

@@ -1,5 +1,6 @@
 """The state of the connection attempts to one address."""
 
+import math
 from random import Random
 
 from tulle.mesh.dialing.backoff import Backoff
@@ -36,6 +37,7 @@ class DialTarget:
         error."""
         self.gave_up = False
         self.link: Link | None = None
+        self.last_attempt = -math.inf
         self._dialled_at: float | None = None
         self._backoff = Backoff()
 
@@ -52,7 +54,7 @@ class DialTarget:
 
     def dial(self, mono: float) -> None:
         """Start an attempt."""
-        self._dialled_at = mono
+        self._dialled_at = self.last_attempt = mono
 
     def opened(self, link: Link) -> None:
         """The TCP connection is open; the handshake starts."""

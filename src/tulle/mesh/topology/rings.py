@@ -35,6 +35,16 @@ def ring_neighbours(hosts: Iterable[PeerName]) -> dict[PeerName, set[PeerName]]:
     return neighbours
 
 
+def site_neighbours(host: PeerName, site: Iterable[PeerName]) -> set[PeerName]:
+    """Its predecessor and successor on the site's ring.
+
+    That ring has the order of the cluster's first ring, so a cluster with one site needs no further links.
+    """
+    order = sorted(site, key=lambda other: (_positions(other)[0], other))
+    index = order.index(host)
+    return {order[index - 1], order[(index + 1) % len(order)]} - {host}
+
+
 def successors(host: PeerName, candidates: Iterable[PeerName]) -> set[PeerName]:
     """One candidate for each ring: the first after ``host`` that no earlier ring has chosen."""
     remaining, chosen = set(candidates), set()

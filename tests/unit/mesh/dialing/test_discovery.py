@@ -3,15 +3,21 @@
 from collections.abc import Container
 
 from mesh.builders import edge, names, summary
-from tulle.mesh.dialing import discovery as module
+from mesh.stage import Stage
+from tulle.mesh.config import MeshConfig
+from tulle.mesh.dialing.address_book import MAX_PER_SOURCE, AddressBook
+from tulle.mesh.dialing.connector import MAX_DISCOVERED_TARGETS
 from tulle.mesh.dialing.discovery import Discovery
+from tulle.mesh.mesh_events import HostAddresses
 from tulle.mesh.topology.topology import Topology
 
 PORT = 7000
 
 
 def discover(topology: Topology, linked: Container, port: int) -> dict:
-    return Discovery(topology, port).addresses(linked)
+    book = AddressBook(MeshConfig(topology.me.name, "me", 1, port), topology)
+    Discovery(topology, book, port).update()
+    return book.owners(host for host in book.hosts() if host not in linked)
 
 
 def _topology(*peers: object) -> Topology:
@@ -40,22 +46,27 @@ def test_nonsense_is_passed_over() -> None:
 
 def test_one_peer_cannot_make_us_dial_everybody() -> None:
     peers = [summary(name, edge(3, address=f"10.0.1.{name}:1")) for name in range(10, 30)]
-    assert len(discover(_topology(*peers), names(range(10, 30)), PORT)) == module.MAX_ADDRESSES_PER_PEER
+    assert len(discover(_topology(*peers), names(range(10, 30)), PORT)) == MAX_PER_SOURCE
 
 
 def test_there_is_a_limit_on_all() -> None:
-    peers = []
-    for name in range(2, 5):
-        addresses = {other: f"10.{name}.{other // 250}.{other % 250}:1" for other in range(100, 3000)}
-        peers.append(summary(name, *(edge(other, address=address) for other, address in addresses.items())))
-    assert len(discover(_topology(*peers), names(range(2, 5)), PORT)) == module.MAX_ADDRESSES
+    entries = {
+        host: HostAddresses(tuple((f"10.{site}.{host // 250}.{host % 250}", 1) for site in range(3)))
+        for host in range(100, 3000)
+    }
+    stage = Stage(address_book=entries)
+    stage.mesh.connect([], True, stage.now)
+    assert len(stage.mesh._connector._dial_targets) == MAX_DISCOVERED_TARGETS
 
 
-def test_addresses_follow_changed_and_removed_descriptions() -> None:
-    topology = _topology(summary(2, edge(3, address="10.0.0.3:1"), version=1))
-    discovery = Discovery(topology, PORT)
-    assert discovery.addresses(()) == {("10.0.0.3", 1): 3}
-    topology.merge([summary(2, edge(3, address="10.0.9.3:1"), edge(4, address="10.0.0.4:1"), version=2)])
-    assert discovery.addresses(()) == {("10.0.9.3", 1): 3, ("10.0.0.4", 1): 4}
+def test_addresses_follow_changed_descriptions_and_outlast_them() -> None:
+    topology = _topology(summary(2, edge(3, address="10.0.0.3:1"), version=1), summary(3))
+    book = AddressBook(MeshConfig(topology.me.name, "me", 1, PORT), topology)
+    discovery = Discovery(topology, book, PORT)
+    discovery.update()
+    topology.merge([summary(2, edge(3, address="10.0.9.3:1"), version=2)])
+    discovery.update()
     topology.collect_garbage()
-    assert discovery.addresses(()) == {}
+    discovery.update()
+    book.follow_topology(0)
+    assert list(book.addresses(3)) == [("10.0.9.3", 1), ("10.0.0.3", 1)]

@@ -5,7 +5,7 @@ import pytest
 from mesh.stage import Stage
 from tulle.mesh.dialing.connector import IPV4_HEAD_START_SECONDS
 from tulle.mesh.links.handshake import features
-from tulle.mesh.mesh_events import Address, CloseLink, Dial, LinkId, LinkUp, MeshEvent
+from tulle.mesh.mesh_events import Address, CloseLink, Dial, HostAddresses, LinkId, LinkUp, MeshEvent
 from tulle.mesh.peername import PeerName
 from tulle.mesh.views import TargetState
 from tulle.mesh.wire_protocol import Features
@@ -82,7 +82,7 @@ def test_a_host_with_two_addresses_has_one_vote(ips: tuple[str, ...], count: int
 def test_a_lost_peer_is_searched_at_its_address_of_the_other_family() -> None:
     stage = Stage()
     link = stage.meet(2)
-    stage.mesh.set_announced({PeerName(2): (FOUR, SIX)}, stage.now)
+    stage.mesh.set_announced({PeerName(2): HostAddresses((FOUR, SIX))}, stage.now)
     assert dials(stage.pass_time(20)) == set()
     assert stage.mesh.host_addresses() == {FOUR[0], SIX[0]}
     stage.mesh.closed(link, "connection timed out", stage.now)
@@ -101,7 +101,7 @@ def test_the_other_address_of_a_connected_peer_is_not_dialled() -> None:
     assert dials(stage.pass_time(0)) == {FOUR, SIX}
     stage.mesh.dial_failed(SIX, "network is unreachable", stage.now)
     stage.receive_hello(stage.dialled(FOUR), 2)
-    stage.mesh.set_announced({PeerName(2): (FOUR, SIX)}, stage.now)
+    stage.mesh.set_announced({PeerName(2): HostAddresses((FOUR, SIX))}, stage.now)
     assert dials(stage.pass_time(20)) == set()
     assert [view.address for view in stage.mesh.target_views()] == [FOUR]
 

@@ -1,0 +1,199 @@
+"""The underlay addresses of all hosts. An entry survives outages and restarts, until its host is removed.
+
+An address is only a hint. Two sites may use the same private subnet, and an address may pass to another
+machine, so the handshake decides who is there.
+"""
+
+import math
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import chain, islice
+
+from msgspec.structs import replace
+
+from tulle.mesh.config import MeshConfig
+from tulle.mesh.mesh_events import Address, AddressBookChanged, HostAddresses, KnownPeersChanged
+from tulle.mesh.peername import PeerName
+from tulle.mesh.topology.topology import MAX_PEERS, Topology
+
+MAX_PER_SOURCE = 4
+"""Addresses of one host from each source. This limits the dials that a member can cause."""
+SAVE_SECONDS = 2.0
+"""Changes within this time are saved together."""
+
+_UNKNOWN = HostAddresses()
+
+
+class AddressBook:
+    """Call ``follow_topology`` after changes. Times are monotonic seconds."""
+
+    def __init__(self, config: MeshConfig, topology: Topology) -> None:
+        self._me, self._port = config.name, config.port
+        self._topology = topology
+        self.entries = dict.fromkeys(config.known_peers, _UNKNOWN) | dict(config.address_book)
+        """Includes this host, whose entry determines its site."""
+        self.last_links = dict(config.known_peers)
+        """The address of each link that a restarted daemon must restore."""
+        self.direct_paths: dict[PeerName, Address] = {}
+        """The local addresses at which container traffic currently reaches hosts. They are not stored."""
+        self._transient: dict[PeerName, int] = {}
+        """Removed and undescribed hosts, which are kept only while the topology has them with this UID."""
+        self._saved_links, self._saved_entries = config.known_peers, config.address_book
+        self._is_unsaved = False
+        self._save_at = math.inf
+
+    # -- sources -----------------------------------------------------------------------------------------
+
+    def note_link(self, peer: PeerName, remote: Address, outbound: bool) -> None:
+        """There is a new link. For an inbound link, the port is the last known port, or our own."""
+        known = self.last_links.get(peer)
+        if outbound:
+            self.last_links[peer] = remote
+        elif known is None or known[0] != remote[0]:
+            self.last_links[peer] = remote[0], self._port
+        self.entries.setdefault(peer, _UNKNOWN)
+        self._transient.pop(peer, None)
+        self._is_unsaved = True
+
+    def retire_link(self, peer: PeerName) -> None:
+        """A restarted daemon need not restore the link to this peer."""
+        self._is_unsaved |= self.last_links.pop(peer, None) is not None
+
+    def note_reported(self, peer: PeerName, dialled: Sequence[Address], guessed: Sequence[Address]) -> None:
+        """Other hosts have links to this peer. Earlier addresses stay, since links close in an outage."""
+        entry = self.entries.get(peer, _UNKNOWN)
+        self._put(
+            peer,
+            replace(entry, dialled=_merged(dialled, entry.dialled), guessed=_merged(guessed, entry.guessed)),
+        )
+
+    def note_announced(self, peer: PeerName, announcement: HostAddresses) -> bool:
+        """The peer has announced its own addresses and its subnet. Returns whether it withdrew any."""
+        entry = self.entries.get(peer, _UNKNOWN)
+        if (entry.announced, entry.subnet) == (announcement.announced, announcement.subnet):
+            return False
+        withdrawn = {ip for ip, _ in entry.announced} - {ip for ip, _ in announcement.announced}
+        dialled = tuple(address for address in entry.dialled if address[0] not in withdrawn)
+        guessed = tuple(address for address in entry.guessed if address[0] not in withdrawn)
+        self._put(peer, replace(announcement, dialled=dialled, guessed=guessed))
+        return bool(withdrawn)
+
+    def remove(self, peer: PeerName) -> None:
+        """Do not search for this peer, and save that immediately."""
+        if peer == self._me or peer not in self.entries:
+            return
+        self.last_links.pop(peer, None)
+        if (description := self._topology.peers.get(peer)) is not None:
+            self._transient[peer] = description.uid
+        else:
+            del self.entries[peer]
+        self._save_at = -math.inf
+
+    def follow_topology(self, now: float) -> None:
+        """Drop the transient entries that have ended, and the oldest lost hosts beyond the limit."""
+        present = self._topology.peers
+        for peer, uid in list(self._transient.items()):
+            if peer not in present:
+                del self._transient[peer]
+                self.remove(peer)
+            elif present[peer].uid != uid:
+                del self._transient[peer]
+                self._is_unsaved = True
+        if (excess := len(self.entries) - MAX_PEERS) > 0:
+            lost = [peer for peer in self.entries if peer not in present]
+            for peer in sorted(lost, key=self.last_links.__contains__)[:excess]:
+                self.remove(peer)
+        if self._is_unsaved:
+            self._save_at = min(self._save_at, now + SAVE_SECONDS)
+
+    def _put(self, peer: PeerName, entry: HostAddresses) -> None:
+        description = self._topology.peers.get(peer)
+        if description is None or entry == self.entries.get(peer, _UNKNOWN):
+            return
+        if peer not in self.entries and peer in self._topology.placeholders:
+            self._transient[peer] = description.uid
+        self.entries[peer] = entry
+        self._is_unsaved = True
+
+    # -- lookups -----------------------------------------------------------------------------------------
+
+    def hosts(self) -> set[PeerName]:
+        """The other hosts."""
+        return {*self.entries, *self.direct_paths} - {self._me}
+
+    def searchable_hosts(self) -> set[PeerName]:
+        return self.hosts() - self._transient.keys()
+
+    def address_of(self, peer: PeerName) -> Address | None:
+        """Where this peer was last seen. An address that it has only announced may be local to its site."""
+        entry = self.entries.get(peer, _UNKNOWN) if peer != self._me else _UNKNOWN
+        return self.last_links.get(peer) or next(chain(entry.dialled, entry.guessed), None)
+
+    def announced(self, peer: PeerName) -> tuple[Address, ...]:
+        return self.entries.get(peer, _UNKNOWN).announced
+
+    def addresses(self, peer: PeerName) -> Iterator[Address]:
+        return chain.from_iterable(self._by_source(peer))
+
+    def ips(self) -> frozenset[str]:
+        """The IP addresses of all other hosts."""
+        return frozenset(ip for peer in self.hosts() for ip, _ in self.addresses(peer))
+
+    def hosts_at(self, addresses: Collection[Address]) -> list[PeerName]:
+        return [peer for peer in self.hosts() if any(at in addresses for at in self.addresses(peer))]
+
+    def owners(self, peers: Iterable[PeerName]) -> dict[Address, PeerName]:
+        """All addresses of these peers. An address of several belongs to the peer with the best source."""
+        claims = sorted(
+            (rank, peer, address)
+            for peer in peers
+            for rank, addresses in enumerate(self._by_source(peer))
+            for address in addresses
+        )
+        owners: dict[Address, PeerName] = {}
+        for _, peer, address in claims:
+            owners.setdefault(address, peer)
+        return owners
+
+    def _by_source(self, peer: PeerName) -> tuple[tuple[Address, ...], ...]:
+        """The best source first. The last two may be a NAT router's address, which several hosts share."""
+        entry = self.entries.get(peer, _UNKNOWN)
+        return (
+            _if_known(self.direct_paths.get(peer)),
+            entry.dialled,
+            entry.announced,
+            _if_known(self.last_links.get(peer)),
+            entry.guessed,
+        )
+
+    # -- storage -----------------------------------------------------------------------------------------
+
+    def next_deadline(self) -> float:
+        """When ``collect`` has something to save."""
+        return self._save_at
+
+    def collect(self, now: float) -> list[KnownPeersChanged | AddressBookChanged]:
+        if now < self._save_at:
+            return []
+        self._save_at, self._is_unsaved = math.inf, False
+        events: list[KnownPeersChanged | AddressBookChanged] = []
+        if self.last_links != self._saved_links:
+            self._saved_links = dict(self.last_links)
+            events.append(KnownPeersChanged(dict(self.last_links)))
+        durable = {peer: entry for peer, entry in self.entries.items() if peer not in self._transient}
+        if durable.keys() == {self._me}:
+            durable = {}  # a host without a cluster stores nothing
+        if durable != self._saved_entries:
+            self._saved_entries = durable
+            events.append(AddressBookChanged(durable))
+        return events
+
+
+def _if_known(address: Address | None) -> tuple[Address, ...]:
+    return () if address is None else (address,)
+
+
+def _merged(current: Sequence[Address], earlier: tuple[Address, ...]) -> tuple[Address, ...]:
+    """The current addresses first. A mere change of their order is not worth a write."""
+    if set(current) == set(earlier[: len(current)]):
+        return earlier
+    return tuple(islice(dict.fromkeys((*current, *earlier)), MAX_PER_SOURCE))

@@ -1,0 +1,121 @@
+"""Schedules the dials beyond the planned links: to lost hosts, and fallbacks for a host with too few links.
+
+A host is *lost* while the address book has it and frames do not reach it. It may have failed, or only the
+links to it may have passed through the other side of a partition. So a *sweep* dials each lost host once
+within seconds, nearest first. After that, all lost hosts take turns at a small constant rate, for ever.
+
+The smaller side of a partition sweeps first. Otherwise the whole cluster would dial each daemon that
+restarts.
+"""
+
+import math
+from collections.abc import Callable, Sequence, Set
+from functools import lru_cache
+from ipaddress import ip_address
+from random import Random
+
+from tulle.mesh.dialing.target import DialTarget
+from tulle.mesh.links.table import LinkTable
+from tulle.mesh.peer_addresses import without_zone
+from tulle.mesh.peername import PeerName
+from tulle.mesh.token_bucket import TokenBucket
+
+SWEEP_BURST, SWEEP_PER_SECOND = 10, 80
+RETRY_INTERVAL = 2.0
+"""Seconds between two dials outside of a sweep, to all hosts together."""
+FALLBACK_DELAY = 10.0
+"""Minimum seconds before the first fallback dial: the planned links go first, and usually suffice."""
+MAX_NEW_LINKS, NEW_LINK_SECONDS = 3, 1.0
+"""The sweep pauses while so many links are so new. One link usually brings the routes to all lost hosts."""
+
+_START_DELAY = 1.0
+"""Seconds for the planned links to reach a host that this daemon has never reached."""
+_DELAY_PER_RATIO, _MAX_DELAY, _MAX_JITTER = 0.25, 2.0, 18.0
+"""Seconds before a sweep for each reachable host per lost host, and the limits of that delay and its
+jitter."""
+_HEAD_START = 120.0
+"""Seconds by which a promising address overtakes the others when they take turns."""
+
+
+class Search:
+    """Times are monotonic seconds."""
+
+    def __init__(self, links: LinkTable, rng: Random) -> None:
+        self._links = links
+        self._rng = rng
+        self.extra_delay = 0.0
+        """Further seconds before each dial, during overload."""
+        self.own_ips: Set[str] = frozenset()
+        self._lost_at: dict[PeerName | None, float] = {}
+        self._reached: Set[PeerName] = frozenset()
+        self._jitter = self._sweep_delay = 0.0
+        self._sweep_limit = TokenBucket(SWEEP_BURST, SWEEP_PER_SECOND)
+        self._retry_at = -math.inf
+        self._fallback_at = math.inf
+
+    def update(self, lost: Set[PeerName], reached: Set[PeerName], needs_fallbacks: bool, now: float) -> None:
+        if lost and not self._lost_at:
+            self._jitter = self._rng.random()
+        self._lost_at = {
+            host: self._lost_at.get(host, now if host in self._reached else now + _START_DELAY)
+            for host in lost
+        }
+        self._reached = reached
+        delay = _DELAY_PER_RATIO * (len(reached) + 1) / max(len(lost), 1)
+        self._sweep_delay = min(delay, _MAX_DELAY) + self._jitter * min(delay, _MAX_JITTER)
+        if not needs_fallbacks:
+            self._fallback_at = math.inf
+        elif self._fallback_at == math.inf:
+            self._fallback_at = now + FALLBACK_DELAY * (1 + self._rng.random())
+
+    def next_deadline(self, targets: Sequence[DialTarget], now: float) -> float:
+        """When ``choose`` returns one of these targets."""
+        sweep_at = max(self.paused_until(), self._sweep_limit.ready_at(now, SWEEP_BURST))
+        return min((self._due(target, sweep_at) for target in targets), default=math.inf)
+
+    def choose(
+        self,
+        targets: Sequence[DialTarget],
+        near: Set[PeerName],
+        is_promising: Callable[[DialTarget], bool],
+        now: float,
+    ) -> list[DialTarget]:
+        """The targets to dial now. The sweep begins with the ``near`` hosts."""
+        paused_until = self.paused_until()
+        due = [target for target in targets if self._due(target, paused_until) <= now]
+        self._rng.shuffle(due)
+        unswept = sorted(
+            filter(self._is_unswept, due),
+            key=lambda target: (target.peer not in near, not is_promising(target), self._distance(target)),
+        )
+        chosen = [target for target in unswept[:SWEEP_BURST] if self._sweep_limit.take(now)]
+        if retries := [target for target in due if not self._is_unswept(target)]:
+            chosen.append(min(retries, key=lambda target: target.due - _HEAD_START * is_promising(target)))
+            self._retry_at = now + RETRY_INTERVAL
+        return chosen
+
+    def paused_until(self) -> float:
+        """Unauthenticated inbound connections are ignored, so that they cannot stop the search."""
+        opened = sorted(link.opened for link in self._links.all.values() if link.outbound or link.is_up)
+        if len(opened) < MAX_NEW_LINKS:
+            return -math.inf
+        return opened[-MAX_NEW_LINKS] + NEW_LINK_SECONDS + self.extra_delay
+
+    def _is_unswept(self, target: DialTarget) -> bool:
+        return target.last_attempt < self._lost_at.get(target.peer, -math.inf)
+
+    def _due(self, target: DialTarget, sweep_at: float) -> float:
+        if self._is_unswept(target):
+            return max(sweep_at, self._lost_at[target.peer] + self._sweep_delay + self.extra_delay)
+        turn = self._retry_at if target.peer in self._lost_at else max(self._retry_at, self._fallback_at)
+        return max(target.due, turn + self.extra_delay)
+
+    def _distance(self, target: DialTarget) -> int:
+        """The host bits of the smallest subnet that has both the target and an address of this host."""
+        theirs = _number(target.address[0])
+        return min(((theirs ^ _number(own)).bit_length() for own in self.own_ips), default=0)
+
+
+@lru_cache(maxsize=1 << 14)
+def _number(ip: str) -> int:
+    return int(ip_address(without_zone(ip)))
