@@ -56,6 +56,7 @@ nav:
       - Limits and failure behaviour: limits.md
       - Benchmarks: measurements.md
       - CLI: commands.md
+      - Problem codes: reference/problems.md
       - Variables and labels: configuration.md
       - HTTP API: http-api.md
       - Migration and compatibility: compatibility.md

@@ -8,6 +8,8 @@ from keeping import attach, hear_out, held, is_back, nothing_left, on_interface
 
 from lab import Host, Lab, wait_until
 from lab.engines import Engine, engines
+from problem_codes import provoked
+from tulle.problems import Code
 
 
 @pytest.fixture(scope="module")
@@ -157,7 +159,10 @@ def test_an_engine_that_hangs_is_reported_and_keeps_nobody_waiting(engine: Engin
         engine.host.stop()
         engine.host.relaunch()
         assert address in engine.host.tulle("ps")
-        wait_until(lambda: "systemctl restart docker" in engine.host.view("status"), what="the hint")
+        wait_until(
+            lambda: "systemctl restart docker" in provoked(Code.DOCKER_HUNG, engine.host.report()),
+            what="the hint",
+        )
     finally:
         engine.thaw()
     wait_until(lambda: "Docker: connected" in engine.host.view("status"), what="the engine answers again")

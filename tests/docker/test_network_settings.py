@@ -6,6 +6,8 @@ import pytest
 
 from lab import Host, Lab, wait_until
 from lab.engines import Engine, joined_engines
+from problem_codes import provoked
+from tulle.problems import Code
 
 FAR = "198.51.100.1"
 
@@ -69,7 +71,9 @@ def test_a_gateway_address_that_no_container_has_is_reported(cluster: tuple[Engi
     engine, _ = cluster
     create(engine, "behind", "--subnet", "172.29.0.0/24", "--gateway", "172.29.0.254")
     engine.run("lost", options=["--network", "behind"])
-    assert "the default gateway 172.29.0.254, but no container has this address" in engine.host.view("status")
+    assert "the default gateway 172.29.0.254, but no container has this address" in provoked(
+        Code.DEFAULT_GATEWAY_MISSING, engine.host.report()
+    )
     engine.docker("rm", "--force", "lost")
 
 
@@ -86,6 +90,7 @@ def test_options_without_an_effect_are_reported(cluster: tuple[Engine, Host]) ->
 
     wait_until(lambda: len(reported()) >= 2, what="both options are reported")
     of_network, of_container = reported()
+    assert "'colour'" in provoked(Code.SETTING_UNAPPLIED, engine.host.report())
     assert "the IPAM option 'colour' of the network tuned has no effect" in of_network
     assert "the driver option 'tulle.mtu' of opted has no effect" in of_container
     engine.docker("rm", "--force", "opted")

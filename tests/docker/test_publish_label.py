@@ -9,6 +9,8 @@ import pytest
 
 from lab import Host, Lab, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
+from problem_codes import provoked
+from tulle.problems import Code
 from tulle.runtimes.docker.stopping import SURVIVAL_MARGIN
 
 LABEL = "tulle.publish"
@@ -100,7 +102,10 @@ def test_a_port_that_two_names_want(pair: list[Engine]) -> None:
     serve(two, "tick", "--label", f"{LABEL}=8300:8080")
     for engine in pair:
         wait_until(
-            lambda engine=engine: "forwards to tock, but tick published it" in engine.host.view("status")
+            lambda engine=engine: (
+                "forwards to tock, but tick published it"
+                in provoked(Code.PORT_CONFLICT, engine.host.report())
+            )
         )
         wait_until(lambda engine=engine: read(engine.host, one.host, 8300) == "tock")
     one.docker("rm", "-f", "tock")

@@ -14,8 +14,10 @@ from lab import Container, Host, Lab, wait_until
 from lab.container import receive_all
 from lab.reach import ANSWERED, RESET, Echo, attempt, is_allowed
 from lab.vpn_client import GatewayHost, VpnClient
+from problem_codes import provoked
 from tulle.host.wireguard.device import is_available
 from tulle.networks.ipv6 import with_prefix
+from tulle.problems import Code
 
 DOMAIN = "tulle.internal."
 PORTS = itertools.count(8080)
@@ -107,7 +109,12 @@ def test_a_client_with_the_same_docker_subnet_and_a_gateway_that_is_away(lab: La
     add(one, "carl", "--through", "h2")
     two.reboot()
     wait_until(lambda: "none of its gateways works (h2: it cannot be" in clients(one)["carl"]["problem"], 60)
-    wait_until(lambda: "VPN client carl: none of its gateways works" in one.view("status"))
+    wait_until(
+        lambda: (
+            "VPN client carl: none of its gateways works"
+            in provoked(Code.VPN_CLIENT_UNAVAILABLE, one.report())
+        )
+    )
 
 
 def test_one_host_is_enough(lab: Lab) -> None:

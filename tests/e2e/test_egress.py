@@ -15,7 +15,9 @@ from e2e.test_published_ports import Answering, ask
 from e2e.test_released_version import ROOT, released_host
 from lab import Container, Host, Lab, wait_until
 from lab.reach import RESET, attempt
+from problem_codes import provoked
 from tulle.host.bpf.libbpf import libbpf
+from tulle.problems import Code
 
 ROUTER, ROUTER_6 = "192.168.8.7", "fd08::7"
 FAR, FAR_6 = "198.51.100.1", "2001:db8:99::a9fe:3535"
@@ -135,7 +137,12 @@ def test_a_gateway_whose_way_out_is_dead_gives_way(lab: Lab, servers: ExitStack)
 
     sites[two].ip(f"address delete {FAR}/32 dev lo")
     leaves(box, FAR, three)
-    wait_until(lambda: f"leave through h3 (h2: {FAR} does not answer ping)" in warnings(one))
+    wait_until(
+        lambda: (
+            f"leave through h3 (h2: {FAR} does not answer ping)"
+            in provoked(Code.GATEWAY_DEGRADED, one.report())
+        )
+    )
     leaves(box, ROUTER, two)
 
     sites[two].ip(f"address add {FAR}/32 dev lo", f"address delete {ROUTER}/24 dev eth0")
@@ -186,7 +193,13 @@ def test_gateways_stay_while_daemons_are_down(lab: Lab, servers: ExitStack) -> N
     leaves(box, FAR_6, two)
 
     two.reboot()
-    wait_until(lambda: "are dropped, as no gateway is left (h2: it cannot be reached)" in warnings(one), 60)
+    wait_until(
+        lambda: (
+            "are dropped, as no gateway is left (h2: it cannot be reached)"
+            in provoked(Code.GATEWAY_DOWN, one.report())
+        ),
+        60,
+    )
     assert exit_of(box, FAR) == ""
     two.relaunch()
     leaves(box, FAR, two)
@@ -212,7 +225,12 @@ def test_what_cannot_work_is_refused_or_named(lab: Lab) -> None:
     stray.ip("route add default via 172.17.0.1")
     one.attach(stray, "--hostname", "stray")
     one.tulle("gateway", "--internet", "h1")
-    wait_until(lambda: "do not use the gateway if they come from stray: " in warnings(one))
+    wait_until(
+        lambda: (
+            "do not use the gateway if they come from stray: "
+            in provoked(Code.GATEWAY_BYPASSED, one.report())
+        )
+    )
     one.tulle("gateway", "--remove", "--internet")
     wait_until(lambda: "gateway" not in warnings(one))
 

@@ -12,7 +12,9 @@ from e2e.test_released_version import released_host
 from lab import Container, Host, Lab, wait_until
 from lab.host import tulle_program
 from lab.reach import Echo, is_allowed
+from problem_codes import provoked
 from tulle.host.store import STATE_FILE
+from tulle.problems import Code
 
 
 def stop_service(host: Host, system_state: str) -> None:
@@ -86,9 +88,10 @@ def test_drained_and_failed_hosts_get_no_new_connections(lab: Lab) -> None:
             lambda: first.json("drain").items() >= confirmed.items(),
             what="all hosts confirm the drain in time",
         )
-        assert all("h2 is drained" in host.view("status") for host in hosts)
+        assert all("h2 is drained" in provoked(Code.HOST_DRAINED, host.report()) for host in hosts)
         served_by(second)
         leaves(client, FAR, second)
+        wait_until(lambda: "h2: it is drained" in provoked(Code.GATEWAY_DRAINED, observer.report()))
         assert [echoes(inbound), echoes(outbound)] == [True, True]
         stop_service(first, "running")
         first.relaunch()

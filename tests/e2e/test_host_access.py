@@ -9,8 +9,10 @@ import pytest
 from test_published_ports import Answering, ask
 
 from lab import Container, Host, Lab, wait_until
+from problem_codes import provoked
 from tulle.host.firewall.host_access import SOURCES
 from tulle.networks.ipv6 import with_prefix
+from tulle.problems import Code
 
 ROUTER, ROUTER_6 = "10.99.0.254", "fd99::254"
 
@@ -180,10 +182,13 @@ def test_a_container_with_the_address_of_a_machine_is_reported() -> None:
         wait_until(lambda: "no problems" in host.view("status"), 60)  # an overload is reported for a minute
         host.attach(box, "10.32.0.7/12")
         problem = "no longer reaches the machine at 10.32.0.7,"
-        wait_until(lambda: problem in host.view("status"))
+        wait_until(lambda: problem in provoked(Code.MACHINE_SHADOWED, host.report()))
         host.kill()
         host.relaunch()
-        wait_until(lambda: problem in host.view("status"), what="the next daemon knows it, too")
+        wait_until(
+            lambda: problem in provoked(Code.MACHINE_SHADOWED, host.report()),
+            what="the next daemon knows it, too",
+        )
         host.stop()
         host.launch("--no-host-access")
         assert seen_as(host, "10.32.0.7", "machine") == str(host.address)

@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 
 from lab import CommandFailed, Lab, wait_until
+from problem_codes import provoked
+from tulle.problems import Code
 
 SHORTAGE = 8.0
 """Seconds without memory: enough for threads that end before they begin."""
@@ -28,6 +30,7 @@ def test_a_new_route_into_the_range_does_not_stop_a_host(lab: Lab, route: str, w
     one.relaunch()
     wait_until(lambda: here.pings(address), what="a ping after the restart")
     wait_until(lambda: warning in one.view("status"), what="the warning")
+    assert not warning or warning in provoked(Code.ROUTE_CONFLICT, one.report())
     assert warning or "overlaps" not in one.view("status")
 
 
@@ -81,7 +84,10 @@ def test_a_host_without_its_state_does_not_divide_the_range_again(lab: Lab) -> N
     one.forget_state()
     one.ip(f"route add 10.0.0.0/8 via {two.address}")
     one.relaunch()
-    wait_until(lambda: "the state of this host is lost" in one.view("status"), what="the advice")
+    wait_until(
+        lambda: "the state of this host is lost" in provoked(Code.IPAM_STATE_LOST, one.report()),
+        what="the advice",
+    )
     waiting = one.start_tulle("attach", new.reference)
     one.stop()
     assert waiting.wait(60) == 1

@@ -6,8 +6,10 @@ from typing import Any
 
 from lab import Host, Lab, wait_until
 from lab.families import also_over_ipv6
+from problem_codes import provoked
 from tulle.host_keys.invitation import Invitation
 from tulle.mesh.peername import PeerName
+from tulle.problems import Code
 
 
 @also_over_ipv6
@@ -54,7 +56,7 @@ def test_the_first_host_of_a_closed_network(lab: Lab) -> None:
 def test_the_peers_of_an_invitation_were_not_copied(lab: Lab) -> None:
     (one,) = lab.make_hosts(1)
     one.launch("--invitation", Invitation(PeerName(1), bytes(32), bytes(16)).token())
-    assert "`tulle host connect HOST` connects it" in one.view("status")
+    assert "`tulle host connect HOST` connects it" in provoked(Code.NOT_JOINED, one.report())
     assert "`tulle host connect HOST` connects it" in str(one.refuses("rotate"))
 
 

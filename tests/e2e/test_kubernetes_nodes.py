@@ -9,6 +9,8 @@ import pytest
 
 from lab import Lab, Namespace, wait_until
 from lab.small_api_server import ApiServer, SmallNode, start_nodes
+from problem_codes import provoked
+from tulle.problems import Code
 
 REGISTRY, PROXY = ("configmaps", "kube-system", "tulle"), ("configmaps", "kube-system", "kube-proxy")
 SYN, FIN_ACK = 0x02, 0x11
@@ -129,7 +131,7 @@ def test_a_node_is_ready_only_while_it_can_connect_pods_and_follows_a_new_ca(lab
         node.cni("STATUS", plugin)
         api.renew_certificate()
         api.end_watches()
-        wait_until(lambda: "certificate" in warnings(node))
+        wait_until(lambda: "certificate" in provoked(Code.KUBE_API_UNAVAILABLE, node.report()))
         wait_until(lambda: not node.passes_readiness_probe())
         assert node.cni_error("STATUS", plugin)["code"] == 50
 

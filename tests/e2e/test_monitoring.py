@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from report.reports import troubled
+from report.reports import recorded, troubled, with_problems
 
 from lab import Host, Lab, wait_until
+from tulle.problems import Code, Problem
 from tulle.report.metrics import exposition
 
 ROOT = Path(__file__).parents[2]
@@ -74,6 +75,18 @@ def test_alerts_for_everything_that_can_be_wrong(programs: Path, tmp_path: Path)
     names = set(re.findall(r"alert: (\w+)", (MONITORING / "alerts.yml").read_text()))
     assert len(names) > 5
     check_alerts(programs / "promtool", f"{page}up 0\n", names, tmp_path)
+
+
+def test_a_drain_raises_no_alert_and_hides_none(programs: Path, tmp_path: Path) -> None:
+    def page(*codes: Code) -> str:
+        report = with_problems(recorded("three-peers"), *(Problem(code, "facts") for code in codes))
+        return exposition(report).decode()
+
+    promtool = programs / "promtool"
+    check_alerts(promtool, page(Code.HOST_DRAINED, Code.GATEWAY_DRAINED), set(), tmp_path)
+    mixed = page(Code.HOST_DRAINED, Code.DOCKER_HUNG, Code.PORT_CONFLICT)
+    check_alerts(promtool, mixed, {"TulleProblems"}, tmp_path)
+    check_alerts(promtool, "tulle_problems 1\n", {"TulleProblems"}, tmp_path)  # a daemon without codes
 
 
 def check_dashboard(host: Host, prometheus: Path, directory: Path) -> None:

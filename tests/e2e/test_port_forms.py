@@ -13,6 +13,8 @@ from e2e.test_published_ports import Answering, ask
 from e2e.test_released_version import released_host
 from lab import Container, Host, Lab, wait_until
 from lab.reach import RESET, Echo, attempt, is_allowed
+from problem_codes import provoked
+from tulle.problems import Code
 
 SECOND = "10.99.0.77"
 """Another address of the first host, which is not among its ``--published-addresses``."""
@@ -66,7 +68,12 @@ def test_a_range_with_other_ports_inside_spares_a_program(site: Site) -> None:
     host, _, _, client = site
     with serving(site, 9000, 9009), closing(Answering(host, "program", 8005)):
         host.tulle("publish", "8000-8009:9000-9009", "web")
-        wait_until(lambda: "range 8000-8009/tcp is not open here: port 8005/tcp" in host.view("status"))
+        wait_until(
+            lambda: (
+                "range 8000-8009/tcp is not open here: port 8005/tcp"
+                in provoked(Code.PORT_UNAVAILABLE, host.report())
+            )
+        )
         for address in (host.address, "fd99::1"):
             wait_until(lambda address=address: ":9009 " in ask(client, address, 8009))
             assert ":9000 " in ask(client, address, 8000)
@@ -84,7 +91,7 @@ def test_ports_open_only_on_the_chosen_addresses(site: Site) -> None:
         for address, port in ((host.address, 8080), (old.address, 8080), (SECOND, 8081)):
             assert attempt(client, address, port, wait=20) == RESET
     assert "8080" not in old.tulle("publish")
-    wait_until(lambda: f"({old.short}) did not confirm opening" in host.view("status"))
+    wait_until(lambda: f"({old.short}) did not confirm opening" in provoked(Code.HOST_TOO_OLD, host.report()))
     assert f"({host.short}) did not" not in host.view("status")
     assert "--published-addresses" in host.json("publish", f"{SECOND}:8082:80", "web")["problem"]
     host.tulle("publish", "--remove", "127.0.0.1:8080")

@@ -8,6 +8,8 @@ import pytest
 from lab import Host, Lab, wait_until
 from lab.families import also_over_ipv6
 from lab.host import tulle_program
+from problem_codes import provoked
+from tulle.problems import Code
 
 
 def connection_lines(host: Host) -> str:
@@ -77,6 +79,7 @@ def test_reasons_are_seen_at_both_ends(lab: Lab) -> None:
     three.launch("--name", name, one, three)
     for host in (one, three):
         wait_until(lambda host=host: "have the same name" in host.tulle("status") + connection_lines(host))
+    wait_until(lambda: provoked(Code.DUPLICATE_PEER_ID, one.report()))
     wait_until(lambda: "--name" in connection_lines(three), what="what to do is said")
     assert "established" in next(line for line in connection_lines(one).splitlines() if "h2" in line)
     wait_until(lambda: "this host itself, retry: never" in connection_lines(three), what="knows itself")
@@ -89,7 +92,10 @@ def test_reasons_are_seen_at_both_ends(lab: Lab) -> None:
         wait_until(
             lambda host=host: "10.40.0.0/16" in host.view("ipam") and "10.32.0.0/12" in host.view("ipam")
         )
-        wait_until(lambda host=host: "--ipalloc-range" in host.view("status"), what="what to do is said")
+        wait_until(
+            lambda host=host: "--ipalloc-range" in provoked(Code.HOST_INCOMPATIBLE, host.report()),
+            what="what to do is said",
+        )
     three.stop()
     two.kill()
     two.relaunch()

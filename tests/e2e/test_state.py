@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 
 from lab import Host, Lab, run, wait_until
+from problem_codes import provoked
+from tulle.problems import Code
 
 
 def database(host: Host) -> Path:
@@ -33,7 +35,10 @@ def test_a_full_disk(lab: Lab) -> None:
     one.tulle("gateway", "192.168.8.0/24", one.short)
     one.tulle("network", "create", "shop")
     filler = fill(one)
-    wait_until(lambda: "the disk is full" in one.view("status"), what="it is reported before a write fails")
+    wait_until(
+        lambda: "the disk is full" in provoked(Code.STATE_UNWRITABLE, one.report()),
+        what="it is reported before a write fails",
+    )
     late = one.container("late")
     failed = one.refuses("attach", late.reference)
     assert "written" in failed.stderr or "full" in failed.stderr, failed
@@ -119,7 +124,9 @@ def test_a_host_that_has_given_its_addresses_away_says_so(lab: Lab) -> None:
     one, _ = lab.cluster(2, "--ipalloc-init", "consensus=2")
     one.tulle("prime")
     assert one.http("DELETE", "/peer")[0] < 300
-    assert "allocates no addresses; `tulle cluster leave` finishes that" in one.view("status")
+    assert "allocates no addresses; `tulle cluster leave` finishes that" in provoked(
+        Code.HOST_LEAVING, one.report()
+    )
     one.stop()
     one.relaunch()
     assert "allocates no addresses" not in one.view("status")
@@ -175,7 +182,7 @@ def test_the_daemon_starts_although_every_record_is_damaged(lab: Lab) -> None:
         state.execute("UPDATE records SET value = 'garbage'")
     host.relaunch()
     assert host.report()["Router"]["Name"] == name
-    assert "is damaged" in host.view("status")
+    assert "is damaged" in provoked(Code.STATE_DAMAGED, host.report())
     assert str(address) in host.view("ps")
     wait_until(lambda: not client.pings(address, wait=1), what="the policy fails closed")
 

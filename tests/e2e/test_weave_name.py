@@ -1,5 +1,6 @@
 """The program under its other name: a script for Weave Net, line by line, on two hosts."""
 
+import json
 import os
 import shlex
 import subprocess
@@ -12,6 +13,8 @@ import pytest
 
 from lab import Host, Lab, wait_until
 from lab.namespace import CommandFailed
+from problem_codes import provoked
+from tulle.problems import Code
 
 WEAVE = Path(sys.executable).with_name("weave")
 """Both names are installed."""
@@ -154,6 +157,7 @@ def test_containers_that_weave_net_left_connected_are_told_of(lab: Lab, options:
     old.run("ip", "link", "set", "ethwe", "up")
     launched = one.tried(f"launch {options}")
     assert "vethwepl4711 (10.32.0.1/12)" in launched.stdout + launched.stderr
+    assert "vethwepl4711" in provoked(Code.WEAVE_LEFTOVERS, json.loads(one("report")))
     assert one(f"attach {new.reference}") != "10.32.0.1"
     assert new.pings(IPv4Address("10.32.0.1"))
     one.host.run("ip", "link", "delete", "vethwepl4711")

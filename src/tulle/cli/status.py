@@ -10,11 +10,11 @@ import click
 from tulle import __version__
 from tulle.api.client import Client, NotRunning, Refused
 from tulle.cli.completion import complete_containers
+from tulle.cli.health_check import health_check
 from tulle.cli.program_name import WEAVE
 from tulle.cli.session import (
     Session,
     checked,
-    inform,
     json_option,
     may_be_missing,
     note,
@@ -36,11 +36,6 @@ VIEWS = {
 }
 """The views of ``status``, and which part of the report each one shows."""
 
-PROBLEMS, NOT_WORKING = 1, 2
-"""Exit statuses of ``status --check``, as monitoring plugins have them."""
-CHECK_TIMEOUT = 10.0
-"""Seconds after which a daemon that does not respond is reported as failed."""
-
 
 @click.command()
 @click.argument("view", required=False, type=click.Choice(list(VIEWS), case_sensitive=False))
@@ -48,9 +43,17 @@ CHECK_TIMEOUT = 10.0
 @click.option(
     "--check", is_flag=True, help="Print one line. Exit status 0: no problems; 1: problems; 2: not working."
 )
+@click.option(
+    "--ignore",
+    metavar="CODE",
+    multiple=True,
+    help="With --check: ignore problems with this code, such as host-drained. Can be repeated.",
+)
 @click.option("-v", "--verbose", is_flag=True, help="Show the details too, as without a terminal.")
 @pass_session
-def status(session: Session, view: str | None, as_json: bool, check: bool, verbose: bool) -> int | None:
+def status(
+    session: Session, view: str | None, as_json: bool, check: bool, ignore: tuple[str, ...], verbose: bool
+) -> int | None:
     """Show a summary, and problems with their remedies; or one table.
 
     targets: addresses that this host connects to; connections: this host's, with their transports; peers: the
@@ -60,7 +63,9 @@ def status(session: Session, view: str | None, as_json: bool, check: bool, verbo
     if check:
         if view is not None or as_json:
             raise click.UsageError("--check takes neither a view nor --json")
-        return _check(session.client)
+        return health_check(session.client, ignore)
+    if ignore:
+        raise click.UsageError("--ignore needs --check")
     if not as_json:
         steps = ["status", *([view] if view else [])]
         query = _columns(session)
@@ -81,20 +86,6 @@ def status(session: Session, view: str | None, as_json: bool, check: bool, verbo
 def _columns(session: Session) -> dict[str, str | Sequence[str]]:
     """The parameter for the columns of Weave Net, if the command runs as ``weave``."""
     return {"columns": "weave"} if session.personality is WEAVE else {}
-
-
-def _check(client: Client) -> int:
-    """Print one line for monitoring, and use the exit statuses of monitoring plugins."""
-    try:
-        response = client.request("GET", ["status"], accept="application/json", timeout=CHECK_TIMEOUT)
-    except UserError as error:
-        inform(f"CRITICAL: {' '.join(str(error).split())}")
-        return NOT_WORKING
-    if problems := json.loads(response.text)["problems"]:
-        inform(f"WARNING: {'; '.join(problems)}")
-        return PROBLEMS
-    inform("OK: the daemon is ready and sees no problem")
-    return 0
 
 
 @click.command()

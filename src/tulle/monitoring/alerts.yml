@@ -31,11 +31,12 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the packets from {{ $labels.instance }} to {{ $labels.nickname }} are lost"
           description: The network between the two hosts loses them.
       - alert: TulleProblems
-        expr: tulle_problems > 0
+        # One alert for each code. The second half covers daemons before 0.9, which have no codes.
+        expr: tulle_problem{severity!="info"} > 0 or (tulle_problems > 0 unless ignoring (code, severity) tulle_problem)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: tulle has {{ $value }} problem(s) on {{ $labels.instance }}
+          summary: tulle has {{ $value }} problem(s) on {{ $labels.instance }}{{ with $labels.code }} ({{ . }}){{ end }}
           description: "`tulle status` there lists them, with what to do."
       - alert: TulleWaitingForAddresses
         expr: weave_ipam_pending_allocates > 0

@@ -70,6 +70,15 @@ def metrics(report: Report) -> Iterator[Metric]:
         repairs.add_metric([kind], count)
     yield repairs
     yield _gauge("tulle_problems", "Problems that `tulle status` lists.", len(report.problems))
+    yield _problems_by_code(report)
+
+
+def _problems_by_code(report: Report) -> Metric:
+    family = GaugeMetricFamily("tulle_problem", "Current problems, by code.", labels=["code", "severity"])
+    counts = Counter((problem.code, problem.severity) for problem in report.problems)
+    for labels, count in sorted(counts.items()):
+        family.add_metric(labels, count)
+    return family
 
 
 def _mesh(report: Report) -> Iterator[Metric]:

@@ -3,8 +3,11 @@
 from msgspec import structs
 
 from tulle.problems import Problem
+from tulle.problems.causes import CAUSES
 from tulle.report.problems import find_problems
 from tulle.report.schema import ProblemReport, Report
+
+_CAUSES = {str(code): list(map(str, causes)) for code, causes in CAUSES.items()}
 
 
 def problem_report(problem: Problem) -> ProblemReport:
@@ -21,4 +24,18 @@ def problem_report(problem: Problem) -> ProblemReport:
 def with_all_problems(report: Report) -> Report:
     """Add the derived problems to a report that has only those of the daemon's components."""
     problems = [*report.problems, *map(problem_report, find_problems(report))]
-    return structs.replace(report, problems=problems, warnings=[problem.text for problem in report.problems])
+    folded = [structs.replace(problem, cause=_cause(problem, problems)) for problem in problems]
+    return structs.replace(report, problems=folded, warnings=[problem.text for problem in report.problems])
+
+
+def _cause(problem: ProblemReport, problems: list[ProblemReport]) -> int | None:
+    """The index of the most likely cause. A problem with hosts has one only if each host is explained."""
+    hosts = set(problem.hosts)
+    candidates = [
+        index
+        for code in _CAUSES.get(problem.code, ())
+        for index, other in enumerate(problems)
+        if other.code == code and (not hosts or hosts.intersection(other.hosts))
+    ]
+    explained = {host for index in candidates for host in problems[index].hosts}
+    return candidates[0] if candidates and hosts <= explained else None

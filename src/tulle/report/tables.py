@@ -1,7 +1,7 @@
 """Formats the report as text: the summary of ``status``, and its tables. The layout follows Weave Net."""
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from tulle.names.short_names import short_id
 from tulle.networks.container_reference import EXPOSED_HOST
@@ -17,6 +17,7 @@ from tulle.report.schema import (
     DnsReport,
     MemberReport,
     PeerReport,
+    ProblemReport,
     Report,
     RouterReport,
     Traffic,
@@ -45,8 +46,17 @@ def summary(report: Report) -> str:
 
 def attention(report: Report) -> str:
     """The problems, each with what to do; "" if there are none."""
-    problems = [problem.text for problem in report.problems]
-    return "\nAttention:\n" + _lines(f" * {problem}" for problem in problems) if problems else ""
+    return "\nAttention:\n" + _lines(_problem_lines(report.problems)) if report.problems else ""
+
+
+def _problem_lines(problems: list[ProblemReport], cause: int | None = None) -> Iterator[str]:
+    """The problems with this cause, each followed by its indented consequences."""
+    causes = {problem.cause for problem in problems}
+    for index, problem in enumerate(problems):
+        if problem.cause == cause:
+            yield f" * {problem.text} [{problem.code}]"
+            if index in causes:
+                yield from (f"  {line}" for line in _problem_lines(problems, index))
 
 
 def _overview(report: Report, has_problems: bool) -> str:

@@ -5,6 +5,7 @@ import json
 import shlex
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -15,6 +16,7 @@ from cli.conftest import Run
 from tulle import __version__
 from tulle.cli import lock
 from tulle.cli.command_tree import ALIASES, COMMANDS, LISTED, listed_commands
+from tulle.cli.health_check import health_check
 from tulle.cli.program_name import WEAVE
 from tulle.cli.weave_commands import REMOVED
 from tulle.core.requests import (
@@ -306,6 +308,44 @@ def test_the_check_has_the_exit_statuses_of_monitoring(tulle: Run, daemon: FakeD
     assert (got.status, got.out) == (1, "WARNING: the disk is full\n")
     daemon.ready = False
     assert tulle("status", "--check").status == 2
+
+
+@pytest.mark.parametrize(
+    ("ignore", "line"),
+    [
+        ("host-drained", "WARNING: lost; standby; dropped"),
+        ("host-unreachable", "WARNING: drained; dropped"),
+        (
+            "host-drained,Gateway-Down --ignore host-unreachable",
+            "OK: the daemon is ready and sees no problem (4 ignored)",
+        ),
+    ],
+)
+def test_the_check_ignores_codes_with_their_consequences_except_errors(
+    tulle: Run, daemon: FakeDaemon, ignore: str, line: str
+) -> None:
+    daemon.current = with_problems(
+        daemon.current,
+        Problem(Code.HOST_DRAINED, "drained"),
+        Problem(Code.HOST_UNREACHABLE, "lost"),
+        Problem(Code.GATEWAY_DEGRADED, "standby"),
+        Problem(Code.GATEWAY_DOWN, "dropped"),
+    )
+    got = tulle("status", "--check", "--ignore", *ignore.split())
+    assert (got.status, got.out) == (int(line.startswith("WARNING")), f"{line}\n")
+
+
+def test_the_check_refuses_an_ignore_without_effect(tulle: Run) -> None:
+    assert "did you mean host-drained?" in tulle("status", "--check", "--ignore", "drained").err
+    assert "--ignore needs --check" in tulle("status", "--ignore", "host-drained").err
+
+
+def test_the_check_with_a_daemon_that_has_no_codes(capsys: pytest.CaptureFixture[str]) -> None:
+    client = Mock()
+    client.request.return_value.text = json.dumps({"problems": ["h2 is drained"], "summary": ""})
+    assert (health_check(client, []), capsys.readouterr().out) == (1, "WARNING: h2 is drained\n")
+    assert health_check(client, ["host-drained"]) == 1
+    assert "--ignore has no effect" in capsys.readouterr().out
 
 
 def test_the_check_without_a_daemon(tulle: Run) -> None:

@@ -414,3 +414,33 @@ def test_a_failed_host_without_a_connection_is_a_problem() -> None:
         Code.PATH_BLOCKED, find_problems(msgspec.structs.replace(report, router=blocked))
     )
     assert problem.startswith(f"no frames get through to {failed.nick_name};")
+
+
+def test_the_codes_of_a_troubled_host() -> None:
+    problems = find_problems(troubled())
+    assert "will be tried again" in provoked(Code.CONNECTION_DOWN, problems)
+    assert "fastest transport" in provoked(Code.TRANSPORT_DEGRADED, problems)
+    assert "waits for an address" in provoked(Code.ADDRESSES_EXHAUSTED, problems)
+
+
+def test_the_codes_of_bad_connections() -> None:
+    report = recorded("peer-dead")
+    attrs = ConnectionAttrs(name="wireguard", path_mtu=1400, loss=0.5)
+    lossy = ConnectionReport(
+        address="10.0.0.9:6783", outbound=True, state="established", info="", attrs=attrs
+    )
+    rejected = lost("02:00:00:00:00:03", DialFailure.REJECTED, "another password")
+    router = msgspec.structs.replace(report.router, connections=[lossy, rejected])
+    problems = find_problems(msgspec.structs.replace(report, router=router, mtu=1376))
+    assert "50%" in provoked(Code.PACKET_LOSS, problems)
+    assert "fragmented" in provoked(Code.MTU_TOO_LARGE, problems)
+    assert "another password" in provoked(Code.CONNECTION_REFUSED, problems)
+
+
+@pytest.mark.parametrize(("kubernetes", "command"), [(False, "`tulle up`"), (True, "`kubectl")])
+def test_the_remedy_fits_the_platform(kubernetes: bool, command: str) -> None:
+    report = recorded("peer-dead")
+    closed = lost("02:00:00:00:00:03", DialFailure.CLOSED, "connection refused")
+    router = msgspec.structs.replace(report.router, connections=[closed])
+    (problem,) = find_problems(msgspec.structs.replace(report, router=router, kubernetes=kubernetes))
+    assert command in problem.remedy

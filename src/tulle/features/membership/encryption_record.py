@@ -12,6 +12,7 @@ from tulle.host import safeguards
 from tulle.host.checks import Check
 from tulle.host_keys.channel import MembersChannel
 from tulle.node.node_events import NewPassword
+from tulle.problems import Code, Problem
 
 IN_STATE = Save("daemon", "encrypted", b"1")
 RETRY = 30.0
@@ -24,7 +25,7 @@ class EncryptionRecord:
         self._check = Check("the record of encryption", self._write)
         self._seen: set[bytes] = set()
         """The passwords that this daemon has used."""
-        self.problem = ""
+        self.problem: Problem | None = None
 
     async def start(self) -> None:
         """Write the records, and keep them current."""
@@ -41,12 +42,14 @@ class EncryptionRecord:
             await asyncio.to_thread(self._update, current)
         except OSError as error:
             path = safeguards.path_of(self._state_dir, safeguards.ENCRYPTED)
-            self.problem = (
+            self.problem = Problem(
+                Code.SAFEGUARD_UNWRITABLE,
                 f"{path} cannot be written ({error.strerror}), so this host could start unauthenticated after"
-                f" a loss of its state; make {path.parent} writable"
+                " a loss of its state",
+                f"make {path.parent} writable",
             )
             return RETRY
-        self.problem = ""
+        self.problem = None
         return None
 
     def _update(self, current: bytes | None) -> None:

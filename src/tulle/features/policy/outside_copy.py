@@ -14,6 +14,7 @@ from tulle.features.policy.store import PolicyStore, StoredPolicy
 from tulle.host import safeguards
 from tulle.host.checks import Check
 from tulle.networks.container_reference import is_engine_id
+from tulle.problems import Code, Problem
 
 log = logging.getLogger(__name__)
 
@@ -27,7 +28,7 @@ class OutsideCopy:
         self._stored = stored
         self._path = safeguards.path_of(state_dir, safeguards.POLICIES)
         self.check = Check("the copy of the allow rules", self._write)
-        self.problem = ""
+        self.problem: Problem | None = None
         for ident, policy in self._read().items():
             if stored.get(ident).command is None:
                 log.warning(
@@ -53,10 +54,12 @@ class OutsideCopy:
         try:
             await asyncio.to_thread(safeguards.write, self._path, content)
         except OSError as error:
-            self.problem = (
+            self.problem = Problem(
+                Code.SAFEGUARD_UNWRITABLE,
                 f"{self._path} cannot be written ({error.strerror}), so the rules of `tulle policy add` would"
-                f" be lost with the state; make {self._path.parent} writable, or use the label tulle.allow"
+                " be lost with the state",
+                f"make {self._path.parent} writable, or use the label tulle.allow",
             )
             return RETRY
-        self.problem = ""
+        self.problem = None
         return None

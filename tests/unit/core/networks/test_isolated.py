@@ -171,3 +171,9 @@ async def test_of_two_networks_with_one_subnet_at_once_only_one_is_made(networks
     ]
     answers = await asyncio.gather(*requests, return_exceptions=True)
     assert {type(one) for one in answers} == {Network, UserError}
+
+
+async def test_overlapping_subnets_are_a_problem(networks: IsolatedNetworks) -> None:
+    networks.create(Network(name="shop", subnet="10.9.0.0/24"))
+    networks.create(Network(name="blog", subnet="10.9.0.0/25"))
+    assert "10.9.0.0/25" in provoked_alone(Code.NETWORKS_OVERLAP, networks.problems())

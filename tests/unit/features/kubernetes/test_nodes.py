@@ -10,7 +10,7 @@ import pytest
 from virtual_clock import VirtualLoop
 
 from features.kubernetes.fake_api import FakeApi
-from problem_codes import provoked_alone
+from problem_codes import provoked, provoked_alone
 from tulle.features.kubernetes import nodes as module
 from tulle.features.kubernetes import registry
 from tulle.features.kubernetes.client import NODES
@@ -18,7 +18,7 @@ from tulle.features.kubernetes.nodes import CLAIM_REPORT_DELAY, GRACE, Nodes
 from tulle.ipam.ring import TAKEOVER_STEP, Entry, Ring
 from tulle.mesh.peername import PeerName, parse_name
 from tulle.problems import Code
-from tulle.resources.kubernetes import Metadata, Node
+from tulle.resources.kubernetes import Metadata, Node, NodeCondition, NodeStatus
 
 PEERS = {"n1": PeerName(1), "n2": PeerName(2), "n3": PeerName(3)}
 RING = Ring(0, 300, tuple(Entry(100 * (peer - 1), peer, 1, 100) for peer in PEERS.values()))
@@ -80,6 +80,17 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
         instant, loop = type(module.now()), runner.get_loop()
         monkeypatch.setattr(module, "now", lambda: instant(loop.time(), 0.0))
         yield Cluster(runner)
+
+
+def test_a_foreign_ring_and_an_unavailable_network_are_reported(cluster: Cluster) -> None:
+    foreign = Ring(0, 100, RING.entries[:1])
+    cluster.api.put_config_map(registry.NAME, {registry.RING_ENTRY: registry.ring_text(foreign)})
+    status = NodeStatus(conditions=(NodeCondition("NetworkUnavailable", "True"),))
+    cluster.api.put(NODES, Node(metadata=Metadata(name="n1", uid="n1"), status=status))
+    nodes = cluster.start("n1")
+    cluster.advance(MARGIN)
+    assert "/var/lib/tulle" in provoked(Code.KUBE_RING_MISMATCH, nodes.problems())
+    assert "kubectl patch node n1" in provoked(Code.KUBE_NETWORK_UNAVAILABLE, nodes.problems())
 
 
 def test_only_one_side_of_a_partition_reclaims_a_range(cluster: Cluster) -> None:

@@ -2,9 +2,12 @@
 
 from pathlib import Path
 
+from problem_codes import provoked
 from tulle.events import Save
-from tulle.features.policy.outside_copy import OutsideCopy
+from tulle.features.policy.outside_copy import RETRY, OutsideCopy
 from tulle.features.policy.store import NOTHING, PolicyStore, StoredPolicy
+from tulle.host import safeguards
+from tulle.problems import Code
 
 DB, WEB = "d" * 64, "e" * 64
 COMMAND = StoredPolicy(command="web:5432", in_docker=True)
@@ -28,3 +31,12 @@ async def test_commands_are_restored_until_they_are_reset(tmp_path: Path) -> Non
     stored.put(DB, NOTHING)
     await copy.check.finish()
     assert start_without_state(tmp_path)[0].all() == {}
+
+
+async def test_a_copy_that_cannot_be_written_is_a_problem(tmp_path: Path) -> None:
+    stored, copy, _ = start_without_state(tmp_path)
+    safeguards.path_of(str(tmp_path / "state"), safeguards.POLICIES).mkdir(parents=True)
+    stored.put(DB, COMMAND)
+    assert await copy._write() == RETRY
+    assert copy.problem is not None
+    assert "cannot be written" in provoked(Code.SAFEGUARD_UNWRITABLE, [copy.problem])

@@ -5,14 +5,17 @@ import sqlite3
 from base64 import b64encode
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import MagicMock
 
 import pytest
 
+from problem_codes import provoked
+from tulle.problems import Code
 from tulle.resources.ingress import LABEL
 from tulle.resources.labels import Labels
 from tulle.runtimes.podman import storage
 from tulle.runtimes.podman.database import Database
-from tulle.runtimes.podman.inventory import read_labels
+from tulle.runtimes.podman.inventory import PodmanInventory, read_labels
 
 BUILT = {"com.docker.compose.service": "web", "com.docker.compose.project": "shop"}
 
@@ -82,3 +85,15 @@ def test_the_storage_follows_files_variables_and_flags(tmp_path: Path) -> None:
     assert storage.configured(tmp_path, [], variables).graph_root == tmp_path / "own"
     for flags in (["--root", "/flag"], ["--root=/flag"]):
         assert storage.configured(tmp_path, flags, variables).graph_root == tmp_path / "flag"
+
+
+async def test_a_database_that_stays_unreadable_is_a_problem(tmp_path: Path) -> None:
+    stored(tmp_path, {}, "{}")
+    inventory = PodmanInventory(MagicMock(), tmp_path)
+    inventory._databases["c"] = Database(storage.configured(tmp_path))
+    (tmp_path / "var/lib/containers/storage/db.sql").write_text("damaged" * 100)
+    for _ in range(2):
+        assert inventory.problems() == []
+        with pytest.raises(sqlite3.DatabaseError):
+            await inventory._poll()
+    assert "podman system check" in provoked(Code.PODMAN_UNREADABLE, inventory.problems())

@@ -1,0 +1,61 @@
+"""``status --check``: one line and an exit status, as monitoring plugins have them."""
+
+import json
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import click
+
+from tulle.api.client import Client
+from tulle.cli.session import inform
+from tulle.errors import UserError
+
+OK, PROBLEMS, NOT_WORKING = 0, 1, 2
+TIMEOUT = 10.0
+"""Seconds after which a daemon that does not respond is reported as failed."""
+
+
+def health_check(client: Client, ignore: Sequence[str]) -> int:
+    """Print the line, and return the exit status. ``ignore``: the values of ``--ignore``."""
+    ignored_codes = _parse_codes(ignore) if ignore else set()
+    try:
+        response = client.request("GET", ["status"], accept="application/json", timeout=TIMEOUT)
+    except UserError as error:
+        inform(f"CRITICAL: {' '.join(str(error).split())}")
+        return NOT_WORKING
+    status = json.loads(response.text)
+    lines = status["problems"]
+    if "problem_details" in status:
+        problems = status["problem_details"]
+        lines = [problem["Text"] for problem in problems if not _is_ignored(problem, problems, ignored_codes)]
+    elif lines and ignored_codes:
+        lines.append("--ignore has no effect, because the running daemon is too old; upgrade or restart it")
+    if lines:
+        inform(f"WARNING: {'; '.join(lines)}")
+        return PROBLEMS
+    ignored = f" ({len(status['problems'])} ignored)" if status["problems"] else ""
+    inform(f"OK: the daemon is ready and sees no problem{ignored}")
+    return OK
+
+
+def _parse_codes(values: Sequence[str]) -> set[str]:
+    from difflib import get_close_matches
+
+    from tulle.problems import Code
+
+    known = set(map(str, Code))
+    codes = {code.lower() for value in values for code in value.replace(",", " ").split()}
+    if unknown := min(codes - known, default="")[:80]:
+        similar = get_close_matches(unknown, known, n=1)
+        hint = f"did you mean {similar[0]}?" if similar else "`tulle status` prints each code in brackets"
+        raise click.UsageError(f"there is no problem code {unknown!r}; {hint}")
+    return codes
+
+
+def _is_ignored(problem: Mapping[str, Any], problems: Sequence[Mapping[str, Any]], codes: set[str]) -> bool:
+    """A consequence is ignored with its cause, but an error only by its own code."""
+    if problem["Code"] in codes:
+        return True
+    if problem["Cause"] is None or problem["Severity"] == "error":
+        return False
+    return _is_ignored(problems[problem["Cause"]], problems, codes)

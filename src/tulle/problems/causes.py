@@ -1,0 +1,23 @@
+"""Which problems follow from which. ``status`` lists a consequence under its cause."""
+
+from collections.abc import Mapping
+
+from tulle.problems.catalog import Code
+
+_HOST_FAILED = Code.HOST_UNREACHABLE, Code.DAEMON_UNREACHABLE, Code.CONNECTION_REFUSED, Code.CONNECTION_DOWN
+
+CAUSES: Mapping[Code, tuple[Code, ...]] = {
+    Code.PACKET_LOSS: (Code.HOST_OVERLOADED,),
+    Code.MEMBER_OUTDATED: _HOST_FAILED,
+    Code.IPAM_BOOTSTRAP_PENDING: (
+        Code.IPAM_STATE_LOST,
+        Code.NOT_JOINED,
+        Code.CONNECTION_REFUSED,
+        Code.CONNECTION_DOWN,
+    ),
+    Code.ADDRESSES_EXHAUSTED: (Code.ADDRESSES_STRANDED, Code.HOST_UNREACHABLE, Code.DAEMON_UNREACHABLE),
+    Code.GATEWAY_DOWN: (*_HOST_FAILED, Code.PATH_BLOCKED),
+    Code.GATEWAY_DEGRADED: (*_HOST_FAILED, Code.PATH_BLOCKED),
+    Code.GATEWAY_DRAINED: (Code.HOST_DRAINED,),
+}
+"""The possible causes of each code, the most likely first. There must be no cycle."""

@@ -1,0 +1,38 @@
+"""Problem codes of real daemons, as monitoring sees them. Most codes are tested with their feature."""
+
+import os
+import signal
+import time
+
+from lab import Lab, wait_until
+from problem_codes import provoked
+from tulle.problems import Code
+
+
+def test_a_weak_password_a_drain_and_an_overload(lab: Lab) -> None:
+    one, two = lab.cluster(2, "--password", "# the password of our cluster")
+    assert "tulle cluster rotate" in provoked(Code.PASSWORD_IS_COMMENT, one.json("status"))
+
+    one.tulle("drain")
+    wait_until(lambda: "[host-drained]" in two.tulle("status"))
+    check = "status", "--check", "--ignore", "password-is-comment,host-overloaded,packet-loss"
+    assert "h1 is drained" in two.refuses(*check).stdout
+    wait_until(lambda: two.tulle(*check, "--ignore", "host-drained").startswith("OK"), 60)
+
+    daemon = two.report()["Pid"]
+
+    def starve() -> str:
+        os.kill(daemon, signal.SIGSTOP)
+        try:
+            time.sleep(1.6)
+        finally:
+            os.kill(daemon, signal.SIGCONT)
+        return provoked(Code.HOST_OVERLOADED, two.report())
+
+    wait_until(starve, 60, interval=0.2)
+
+
+def test_a_revoked_host_knows_why_it_is_refused(lab: Lab) -> None:
+    one, two = lab.cluster(2, "--password", "a long enough password for two hosts")
+    one.tulle("host", "revoke", two.short)
+    assert "was revoked by" in wait_until(lambda: provoked(Code.NOT_A_MEMBER, two.report()), 30)
