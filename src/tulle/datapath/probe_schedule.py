@@ -6,6 +6,7 @@ budget, so an outage or an overload causes the same work in a cluster of any siz
 
 import math
 
+from tulle.mesh.load import Load
 from tulle.mesh.peername import PeerName
 from tulle.mesh.token_bucket import TokenBucket
 
@@ -20,9 +21,6 @@ LONG_FAILURE = 60.0
 
 RETRIES_PER_SECOND = 12.0
 _BURST_SECONDS = 3.0
-_MAX_DELAY, _DELAY_HALF_LIFE = 0.5, 3.0
-_HARMLESS_DELAY = 0.075
-"""Seconds. The shortest timeout of a probe has room for four such delays."""
 
 
 class ProbeSchedule:
@@ -33,21 +31,8 @@ class ProbeSchedule:
         """Differs between hosts, so that the monitors of a host take turns."""
         self._spent_until = -math.inf
         self._extra_probes = TokenBucket(_BURST_SECONDS * RETRIES_PER_SECOND, RETRIES_PER_SECOND)
-        self.own_delay = 0.0
-        """How late this daemon has recently run. An overloaded host must not blame its peers."""
-        self._delay_noted_at = -math.inf
-        self.patience = 0.0
-        """Further seconds for the replies of daemons, while this host is overloaded (``node.hold_down``)."""
-
-    def note_delay(self, seconds: float, now: float) -> None:
-        """The daemon runs this much later than planned."""
-        decay = 0.5 ** ((now - self._delay_noted_at) / _DELAY_HALF_LIFE)
-        self.own_delay, self._delay_noted_at = max(self.own_delay * decay, min(seconds, _MAX_DELAY)), now
-
-    @property
-    def extra_timeout(self) -> float:
-        """Further seconds for a probe that daemons send, receive, answer and read. Kernels need none."""
-        return self.patience + 4 * max(0.0, self.own_delay - _HARMLESS_DELAY)
+        self.load = Load()
+        """The node sets its own estimate. An overloaded host must not blame its peers."""
 
     def next_round(self, earliest: float) -> float:
         """The first time for regular probes from ``earliest`` on."""

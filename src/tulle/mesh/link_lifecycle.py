@@ -34,6 +34,7 @@ from tulle.mesh.links.problems import RENAME, ProblemKind, Problems
 from tulle.mesh.links.repeated_failures import Failure, RepeatedFailures
 from tulle.mesh.links.required_settings import Disagreement, RequiredSetting, as_features, check_settings
 from tulle.mesh.links.table import LinkTable, Survivor, choose_survivor
+from tulle.mesh.load import Load
 from tulle.mesh.mesh_events import Address, CloseLink, LinkDown, LinkId, LinkUp, Log, MeshEvent
 from tulle.mesh.peer_addresses import format_address, without_zone
 from tulle.mesh.peername import PeerName, format_name
@@ -68,6 +69,7 @@ class LinkLifecycle:
         rng: Random,
         topology: Topology,
         links: LinkTable,
+        load: Load,
         connector: Connector,
         problems: Problems,
         session_factory: SessionFactory,
@@ -88,8 +90,7 @@ class LinkLifecycle:
         self._on_up = on_up
         self._on_down = on_down
         self.terminations = 0
-        self.extra_delay = 0.0
-        """Further seconds for a silent peer, while this host is overloaded."""
+        self._load = load
         self.required_settings: Callable[[], Sequence[RequiredSetting]] = tuple
         self.channel_names: list[str] = []
         """The gossip channels that the handshake announces."""
@@ -224,7 +225,7 @@ class LinkLifecycle:
         """Ask whether the peer is still there. Only tulle peers reply."""
         if link.hello is not None and link.hello.forwards_topology:
             assert link.peer is not None
-            link.probe(now, self._peer_timeouts.seconds(link.peer) + self.extra_delay)
+            link.probe(now, self._peer_timeouts.seconds(link.peer) + self._load.extra_exchange_timeout)
             self._wake_at = min(self._wake_at, link.next_deadline)
             self._wake(link)
 
@@ -393,7 +394,7 @@ class LinkLifecycle:
         """Give a silent peer more time if the cause is probably on this host. Returns whether it gets any."""
         if link.is_up and self._connector.plan.is_partial and not self._links.not_stale:
             return link.extend(now, _CUT_OFF_SECONDS)
-        return (is_late or self.extra_delay > 0) and link.extend(now)
+        return (is_late or self._load.is_overloaded) and link.extend(now)
 
     def _expire(self, link: Link, now: Instant) -> None:
         if link.state is LinkState.HANDSHAKE:

@@ -22,6 +22,7 @@ from tulle.mesh.links.problems import ProblemKind, Problems
 from tulle.mesh.links.required_settings import RequiredSetting
 from tulle.mesh.links.send_queue import StatePart
 from tulle.mesh.links.table import LinkTable
+from tulle.mesh.load import Load
 from tulle.mesh.mesh_events import Address, CloseLink, HostAddresses, LinkId, Log, MeshEvent, Writable
 from tulle.mesh.peer_addresses import format_address, source
 from tulle.mesh.peer_summary import PeerSummary
@@ -50,9 +51,6 @@ PULL_BYTES = 64 * 1024
 REVIEW_SECONDS = 10.0
 """How often a partial mesh looks for links to close."""
 
-_MESSAGES_IN_A_ROW = 5
-"""About as many as a handshake has, or as gossip needs to cross a partial mesh."""
-
 __all__ = ["Mesh", "MeshConfig"]
 
 
@@ -71,6 +69,7 @@ class Mesh:
         self.routes = Routes(self._topology.graph, config.name)
         """Routes to all peers, always up to date."""
         self._links = LinkTable()
+        self.load = Load()
         emit, wake = self._events.append, self._wake
         topology_gossip = TopologyGossip(self._topology, self.routes, self._links, rng, wake)
         self._link_failures = topology_gossip.link_failures
@@ -79,6 +78,7 @@ class Mesh:
             config.name,
             self.routes,
             self._links,
+            self.load,
             self._problems,
             rng,
             emit,
@@ -86,11 +86,12 @@ class Mesh:
             send_description=topology_gossip.send_now,
             is_partial_mesh=lambda: self.is_partial,
         )
-        self._connector = Connector(config, rng, self._topology, self.routes, self._links, emit)
+        self._connector = Connector(config, rng, self._topology, self.routes, self._links, self.load, emit)
         self._topology_updates = TopologyUpdates(
             self._topology,
             self.routes,
             self._links,
+            self.load,
             topology_gossip,
             self._gossip,
             self._problems,
@@ -104,6 +105,7 @@ class Mesh:
             rng,
             self._topology,
             self._links,
+            self.load,
             self._connector,
             self._problems,
             session_factory,
@@ -257,7 +259,8 @@ class Mesh:
     def request_heartbeat(self, peer: PeerName, now: Instant, unless_heard_within: float) -> None:
         """The daemon of this peer may hang: close the link to it, if any, unless it replies soon."""
         link = self._links.up.get(peer)
-        if link is not None and now.mono > link.last_heard + unless_heard_within + self.extra_delay:
+        max_silence = unless_heard_within + self.load.extra_exchange_timeout
+        if link is not None and now.mono > link.last_heard + max_silence:
             self._lifecycle.probe(link, now)
 
     def note_traffic(self, peers: Set[PeerName], now: Instant) -> bool:
@@ -311,22 +314,6 @@ class Mesh:
             if not link.is_up:
                 self._lifecycle.close(link, "the address it was made from is gone", now)
         self._connector.local_ips_changed(ips, inside, now)
-
-    def set_overload(self, hold_down: float, patience: float) -> None:
-        """Handle changes only every ``hold_down`` seconds, and expect each message ``patience`` later.
-
-        Timeouts cause handshakes and transfers of whole states, which would increase the overload.
-        """
-        self._topology_updates.maintenance.hold_down = hold_down
-        extra_delay = _MESSAGES_IN_A_ROW * patience
-        self._lifecycle.extra_delay = self._connector.extra_delay = extra_delay
-        self._connector.search.extra_delay = patience
-        self._gossip.set_extra_delay(extra_delay)
-
-    @property
-    def extra_delay(self) -> float:
-        """How many seconds longer than usual a new link may take, because this host is overloaded."""
-        return self._lifecycle.extra_delay
 
     def forget_peer(self, peer: PeerName) -> None:
         """This peer was removed from the cluster: do not search for it."""

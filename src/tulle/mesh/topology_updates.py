@@ -17,6 +17,7 @@ from tulle.mesh.links.connection import Link
 from tulle.mesh.links.problems import Problems
 from tulle.mesh.links.send_queue import StatePart
 from tulle.mesh.links.table import LinkTable
+from tulle.mesh.load import Load
 from tulle.mesh.mesh_events import Log, MeshEvent
 from tulle.mesh.peer_addresses import encode_address
 from tulle.mesh.peer_summary import ConnectionSummary, PeerSummary
@@ -38,6 +39,7 @@ class TopologyUpdates:
         topology: Topology,
         routes: Routes,
         links: LinkTable,
+        load: Load,
         topology_gossip: TopologyGossip,
         gossip: GossipRouter,
         problems: Problems,
@@ -55,7 +57,7 @@ class TopologyUpdates:
         self._wake = wake
         self._on_change = on_change
         self._me = topology.me.name
-        self.maintenance = TopologyMaintenance(topology, rng, emit)
+        self._maintenance = TopologyMaintenance(topology, load, rng, emit)
         self._initial_sync = InitialSync(links)
         self._digest_replies = DigestReplies()
         self._cached_digest = (-1, b"")
@@ -145,11 +147,11 @@ class TopologyUpdates:
         """Do everything that is due."""
         self._send_initial_state(now)
         self._topology_gossip.tick(now)
-        gone = self.maintenance.tick(now)
+        gone = self._maintenance.tick(now)
         if gone:
             self._topology_gossip.forget(gone)
             self._on_change(now)
-            if self.maintenance.keep_short_id():
+            if self._maintenance.keep_short_id():
                 self._topology_gossip.changed((self._me,), now)
 
     def next_deadline(self) -> float:
@@ -157,7 +159,7 @@ class TopologyUpdates:
         return min(
             self._initial_sync.next_deadline(),
             self._topology_gossip.next_deadline(),
-            self.maintenance.next_deadline(),
+            self._maintenance.next_deadline(),
         )
 
     def _digest(self) -> bytes:
@@ -184,6 +186,6 @@ class TopologyUpdates:
             self._gossip_generation = self._topology.graph.generation
             self.gossip_routes_changed_at = now.mono
             self._gossip.topology_changed(now)
-        if self.maintenance.changed(now):
+        if self._maintenance.changed(now):
             self._topology_gossip.changed((self._me,), now)
         self._on_change(now)

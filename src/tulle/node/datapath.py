@@ -71,6 +71,7 @@ class NodeDatapath:
     ) -> None:
         self._mesh = mesh = parts.mesh
         self._vxlan, self._sleeve, self._addresses = parts.vxlan, parts.sleeve, parts.addresses
+        parts.sleeve.schedule.load = mesh.load
         self._wireguard = parts.wireguard or WireguardTransport(
             b"", 0, 0, 0, lambda _: "there is no password"
         )
@@ -105,7 +106,7 @@ class NodeDatapath:
         """The transports begin to test the paths to a neighbour."""
         self._update_short_ids()
         self.routing.former_neighbours.drop(event.peer)
-        self.transports.link_up(event, self.short_id_of(event.peer), now, self._sleeve.schedule.patience)
+        self.transports.link_up(event, self.short_id_of(event.peer), now, self._mesh.load.extra_timeout)
         self._let_sleeve_stand_by(event.link, self.transports.choices[event.link].favourite, now)
         self.routing.stale = True
 

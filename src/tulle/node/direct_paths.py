@@ -67,7 +67,9 @@ class DirectPaths:
         self._sleeve = sleeve
         self._local_addresses = LocalAddresses(mesh.config.port, overlay)
         password = mesh.config.password
-        self._rendezvous = Rendezvous(mesh.self_name, password, self._local_addresses, rng, members)
+        self._rendezvous = Rendezvous(
+            mesh.self_name, password, self._local_addresses, rng, members, mesh.load
+        )
         self._paths: dict[PeerName, _DirectPath] = {}
         self._encrypted = encrypted
         self._linked: Set[PeerName] = frozenset()
@@ -105,7 +107,6 @@ class DirectPaths:
         pending = {link.name for link in me.connections} - linked
         reachable = self._mesh.routes.unicast_all.keys() - self._former_members
         unneeded = {peer for peer in reachable if not self._mesh.needs_link(peer)}
-        self._rendezvous.extra_delay = self._mesh.extra_delay
         self._rendezvous.set_peers(reachable, linked | unneeded, pending, now)
         self._rendezvous.request_offers(self._unneeded - unneeded, now)
         self._linked, self._unneeded = linked | pending, unneeded

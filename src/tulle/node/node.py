@@ -47,7 +47,6 @@ from tulle.mesh.peername import PeerName
 from tulle.node.datapath import NodeDatapath
 from tulle.node.departures import Departures
 from tulle.node.direct_paths import DirectPathView
-from tulle.node.hold_down import HoldDown
 from tulle.node.node_events import (
     NewPassword,
     NodeEvent,
@@ -82,7 +81,7 @@ class Node:
         adopted: Tables | None = None,
         keep_cleartext: float = 0.0,
     ) -> None:
-        self.mesh = parts.mesh
+        self.mesh, self.load = parts.mesh, parts.mesh.load
         self.ipam, self.names, self.networks = parts.ipam, parts.names, parts.networks
         self.members, self.keys = parts.members, parts.keys
         self.settings, self.versions = parts.settings, parts.versions
@@ -104,7 +103,7 @@ class Node:
         self._timed = (self.mesh, self.rpc, self._departures, self._state, self._routing)
         self._others_due = -math.inf
         """When a part other than the transports has something to do; -inf: it may have something now."""
-        self._hold_down = HoldDown()
+        self._batch_at = -math.inf
         self._hosts_state: object = None
         for channel in (
             parts.ipam,
@@ -138,7 +137,7 @@ class Node:
         if content is Content.TOPOLOGY and not self.mesh.has_events:  # the other parts wait for an event
             self._others_due = min(self._others_due, self.mesh.next_deadline())
             return False
-        if content is not Content.OTHER and self._hold_down.seconds:
+        if content is not Content.OTHER and self.load.batch_interval:
             self._others_due = min(self._others_due, now.mono)
             return False
         return True
@@ -158,12 +157,7 @@ class Node:
 
     def delayed(self, seconds: float, now: Instant) -> None:
         """This tick has waited so long for a CPU. Call this before every ``tick``."""
-        self._sleeve.schedule.note_delay(seconds, now.mono)
-        # In a small cluster, batches would save little.
-        self._hold_down.note_delay(seconds if self.mesh.is_partial else 0.0, now.mono)
-        self.mesh.set_overload(self._hold_down.seconds, self._hold_down.patience)
-        self._sleeve.schedule.patience = self._hold_down.patience
-        self._routing.min_interval = self._hold_down.seconds / 2
+        self.load.sample(seconds, len(self.mesh.peers()), now.mono)
 
     def relayed(self, pairs: Set[tuple[ShortId, ShortId]], now: Instant) -> None:
         """The sleeve has sent frames over relays, with these pairs of source and destination."""
@@ -190,17 +184,17 @@ class Node:
         self._monitoring.tick(now)
         self._transports.tick(now)
         self._routing.renew_direct_paths(now)
-        if now.mono < self._hold_down.until:
+        if now.mono < self._next_batch:
             return
         if self._direct_paths.tick(now) or now.mono >= self._others_due:
-            self._hold_down.note_batch(now.mono)
+            self._batch_at = now.mono
             self._others_due = -math.inf
             for part in self._timed:
                 part.tick(now)
 
     def next_deadline(self) -> float:
         """When to call ``tick`` next, on the monotonic clock. Call ``collect`` before."""
-        others_due = max(self._others_due, self._hold_down.until)
+        others_due = max(self._others_due, self._next_batch)
         return min(others_due, self._transports.next_deadline(), self._monitoring.next_deadline())
 
     def connect(self, targets: Sequence[str], replace: bool, now: Instant) -> None:
@@ -317,9 +311,9 @@ class Node:
         part was ``called`` since the last time.
         """
         self._handle_transport_events(now)
-        self._hold_down.note_failures(self.mesh.link_failures, now.mono)
+        self.load.note_failures(self.mesh.link_failures, now.mono)
         has_events = called or self._others_due == -math.inf
-        if has_events or (now.mono >= self._others_due and not self._hold_down.seconds):
+        if has_events or (now.mono >= self._others_due and not self.load.batch_interval):
             self._ask_all(now)
             self._others_due = min([part.next_deadline() for part in (*self._timed, self._direct_paths)])
         else:
@@ -330,6 +324,11 @@ class Node:
         return events
 
     # -- inside --------------------------------------------------------------------------------------------
+
+    @property
+    def _next_batch(self) -> float:
+        interval = self.load.batch_interval
+        return self._batch_at + interval if interval else -math.inf
 
     def _ask_all(self, now: Instant) -> None:
         """Pass events between the parts until there are no more, and then update the derived state.

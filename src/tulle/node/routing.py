@@ -64,15 +64,13 @@ class Routing:
         """Hosts that get no frames, even if others still forward them."""
         self.former_neighbours = Kept[Hop](NOTICE)
         """The hops of links that have just closed, perhaps only because a daemon has exited."""
-        self.min_interval = 0.0
-        """Minimum seconds between computations for urgent changes, while this host is overloaded."""
         self.stale = True
         """Whether something of this host has changed, so that the tables must be computed again."""
         self.reachable: frozenset[PeerName] = frozenset()
         """The other hosts that frames reach, with or without a daemon."""
         self._routed: frozenset[PeerName] = frozenset()
         """The hosts with a route in the mesh when the tables were computed."""
-        self._stale_routes = StaleRoutes(parts.mesh, parts.versions, parts.sleeve.schedule)
+        self._stale_routes = StaleRoutes(parts.mesh, parts.versions)
         self._unanswered: set[ShortId] = set()
         """The hosts without a route in the mesh, or with a stale route, that reply to no echoes."""
         self._saved_peers = _by_address(parts)
@@ -132,7 +130,7 @@ class Routing:
 
     def _schedule(self, interval: float) -> None:
         """Compute the tables this many seconds after the last time, unless it is scheduled earlier."""
-        self._due = min(self._due, self._done + max(interval, self.min_interval))
+        self._due = min(self._due, self._done + max(interval, self._mesh.load.batch_interval / 2))
 
     def _compute(self, now: Instant) -> None:
         self.stale, self._done, self._due = False, now.mono, math.inf

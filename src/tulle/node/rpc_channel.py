@@ -98,7 +98,7 @@ class RpcChannel(OnlyUnicasts):
         message = pack(_FORMAT, _Message(_REQUEST, self._run + ticket, subject, body))
         if len(message) > MAX_BYTES:
             raise UserError(f"a question may have {MAX_BYTES} bytes; this one has {len(message)}")
-        delay = min(RESEND_AFTER, timeout / 2) + self._mesh.extra_delay
+        delay = min(RESEND_AFTER, timeout / 2) + self._mesh.load.extra_exchange_timeout
         resend_at = now.mono + delay if self._mesh.is_partial else math.inf
         self._requests[ticket] = _Request(peer, label, now.mono + timeout, timeout, message, resend_at)
         self.outbox.append(Unicast(peer, message))

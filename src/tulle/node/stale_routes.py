@@ -7,7 +7,6 @@ Failover cannot wait for that: a host that has lost half of its links is also pr
 
 import math
 
-from tulle.datapath.probe_schedule import ProbeSchedule
 from tulle.datapath.tables import ShortId
 from tulle.instant import Instant
 from tulle.mesh.mesh import Mesh
@@ -21,8 +20,8 @@ DELAY = 1.5
 class StaleRoutes:
     """``to_probe`` are the hosts for the failure detector. Only its echoes can fail them over."""
 
-    def __init__(self, mesh: Mesh, versions: PeerVersions | None, schedule: ProbeSchedule) -> None:
-        self._mesh, self._versions, self._schedule = mesh, versions, schedule
+    def __init__(self, mesh: Mesh, versions: PeerVersions | None) -> None:
+        self._mesh, self._versions = mesh, versions
         self._deadlines: dict[PeerName, float] = {}
         self._overdue: set[PeerName] = set()
         """The hosts whose links were still contradicted at their deadline."""
@@ -30,7 +29,7 @@ class StaleRoutes:
 
     def update(self, now: Instant) -> None:
         """Follow the topology."""
-        routes, deadline = self._mesh.routes, now.mono + DELAY + self._schedule.patience
+        routes, deadline = self._mesh.routes, now.mono + DELAY + self._mesh.load.extra_timeout
         contradicted = routes.unicast.keys() & routes.contradicted()
         self._overdue &= contradicted
         self._deadlines = {host: self._deadlines.get(host, deadline) for host in contradicted - self._overdue}

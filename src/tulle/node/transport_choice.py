@@ -27,8 +27,8 @@ _FREE_FAILURES = 2
 class TransportChoice:
     """The choice for one link, among the transports that both ends have. Times are monotonic seconds.
 
-    ``usable`` are the transports that may work, as far as this is known for a new link. They get ``patience``
-    further seconds, because both hosts must first write their tables.
+    ``usable`` are the transports that may work, as far as this is known for a new link. They get
+    ``extra_timeout`` further seconds, because both hosts must first write their tables.
     """
 
     def __init__(
@@ -37,7 +37,7 @@ class TransportChoice:
         offered: Sequence[str],
         usable: Sequence[str],
         now: float,
-        patience: float = 0.0,
+        extra_timeout: float = 0.0,
     ) -> None:
         self.neighbour = neighbour
         self.offered = tuple(offered)
@@ -46,8 +46,8 @@ class TransportChoice:
         """The last transport in use, even while there is none."""
         self.favourite = usable[0] if usable else None
         """The transport for which a new link waits."""
-        self._wait_until = now + GRACE + patience
-        self._report_at = now + NEW_LINK_TIMEOUT + patience
+        self._wait_until = now + GRACE + extra_timeout
+        self._report_at = now + NEW_LINK_TIMEOUT + extra_timeout
         self._working: dict[str, float] = {}
         """The time from which each working transport may be preferred."""
         self._failures: dict[str, list[float]] = {}

@@ -95,7 +95,9 @@ class Transports:
         self._next_mtu_check = 0.0
         self._activity = Activity()
 
-    def link_up(self, event: LinkUp, short_id: ShortId | None, now: Instant, patience: float = 0.0) -> None:
+    def link_up(
+        self, event: LinkUp, short_id: ShortId | None, now: Instant, extra_timeout: float = 0.0
+    ) -> None:
         """A link is up: every transport that both ends offer starts testing."""
         neighbour = Neighbour(
             link=event.link,
@@ -118,7 +120,7 @@ class Transports:
             transport.link_up(neighbour if transport.kind is TransportKind.SLEEVE else public, now)
         states = {transport.name: transport.status(event.link).state for transport in transports}
         hopeful = [name for name, state in states.items() if state is not TransportState.UNUSABLE]
-        choice = TransportChoice(public, event.transports, hopeful, now.mono, patience)
+        choice = TransportChoice(public, event.transports, hopeful, now.mono, extra_timeout)
         self.choices[event.link] = choice
         self._reviews.plan(event.link, choice.next_review())
 

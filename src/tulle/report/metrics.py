@@ -53,6 +53,11 @@ def metrics(report: Report) -> Iterator[Metric]:
     yield _gauge(
         "tulle_idle_peers", "Reachable peers that get a connection when there is traffic.", idle_peers
     )
+    yield _gauge(
+        "tulle_overload_delay_seconds",
+        "How much a lack of CPU time delays gossip.",
+        report.router.overload_delay,
+    )
     yield from _container_traffic(report)
     yield _refused(report)
     if report.ipam is not None:

@@ -206,7 +206,8 @@ class RouterReport(_Shape, frozen=True, kw_only=True):
     (new): the IDs of the unreachable peers that may only be restarting. ``refused`` (new): machines that
     tried to connect recently and cannot join: address and reason. ``open_at`` (new): a public address of this
     host, if the cluster is unauthenticated. ``idle_peers`` (new): the IDs of the reachable peers that get a
-    connection when there is traffic.
+    connection when there is traffic. ``overload_delay`` (new): the seconds by which a lack of CPU time delays
+    gossip.
     """
 
     protocol: str = "weave"
@@ -223,6 +224,7 @@ class RouterReport(_Shape, frozen=True, kw_only=True):
     connections: list[ConnectionReport] = field(default_factory=list)
     direct_paths: list[DirectPathReport] = field(default_factory=list, name="Shortcuts")
     idle_peers: list[str] = field(default_factory=list)
+    overload_delay: float = 0.0
     termination_count: int = 0
     targets: list[str] = field(default_factory=list)
     overlay_diagnostics: dict[str, Any] = field(default_factory=dict)

@@ -23,6 +23,7 @@ from tulle.datapath.transport import DirectPathDown, DirectPathUp, Established, 
 from tulle.instant import Instant
 from tulle.mesh.channel import Channel
 from tulle.mesh.config import MeshConfig
+from tulle.mesh.load import Load
 from tulle.mesh.mesh import Mesh
 from tulle.mesh.mesh_events import Address, LinkId
 from tulle.mesh.peer_summary import ConnectionSummary, PeerSummary
@@ -50,7 +51,7 @@ class FakeMesh:
     channels: list[Channel] = field(default_factory=list)
     met_at: dict[PeerName, Address | None] = field(default_factory=dict)
     no_hurry: set[PeerName] = field(default_factory=set)
-    extra_delay: float = 0.0
+    load: Load = field(default_factory=Load)
 
     @property
     def config(self) -> MeshConfig:

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from tulle.datapath.probe_schedule import ProbeSchedule
 from tulle.datapath.traffic_report import TrafficReport
 from tulle.ipam.allocator_events import Done, Failed
 from tulle.mesh.channel import Unicast
@@ -237,7 +236,7 @@ def test_a_stale_route_is_probed_only_if_its_relays_forward_echoes(version: str,
     own.known_peers(mesh.peers())
     for other in others:
         own.merge("weave", other.encode_all("weave", now)[0], name_of(3), False, now)
-    stale_routes = StaleRoutes(mesh, own, ProbeSchedule())
+    stale_routes = StaleRoutes(mesh, own)
     stale_routes.update(now)
     stale_routes.tick(now.later(2))
     stale_routes.update(now.later(2))

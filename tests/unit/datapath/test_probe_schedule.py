@@ -32,8 +32,8 @@ def test_only_timeouts_for_daemons_grow_while_this_daemon_runs_late() -> None:
     schedule = ProbeSchedule()
     monitor = EchoMonitor(0, schedule)
     usual = monitor.timeout()
-    schedule.note_delay(0.4, 1)
-    assert schedule.extra_timeout > 1
+    schedule.load.sample(0.4, 3, 1)
+    assert schedule.load.extra_probe_timeout > 1
     assert monitor.timeout() == usual
-    schedule.note_delay(0.001, 15)
-    assert schedule.extra_timeout == 0
+    schedule.load.sample(0.001, 3, 15)
+    assert schedule.load.extra_probe_timeout == 0

@@ -16,7 +16,6 @@ from typing import Any, TypeVar
 from tulle.core.kernel import Kernel
 from tulle.core.node.connections import Links
 from tulle.core.node.disk_writer import DiskWriter
-from tulle.core.node.overload import Overload
 from tulle.core.node.path_use import PathUse
 from tulle.core.node.pending_requests import Tickets
 from tulle.datapath.sleeve.commands import ReceivedMessage, SendRefused
@@ -81,7 +80,6 @@ class NodeRunner:
         self._subscribers: dict[type, list[Callable[[Any], object]]] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._timer_set_at = 0.0
-        self.overload = Overload()
         self._path_use = PathUse(lambda: kernel.path)
         self._soon: asyncio.Handle | None = None
         self._called = True
@@ -296,7 +294,6 @@ class NodeRunner:
         late = delay > LATE
         # What was already due when the timer was set has not waited for a CPU.
         waited = min(delay, now().mono - self._timer_set_at)
-        self.overload.waited(waited, now().mono)
         self.node.delayed(waited, now())
         self._timer = None
         try:

@@ -73,6 +73,7 @@ def router_report(
             *target_reports(node, now),
         ],
         direct_paths=direct_path_reports(node, path, now),
+        overload_delay=round(node.load.extra_timeout, 3),
         idle_peers=[format_name(peer) for peer in sorted(mesh.peers()) if node.is_idle(peer)],
         termination_count=mesh.terminations,
         targets=mesh.targets(),

@@ -174,7 +174,9 @@ class NativePathMonitor:
         self._probe_if_due(now.mono)
         self._review(now.mono)
         if self._measures and self._addresses.current is not None:
-            alive = not (self._echoes.unanswered or self._echoes.replies_late or self._schedule.patience)
+            alive = not (
+                self._echoes.unanswered or self._echoes.replies_late or self._schedule.load.extra_timeout
+            )
             for number, size in self._size.due_probes(self._echoes.rtt, alive, now.mono):
                 self._ask(_Asked(self._addresses.current, size=number), now.mono, size)
 
@@ -230,7 +232,9 @@ class NativePathMonitor:
         if not self._addresses.known:
             return
         probes_slowly = self._standing_by or now - self._down_since > LONG_FAILURE
-        self._echoes.extra_timeout = 0.0 if self._kernel_path_failed else self._schedule.extra_timeout
+        self._echoes.extra_timeout = (
+            0.0 if self._kernel_path_failed else self._schedule.load.extra_probe_timeout
+        )
         self._echoes.min_retry = _LONG_PAUSE if probes_slowly else 0.0
         for number in [number for number, full in self._echoes.due_probes(now) if full]:
             self._echo = number

@@ -29,6 +29,7 @@ from tulle.mesh.dialing.sites import outside_ip
 from tulle.mesh.dialing.target import DialTarget
 from tulle.mesh.links.connection import Link
 from tulle.mesh.links.table import LinkTable
+from tulle.mesh.load import Load
 from tulle.mesh.mesh_events import Address, Dial, HostAddresses, MeshEvent, Resolve, TopologyChanged
 from tulle.mesh.peer_addresses import format_address, is_ipv6
 from tulle.mesh.peername import PeerName
@@ -75,6 +76,7 @@ class Connector:
         topology: Topology,
         routes: Routes,
         links: LinkTable,
+        load: Load,
         emit: Callable[[MeshEvent], None],
     ) -> None:
         self._config = config
@@ -85,9 +87,8 @@ class Connector:
         self.book = AddressBook(config, topology)
         self.plan = LinkPlan(config, topology, routes, links, self.book)
         self._discovery = Discovery(topology, self.book, config.port)
-        self.search = Search(links, rng)
-        self.extra_delay = 0.0
-        """Further seconds for the other end to dial, during overload."""
+        self._search = Search(links, load, rng)
+        self._load = load
         self._planned = self.plan.planned()
         self._configured_peers: Set[PeerName | None] = frozenset()
         self._configured = ConfiguredTargets(config.port)
@@ -217,8 +218,8 @@ class Connector:
     def local_ips_changed(self, ips: Set[str], inside: Set[str], now: Instant) -> None:
         """Our IP addresses changed: retry failed targets and replace stale links. ``inside``: the local
         addresses with no other host behind them."""
-        self.search.own_ips = ips - _LOOPBACK - inside
-        self._configured.own_families = set(map(is_ipv6, self.search.own_ips)) or BOTH_FAMILIES
+        self._search.own_ips = ips - _LOOPBACK - inside
+        self._configured.own_families = set(map(is_ipv6, self._search.own_ips)) or BOTH_FAMILIES
         for target in self._dial_targets.values():
             if target.link is not None and target.link.stale:
                 target.release()
@@ -240,7 +241,7 @@ class Connector:
         if target is None:
             return False
         need = self._need(target)
-        if need is Need.SEARCH and now.mono < self.search.paused_until():
+        if need is Need.SEARCH and now.mono < self._search.paused_until():
             target.last_attempt = -math.inf
         elif need is not Need.NONE and not self._is_overtaken(target):
             return False
@@ -355,7 +356,7 @@ class Connector:
         if self.plan.is_partial:
             self._identify_configured_targets()
         needs_fallbacks = Need.FALLBACK in map(self._need, self._dial_targets.values())
-        self.search.update(self.plan.lost, self.plan.reached, needs_fallbacks, now.mono)
+        self._search.update(self.plan.lost, self.plan.reached, needs_fallbacks, now.mono)
         self._tick_at = now.mono
 
     def _update_plan(self, now: Instant) -> None:
@@ -416,7 +417,7 @@ class Connector:
         return need
 
     def _need_of_host(self, peer: PeerName) -> Need:
-        if peer in self._links.up and self.extra_delay:
+        if peer in self._links.up and self._load.is_overloaded:
             return Need.NONE  # a silent link is probably only slow
         if peer in self._links.up or peer in self.plan.restoring:
             return Need.LINK
@@ -437,13 +438,9 @@ class Connector:
         """How long to wait for a discovered peer to connect to us first."""
         if peer is None or peer in self.plan.restoring or peer > self._config.name:
             return 0.0
-        return self._delay_for_higher_name()
-
-    def _delay_for_higher_name(self) -> float:
-        if self.plan.is_partial:
-            return DIAL_DELAY_SECONDS + self.extra_delay
-        of_all = DIAL_DELAY_SECONDS_PER_PEER * len(self._topology.peers)
-        return min(DIAL_DELAY_SECONDS + of_all, MAX_DIAL_DELAY_SECONDS)
+        neighbours = 0 if self.plan.is_partial else len(self._topology.peers)
+        delay = min(DIAL_DELAY_SECONDS + DIAL_DELAY_SECONDS_PER_PEER * neighbours, MAX_DIAL_DELAY_SECONDS)
+        return delay + self._load.extra_exchange_timeout
 
     def _resolve(self, now: Instant) -> None:
         for configured in self._configured:
@@ -463,7 +460,7 @@ class Connector:
         self._rng.shuffle(due)
         chosen = [target for target in due[: self._free_slots()] if self._dial_limit.take(now.mono)]
         if searched:
-            chosen += self.search.choose(searched, self.plan.near(), self._is_promising, now.mono)
+            chosen += self._search.choose(searched, self.plan.near(), self._is_promising, now.mono)
         for target in chosen:
             target.dial(now.mono)
             self._emit(Dial(target.address))
@@ -487,7 +484,7 @@ class Connector:
         if planned and self._free_slots():
             moments.append(max(self._dial_limit.ready_at(now.mono), min(target.due for target in planned)))
         if searched:
-            moments.append(self.search.next_deadline(searched, now.mono))
+            moments.append(self._search.next_deadline(searched, now.mono))
         self._tick_at = min(moments)
 
     def _free_slots(self) -> int:

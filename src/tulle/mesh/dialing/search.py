@@ -16,6 +16,7 @@ from random import Random
 
 from tulle.mesh.dialing.target import DialTarget
 from tulle.mesh.links.table import LinkTable
+from tulle.mesh.load import Load
 from tulle.mesh.peer_addresses import without_zone
 from tulle.mesh.peername import PeerName
 from tulle.mesh.token_bucket import TokenBucket
@@ -40,11 +41,10 @@ _HEAD_START = 120.0
 class Search:
     """Times are monotonic seconds."""
 
-    def __init__(self, links: LinkTable, rng: Random) -> None:
+    def __init__(self, links: LinkTable, load: Load, rng: Random) -> None:
         self._links = links
         self._rng = rng
-        self.extra_delay = 0.0
-        """Further seconds before each dial, during overload."""
+        self._load = load
         self.own_ips: Set[str] = frozenset()
         self._lost_at: dict[PeerName | None, float] = {}
         self._reached: Set[PeerName] = frozenset()
@@ -99,16 +99,16 @@ class Search:
         opened = sorted(link.opened for link in self._links.all.values() if link.outbound or link.is_up)
         if len(opened) < MAX_NEW_LINKS:
             return -math.inf
-        return opened[-MAX_NEW_LINKS] + NEW_LINK_SECONDS + self.extra_delay
+        return opened[-MAX_NEW_LINKS] + NEW_LINK_SECONDS + self._load.extra_timeout
 
     def _is_unswept(self, target: DialTarget) -> bool:
         return target.last_attempt < self._lost_at.get(target.peer, -math.inf)
 
     def _due(self, target: DialTarget, sweep_at: float) -> float:
         if self._is_unswept(target):
-            return max(sweep_at, self._lost_at[target.peer] + self._sweep_delay + self.extra_delay)
+            return max(sweep_at, self._lost_at[target.peer] + self._sweep_delay + self._load.extra_timeout)
         turn = self._retry_at if target.peer in self._lost_at else max(self._retry_at, self._fallback_at)
-        return max(target.due, turn + self.extra_delay)
+        return max(target.due, turn + self._load.extra_timeout)
 
     def _distance(self, target: DialTarget) -> int:
         """The host bits of the smallest subnet that has both the target and an address of this host."""

@@ -27,6 +27,7 @@ from tulle.mesh.channel import NO_KEYS, Channel, Comparable, Keys, OnlyUnicasts
 from tulle.mesh.links.connection import Link
 from tulle.mesh.links.handshake import PeerHello
 from tulle.mesh.links.table import LinkTable
+from tulle.mesh.load import Load
 from tulle.mesh.peername import PeerName
 from tulle.mesh.topology.digests import DigestReplies
 from tulle.mesh.wire_protocol import GossipMessage
@@ -47,6 +48,7 @@ class AntiEntropy:
         me: PeerName,
         channels: Mapping[str, Channel],
         links: LinkTable,
+        load: Load,
         wake: Callable[[Link], None],
     ) -> None:
         self._me = me
@@ -55,8 +57,7 @@ class AntiEntropy:
         self._wake = wake
         self._digest_replies: dict[str, DigestReplies] = {}
         self._changed_at: dict[str, float] = {}
-        self.extra_delay = 0.0
-        """Further seconds for which changes are in flight, because of overload."""
+        self._load = load
 
     def changed(self, channel: str, now: Instant) -> None:
         """The state of this channel has changed."""
@@ -124,7 +125,8 @@ class AntiEntropy:
         if same:
             replies.matches(peer)
             return False
-        quiet = self._changed_at.get(name, -math.inf) < now.mono - IN_FLIGHT_SECONDS - self.extra_delay
+        in_flight = IN_FLIGHT_SECONDS + self._load.extra_exchange_timeout
+        quiet = self._changed_at.get(name, -math.inf) < now.mono - in_flight
         return fine or replies.must_reply(peer, quiet, now.mono)
 
     def _queue(self, link: Link, key: Hashable) -> None:

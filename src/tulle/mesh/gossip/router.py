@@ -26,6 +26,7 @@ from tulle.mesh.links.connection import Link
 from tulle.mesh.links.problems import ProblemKind, Problems
 from tulle.mesh.links.send_queue import StatePart
 from tulle.mesh.links.table import LinkTable
+from tulle.mesh.load import Load
 from tulle.mesh.mesh_events import Log, MeshEvent
 from tulle.mesh.peername import PeerName, format_name
 from tulle.mesh.topology import digests
@@ -58,6 +59,7 @@ class GossipRouter:
         me: PeerName,
         routes: Routes,
         links: LinkTable,
+        load: Load,
         problems: Problems,
         rng: Random,
         emit: Callable[[MeshEvent], None],
@@ -70,6 +72,7 @@ class GossipRouter:
         self._me = me
         self._routes = routes
         self._links = links
+        self._load = load
         self._problems = problems
         self._rng = rng
         self._emit = emit
@@ -79,7 +82,7 @@ class GossipRouter:
         self._unknown_channels: dict[str, UnknownChannel] = {}
         self._coalescing = Coalescing(self._gossip_some)
         self._duplicates = DuplicateFilter()
-        self._anti_entropy = AntiEntropy(me, self._channels, links, wake)
+        self._anti_entropy = AntiEntropy(me, self._channels, links, load, wake)
         self._sizes: dict[str, int] = {}
         self._period_at: float | None = None
         self._compare_at = self._compare_by = math.inf
@@ -186,13 +189,9 @@ class GossipRouter:
             self._backup_copies.due,
         )
 
-    def set_extra_delay(self, seconds: float) -> None:
-        """Changes may take this much longer. Comparing digests meanwhile would send whole states."""
-        self._anti_entropy.extra_delay = seconds
-
     def topology_changed(self, now: Instant) -> None:
-        """Compare digests with neighbours soon."""
-        delay = COMPARE_DELAY_SECONDS + self._anti_entropy.extra_delay
+        """Compare digests with neighbours soon. While changes are in flight, that would send whole states."""
+        delay = COMPARE_DELAY_SECONDS + self._load.extra_exchange_timeout
         self._compare_at = now.mono + delay
         if self._is_partial_mesh():  # its links keep changing long after an outage
             self._compare_by = min(self._compare_by, now.mono + 2 * delay)

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from random import Random
 
 from tulle.instant import Instant
+from tulle.mesh.load import Load
 from tulle.mesh.mesh_events import Log, MeshEvent, PeersGone, ShortIdChanged, TopologyChanged
 from tulle.mesh.outages import RECONNECT
 from tulle.mesh.peername import PeerName
@@ -17,12 +18,13 @@ ANNOUNCE_SECONDS = 0.1
 class TopologyMaintenance:
     """Reports changes, removes unreachable peers, and replaces our short id if another peer owns it."""
 
-    def __init__(self, topology: Topology, rng: Random, emit: Callable[[MeshEvent], None]) -> None:
+    def __init__(
+        self, topology: Topology, load: Load, rng: Random, emit: Callable[[MeshEvent], None]
+    ) -> None:
         self._topology = topology
         self._rng = rng
         self._emit = emit
-        self.hold_down = 0.0
-        """Replaces ``ANNOUNCE_SECONDS`` if it is longer."""
+        self._load = load
         self._announce_at = math.inf
         self._announced_at = -math.inf
         self._garbage_at = math.inf
@@ -68,7 +70,7 @@ class TopologyMaintenance:
         return True
 
     def _schedule_announcement(self, now: Instant) -> None:
-        allowed_at = self._announced_at + max(ANNOUNCE_SECONDS, self.hold_down)
+        allowed_at = self._announced_at + max(ANNOUNCE_SECONDS, self._load.batch_interval)
         self._announce_at = min(self._announce_at, max(now.mono, allowed_at))
 
     def _announce(self, now: Instant) -> None:

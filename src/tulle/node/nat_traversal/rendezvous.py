@@ -21,6 +21,7 @@ from tulle.datapath.sleeve.commands import NativePath, UdpAddress
 from tulle.host_keys.channel import MembersChannel
 from tulle.instant import Instant
 from tulle.mesh.channel import OnlyUnicasts, Unicast
+from tulle.mesh.load import Load
 from tulle.mesh.peer_addresses import is_ipv6
 from tulle.mesh.peername import PeerName
 from tulle.mesh.token_bucket import TokenBucket
@@ -105,6 +106,7 @@ class Rendezvous(OnlyUnicasts):
         local_addresses: LocalAddresses,
         rng: Random,
         members: MembersChannel | None = None,
+        load: Load | None = None,
     ) -> None:
         super().__init__()
         self._me = me
@@ -115,8 +117,7 @@ class Rendezvous(OnlyUnicasts):
         self._encounters: dict[PeerName, Encounter] = {}
         self._events: list[OpenDirectPath | CloseDirectPath] = []
         self._rate_limit = TokenBucket(_BURST, _PER_SECOND)
-        self.extra_delay = 0.0
-        """Further seconds before a first offer, while the mesh is slow to connect."""
+        self._load = load or Load()
         self._deadline: float | None = math.inf
         """The result of ``next_deadline``, cached as there may be many peers; None if it may have changed."""
 
@@ -168,7 +169,9 @@ class Rendezvous(OnlyUnicasts):
         """These peers need a path now. Their earlier offers were ignored, so they may be backing off."""
         self._deadline = None
         for peer in peers & self._encounters.keys():
-            self._encounters[peer].retry_soon(now.mono + FIRST_OFFER_DELAY + self.extra_delay)
+            self._encounters[peer].retry_soon(
+                now.mono + FIRST_OFFER_DELAY + self._load.extra_exchange_timeout
+            )
 
     def refuse(self, peers: Set[PeerName]) -> None:
         """Close all paths to these peers, even working paths."""
@@ -376,7 +379,7 @@ class Rendezvous(OnlyUnicasts):
         """Schedule the first offer to a peer."""
         encounter.pending = pending
         pause = PENDING_LINK_DELAY if pending else FIRST_OFFER_DELAY
-        begin = mono + self.extra_delay + pause * (0.5 + self._rng.random())
+        begin = mono + self._load.extra_exchange_timeout + pause * (0.5 + self._rng.random())
         encounter.said_at = begin - PAUSE_SECONDS
         encounter.due = begin if encounter.is_initiator else math.inf
 

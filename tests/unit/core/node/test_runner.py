@@ -300,4 +300,4 @@ async def test_what_is_due_at_once_is_no_sign_of_an_overload(
     rig.runner.pump()
     async with asyncio.timeout(20):
         await done.wait()
-    assert rig.runner.overload.problem(now().mono) == ""
+    assert not rig.runner.node.load.is_overloaded

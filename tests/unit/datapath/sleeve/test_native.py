@@ -329,7 +329,7 @@ def test_overload_excuses_missing_replies_unless_the_kernel_is_silent_too(kernel
     wire = linked()
     stand_by(wire)
     transport = wire.ends[0].transport
-    transport.schedule.patience = 5.0
+    transport.schedule.load.extra_timeout = 5.0
     wire.blocked = {0, 1}
     transport.check_now(LINK, wire.now)
     wire.run(0.5)

@@ -3,6 +3,7 @@
 from random import Random
 
 from mesh.builders import at, edge, summary
+from tulle.mesh.load import Load
 from tulle.mesh.mesh_events import Log, MeshEvent, PeersGone, ShortIdChanged, TopologyChanged
 from tulle.mesh.short_ids import SHORT_IDS
 from tulle.mesh.topology.maintenance import TopologyMaintenance
@@ -12,7 +13,7 @@ from tulle.mesh.topology.topology import Topology
 def _maintenance(**me: object) -> tuple[Topology, TopologyMaintenance, list[MeshEvent]]:
     topology = Topology(summary(5, **me))  # type: ignore[arg-type]
     events: list[MeshEvent] = []
-    return topology, TopologyMaintenance(topology, Random(0), events.append), events
+    return topology, TopologyMaintenance(topology, Load(), Random(0), events.append), events
 
 
 def test_the_first_change_is_told_at_once_and_more_together() -> None:
