@@ -398,7 +398,8 @@ class LinkLifecycle:
 
     def _expire(self, link: Link, now: Instant) -> None:
         if link.state is LinkState.HANDSHAKE:
-            self.close(link, "the handshake took too long", now)
+            failure = DialFailure.HUNG if link.last_heard == link.opened else DialFailure.SILENT
+            self.close(link, "the handshake took too long", now, failure)
         elif link.state is LinkState.DUPLICATE:
             self._resolve_duplicate(link, now)
         else:

@@ -399,6 +399,10 @@ class Mesh:
         """Whether the host of a peer without a link responded to the last connection attempt."""
         return self._connector.host_responds(peer)
 
+    def hung_daemons(self) -> set[PeerName]:
+        """The peers whose kernel accepted the last connection, while their daemon sent nothing."""
+        return self._connector.hung_daemons()
+
     def public_address(self) -> str:
         """An address at which the internet may reach this host, possibly through NAT; "" if none is known."""
         seen = {link.hello.seen_ip for link in self._links.up.values() if link.hello is not None}

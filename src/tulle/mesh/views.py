@@ -55,13 +55,15 @@ class DialFailure(StrEnum):
     """Why there is no connection.
 
     ``CLOSED``: the host responds, but no daemon listens. ``REJECTED``: a daemon responds, and one of the two
-    does not accept the other. ``ITSELF``: the address is this host itself. ``SILENT``: anything else, for
-    example a timeout or a lost connection.
+    does not accept the other. ``ITSELF``: the address is this host itself. ``HUNG``: the kernel accepts
+    the connection, but the daemon sends nothing. ``SILENT``: anything else, for example
+    a timeout or a lost connection.
     """
 
     CLOSED = "closed"
     REJECTED = "rejected"
     ITSELF = "itself"
+    HUNG = "hung"
     SILENT = "silent"
 
 

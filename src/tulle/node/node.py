@@ -47,6 +47,7 @@ from tulle.mesh.peername import PeerName
 from tulle.node.datapath import NodeDatapath
 from tulle.node.departures import Departures
 from tulle.node.direct_paths import DirectPathView
+from tulle.node.host_states import HostState
 from tulle.node.node_events import (
     NewPassword,
     NodeEvent,
@@ -261,9 +262,14 @@ class Node:
         return self._routing.without_daemon(now)
 
     @property
+    def host_states(self) -> Mapping[PeerName, HostState]:
+        """The state of each other host. A host is dropped a minute after it has failed."""
+        return self._routing.hosts.states
+
+    @property
     def reachable(self) -> frozenset[PeerName]:
         """The other hosts that frames reach, with or without a daemon."""
-        return self._routing.reachable
+        return self._routing.hosts.reachable
 
     @property
     def failed(self) -> frozenset[PeerName]:

@@ -1,7 +1,7 @@
 """Maintains the forwarding tables: the next hop to each host, even if the host has no daemon.
 
 ``datapath.forwarding`` computes them. This module decides when, and tells it which hosts to remember. It also
-decides which hosts have failed, so that DNS, published ports and egress gateways fail over.
+collects the evidence for ``host_states``, by which DNS, published ports and egress gateways fail over.
 """
 
 import math
@@ -19,6 +19,7 @@ from tulle.mesh.outages import NOTICE, RESTART, Kept
 from tulle.mesh.peername import PeerName
 from tulle.names.nameserver import Nameserver
 from tulle.node.direct_paths import DirectPaths
+from tulle.node.host_states import Evidence, HostStates
 from tulle.node.mesh_view import view_of
 from tulle.node.multicast import Multicast
 from tulle.node.node_events import NodeEvent, UseGroups, UseTables
@@ -66,8 +67,7 @@ class Routing:
         """The hops of links that have just closed, perhaps only because a daemon has exited."""
         self.stale = True
         """Whether something of this host has changed, so that the tables must be computed again."""
-        self.reachable: frozenset[PeerName] = frozenset()
-        """The other hosts that frames reach, with or without a daemon."""
+        self.hosts = HostStates(parts.mesh.label)
         self._routed: frozenset[PeerName] = frozenset()
         """The hosts with a route in the mesh when the tables were computed."""
         self._stale_routes = StaleRoutes(parts.mesh, parts.versions)
@@ -152,7 +152,7 @@ class Routing:
     def unanswered(self, short_id: ShortId) -> None:
         """The kernel of a host without a route has stopped replying."""
         self._unanswered.add(short_id)
-        self._find_failed()
+        self._update_states()
 
     def forwards_to(self, short_id: ShortId) -> bool:
         """Whether the tables have a route to this host, and it has not failed. Its peer ID may be unknown."""
@@ -169,23 +169,29 @@ class Routing:
             suspects = set()  # the neighbours have dropped this host, whose uplink may work again by now
         self._vxlan.watch(watched, now, suspects, has_routes=bool(self._routed or self._direct_paths.hops()))
         self._unanswered &= watched.keys()
-        self._find_failed()
+        self._update_states()
 
-    def _find_failed(self) -> None:
-        """A host that frames have never reached also counts as failed. Its DNS names stay, and so do
-        policies."""
-        reachable, known = set(self._mesh.routes.unicast), self._mesh.peers().keys() - self._mesh.placeholders
-        reachable -= {
-            name for short_id, name in self._stale_routes.to_probe.items() if short_id in self._unanswered
-        }
-        for host in self._forwarding.without_daemon():
-            name = self._name_of(host) or self._mesh.short_ids.get(host.short_id)
-            if name is not None:
-                known.add(name)
-                if host.short_id not in self._unanswered:
-                    reachable.add(name)
-        self.reachable = frozenset(reachable - self.former_members)
-        self._names.directory.set_failed(frozenset(known - reachable - {self._mesh.self_name}))
+    def _update_states(self) -> None:
+        mesh, outages = self._mesh, self._forwarding.without_daemon()
+        names = {host.short_id: self._name_of(host) or mesh.short_ids.get(host.short_id) for host in outages}
+        names |= self._stale_routes.to_probe
+        probed = {short_id: name for short_id, name in names.items() if name and name != mesh.self_name}
+        answering = {host.short_id for host in outages if host.answers}
+        routed = self._routed.union(mesh.routes.unicast)  # a lost route counts until the echoes begin
+        unrefuted = {name for short_id, name in probed.items() if short_id not in self._unanswered}
+        unrefuted |= routed.difference(self._stale_routes.to_probe.values())
+        evidence = Evidence(
+            known={*(mesh.peers().keys() - mesh.placeholders), *probed.values(), *routed} - {mesh.self_name},
+            removed=self.former_members,
+            connected=set(mesh.routes.unicast_all),
+            routed=routed,
+            probed=set(probed.values()),
+            answered={name for short_id, name in probed.items() if short_id in answering},
+            silent=set(probed.values()) - unrefuted,
+            hung=mesh.hung_daemons(),
+        )
+        self._events += self.hosts.update(evidence)
+        self._names.directory.set_failed(self.hosts.failed)
 
     # -- hosts without a daemon ----------------------------------------------------------------------------
 
@@ -209,10 +215,9 @@ class Routing:
 
         ``expects``: whether a link with the host at an address may come back.
         """
-        if short_id in self._unanswered:
-            self._unanswered.remove(short_id)
-            self._find_failed()
+        self._unanswered.discard(short_id)
         host = self._forwarding.answered(short_id, now, expects)
+        self._update_states()
         if host is None:
             return
         self.outage_channel.answered(host)

@@ -109,6 +109,11 @@ class Code(Enum):
         "Another host is up, but its daemon is stopped or unreachable.",
         "Run `tulle up` there, and allow TCP port 6783 between the hosts.",
     )
+    DAEMON_HUNG = (
+        Severity.ERROR,
+        "Another host accepts connections, but its daemon does not respond.",
+        "Restart the daemon there. systemd does that by itself after two minutes.",
+    )
     CONNECTION_DOWN = (
         Severity.WARNING,
         "A control connection has failed, and is retried.",

@@ -4,7 +4,13 @@ from collections.abc import Mapping
 
 from tulle.problems.catalog import Code
 
-_HOST_FAILED = Code.HOST_UNREACHABLE, Code.DAEMON_UNREACHABLE, Code.CONNECTION_REFUSED, Code.CONNECTION_DOWN
+_HOST_FAILED = (
+    Code.HOST_UNREACHABLE,
+    Code.DAEMON_UNREACHABLE,
+    Code.DAEMON_HUNG,
+    Code.CONNECTION_REFUSED,
+    Code.CONNECTION_DOWN,
+)
 
 CAUSES: Mapping[Code, tuple[Code, ...]] = {
     Code.PACKET_LOSS: (Code.HOST_OVERLOADED,),
@@ -15,7 +21,12 @@ CAUSES: Mapping[Code, tuple[Code, ...]] = {
         Code.CONNECTION_REFUSED,
         Code.CONNECTION_DOWN,
     ),
-    Code.ADDRESSES_EXHAUSTED: (Code.ADDRESSES_STRANDED, Code.HOST_UNREACHABLE, Code.DAEMON_UNREACHABLE),
+    Code.ADDRESSES_EXHAUSTED: (
+        Code.ADDRESSES_STRANDED,
+        Code.HOST_UNREACHABLE,
+        Code.DAEMON_UNREACHABLE,
+        Code.DAEMON_HUNG,
+    ),
     Code.GATEWAY_DOWN: (*_HOST_FAILED, Code.PATH_BLOCKED),
     Code.GATEWAY_DEGRADED: (*_HOST_FAILED, Code.PATH_BLOCKED),
     Code.GATEWAY_DRAINED: (Code.HOST_DRAINED,),

@@ -162,6 +162,13 @@ def _about_connections(report: Report) -> list[Problem]:
     problems = []
     explained = " ".join(report.ipam.incompatible) if report.ipam is not None else ""  # has its own lines
     down = [connection for connection in connections if connection.state in ("failed", "retrying")]
+    hung = {
+        attempt.peer: attempt.address
+        for attempt in down
+        if attempt.peer and attempt.failure == DialFailure.HUNG
+    }
+    problems += [_hung(report, peer, address) for peer, address in hung.items()]
+    down = [connection for connection in down if connection.peer not in hung]
     for never, code, outlook in (
         (False, Code.CONNECTION_DOWN, "down and will be tried again"),
         (True, Code.CONNECTION_REFUSED, "refused and will not be tried again"),
@@ -183,6 +190,12 @@ def _about_connections(report: Report) -> list[Problem]:
             facts = f"{len(group)} {noun} {outlook}{_main_reason(reasons)}"
             problems.append(Problem(code, facts, remedy, _peers(group)))
     return problems + about_paths(report)
+
+
+def _hung(report: Report, peer: str, who: str) -> Problem:
+    remedy = f"delete its pod: {DAEMON_PODS}" if report.kubernetes else "run `systemctl restart tulle` there"
+    facts = f"the daemon of {who} hangs: its host accepts connections, but it does not respond"
+    return Problem(Code.DAEMON_HUNG, facts, remedy, (peer,))
 
 
 def _peers(connections: list[ConnectionReport]) -> tuple[str, ...]:
@@ -399,6 +412,8 @@ def _missing(report: Report, ipam: IpamReport, share: Share, unique: bool) -> Pr
     rejected = next((connection for connection in failed if connection.failure == DialFailure.REJECTED), None)
     reason = next((f" ({connection.reason})" for connection in failed if connection.reason), "")
     start = f"For a node, see {DAEMON_PODS}" if report.kubernetes else "Start it with `tulle up`"
+    if any(connection.failure == DialFailure.HUNG for connection in failed):
+        return _hung(report, share.peer, who)
     if unique and any(
         unreachable.name == share.peer and unreachable.forwarding for unreachable in report.router.unreachable
     ):

@@ -13,6 +13,7 @@ from tulle.ipam.allocator_events import Done, Failed
 from tulle.mesh.channel import Unicast
 from tulle.mesh.dialing import link_plan
 from tulle.mesh.gossip.packed_message import pack
+from tulle.node.host_states import HostState
 from tulle.node.node import Node
 from tulle.node.rpc_channel import RpcRequest
 from tulle.node.stale_routes import StaleRoutes
@@ -387,3 +388,16 @@ def test_names_that_return_after_a_long_outage_stay() -> None:
     for _ in range(60):
         cluster.run(0.5)
         assert replicas() == {HOSTS}
+
+
+@pytest.mark.parametrize("full_mesh_limit", [3, 16])
+def test_a_hung_daemon_is_told_from_a_stopped_one_and_from_a_failed_host(full_mesh_limit: int) -> None:
+    cluster = Cluster(5, full_mesh_limit=full_mesh_limit)
+    observer = cluster.node(1)
+    hung, stopped, failed = sorted(observer.mesh.neighbours)[:3]
+    Stall(hung, 60).apply(cluster.world)
+    cluster.world.crash(stopped, power=False)
+    cluster.world.crash(failed, power=True)
+    expected = {hung: HostState.HUNG, stopped: HostState.NO_DAEMON, failed: HostState.FAILED}
+    assert cluster.seconds_until(lambda: expected.items() <= observer.host_states.items(), step=1) < 30
+    cluster.seconds_until(lambda: observer.host_states[hung] is HostState.UP, step=1)

@@ -14,7 +14,7 @@ from tulle.host.vxlan.device import KernelPath
 from tulle.mesh.mesh import Mesh
 from tulle.mesh.peer_addresses import format_address
 from tulle.mesh.peername import PeerName, format_name
-from tulle.mesh.views import LinkState, LinkView, TargetState, TargetView
+from tulle.mesh.views import DialFailure, LinkState, LinkView, TargetState, TargetView
 from tulle.mtu import largest_unfragmented
 from tulle.node.direct_paths import DirectPathView
 from tulle.node.nat_traversal.encounter import Path
@@ -27,6 +27,9 @@ from tulle.report.schema import (
     TransportAttempt,
     established_info,
 )
+
+_USUAL_HANDSHAKE = 1.0
+"""Seconds for which a handshake hides the last failure of its target."""
 
 _ATTEMPT = {
     TransportState.ESTABLISHED: "standby",
@@ -76,14 +79,18 @@ def _attempts(best: str, statuses: Sequence[tuple[str, TransportStatus]]) -> lis
 
 def target_reports(node: Node, now: float) -> list[ConnectionReport]:
     """Targets without a connection, except peers that are reported as a direct path."""
-    shown = {link.remote for link in node.mesh.links()}
+    shown = {
+        link.remote
+        for link in node.mesh.links()
+        if link.state is not LinkState.HANDSHAKE or now < link.opened + _USUAL_HANDSHAKE
+    }
     covered = {view.encounter.peer for view in node.direct_paths() if view.encounter.tries}
     waiting = [
         view
         for view in node.mesh.target_views()
         if view.state
         in (TargetState.WAITING, TargetState.CONNECTING, TargetState.RETRYING, TargetState.FAILED)
-        and view.address not in shown
+        and (view.address not in shown or view.failure is DialFailure.HUNG)
         and (view.configured or view.peer not in covered)
     ]
     return [

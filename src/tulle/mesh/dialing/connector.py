@@ -292,11 +292,15 @@ class Connector:
 
     def host_responds(self, peer: PeerName) -> bool:
         """Whether a peer without a link responded to the last attempt, which shows that its host is up."""
-        alive = (DialFailure.CLOSED, DialFailure.REJECTED)
+        alive = (DialFailure.CLOSED, DialFailure.REJECTED, DialFailure.HUNG)
         return any(
             dial_target.peer == peer and dial_target.failure in alive and self._is_reported(dial_target)
             for dial_target in self._dial_targets.values()
         )
+
+    def hung_daemons(self) -> set[PeerName]:
+        hung = (target for target in self._dial_targets.values() if target.failure is DialFailure.HUNG)
+        return {target.peer for target in hung if target.peer is not None and self._is_reported(target)}
 
     def dial_failed(self, address: Address, reason: str, now: Instant, failure: DialFailure) -> None:
         """Process a failed dial."""

@@ -148,8 +148,8 @@ def test_complete_states_are_sent_now_and_then_to_those_that_cannot_compare() ->
     stage, channel, links = _star(2, natives=False)
     channel.state.add(b"blue")
     times = 0
-    for _ in range(10):
-        stage.pass_time(30)
+    for _ in range(30):
+        stage.pass_time(10)  # less than a period, because two waiting states are merged
         stage.give(links[2], GossipMessage(COLOURS, PeerName(2), b"blue"))
         times += len(_colours(stage, links[2]))
     assert 9 <= times <= 12

@@ -1,0 +1,97 @@
+"""One state for each remote host. It decides about failover, and each transition is logged with its reason.
+
+A state follows from the current evidence, so no missed event can leave it wrong.
+"""
+
+from collections.abc import Callable, Set
+from enum import StrEnum
+
+import msgspec
+
+from tulle.events import Log
+from tulle.mesh.peername import PeerName
+
+
+class HostState(StrEnum):
+    CONNECTING = "connecting"
+    UP = "up"
+    SUSPECT = "suspect"
+    NO_DAEMON = "no daemon"
+    HUNG = "hung"
+    FAILED = "failed"
+    LEFT = "left"
+
+
+_REACHABLE = frozenset((HostState.UP, HostState.SUSPECT, HostState.NO_DAEMON, HostState.HUNG))
+"""The states in which a host keeps its DNS names, published ports and gateways."""
+
+
+class Evidence(msgspec.Struct, frozen=True):
+    """Sets of remote hosts.
+
+    ``connected``: gossip reaches them. ``routed``: the topology has a route for frames. ``probed``: they get
+    echoes, because that route is missing or stale; their kernels have ``answered``, or are ``silent``, or
+    that is not known yet. ``hung``: their daemons accept connections and send nothing.
+    """
+
+    known: Set[PeerName] = frozenset()
+    removed: Set[PeerName] = frozenset()
+    connected: Set[PeerName] = frozenset()
+    routed: Set[PeerName] = frozenset()
+    probed: Set[PeerName] = frozenset()
+    answered: Set[PeerName] = frozenset()
+    silent: Set[PeerName] = frozenset()
+    hung: Set[PeerName] = frozenset()
+
+
+class HostStates:
+    """``label`` returns a host's name for the log."""
+
+    def __init__(self, label: Callable[[PeerName], str]) -> None:
+        self._label = label
+        self._labels: dict[PeerName, str] = {}
+        """Kept because the topology forgets the host name of a lost host."""
+        self._evidence = Evidence()
+        self.states: dict[PeerName, HostState] = {}
+        self.reachable: frozenset[PeerName] = frozenset()
+        self.failed: frozenset[PeerName] = frozenset()
+
+    def update(self, evidence: Evidence) -> list[Log]:
+        """Returns the transitions, except those of a host that joins."""
+        if evidence == self._evidence:
+            return []
+        self._evidence = evidence
+        states: dict[PeerName, HostState] = {}
+        transitions = []
+        for hosts, state, reason in self._rules(evidence):
+            for host in sorted(hosts - states.keys()):
+                states[host], before = state, self.states.get(host)
+                if before is state:
+                    continue
+                if host in evidence.connected or before is None:
+                    self._labels[host] = self._label(host)
+                if before not in (None, HostState.CONNECTING):
+                    transitions.append(
+                        Log("info", f"host {self._labels[host]}: {before} -> {state}: {reason}")
+                    )
+        self.states = {host: state for host, state in states.items() if host in evidence.known}
+        self._labels = {host: self._labels[host] for host in self.states}
+        self.reachable = frozenset(host for host, state in self.states.items() if state in _REACHABLE)
+        self.failed = frozenset(self.states.keys() - self.reachable)
+        return transitions
+
+    def _rules(self, evidence: Evidence) -> list[tuple[Set[PeerName], HostState, str]]:
+        """The first rule that has a host applies."""
+        once_reached = {host for host, state in self.states.items() if state is not HostState.CONNECTING}
+        kernel_only = evidence.answered - evidence.connected
+        return [
+            (evidence.removed & (evidence.known | once_reached), HostState.LEFT, "it is no longer a member"),
+            (evidence.silent, HostState.FAILED, "it has no working route, and replies to no echoes"),
+            (kernel_only & evidence.hung, HostState.HUNG, "its kernel replies, but its daemon hangs"),
+            (kernel_only, HostState.NO_DAEMON, "its kernel replies, but its daemon is unreachable"),
+            (evidence.probed, HostState.SUSPECT, "its route is missing or stale, so it gets echoes"),
+            (evidence.routed, HostState.UP, "frames reach it"),
+            (evidence.known - once_reached, HostState.CONNECTING, "frames have not reached it yet"),
+            (evidence.known, HostState.FAILED, "no route to it is left"),
+            (self.reachable, HostState.LEFT, "it has left, or no connection to it is expected"),
+        ]
