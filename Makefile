@@ -8,7 +8,7 @@ MINUTES ?= 5
 INSTALL ?= tests/install
 KERNELS ?=
 
-.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-long test-docker test-compose test-install test-lowest test-kernels test-faults unit lint format docs openapi screenshot bench \
+.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-long test-docker test-compose test-install test-lowest test-kernels test-faults test-histories unit lint format docs openapi screenshot bench \
   kubernetes demo-kubernetes test-kubernetes test-kubernetes-wireguard deb wheel image plugin release test-release fuzz lock clean
 
 help: ## this text
@@ -109,6 +109,10 @@ test-faults: ## random faults on six daemons for an hour, MINUTES=60 SEED=1 PASS
 	@scripts/setup test
 	@cd tests && PYTHONPATH=. ../$(VENV_PYTHON) -m faults --minutes $(if $(filter file,$(origin MINUTES)),60,$(MINUTES)) \
 	  $(if $(SEED),--seed $(SEED)) $(if $(filter undefined,$(origin PASSWORD)),,--password '$(PASSWORD)')
+
+test-histories: ## the manual's promises in random histories of 3 to 50 simulated hosts, MINUTES=60 SEED=1
+	@scripts/setup test
+	@$(VENV_PYTHON) tests/histories.py --minutes $(if $(filter file,$(origin MINUTES)),60,$(MINUTES)) $(if $(SEED),--seed $(SEED))
 
 fuzz: ## coverage-guided fuzzing of everything that parses network bytes, MINUTES=5
 	@scripts/setup test

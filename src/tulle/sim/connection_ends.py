@@ -4,12 +4,17 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from tulle.datapath.tap_frame import ControlFrame
 from tulle.mesh.peer_addresses import is_ipv6
 from tulle.mesh.views import DialFailure
+from tulle.sim.packets import Packet
 
 Address = tuple[str, int]
 """IP address and port."""
+
+
+def without_site(address: str) -> str:
+    """An address as hosts see it. Two sites may use one private subnet, so the underlay adds ``@SITE``."""
+    return address.partition("@")[0]
 
 
 def own_address(addresses: Iterable[str], other: str) -> str | None:
@@ -49,8 +54,8 @@ class FrameReceiver(Protocol):
     addresses: tuple[str, ...]
     alive: bool
 
-    def arrived(self, frame: ControlFrame, source: str, hops: int) -> None:
-        """A frame arrived. ``hops``: how many more relays it may pass."""
+    def arrived(self, packet: Packet, source: str) -> None:
+        """A VXLAN packet arrived."""
 
 
 @dataclass(slots=True, eq=False)

@@ -7,15 +7,16 @@ restart creates a new ``Daemon``; what must survive belongs to the ``Machine``.
 import math
 from collections.abc import Callable
 from functools import partial
-from ipaddress import ip_interface
 from random import Random
 from typing import Any, Protocol, cast
 
 import msgspec
 
+from tulle.datapath.probe_schedule import INTERVAL
 from tulle.datapath.sleeve.commands import ReceivedMessage, UdpAddress
-from tulle.datapath.tables import Tables
+from tulle.datapath.tables import ShortId, Tables
 from tulle.datapath.vxlan import VxlanTransport
+from tulle.datapath.wireguard import inside_address
 from tulle.events import Log
 from tulle.host_keys.channel import MembersChannel, ThisHost
 from tulle.host_keys.host_key import HostKey
@@ -24,7 +25,6 @@ from tulle.ipam.allocator_events import Done, Failed
 from tulle.ipam.config import Consensus, IpamConfig
 from tulle.mesh.mesh import MeshConfig
 from tulle.mesh.mesh_events import Address, CloseLink, Dial, LinkId, Resolve, Writable
-from tulle.mesh.peer_addresses import is_ipv6
 from tulle.mesh.peername import PeerName
 from tulle.mesh.topology.topology import MAX_PEERS
 from tulle.mesh.views import DialFailure
@@ -36,16 +36,18 @@ from tulle.names.resolver import Resolver
 from tulle.networks.address_choice import reserve_of
 from tulle.networks.channel import NetworkChannel
 from tulle.node.node import Node
-from tulle.node.node_events import Frame, RunSleeveCommand, UseTables
+from tulle.node.node_events import Frame, RunSleeveCommand, UseTables, UseWireguard
 from tulle.node.reach import outside
+from tulle.node.wireguard_keys import private_key
 from tulle.node.wiring import NodeConfig, create_parts
 from tulle.node.write_ahead import synchronous
 from tulle.sim.clock import Clock
-from tulle.sim.connection_ends import own_address
+from tulle.sim.connection_ends import own_address, without_site
 from tulle.sim.counting_allocator import CountingAllocator
 from tulle.sim.disk import Disk
-from tulle.sim.kernel import Kernel
+from tulle.sim.kernel import BY_SLEEVE, Kernel
 from tulle.sim.network import Network
+from tulle.sim.packets import Packet
 from tulle.sim.settings import DOMAIN, PORT, Settings
 from tulle.sim.sleeve import SimulatedSleeve
 from tulle.sim.transport import SimulatedTransport
@@ -69,6 +71,7 @@ class Computer(Protocol):
     targets: list[str]
     password: bytes | None
     clock_offset: float
+    cpu_delay: float
     disk: Disk
     kernel: Kernel
     watcher: Watcher[Any]
@@ -84,8 +87,8 @@ class Computer(Protocol):
 
 
 class Daemon:
-    """Runs one ``Node`` and executes its events. Implements ``sim.network.Host``. ``number`` is the number of
-    the host."""
+    """Runs one ``Node`` and executes its events. Implements ``sim.network.Host`` and ``sim.kernel.Tap``.
+    ``number`` is the number of the host."""
 
     def __init__(
         self,
@@ -108,6 +111,10 @@ class Daemon:
         self._second = -1
         self._alive = True
         self._suspended: list[Callable[[], object]] | None = None
+        self._hung_until = self._next_poll = -math.inf
+        self._has_cpu = False
+        self._cpu_rng = Random(f"{number}/{self._clock.mono}/cpu")
+        machine.kernel.tap = self
         self.reach = None if settings.frames else SimulatedTransport(reaches)
         self.sleeve = SimulatedSleeve(
             [UdpAddress(ip, PORT) for ip in self.addresses], network.internet, self._arrived
@@ -120,17 +127,17 @@ class Daemon:
             CloseLink: self._close_link,
             Writable: lambda order: self._write(order.link),
             Resolve: lambda order: self.node.mesh.resolved(
-                order.host, settings.addresses(int(order.host[1:])), self.now
+                order.host, [*map(without_site, settings.addresses(int(order.host[1:])))], self.now
             ),
             Frame: lambda order: machine.kernel.send(order.data),
             RunSleeveCommand: lambda order: self.sleeve.execute(order.order),
             UseTables: lambda order: machine.use_tables(order.tables),
+            UseWireguard: lambda order: machine.kernel.wireguard.use(order.peers),
             Done: lambda answer: machine.answered(answer.ticket, answer),
             Failed: lambda answer: machine.answered(answer.ticket, answer),
             Log: lambda note: machine.watcher.logged(machine, note.level, note.text),
         }
-        interfaces = [ip_interface(f"{ip}/{64 if is_ipv6(ip) else 8}") for ip in self.addresses]
-        self.do(lambda: self.node.addresses_changed(outside(interfaces), self.now))
+        self.do(lambda: self.node.addresses_changed(outside(settings.interfaces(number)), self.now))
         self.do(lambda: self.node.multicast.channel.want((), "", self.now))
 
     @property
@@ -159,6 +166,7 @@ class Daemon:
     def stop(self) -> None:
         """Stop the daemon."""
         self._alive = False
+        self._machine.kernel.tap = None
         for ip in self.addresses:
             self._network.internet.listen(ip, None)
 
@@ -166,8 +174,7 @@ class Daemon:
 
     def accept(self, connection: int, remote: Address) -> bool:
         """See ``sim.network.Host``. While a daemon is suspended, its kernel accepts connections."""
-        if self._suspended is not None:
-            self._suspended.append(lambda: self._accept_late(connection, remote))
+        if self._postpone(lambda: self._accept_late(connection, remote)):
             return True
         taken = self.node.mesh.accepted(LinkId(connection), remote, self._here(remote), self.now)
         self.pump()
@@ -180,9 +187,7 @@ class Daemon:
         self.do(lambda: self.node.mesh.dial_failed(target, reason, self.now, failure))
 
     def received(self, connection: int, data: bytes) -> None:
-        if self._suspended is not None:
-            self._suspended.append(lambda: self.node.received(LinkId(connection), data, self.now))
-        elif self._alive:
+        if self._alive and not self._postpone(lambda: self.received(connection, data)):
             self.pump(called=self.node.received(LinkId(connection), data, self.now))
 
     def writable(self, connection: int) -> None:
@@ -195,8 +200,21 @@ class Daemon:
         """A frame for the daemon arrived from the data path."""
         self.do(lambda: self.node.frame(data, self.now), called=False)
 
-    def _arrived(self, arrival: ReceivedMessage) -> None:
-        self.do(lambda: self.node.arrived(arrival, self.now), called=False)
+    def send_by_sleeve(self, packet: Packet, neighbour: ShortId) -> None:
+        if not self._postpone(lambda: self.send_by_sleeve(packet, neighbour)):
+            self.sleeve.send_packet(packet, neighbour)
+
+    def decrypt(self, packet: Packet) -> None:
+        if self._postpone(lambda: self.decrypt(packet)):
+            return
+        if packet.secret == self.sleeve.secret_for(packet.frame.src):
+            self._machine.kernel.arrived(Packet(packet.frame, packet.hops), BY_SLEEVE)
+
+    def _arrived(self, arrival: ReceivedMessage | Packet) -> None:
+        if isinstance(arrival, ReceivedMessage):
+            self.do(lambda: self.node.arrived(arrival, self.now), called=False)
+        elif not self._postpone(lambda: self._arrived(arrival)):
+            self._machine.kernel.arrived(arrival, BY_SLEEVE)
 
     def paths_changed(self) -> None:
         """An underlay path may have changed."""
@@ -208,23 +226,39 @@ class Daemon:
 
     def do(self, call: Callable[[], object], *, called: bool = True) -> None:
         """Call the node and execute its events; later, if the daemon is suspended. See ``Node.collect``."""
-        if self._suspended is not None:
-            self._suspended.append(call)
-        elif self._alive:
+        if self._alive and not self._postpone(lambda: self.do(call, called=called)):
             call()
             self.pump(called=called)
 
+    @property
+    def hangs(self) -> bool:
+        return self._clock.mono < self._hung_until
+
     def sleep(self, seconds: float) -> None:
-        """Suspend the process for a while (SIGSTOP, an overloaded machine)."""
+        """Suspend the process for a while, like SIGSTOP. This replaces an earlier suspension."""
+        self._hung_until = self._clock.mono + seconds
+        self._suspended = self._suspended or []
+        self._clock.call_at(self._hung_until, self._wake)
+
+    def _postpone(self, call: Callable[[], object]) -> bool:
+        """Queue a call if the process is suspended or must wait for a CPU. Returns whether it was queued."""
         if self._suspended is None:
+            if self._has_cpu or not self._machine.cpu_delay:
+                return False
             self._suspended = []
-            self._clock.call_after(seconds, self._wake)
+            self._clock.call_after(self._machine.cpu_delay * self._cpu_rng.uniform(0.5, 1.5), self._wake)
+        self._suspended.append(call)
+        return True
 
     def _wake(self) -> None:
-        missed, self._suspended = self._suspended, None
+        """Like an event loop, read the sockets first, and then run the timer."""
+        if self.hangs or not self._alive:
+            return
+        missed, self._suspended, self._has_cpu = self._suspended, None, True
         for call in missed or ():
-            self.do(call)
-        self._tick()
+            call()
+        self._tick_if_due()
+        self._has_cpu = False
 
     def pump(self, *, called: bool = True) -> None:
         """Execute the node's events until there are no more. Multicast is not simulated."""
@@ -243,6 +277,9 @@ class Daemon:
         records = self._machine.disk.load()
         uid = rng.randrange(1, 1 << 64)
         members = self._make_members(number, settings, rng, records)
+        has_wireguard = settings.wireguard and members is not None
+        wireguard_key = private_key(self._machine.host_key()) if has_wireguard else None
+        transports = {"fastdp": True, "wireguard": has_wireguard, "sleeve": settings.sleeve}
         mesh_config = MeshConfig(
             name=self.name,
             nickname=f"h{number}",
@@ -252,7 +289,7 @@ class Daemon:
             conn_limit=settings.conn_limit,
             discovery=settings.discovery,
             full_mesh_limit=MAX_PEERS if number in settings.weave_net else settings.full_mesh_limit,
-            transports=("fastdp", "sleeve") if settings.sleeve else ("fastdp",),
+            transports=tuple(name for name, is_offered in transports.items() if is_offered),
         )
         is_weave_net = number in settings.weave_net
         bootstrap = Consensus(len(self._machine.targets) + 1) if is_weave_net else settings.bootstrap(number)
@@ -260,13 +297,15 @@ class Daemon:
         ipam_config = IpamConfig(self.name, uid, settings.universe, settings.universe, bootstrap, reserve)
         voted = partial(self._machine.watcher.voted, self._machine) if settings.audit else None
         parts = create_parts(
-            NodeConfig(mesh_config, VERSION, DEFAULT_MTU, ipam_config, DOMAIN),
+            NodeConfig(mesh_config, VERSION, DEFAULT_MTU, ipam_config, DOMAIN, wireguard_key),
             members,
             records,
             rng,
             partial(WeaveNetAllocator if is_weave_net else CountingAllocator, voted=voted),
             WeaveNetSession if is_weave_net else WeaveSession,
         )
+        if parts.wireguard_keys is not None:
+            self._machine.kernel.wireguard.take_over(inside_address(parts.wireguard_keys.public))
         if is_weave_net:
             parts = msgspec.structs.replace(parts, keys=None, versions=None, ports=None, addresses=None)
         if self.reach is not None:
@@ -302,25 +341,33 @@ class Daemon:
             self._clock.call_at(due, self._tick_if_due)
 
     def _tick_if_due(self) -> None:
-        if self._clock.mono >= self._next_tick:
-            self._next_tick = math.inf
-            if self._suspended is None:
-                self._tick()
+        if self._alive and self._clock.mono >= self._next_tick and not self._postpone(lambda: None):
+            waited, self._next_tick = self._clock.mono - self._next_tick, math.inf
+            self._tick(waited)
 
-    def _tick(self) -> None:
-        if self._alive:
-            second = int(self._clock.mono)
-            self.turns = self.turns + 1 if second == self._second else 0
-            self._second = second
-            if counts := self.sleeve.counts():
-                self.node.counted(counts, self.now)
-            self.node.tick(self.now)
-            self.pump(called=False)
+    def _tick(self, waited: float) -> None:
+        """As ``core.node.runner.NodeRunner._tick``."""
+        now, kernel = self.now, self._machine.kernel
+        self.turns = self.turns + 1 if int(now.mono) == self._second else 0
+        self._second = int(now.mono)
+        self.node.delayed(waited, now)
+        if counts := self.sleeve.counts():
+            self.node.counted(counts, now)
+        if now.mono >= self._next_poll:
+            self._next_poll = now.mono + INTERVAL / 2
+            kernel.expire_senders()
+            if (traffic := kernel.take_traffic()) is not None:
+                self.node.traffic_seen(traffic, now)
+        if relayed := self.sleeve.relayed():
+            self.node.relayed(relayed, now)
+        self.node.tick(now)
+        self.pump(called=False)
 
     def _accept_late(self, connection: int, remote: Address) -> None:
         if not self.node.mesh.accepted(LinkId(connection), remote, self._here(remote), self.now):
             self._network.close(connection)
+        self.pump()
 
     def _here(self, remote: Address) -> Address:
         """The address at which a connection from this address arrived."""
-        return own_address(self.addresses, remote[0]) or self.addresses[0], self.port
+        return without_site(own_address(self.addresses, remote[0]) or self.addresses[0]), self.port

@@ -3,9 +3,11 @@
 from collections.abc import Mapping, Sequence
 
 from tulle.datapath.tables import Hop, HopId, ShortId, TransportKind
-from tulle.sim.connection_ends import own_address
-from tulle.sim.kernel import HOPS
+from tulle.sim.connection_ends import own_address, without_site
+from tulle.sim.kernel import is_inside
 from tulle.sim.machine import Machine
+from tulle.sim.packets import HOPS
+from tulle.sim.sleeve import SimulatedSleeve
 
 Hosts = Mapping[str, Machine]
 """By address."""
@@ -53,45 +55,98 @@ def _accepting_host(here: Machine, hop: Hop, source: ShortId, hosts: Hosts) -> M
 
 def route_problem(machines: Sequence[Machine]) -> str:
     """Checks that frames from each host reach every other host, over relays if needed."""
-    hosts = _hosts(machines)
+    walk = Walk(machines)
     for source in machines:
         for target in machines:
-            if source is not target and _relays(source, target, hosts) is None:
+            if source is not target and not walk.arrives(source, target):
                 return f"frames from h{source.number} do not get to h{target.number}"
     return ""
 
 
 def direct_both_ways(machine: Machine, other: Machine, machines: Sequence[Machine]) -> bool:
     """Whether frames between these two hosts pass without a relay."""
-    hosts = _hosts(machines)
-    return _relays(machine, other, hosts) == 0 == _relays(other, machine, hosts)
+    return Walk(machines).is_direct(machine, other)
 
 
-def _relays(source: Machine, target: Machine, hosts: Hosts) -> int | None:
-    """The number of relays on the route of a frame; None if it is lost."""
+class Walk:
+    """Follows unicast frames among these machines. It caches hops, so it is valid for one moment only."""
+
+    def __init__(self, machines: Sequence[Machine]) -> None:
+        self._hosts = _hosts(machines)
+        self._receivers: dict[tuple[int, Hop], Machine | None] = {}
+
+    def receiver(self, here: Machine, hop: Hop) -> Machine | None:
+        key = here.number, hop
+        if key not in self._receivers:
+            self._receivers[key] = _next_stop(here, hop, self._hosts)[0]
+        return self._receivers[key]
+
+    def path(self, source: Machine, target: Machine) -> list[Machine]:
+        """The hosts that a frame reaches, beginning with its source."""
+        short_id, path = target.kernel.tables.self_id, [source]
+        while short_id is not None and path[-1] is not target and len(path) <= HOPS:
+            hop = path[-1].kernel.tables.routes.get(short_id)
+            if hop is None or (receiver := self.receiver(path[-1], hop)) is None:
+                break
+            path.append(receiver)
+        return path
+
+    def arrives(self, source: Machine, target: Machine) -> bool:
+        path = self.path(source, target)
+        return path[-1] is target and (len(path) == 2 or _is_decrypted(source, target))
+
+    def is_direct(self, one: Machine, other: Machine) -> bool:
+        return self.path(one, other) == [one, other] and self.path(other, one) == [other, one]
+
+
+def uses_sleeve(source: Machine, target: Machine) -> bool:
+    """Whether the route to a host begins with the sleeve."""
     short_id = target.kernel.tables.self_id
-    here: Machine | None = source
-    for relays in range(HOPS):
-        hop = here.kernel.tables.routes.get(short_id) if here is not None and short_id is not None else None
-        if here is None or hop is None:
-            return None
-        here, _ = _next_stop(here, hop, hosts)
-        if here is target:
-            return relays
-    return None
+    hop = None if short_id is None else source.kernel.tables.routes.get(short_id)
+    return hop is not None and hop.transport is TransportKind.SLEEVE
+
+
+def _is_decrypted(source: Machine, target: Machine) -> bool:
+    """Whether the destination can read a relayed frame."""
+    sender, receiver = _sleeve_of(source), _sleeve_of(target)
+    source_id, target_id = source.kernel.tables.self_id, target.kernel.tables.self_id
+    if source_id is None or target_id is None:
+        return False
+    if sender is None or not uses_sleeve(source, target) or sender.relays_plaintext(target_id):
+        return True
+    secret = sender.secret_for(target_id)
+    return secret is not None and receiver is not None and secret == receiver.secret_for(source_id)
+
+
+def _sleeve_of(machine: Machine | None) -> SimulatedSleeve | None:
+    """The sleeve transports frames only while its daemon runs."""
+    daemon = None if machine is None else machine.daemon
+    return None if daemon is None or daemon.hangs else daemon.sleeve
 
 
 def _next_stop(here: Machine, hop: Hop, hosts: Hosts) -> tuple[Machine | None, HopId | None]:
     """The host that a frame reaches by this hop now, and the sender's id there."""
     if hop.transport is TransportKind.VXLAN:
-        source = own_address(here.addresses, hop.remote_ip)
-        return (hosts.get(hop.remote_ip), source) if here.kernel.reaches(hop.remote_ip) else (None, None)
+        receiver, source = _tunnel_end(here, hop.remote_ip, hosts)
+        return (receiver, source) if receiver and source in receiver.kernel.senders else (None, None)
     assert hop.peer is not None
-    destination = here.daemon.sleeve.destination_of(hop.peer) if here.daemon is not None else None
-    receiver = hosts.get(destination[0]) if destination is not None else None
-    if destination is None or receiver is None or receiver.daemon is None:
+    sleeve = _sleeve_of(here)
+    destination = None if sleeve is None else sleeve.destination_of(hop.peer)
+    if destination is None or (far_sleeve := _sleeve_of(hosts.get(destination[0]))) is None:
         return None, None
-    return receiver, receiver.daemon.sleeve.sender(destination[1])
+    sender = far_sleeve.sender(destination[1])
+    return (None, None) if sender is None else (hosts[destination[0]], sender)
+
+
+def _tunnel_end(here: Machine, address: str, hosts: Hosts) -> tuple[Machine | None, str]:
+    """The host that a kernel tunnel to this address reaches, and the source address that it sees."""
+    if not is_inside(address):
+        source = own_address(here.addresses, address) or ""
+        return hosts.get(here.kernel.destination_of(address) or ""), without_site(source)
+    device = here.kernel.wireguard
+    receiver = hosts.get(device.destination_of(address) or "")
+    is_decrypted = receiver is not None and receiver.kernel.wireguard.decrypts(device.address, address)
+    return receiver if is_decrypted else None, device.address
 
 
 def _hosts(machines: Sequence[Machine]) -> Hosts:

@@ -12,7 +12,9 @@ from zlib import crc32
 
 from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.sim.clock import Clock
+from tulle.sim.connection_ends import without_site
 from tulle.sim.nat import Nat
+from tulle.sim.packets import Overhead, Packet
 from tulle.sim.paths import Paths
 
 _ARRIVAL = Struct(">dQI")
@@ -22,12 +24,17 @@ WIDTH = 1472
 
 @dataclass(frozen=True, slots=True)
 class Datagram:
-    """A datagram of the path with the receiver's ``index``; ``number`` counts the datagrams sent on it."""
+    """A datagram of the path with the receiver's ``index``; ``number`` counts the datagrams sent on it.
+
+    It has a ``message`` or a ``packet``. ``wireguard``: it is WireGuard's, between these inside addresses.
+    """
 
     index: int
     number: int
     message: bytes
     size: int
+    packet: Packet | None = None
+    wireguard: tuple[str, str] | None = None
 
 
 class DatagramReceiver(Protocol):
@@ -45,6 +52,8 @@ class Internet:
         self._routers: dict[str, Nat] = {}
         self._router_by_host: dict[str, Nat] = {}
         self._sockets: dict[str, DatagramReceiver] = {}
+        self.wireguard_devices: dict[str, DatagramReceiver] = {}
+        self.overhead = Overhead()
         self._trace = trace
 
     def put_behind(self, ip: str, router: Nat) -> None:
@@ -59,6 +68,14 @@ class Internet:
             self._sockets[ip] = socket
 
     # -- what passes
+
+    def locate(self, source: str, ip: str) -> str:
+        """The underlay address that ``ip`` means for a host: a private address is in its own site."""
+        in_site = f"{ip}@{source.partition('@')[2]}"
+        return in_site if in_site in self._router_by_host else ip
+
+    def router_of(self, ip: str) -> Nat | None:
+        return self._router_by_host.get(ip)
 
     def direct(self, first: str, other: str) -> bool:
         """Whether there is no router between two hosts."""
@@ -76,16 +93,17 @@ class Internet:
     def appears_as(self, ip: str, target: str) -> str:
         """The source address that the target sees."""
         nat = self._router_by_host.get(ip)
-        return ip if nat is None or self.direct(ip, target) else nat.outside
+        return without_site(ip) if nat is None or self.direct(ip, target) else nat.outside
 
     # -- datagrams
 
     def send(self, source: UdpAddress, target: UdpAddress, datagram: Datagram) -> None:
         """Send a datagram; it may be lost, duplicated or delayed."""
+        target = UdpAddress(self.locate(source.ip, target.ip), target.port)
         if datagram.size > WIDTH or not self._leaves(source.ip, target.ip):
             return
         nat = self._router_by_host.get(source.ip)
-        known = source
+        known = UdpAddress(without_site(source.ip), source.port)
         if nat is not None and not self._is_near(source.ip, target.ip):
             known = nat.outward(source, target, self._clock.mono)
         for delay in self._paths.frame_delays(source.ip, target.ip):
@@ -93,10 +111,11 @@ class Internet:
 
     def trace(self, source: UdpAddress, target: UdpAddress) -> tuple[str, UdpAddress] | None:
         """The host that a datagram would reach now, and the source address that it would see."""
+        target = UdpAddress(self.locate(source.ip, target.ip), target.port)
         if not self._leaves(source.ip, target.ip):
             return None
         nat = self._router_by_host.get(source.ip)
-        known: UdpAddress | None = source
+        known: UdpAddress | None = UdpAddress(without_site(source.ip), source.port)
         if nat is not None and not self._is_near(source.ip, target.ip):
             known = nat.seen_as(source, target, self._clock.mono)
         far = self._routers.get(target.ip)
@@ -119,7 +138,8 @@ class Internet:
     def _arrive(self, origin: str, known: UdpAddress, target: UdpAddress, datagram: Datagram) -> None:
         router = self._routers.get(target.ip)
         owner = target if router is None else router.inward(known, target.port, self._clock.mono)
-        socket = None if owner is None else self._sockets.get(owner.ip)
+        sockets = self.wireguard_devices if datagram.wireguard else self._sockets
+        socket = None if owner is None else sockets.get(owner.ip)
         if owner is not None and socket is not None and self._paths.datagrams_pass(origin, owner.ip):
             self._trace.update(_ARRIVAL.pack(self._clock.mono, datagram.index, crc32(datagram.message)))
             socket.take(datagram, known)

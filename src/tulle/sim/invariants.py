@@ -6,6 +6,7 @@ and the isolation of DNS answers are checked at intervals.
 """
 
 from collections import Counter, defaultdict
+from collections.abc import Callable
 from ipaddress import IPv4Address, IPv4Interface
 
 from tulle.ipam.allocator_events import Done, Failed
@@ -17,19 +18,18 @@ from tulle.sim.daemon import MAX_TICKS
 from tulle.sim.isolation import answer_from_other_network
 from tulle.sim.machine import Machine
 from tulle.sim.memory_usage import memory_limit, memory_objects
+from tulle.sim.promises import Promise, Violation
 from tulle.sim.settings import Settings, host_of
 from tulle.sim.trace import EventLog
 from tulle.sim.users import UserRequest
+
+__all__ = ["Invariants", "Violation"]
 
 CHECK_INTERVAL = 60.0
 """Seconds between two checks of a daemon's memory usage."""
 
 CHECKED_TOGETHER = 50
 """Daemons checked in that time: all of them, except in large clusters."""
-
-
-class Violation(Exception):
-    """An invariant was violated."""
 
 
 class Invariants:
@@ -63,6 +63,8 @@ class Invariants:
         self.closings: Counter[str] = Counter()
         self.errors: list[str] = []
         self.votes: list[str] = []
+        self.after_event: Callable[[Machine], None] = lambda machine: None
+        """A further check of a daemon that has handled an event."""
 
     # -- addresses
 
@@ -97,7 +99,7 @@ class Invariants:
 
     def _duplicate(self, text: str) -> None:
         if not self.excuse:
-            raise Violation(f"two containers have one address: {text}")
+            raise Promise.UNIQUE_ADDRESSES.broken(f"two containers have one address: {text}")
 
     # -- requests
 
@@ -129,6 +131,7 @@ class Invariants:
         daemon = machine.daemon
         if daemon is None:
             return
+        self.after_event(machine)
         if daemon.turns > MAX_TICKS:
             raise Violation(
                 f"h{machine.number} is in an endless loop: {daemon.turns} ticks in a second without an event"
@@ -152,7 +155,7 @@ class Invariants:
         if objects > limit:
             raise Violation(f"h{machine.number} has {objects} objects in memory, and the limit is {limit}")
         if problem := answer_from_other_network(machine):
-            raise Violation(problem)
+            raise Promise.ISOLATED_NAMES.broken(problem)
 
     def _check_ring(self, machine: Machine, ring: Ring) -> None:
         try:
@@ -186,7 +189,9 @@ class Invariants:
             shared = other != name and _overlap(owned, theirs)
             if shared:
                 first, two = host_of(name), host_of(other)
-                raise Violation(f"both h{first} and h{two} own {shared} according to their own state")
+                raise Promise.UNIQUE_ADDRESSES.broken(
+                    f"both h{first} and h{two} own {shared} according to their own state"
+                )
 
     def voted(self, machine: Machine) -> None:
         """A message of the IPAM bootstrap election is sent."""

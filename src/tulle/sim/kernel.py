@@ -1,32 +1,102 @@
 """The simulated kernel data path of one host."""
 
+import math
 import struct
-from collections.abc import Callable
+from collections import Counter
+from functools import lru_cache
+from typing import Protocol
 
-from tulle.datapath.tables import HopId, ShortId, Tables, stand_in
+from tulle.datapath import wireguard
+from tulle.datapath.tables import Hop, HopId, ShortId, Tables, TransportKind, stand_in
 from tulle.datapath.tap_frame import ECHO_ETHERTYPE, ControlFrame, Delivery, decode
+from tulle.datapath.traffic_report import TrafficReport
 from tulle.errors import BadMessage
 from tulle.mesh.peer_addresses import is_ipv6
 from tulle.sim.connection_ends import own_address
 from tulle.sim.network import Network
+from tulle.sim.packets import CONTAINER_ETHERTYPE, HOPS, Packet
+from tulle.sim.wireguard import SimulatedWireguard
 
 _ECHO_HEAD = struct.Struct(">IB")
 _ASK, _ANSWER = 1, 2
-HOPS = 16
-"""Relays that a frame may pass."""
+_PING, _PONG = b"ping", b"pong"
+BY_SLEEVE = "0.0.16.0"
+"""The sender's address of frames that the daemon passes to the kernel."""
+SENDER_GRACE = 30.0
+"""As in ``core.kernel``."""
+_BULK_PINGS = 10
+"""So many pings are ``core.node.path_use.LARGE_PACKET`` bytes."""
+
+is_inside = lru_cache(maxsize=4096)(wireguard.is_inside)
+
+
+class Tap(Protocol):
+    """The daemon's end of the TAP device."""
+
+    def frame(self, data: bytes) -> None:
+        """A control frame for the daemon."""
+
+    def send_by_sleeve(self, packet: Packet, neighbour: ShortId) -> None:
+        """A packet whose next hop is a path of the sleeve."""
+
+    def decrypt(self, packet: Packet) -> None:
+        """A packet for this host that is encrypted end to end."""
 
 
 class Kernel:
-    """``deliver`` receives frames for the daemon. ``tables`` stay when a daemon exits."""
+    """``tables`` and WireGuard peers stay when a daemon exits; the ``tap`` device does not."""
 
-    def __init__(
-        self, addresses: tuple[str, ...], network: Network, deliver: Callable[[bytes], None]
-    ) -> None:
+    def __init__(self, addresses: tuple[str, ...], network: Network) -> None:
         self.addresses = addresses
         self.tables = Tables()
         self.alive = True
-        self._network, self._deliver = network, deliver
+        self.tap: Tap | None = None
+        self.wireguard = SimulatedWireguard(addresses, network.internet, self.arrived)
+        self._network = network
+        self.senders: dict[str, float] = {}
+        """The addresses from which the firewall accepts tunnelled frames, and until when."""
+        self._partners: set[ShortId] = set()
+        self._pings: Counter[ShortId] = Counter()
         network.add_kernel(self)
+
+    def clear(self) -> None:
+        """Remove all that daemons have configured."""
+        self.tables, self.senders = Tables(), {}
+        self.wireguard.endpoints.clear()
+        self._partners.clear()
+        self._pings.clear()
+
+    def use_tables(self, tables: Tables) -> None:
+        """As ``core.kernel.Kernel.use_tables``."""
+        self.tables = tables
+        leaving_at = self._network.clock.mono + SENDER_GRACE
+        self.senders = {address: min(until, leaving_at) for address, until in self.senders.items()}
+        for hop in (*tables.direct.values(), *tables.routes.values()):
+            if hop.transport is TransportKind.VXLAN:
+                self.senders[hop.remote_ip] = math.inf
+
+    def expire_senders(self) -> None:
+        now = self._network.clock.mono
+        if min(self.senders.values(), default=math.inf) <= now:
+            self.senders = {address: until for address, until in self.senders.items() if until > now}
+            self.wireguard.forget_others(self.senders)
+
+    def take_traffic(self) -> TrafficReport | None:
+        """As ``core.node.path_use.PathUse.poll``."""
+        bulk = frozenset(peer for peer, pings in self._pings.items() if pings >= _BULK_PINGS)
+        for peer in bulk:
+            del self._pings[peer]
+        partners, self._partners = frozenset(self._partners), set()
+        return TrafficReport(partners, bulk) if partners or bulk else None
+
+    def ping(self, target: ShortId, payload: bytes = _PING) -> None:
+        """A container pings a container on another host."""
+        if self.tables.self_id is not None and target in self.tables.routes:
+            self._partners.add(target)
+            frame = ControlFrame(
+                target, self.tables.self_id, CONTAINER_ETHERTYPE, payload, delivery=Delivery.ROUTED
+            )
+            self._forward(Packet(frame))
 
     def send(self, data: bytes) -> None:
         """The daemon has written this to the TAP device."""
@@ -34,32 +104,44 @@ class Kernel:
             frame = decode(data)
         except BadMessage:
             return
-        self._forward(frame, HOPS)
+        self._forward(Packet(frame))
 
-    def reaches(self, target: str) -> bool:
-        """Whether frames to this address pass now."""
+    def destination_of(self, target: str) -> str | None:
+        """The underlay address at which a VXLAN packet to this address would arrive now."""
         source = own_address(self.addresses, target)
-        return source is not None and self._network.tunnels_pass(source, target)
+        if source is None:
+            return None
+        destination = self._network.internet.locate(source, target)
+        return destination if self._network.tunnels_pass(source, destination) else None
 
     def accepts(self, source: ShortId, neighbour: HopId) -> bool:
         """Whether broadcasts of this source are accepted from this neighbour now."""
         return self.tables.accepts(source, neighbour, self._network.clock.mono)
 
-    def arrived(self, frame: ControlFrame, source: str, hops: int) -> None:
-        """A frame arrived from the underlay."""
-        if not self.alive:
+    def arrived(self, packet: Packet, source: str) -> None:
+        """A packet arrived from the neighbour with this address, or ``BY_SLEEVE``."""
+        if not self.alive or (source != BY_SLEEVE and source not in self.senders):
             return
+        frame = packet.frame
         if frame.dst != self.tables.self_id:
-            if frame.delivery is Delivery.ROUTED and hops:
-                self._forward(frame, hops - 1)
+            if frame.delivery is Delivery.ROUTED and packet.hops:
+                self._forward(Packet(frame, packet.hops - 1, packet.secret))
+        elif packet.secret is not None:
+            if self.tap is not None:
+                self.tap.decrypt(packet)
+        elif packet.is_from_container:
+            self._partners.add(frame.src)
+            self._pings[frame.src] += 1
+            if frame.payload == _PING:
+                self.ping(frame.src, _PONG)
         elif frame.ethertype == ECHO_ETHERTYPE and _is_request(frame.payload):
-            self._answer(frame, source, relayed=hops < HOPS)
-        else:
+            self._answer(frame, source, relayed=packet.hops < HOPS or source == BY_SLEEVE)
+        elif self.tap is not None:
             sender = self._in_tables(source)
             arrived = ControlFrame(
                 frame.dst, frame.src, frame.ethertype, frame.payload, sender, frame.delivery
             )
-            self._deliver(arrived.encode())
+            self.tap.frame(arrived.encode())
 
     def _answer(self, request: ControlFrame, source: str, relayed: bool) -> None:
         """As ``answer_echo`` in ``host/bpf/control.h``."""
@@ -70,18 +152,25 @@ class Kernel:
         direct = hop is not None and hop.remote_ip == source
         if direct or relayed:
             delivery = Delivery.DIRECT if direct else Delivery.ROUTED
-            self._forward(ControlFrame(request.src, src, request.ethertype, payload, delivery=delivery), HOPS)
+            self._forward(
+                Packet(ControlFrame(request.src, src, request.ethertype, payload, delivery=delivery))
+            )
 
-    def _forward(self, frame: ControlFrame, hops: int) -> None:
-        table = self.tables.routes if frame.delivery is Delivery.ROUTED else self.tables.direct
-        hop = table.get(frame.dst)
-        if hop is not None:
-            self._send(hop.remote_ip, frame, hops)
+    def _forward(self, packet: Packet) -> None:
+        table = self.tables.routes if packet.frame.delivery is Delivery.ROUTED else self.tables.direct
+        if (hop := table.get(packet.frame.dst)) is not None:
+            if packet.is_from_container:
+                self._pings[packet.frame.dst] += 1
+            self._send(hop, packet)
 
-    def _send(self, target: str, frame: ControlFrame, hops: int) -> None:
-        source = own_address(self.addresses, target)
-        if source is not None:
-            self._network.send_frame(source, target, frame, hops)
+    def _send(self, hop: Hop, packet: Packet) -> None:
+        if hop.transport is TransportKind.SLEEVE:
+            if self.tap is not None and hop.peer is not None:
+                self.tap.send_by_sleeve(packet, hop.peer)
+        elif is_inside(hop.remote_ip):
+            self.wireguard.send(hop.remote_ip, packet)
+        elif (source := own_address(self.addresses, hop.remote_ip)) is not None:
+            self._network.send_frame(source, hop.remote_ip, packet)
 
     def _in_tables(self, source: str) -> str:
         """What the tables have for the address of a neighbour."""

@@ -52,6 +52,8 @@ class Machine:
         self.waiting: dict[int, UserRequest] = {}
         self.daemon: Daemon | None = None
         self.clock_offset = 0.0
+        self.cpu_delay = 0.0
+        """Mean seconds for which a daemon waits for a CPU whenever it wakes up."""
         self.password = settings.password
         """What a daemon is launched with."""
         self.reset_unconfirmed = False
@@ -60,7 +62,7 @@ class Machine:
         self._cancelled: dict[int, str] = {}
         self._tickets = itertools.count(1)
         self._runs = 0
-        self.kernel = Kernel(self.addresses, network, self._deliver_frame)
+        self.kernel = Kernel(self.addresses, network)
 
     # -- the life of daemons
 
@@ -92,7 +94,7 @@ class Machine:
         self._cancelled.clear()
         if power:
             self.kernel.alive = False
-            self.kernel.tables = Tables()
+            self.kernel.clear()
             for ident in list(self.containers):
                 self._remove_container(ident)
 
@@ -109,7 +111,7 @@ class Machine:
         """Remove daemon, containers and state, like ``tulle reset`` at its end."""
         self.crash()
         self.reset_unconfirmed = False
-        self.kernel.tables = Tables()
+        self.kernel.clear()
         for ident in list(self.containers):
             self._remove_container(ident)
         self.lose_disk()
@@ -280,17 +282,13 @@ class Machine:
         self.watcher.answered(self, asked, answer)
 
     def use_tables(self, tables: Tables) -> None:
-        self.kernel.tables = tables
+        self.kernel.use_tables(tables)
 
     def host_key(self) -> bytes:
         """The seed of the host's key. It is on the disk like everything else."""
         return self.disk.host_key(self._rng)
 
     # -- inside
-
-    def _deliver_frame(self, frame: bytes) -> None:
-        if self.daemon is not None:
-            self.daemon.frame(frame)
 
     def _new_request(self, what: str, ident: str, hostname: str) -> int:
         ticket = next(self._tickets)

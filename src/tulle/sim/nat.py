@@ -46,11 +46,16 @@ class Nat:
     def __init__(self, kind: Kind, outside: str, lifetime: float = 30.0, hairpin: bool = False) -> None:
         self.kind, self.outside, self.lifetime, self.hairpin = kind, outside, lifetime, hairpin
         self._mappings: dict[int, _Mapping] = {}
+        self._ports: dict[tuple[UdpAddress, UdpAddress | None], int] = {}
+        self._oldest_use = 0.0
         self._next = FIRST_PORT
+        self.restarts = 0
 
     def forget_all(self) -> None:
         """Remove all mappings, like a restart; new mappings get different ports."""
         self._mappings.clear()
+        self._ports.clear()
+        self.restarts += 1
 
     def outward(self, source: UdpAddress, target: UdpAddress, now: float) -> UdpAddress:
         """Translate an outbound datagram. Returns the source address that its target sees."""
@@ -60,6 +65,7 @@ class Nat:
         if port is None:
             port = self._next = self._next + 1
             self._mappings[port] = _Mapping((source, only_for))
+            self._ports[source, only_for] = port
         mapping = self._mappings[port]
         mapping.contacts.add(target)
         mapping.used = now
@@ -88,7 +94,7 @@ class Nat:
 
     def _port_of(self, source: UdpAddress, target: UdpAddress) -> int | None:
         owner = (source, target if self.kind is Kind.SYMMETRIC else None)
-        return next((port for port, mapping in self._mappings.items() if mapping.owner == owner), None)
+        return self._ports.get(owner)
 
     def _admits(self, mapping: _Mapping, source: UdpAddress) -> bool:
         if self.kind is Kind.FULL_CONE:
@@ -99,4 +105,8 @@ class Nat:
 
     def _expire(self, now: float) -> None:
         limit = now - self.lifetime
+        if self._oldest_use >= limit:
+            return
         self._mappings = {port: mapping for port, mapping in self._mappings.items() if mapping.used >= limit}
+        self._ports = {mapping.owner: port for port, mapping in self._mappings.items()}
+        self._oldest_use = min((mapping.used for mapping in self._mappings.values()), default=now)

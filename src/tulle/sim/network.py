@@ -11,15 +11,17 @@ from random import Random
 from struct import Struct
 from zlib import crc32
 
-from tulle.datapath.tap_frame import ControlFrame
 from tulle.mesh.views import DialFailure
 from tulle.sim.clock import Clock
-from tulle.sim.connection_ends import Address, End, FrameReceiver, Host, own_address
+from tulle.sim.connection_ends import Address, End, FrameReceiver, Host, own_address, without_site
 from tulle.sim.internet import Internet
+from tulle.sim.packets import TCP_HEADERS, VXLAN_HEADERS, Packet
 from tulle.sim.paths import Paths, Quality
 
 DIAL_SECONDS = 5.0
 """Seconds until a connection attempt times out."""
+SYN_TIMES = (0.0, 1.0, 3.0)
+"""When the kernel sends the first packet of a connection, in seconds after the attempt began."""
 
 KEEP_ALIVE = 5.0
 DEAD_AFTER = 20.0
@@ -60,6 +62,11 @@ class Network:
     def total_bytes(self) -> int:
         """Bytes that all hosts have written to streams."""
         return self.bytes_sent.total()
+
+    @property
+    def open_ends(self) -> int:
+        """Each open end of a connection sends a packet every ``KEEP_ALIVE`` seconds."""
+        return len(self._ends)
 
     # -- hosts
 
@@ -150,11 +157,29 @@ class Network:
         ip = own_address(host.addresses, target[0])
         if ip is None:
             self.clock.call_after(0, self._tell_failed, host, target, "network is unreachable")
-        elif self.internet.may_dial(ip, target[0]) and self.paths.both_ways(ip, target[0]):
-            self.clock.call_after(self.paths.delay(ip, target[0]), self._arrive, host, ip, target)
         else:
-            reason = "connection timed out"
-            self.clock.call_after(DIAL_SECONDS, self._tell_failed, host, target, reason)
+            self._send_syn(host, ip, target, 0)
+
+    def _send_syn(self, host: Host, ip: str, target: Address, attempt: int) -> None:
+        if self._hosts.get(ip) is not host:
+            return
+        self.internet.overhead.add(1, TCP_HEADERS)
+        destination, elapsed = self.internet.locate(ip, target[0]), SYN_TIMES[attempt]
+        passes = self.internet.may_dial(ip, destination) and self.paths.both_ways(ip, destination)
+        if passes and self._responds(destination):
+            self.clock.call_after(self.paths.delay(ip, destination), self._arrive, host, ip, target)
+        elif attempt + 1 < len(SYN_TIMES):
+            pause = SYN_TIMES[attempt + 1] - elapsed
+            self.clock.call_after(pause, self._send_syn, host, ip, target, attempt + 1)
+        else:
+            self.clock.call_after(
+                DIAL_SECONDS - elapsed, self._tell_failed, host, target, "connection timed out"
+            )
+
+    def _responds(self, ip: str) -> bool:
+        """Machines without power and NAT routers are silent. Without simulated kernels, all respond."""
+        kernel = self._kernels.get(ip)
+        return not self._kernels if kernel is None else kernel.alive
 
     def room(self, connection: int) -> bool:
         """Whether this stream accepts more data now."""
@@ -169,6 +194,7 @@ class Network:
         self.pieces += 1
         self.bytes_sent[end.host.addresses[0]] += len(data)
         self.writes += 1
+        self.internet.overhead.add(2, TCP_HEADERS, len(data))  # with its acknowledgement
         end.peer.unread += len(data)
         self._transmit(end, data)
 
@@ -198,33 +224,39 @@ class Network:
         """Whether a frame of the kernel's tunnels arrives now. NAT routers do not transport them."""
         return self.internet.direct(source, target) and self.paths.tunnels_pass(source, target)
 
-    def send_frame(self, source: str, target: str, frame: ControlFrame, hops: int) -> None:
+    def send_frame(self, source: str, target: str, packet: Packet) -> None:
         """Send a frame from one kernel to another; it may be lost, duplicated or delayed."""
+        target = self.internet.locate(source, target)
+        self.internet.overhead.add_tunnelled(packet, VXLAN_HEADERS)
         for delay in self.paths.frame_delays(source, target):
-            self.clock.call_after(delay, self._frame_arrives, source, target, frame, hops)
+            self.clock.call_after(delay, self._frame_arrives, source, target, packet)
 
     # -- inside
 
-    def _frame_arrives(self, source: str, target: str, frame: ControlFrame, hops: int) -> None:
+    def _frame_arrives(self, source: str, target: str, packet: Packet) -> None:
         kernel = self._kernels.get(target)
         if kernel is not None and self.tunnels_pass(source, target):
-            self.trace.update(_ARRIVAL.pack(self.clock.mono, frame.dst, crc32(frame.payload)))
-            kernel.arrived(frame, source, hops)
+            self.trace.update(_ARRIVAL.pack(self.clock.mono, packet.frame.dst, crc32(packet.frame.payload)))
+            kernel.arrived(packet, without_site(source))
 
     def _arrive(self, host: Host, ip: str, target: Address) -> None:
         """The first packet of a connection from this address has arrived."""
-        back = self.paths.delay(target[0], ip)
-        callee = self._hosts.get(target[0])
+        if self._hosts.get(ip) is not host:
+            return
+        destination = self.internet.locate(ip, target[0])
+        back = self.paths.delay(destination, ip)
+        callee = self._hosts.get(destination)
+        self.internet.overhead.add(2 if callee else 1, TCP_HEADERS)
         if callee is None or callee.port != target[1]:
             failure = "connection refused", DialFailure.CLOSED
             self.clock.call_after(back, self._tell_failed, host, target, *failure)
             return
-        caller_end, callee_end = self._end(host, ip), self._end(callee, target[0])
+        caller_end, callee_end = self._end(host, ip), self._end(callee, destination)
         caller_end.peer, callee_end.peer = callee_end, caller_end
         caller_end.arrival = self.clock.mono + back
         ephemeral = 32768 + caller_end.connection % 28000
-        self.clock.call_after(back, self._tell_dialled, caller_end, target, (ip, ephemeral))
-        seen = self.internet.appears_as(ip, target[0])
+        self.clock.call_after(back, self._tell_dialled, caller_end, target, (without_site(ip), ephemeral))
+        seen = self.internet.appears_as(ip, destination)
         if not callee.accept(callee_end.connection, (seen, ephemeral)):
             self.close(callee_end.connection)
 

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 from ipaddress import IPv4Interface
+from itertools import product
 from typing import ClassVar
 
 from tulle.sim.paths import Quality
@@ -59,6 +60,17 @@ class Stall(Operation):
         daemon = world.machines[self.host].daemon
         if daemon is not None:
             daemon.sleep(self.seconds)
+
+
+@dataclass(frozen=True, slots=True)
+class CpuDelay(Operation):
+    """From now on, the daemon waits for a CPU for about so long whenever it wakes up."""
+
+    host: int
+    seconds: float
+
+    def apply(self, world: World) -> None:
+        world.machines[self.host].cpu_delay = self.seconds
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,6 +147,21 @@ class Unblock(Operation):
     def apply(self, world: World) -> None:
         for path in world.settings.paths(self.source, self.target):
             world.network.paths.unblock(*path)
+        world.paths_changed()
+
+
+@dataclass(frozen=True, slots=True)
+class CutLinks(Operation):
+    """No packet passes between these hosts and the others that are listed, until ``Heal``."""
+
+    hosts: tuple[int, ...]
+    others: tuple[int, ...]
+
+    def apply(self, world: World) -> None:
+        for host, other in product(self.hosts, self.others):
+            for source, target in world.settings.paths(host, other):
+                world.network.paths.block(source, target)
+                world.network.paths.block(target, source)
         world.paths_changed()
 
 
@@ -244,6 +271,17 @@ class End(Operation):
         machine = world.machines[self.host]
         machine.cancel_request(self.ident)
         machine.end(self.ident)
+
+
+@dataclass(frozen=True, slots=True)
+class Traffic(Operation):
+    """From now on, containers of two hosts ping each other while a ``monitor.Monitor`` runs."""
+
+    one: int
+    other: int
+
+    def apply(self, world: World) -> None:
+        world.traffic.setdefault((min(self.one, self.other), max(self.one, self.other)), world.clock.mono)
 
 
 # -- operators

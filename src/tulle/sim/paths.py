@@ -69,6 +69,10 @@ class Paths:
         for broken in (self._blocked, self._no_tunnels, self._no_datagrams):
             broken.clear()
 
+    @property
+    def are_intact(self) -> bool:
+        return not (self._groups or self._blocked or self._no_tunnels)
+
     # -- what becomes of a packet
 
     def passes(self, source: str, target: str) -> bool:

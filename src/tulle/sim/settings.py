@@ -1,11 +1,14 @@
 """The settings of a simulated cluster, with which all its hosts are launched."""
 
 from dataclasses import dataclass
-from ipaddress import IPv4Network
+from ipaddress import IPv4Network, ip_interface
 
 from tulle.ipam.config import Bootstrap, Consensus, Observer, Seed
 from tulle.mesh.config import FULL_MESH_LIMIT
+from tulle.mesh.peer_addresses import is_ipv6
 from tulle.mesh.peername import PeerName
+from tulle.node.reach import Interface
+from tulle.sim.connection_ends import without_site
 from tulle.sim.nat import Kind
 from tulle.sim.paths import Quality
 
@@ -17,12 +20,17 @@ WIRES = Quality(latency=0.002, spread=0.004)
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """These hosts are behind one router; see ``nat.Nat``."""
+    """These hosts are behind one router; see ``nat.Nat``. ``kind`` None: it translates no addresses.
+
+    Without a ``subnet`` of their own, they are in 10.0.0.0/8 like hosts without a site. Sites with NAT may
+    have the same subnet, and their hosts then have the same addresses.
+    """
 
     hosts: tuple[int, ...]
-    kind: Kind
+    kind: Kind | None
     lifetime: float = 30.0
     hairpin: bool = False
+    subnet: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +45,8 @@ class Settings:
     ``sleeve``: hosts also have the userspace UDP transport, with all its datagrams. ``sites``: hosts behind
     NAT. With a ``password`` hosts have keys, except the ``keyless`` hosts, which have only the password.
     ``weave_net`` hosts run Weave Net. Hosts have IPv4; hosts in ``ipv6`` have only IPv6, and hosts in
-    ``both`` are dual-stack. A cluster above ``full_mesh_limit`` is a partial mesh.
+    ``both`` are dual-stack. A cluster above ``full_mesh_limit`` is a partial mesh. ``wireguard``:
+    kernels have WireGuard; it needs ``frames``, ``sleeve`` and a ``password``.
     """
 
     hosts: int = 3
@@ -61,18 +70,35 @@ class Settings:
     ipv6: tuple[int, ...] = ()
     both: tuple[int, ...] = ()
     full_mesh_limit: int = FULL_MESH_LIMIT
+    wireguard: bool = False
 
     def addresses(self, number: int, families: str = "46") -> tuple[str, ...]:
         """The addresses of host ``number`` that belong to these families."""
         has = "6" if number in self.ipv6 else "4"
         if number in self.both:
             has = "46"
-        by_family = {"4": ip_of(number), "6": f"fd00::{number:x}"}
+        by_family = {"4": self._ipv4(number)[0], "6": f"fd00::{number:x}"}
         return tuple(by_family[family] for family in has if family in families)
+
+    def interfaces(self, number: int) -> list[Interface]:
+        """The addresses of host ``number`` as it sees them, with their subnets."""
+        return [
+            ip_interface((without_site(ip), 64 if is_ipv6(ip) else self._ipv4(number)[1]))
+            for ip in self.addresses(number)
+        ]
+
+    def _ipv4(self, number: int) -> tuple[str, int]:
+        """The underlay address of host ``number``, and its prefix length."""
+        for index, site in enumerate(self.sites, 1):
+            if site.subnet and number in site.hosts:
+                subnet = IPv4Network(site.subnet)
+                address = subnet[2 + site.hosts.index(number)]
+                return f"{address}@{index}" if site.kind else str(address), subnet.prefixlen
+        return ip_of(number), 8
 
     def target(self, number: int) -> str:
         """What users call host ``number``: its address, or its name if there are hosts with IPv6."""
-        return f"h{number}" if self.ipv6 or self.both else ip_of(number)
+        return f"h{number}" if self.ipv6 or self.both else without_site(self._ipv4(number)[0])
 
     def paths(self, one: int, other: int) -> list[tuple[str, str]]:
         """The addresses with which one host sends to another, for each common family."""

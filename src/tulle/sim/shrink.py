@@ -37,7 +37,13 @@ def shorten(
     def may_go_on() -> bool:
         return go_on(runs)
 
-    steps = _until_failure(steps, still_fails)
+    return drop_steps(_until_failure(steps, still_fails), still_fails, may_go_on)
+
+
+def drop_steps(
+    steps: list[Step], still_fails: Callable[[Sequence[Step]], bool], may_go_on: Callable[[], bool]
+) -> list[Step]:
+    """Remove ever smaller groups of steps, as long as the rest still fails."""
     portion = len(steps) // 2
     while portion and may_go_on():
         shorter = _drop_portions(steps, portion, still_fails, may_go_on)

@@ -1,6 +1,6 @@
 """Simulates ``host.sleeve``: datagrams on the paths that a node has opened.
 
-Frames are not sent, but their destination and the sender that it would see can be queried.
+Nothing is really encrypted: a relayed packet carries its end-to-end secret, and the destination compares it.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from tulle.datapath.sleeve.commands import (
     ClosePath,
+    EncryptEndToEnd,
     NativePath,
     OpenPath,
     PathCounters,
@@ -23,6 +24,7 @@ from tulle.datapath.tables import ShortId
 from tulle.mesh.peer_addresses import is_ipv6
 from tulle.mesh.peername import PeerName
 from tulle.sim.internet import Datagram, Internet
+from tulle.sim.packets import HOPS, SLEEVE_HEADERS, UDP_HEADERS, Packet
 
 MIN_DATAGRAM_SIZE = 100
 """Bytes of the smallest datagram."""
@@ -42,16 +44,24 @@ class _Path:
 
 
 class SimulatedSleeve:
-    """The userspace UDP transport of one simulated host. ``report`` is called for every message."""
+    """The userspace UDP transport of one simulated host. ``report`` gets messages and packets."""
 
     def __init__(
-        self, here: Sequence[UdpAddress], internet: Internet, report: Callable[[ReceivedMessage], None]
+        self,
+        here: Sequence[UdpAddress],
+        internet: Internet,
+        report: Callable[[ReceivedMessage | Packet], None],
     ) -> None:
         self._here, self._internet, self._report = here, internet, report
         self._paths: dict[PathId, _Path] = {}
         self._by_index: dict[int, _Path] = {}
         self._targets: dict[PathId, UsePath] = {}
         self._names: Mapping[ShortId, PeerName] = {}
+        self._end_to_end: EncryptEndToEnd | None = None
+        self._secrets: dict[tuple[PeerName, bytes], bytes | None] = {}
+        self._relayed: set[tuple[ShortId, ShortId]] = set()
+        self.generation = 0
+        """Changes with the paths, names and keys."""
         for endpoint in here:
             internet.listen(endpoint.ip, self)
 
@@ -62,6 +72,7 @@ class SimulatedSleeve:
 
     def execute(self, order: SleeveCommand) -> None:
         """Execute a command of the node."""
+        self.generation += not isinstance(order, SendMessage)
         match order:
             case OpenPath(number, NativePath() as format):
                 self._paths[number] = self._by_index[format.receive_index] = _Path(number, format)
@@ -77,6 +88,8 @@ class SimulatedSleeve:
                 self._send(order)
             case SetPeerNames(names):
                 self._names = names
+            case EncryptEndToEnd():
+                self._end_to_end = order
 
     def take(self, datagram: Datagram, source: UdpAddress) -> None:
         """See ``internet.DatagramReceiver``."""
@@ -84,7 +97,7 @@ class SimulatedSleeve:
         if path is not None:
             path.received += 1
             path.expected = max(path.expected, datagram.number)
-            self._report(ReceivedMessage(path.id, datagram.message, source, datagram.size))
+            self._report(datagram.packet or ReceivedMessage(path.id, datagram.message, source, datagram.size))
 
     def counts(self) -> dict[PathId, PathCounters]:
         """The counters of all paths that have changed since the last call."""
@@ -97,12 +110,52 @@ class SimulatedSleeve:
 
     # -- frames
 
+    def send_packet(self, packet: Packet, neighbour: ShortId) -> None:
+        """As ``host.sleeve.sleeve.Sleeve._send_frames``."""
+        frame = packet.frame
+        if neighbour != frame.dst:
+            self._relayed.add((frame.src, frame.dst))
+            if packet.hops == HOPS and not self.relays_plaintext(frame.dst):
+                packet = Packet(frame, packet.hops, self.secret_for(frame.dst))
+                if packet.secret is None:
+                    return
+        target = self._target(neighbour)
+        if target is not None and (source := self._source(target.endpoint)) is not None:
+            path = self._paths[target.path]
+            path.sent += 1
+            self._internet.overhead.add_tunnelled(packet, SLEEVE_HEADERS)
+            datagram = Datagram(path.format.send_index, path.sent, b"", MIN_DATAGRAM_SIZE, packet)
+            self._internet.send(source, target.endpoint, datagram)
+
+    def relays_plaintext(self, host: ShortId) -> bool:
+        """Whether own frames for this host are passed to a relay without end-to-end encryption."""
+        return self._end_to_end is None or self._names.get(host) in self._end_to_end.keyless
+
+    def secret_for(self, host: ShortId) -> bytes | None:
+        """The end-to-end secret shared with a host; None if its key is unknown."""
+        order, peer = self._end_to_end, self._names.get(host)
+        if order is None or peer is None or not (key := order.keys.get(peer)):
+            return None
+        if (peer, key) not in self._secrets:
+            self._secrets[peer, key] = order.common(peer, key)
+        return self._secrets[peer, key]
+
+    def relayed(self) -> set[tuple[ShortId, ShortId]]:
+        """Pairs of hosts that exchanged frames over a relay since the last call."""
+        relayed, self._relayed = self._relayed, set()
+        return relayed
+
+    def _target(self, neighbour: ShortId) -> UsePath | None:
+        return next(
+            (target for target in reversed(self._targets.values()) if target.short_id == neighbour), None
+        )
+
     def destination_of(self, to: ShortId) -> tuple[str, int] | None:
         """The host that a frame for this neighbour reaches, and the index of its path there.
 
         Of several paths to a neighbour, the last one set is used.
         """
-        target = next((target for target in reversed(self._targets.values()) if target.short_id == to), None)
+        target = self._target(to)
         source = None if target is None else self._source(target.endpoint)
         landing = None if target is None or source is None else self._internet.trace(source, target.endpoint)
         if target is None or landing is None:
@@ -124,6 +177,7 @@ class SimulatedSleeve:
         )
         source = self._source(order.endpoint)
         if source is not None:
+            self._internet.overhead.add(1, max(SLEEVE_HEADERS + len(order.message), UDP_HEADERS + order.size))
             self._internet.send(source, order.endpoint, datagram)
 
     def _source(self, target: UdpAddress) -> UdpAddress | None:

@@ -4,6 +4,7 @@
 derived from the seed.
 """
 
+from functools import partial
 from random import Random
 
 from tulle.mesh.peername import PeerName
@@ -11,7 +12,7 @@ from tulle.sim.invariants import Invariants
 from tulle.sim.machine import Machine
 from tulle.sim.nat import Nat
 from tulle.sim.network import Network
-from tulle.sim.settings import Settings, host_of, ip_of, name_of, outside_of
+from tulle.sim.settings import Settings, host_of, name_of, outside_of
 from tulle.sim.trace import EventLog, Line
 
 
@@ -32,13 +33,17 @@ class World:
         """Hosts that know only a password that was replaced."""
         self.seed = seed
         self._first_targets: dict[int, list[str]] = {}
-        self.routers = [
-            Nat(site.kind, outside_of(number), site.lifetime, site.hairpin)
-            for number, site in enumerate(settings.sites, 1)
-        ]
-        for site, router in zip(settings.sites, self.routers, strict=True):
-            for host in site.hosts:
-                self.network.internet.put_behind(ip_of(host), router)
+        self.traffic: dict[tuple[int, int], float] = {}
+        """The hosts whose containers ping each other under a ``monitor.Monitor``, and since when."""
+        self.changes = 0
+        """How often paths have changed, or daemons have started or stopped."""
+        self.routers: dict[int, Nat] = {}
+        """The NAT routers, by the number of their site."""
+        for number, site in enumerate(settings.sites, 1):
+            if site.kind is not None:
+                self.routers[number] = Nat(site.kind, outside_of(number), site.lifetime, site.hairpin)
+                for ip in self._inside(number):
+                    self.network.internet.put_behind(ip, self.routers[number])
         chance = Random(f"{seed}/hosts")
         for number in range(1, settings.hosts + 1):
             rng = Random(chance.getrandbits(64))
@@ -71,7 +76,7 @@ class World:
             machine.roll_back()
         if disk in ("wiped", "old"):
             self.invariants.excuse = f"the disk of h{number} lost acknowledged records"
-        machine.start(self.reaches)
+        machine.start(partial(self._reaches_from, machine))
         self.paths_changed()
 
     def crash(self, number: int, power: bool) -> None:
@@ -110,19 +115,30 @@ class World:
 
     def restart_router(self, site: int) -> None:
         """See ``operations.RestartRouter``."""
-        inside = {ip_of(host) for host in self.settings.sites[site - 1].hosts}
-        self.routers[site - 1].forget_all()
+        inside = self._inside(site)
+        self.routers[site].forget_all()
+        self.changes += 1
         self.network.reset_between(
             (source, other) for source in inside for other in self._by_ip.keys() - inside
         )
 
+    def _inside(self, site: int) -> set[str]:
+        return {
+            ip for host in self.settings.sites[site - 1].hosts for ip in self.settings.addresses(host, "4")
+        }
+
     def paths_changed(self) -> None:
         """A path has changed: retransmit data, and notify everything that checks paths."""
+        self.changes += 1
         self.network.retransmit()
         self.network.watch()
         for machine in self.machines.values():
             if machine.daemon is not None:
                 machine.daemon.paths_changed()
+
+    def _reaches_from(self, machine: Machine, local_ip: str, remote_ip: str) -> bool:
+        locate = partial(self.network.internet.locate, machine.addresses[0])
+        return self.reaches(locate(local_ip), locate(remote_ip))
 
     def reaches(self, first: str, other: str) -> bool:
         """Whether frames pass between two hosts, in both directions."""

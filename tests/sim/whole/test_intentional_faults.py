@@ -101,7 +101,7 @@ def _nameless(patch: pytest.MonkeyPatch) -> None:
         (_ghost_names, "names-within-a-second", "has 1 addresses"),
         (_stale_answers, "names-within-a-second", "is not answered by what"),
         (_hoarding, "flapping-partition", "objects in memory"),
-        (_nameless, "tunnels-blocked", "0 times"),
+        (_nameless, "tunnels-blocked", "do not get to"),
         (_greedy_heirs, "rmpeer-by-two", "according to their own state"),
         (_one_number, "one-of-five-alone", "come to containers on"),
         (_all_names, "daemon-killed", " answers "),

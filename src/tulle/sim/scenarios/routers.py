@@ -29,7 +29,9 @@ def who_meet(settings: Settings) -> Pairs:
 
     def may(first: int, other: int) -> bool:
         here, there = home.get(first), home.get(other)
-        return here is None or there is None or here is there or can_meet(here.kind, there.kind)
+        if here is None or there is None or here.kind is None or there.kind is None:
+            return True
+        return here is there or can_meet(here.kind, there.kind)
 
     return tuple(pair for pair in combinations(range(1, settings.hosts + 1), 2) if may(*pair))
 

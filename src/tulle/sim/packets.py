@@ -1,0 +1,45 @@
+"""What simulated hosts send to each other, and how much of it."""
+
+from dataclasses import dataclass
+
+from tulle.datapath.tap_frame import ControlFrame
+
+HOPS = 16
+"""Relays that a frame may pass."""
+CONTAINER_ETHERTYPE = 0x0800
+
+TCP_HEADERS, UDP_HEADERS = 66, 42
+"""Bytes on an Ethernet link, with IPv4."""
+VXLAN_HEADERS = UDP_HEADERS + 8 + 14
+WIREGUARD_HEADERS = VXLAN_HEADERS + 60
+SLEEVE_HEADERS = UDP_HEADERS + 36
+
+
+@dataclass(frozen=True, slots=True)
+class Packet:
+    """A frame in a tunnel. ``hops``: how many more relays it may pass. ``secret``: its end-to-end key."""
+
+    frame: ControlFrame
+    hops: int = HOPS
+    secret: bytes | None = None
+
+    @property
+    def is_from_container(self) -> bool:
+        return self.frame.ethertype == CONTAINER_ETHERTYPE
+
+
+@dataclass(slots=True)
+class Overhead:
+    """All that hosts have sent, except the frames of containers."""
+
+    packets: float = 0
+    size: float = 0
+    """Bytes, with Ethernet headers."""
+
+    def add(self, packets: float, headers: int, payload: int = 0) -> None:
+        self.packets += packets
+        self.size += packets * headers + payload
+
+    def add_tunnelled(self, packet: Packet, headers: int) -> None:
+        if not packet.is_from_container:
+            self.add(1, headers, len(packet.frame.payload))

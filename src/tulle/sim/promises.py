@@ -1,0 +1,67 @@
+"""The manual's promises about several hosts, as named invariants. ``docs/limits.md`` has the same words.
+
+``invariants`` checks addresses and isolation in every run; ``monitor`` checks the others. Times are seconds.
+"""
+
+from enum import Enum
+
+REPAIR = 5.0
+REDISCOVERY = 60.0
+"""No host is told when a path returns. Finding it sooner would exceed the packet budget."""
+FAILOVER = 2.5
+MASS_FAILOVER = 10.0
+OVERLOADED = 30.0
+"""Replaces shorter limits while a daemon keeps waiting for a CPU, and for as long afterwards."""
+IDLE_BYTES = 1500
+IDLE_BYTES_WITH_WIREGUARD = 2000
+OUTAGE_PACKETS = 60
+
+
+class Violation(Exception):
+    """An invariant was violated."""
+
+
+class Promise(Enum):
+    """The value is the manual's text."""
+
+    REACHABILITY = (
+        f"Two running hosts with a path between them, direct or over other running hosts, exchange frames "
+        f"within {REPAIR:g} s. A path that has returned is found within {REDISCOVERY:g} s."
+    )
+    NAMES = "Such hosts resolve the names of each other's containers within the same time."
+    NO_FALSE_FAILOVER = "After that time, such hosts do not fail each other over."
+    UNINTERRUPTED_TRAFFIC = (
+        "Traffic on a direct path is not interrupted by failures elsewhere. On a kernel transport, it also "
+        "continues while daemons are down or hang."
+    )
+    FAILOVER = (
+        f"A host that loses power is failed over within {FAILOVER:g} s, or {MASS_FAILOVER:g} s if there are "
+        "other failures."
+    )
+    CONTAINERS_START = "A host with free addresses starts containers, whichever hosts it reaches."
+    UNIQUE_ADDRESSES = (
+        "No address has two owners, unless a host was removed by force or has lost its stored state."
+    )
+    ISOLATED_NAMES = "A container resolves only the names of its own networks."
+    NO_PLAINTEXT = (
+        "In an encrypted cluster, no third host can read unicast between two hosts with keys, even while a "
+        "daemon is down."
+    )
+    AGREEMENT = (
+        f"Within {REDISCOVERY:g} s after all failures end, hosts agree on the topology, members, addresses, "
+        "names and networks, and each broadcast arrives once."
+    )
+    IDLE_COST = (
+        f"After failures, the mean traffic of an idle host returns to at most {IDLE_BYTES:,} bytes/s, or "
+        f"{IDLE_BYTES_WITH_WIREGUARD:,} with WireGuard, even if a tenth of the hosts are gone for good."
+    )
+    OUTAGE_COST = (
+        f"During failures, hosts send at most {OUTAGE_PACKETS} packets/s each, as a mean over a minute."
+    )
+
+    @property
+    def label(self) -> str:
+        return self.name.lower().replace("_", "-")
+
+    def broken(self, how: str) -> Violation:
+        return Violation(f"{self.label}: {how}")
