@@ -3,6 +3,7 @@
 import re
 import shlex
 from collections.abc import Iterator
+from dataclasses import fields
 from pathlib import Path
 
 import click
@@ -13,7 +14,7 @@ from tulle.cli.commands import Cli
 from tulle.cli.flags import FLAGS
 from tulle.cli.program_name import TULLE
 from tulle.cli.reference import context_of, reference
-from tulle.config.options import LISTS, PARSERS, SWITCHES
+from tulle.config.options import LISTS, PARSERS, SWITCHES, LaunchOptions, is_same
 
 ROOT = Path(__file__).parents[3]
 
@@ -34,6 +35,14 @@ def test_every_flag_of_a_daemon_can_be_given() -> None:
     assert {flag.field for flag in FLAGS} | {"socket", "state_dir"} == {*PARSERS, *SWITCHES, *LISTS} - {
         "peers"
     }
+
+
+def test_the_defaults_in_the_help_are_the_daemons() -> None:
+    """The help repeats them as text, so that commands need not import the parsers."""
+    literal = {field.name for field in fields(LaunchOptions) if field.default} - {"nickname"}
+    flags = [flag for flag in FLAGS if flag.field in literal and "{" not in flag.default]
+    assert len(flags) > 10
+    assert [flag.field for flag in flags if not is_same(flag.field, flag.default, None)] == []
 
 
 def written_commands() -> Iterator[tuple[str, str]]:
