@@ -9,7 +9,6 @@ but what they know about the caller.
 """
 
 import math
-import re
 from typing import Any
 
 import msgspec
@@ -23,16 +22,13 @@ from tulle.mesh.links.handshake import shown
 from tulle.mesh.mesh import Mesh
 from tulle.mesh.peername import PeerName, format_name
 from tulle.mesh.token_bucket import TokenBuckets
-from tulle.node.versions import PeerVersions
+from tulle.node.versions import Capability, PeerVersions
 
 MAX_BYTES = 1024 * 1024
 """The maximum size of a request or response: enough to describe a few thousand containers."""
 
 BURST, PER_SECOND = 32, 8
 """The rate limit for requests from one host."""
-
-FIRST_VERSION = (0, 5)
-"""Earlier versions do not respond."""
 
 RESEND_AFTER = 1.5
 """Seconds. A change of the topology takes about as long to reach all hosts."""
@@ -183,8 +179,7 @@ class RpcChannel(OnlyUnicasts):
         version = self._versions.version_of(peer)
         if not version:
             return "runs Weave Net or a very old version, which cannot answer, or has only just started"
-        numbers = re.match(r"(\d+)\.(\d+)", version)
-        if numbers and tuple(map(int, numbers.groups())) < FIRST_VERSION:
+        if not self._versions.supports(peer, Capability.RPC):
             return f"runs version {version}, which cannot answer"
         return ""
 

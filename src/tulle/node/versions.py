@@ -1,5 +1,7 @@
-"""Gossips the version of tulle that each peer runs."""
+"""Gossips the version of tulle that each peer runs, and derives the peer's capabilities from it."""
 
+import re
+from enum import Enum, auto
 from functools import lru_cache
 
 from tulle.mesh.peername import PeerName
@@ -8,7 +10,24 @@ from tulle.node.peer_values import PeerValues
 _SIZE = 32
 WITHOUT_EBPF = "+user-space"
 """At the end of the version of a host whose containers cannot use other hosts as their gateway."""
-_GATEWAYS_SINCE = 0, 6
+
+
+class Capability(Enum):
+    """What only some peers can do. Capabilities of a single link are negotiated in its handshake instead."""
+
+    RPC = auto()
+    EGRESS_GATEWAYS = auto()
+    PUBLISHED_PORTS = auto()
+    POLICY = auto()
+
+
+_FIRST_VERSION = {
+    Capability.RPC: (0, 5),
+    Capability.EGRESS_GATEWAYS: (0, 6),
+    Capability.PUBLISHED_PORTS: (0, 6),
+    Capability.POLICY: (0, 6),
+}
+_NEED_EBPF = {Capability.EGRESS_GATEWAYS, Capability.PUBLISHED_PORTS, Capability.POLICY}
 
 
 class PeerVersions(PeerValues):
@@ -20,13 +39,10 @@ class PeerVersions(PeerValues):
     def __init__(self, me: PeerName, uid: int, version: str) -> None:
         super().__init__(me, uid, version.encode()[:_SIZE].ljust(_SIZE, b"\0"))
 
-    def shares_gateways(self, peer: PeerName) -> bool | None:
-        """Whether a peer is a gateway for containers of other hosts, and its containers use gateways on other
-        hosts.
-
-        None: it has not announced anything since its start, like Weave Net.
-        """
-        return _shares_gateways(self.version_of(peer))
+    def supports(self, peer: PeerName, capability: Capability) -> bool | None:
+        """None: the peer has not announced a version since its start, like Weave Net."""
+        version = self.version_of(peer)
+        return capability in _capabilities(version) if version else None
 
     def has_ebpf(self, peer: PeerName) -> bool:
         """Whether a peer is known to run tulle's data path in the kernel."""
@@ -40,9 +56,8 @@ class PeerVersions(PeerValues):
 
 
 @lru_cache(maxsize=16)
-def _shares_gateways(version: str) -> bool | None:
-    if not version:
-        return None
-    parts = version.split(".")[:2]
-    is_recent = all(map(str.isdecimal, parts)) and tuple(map(int, parts)) >= _GATEWAYS_SINCE
-    return is_recent and not version.endswith(WITHOUT_EBPF)
+def _capabilities(version: str) -> frozenset[Capability]:
+    numbers = re.match(r"(\d+)\.(\d+)", version)
+    release = tuple(map(int, numbers.groups())) if numbers else ()
+    supported = frozenset(capability for capability, first in _FIRST_VERSION.items() if release >= first)
+    return supported - _NEED_EBPF if version.endswith(WITHOUT_EBPF) else supported

@@ -9,7 +9,7 @@ from tulle import __version__
 from tulle.instant import Instant
 from tulle.mesh.peer_summary import PeerSummary
 from tulle.mesh.peername import PeerName
-from tulle.node.versions import PeerVersions
+from tulle.node.versions import Capability, PeerVersions
 
 NOW = Instant(0.0, 0.0)
 ONE, TWO = PeerName(1), PeerName(2)
@@ -45,4 +45,19 @@ def test_a_version_is_valid_until_the_peer_restarts() -> None:
 def test_only_hosts_with_ebpf_share_gateways(version: str, able: bool | None) -> None:
     versions = PeerVersions(ONE, 11, version)
     versions.known_peers({ONE: PeerSummary(ONE, "", 11, 1, None, ())})
-    assert versions.shares_gateways(ONE) is able
+    assert versions.supports(ONE, Capability.EGRESS_GATEWAYS) is able
+
+
+@pytest.mark.parametrize(
+    ("version", "expected"),
+    [
+        ("0.4.0", set()),
+        ("0.5.0", {Capability.RPC}),
+        ("0.10.0+user-space", {Capability.RPC}),
+        ("99.0.0", set(Capability)),
+    ],
+)
+def test_the_capabilities_of_a_version(version: str, expected: set[Capability]) -> None:
+    versions = PeerVersions(ONE, 11, version)
+    versions.known_peers({ONE: PeerSummary(ONE, "", 11, 1, None, ())})
+    assert {capability for capability in Capability if versions.supports(ONE, capability)} == expected

@@ -12,6 +12,7 @@ from tulle.datapath.tables import ShortId
 from tulle.mesh.peername import PeerName, format_name
 from tulle.networks.network import Network
 from tulle.node.node import Node
+from tulle.node.versions import Capability
 
 VERSION_TIMEOUT = 10.0
 """Seconds in which a new host announces its version, unless it is too old for that."""
@@ -76,9 +77,9 @@ class GatewayHosts:
         return host in self._ids and (host == self.me or host in self._node.reachable)
 
     def is_able(self, host: PeerName) -> bool | None:
-        """See ``PeerVersions.shares_gateways``."""
+        """Whether the host can be a gateway, and use those on other hosts; None if that is unknown."""
         versions = self._node.versions
-        return versions.shares_gateways(host) if versions is not None else None
+        return versions.supports(host, Capability.EGRESS_GATEWAYS) if versions is not None else None
 
     def unable(self) -> list[str]:
         """The connected hosts whose containers cannot use the gateways of others."""

@@ -32,6 +32,7 @@ from tulle.names.hostname import is_under
 from tulle.names.short_names import some_of
 from tulle.networks.network import Network
 from tulle.networks.zones import zone_of
+from tulle.node.versions import Capability
 from tulle.problems import Code, Problem, limited
 from tulle.resources.backend_index import BackendIndex
 from tulle.resources.channel import ID_SIZE, PublishedPort, check
@@ -268,7 +269,7 @@ class IngressController:
         mesh, versions = self._node.mesh, self._node.versions
         if host == mesh.self_name or not self._shares_gateways():
             return host == mesh.self_name
-        said = versions.shares_gateways(host) if versions is not None else None
+        said = versions.supports(host, Capability.PUBLISHED_PORTS) if versions is not None else None
         if said is not None:
             self._able[host] = said
         return self._able.get(host, host not in mesh.peers())
@@ -353,7 +354,11 @@ class IngressController:
     def _hosts_left_out(self) -> list[Problem]:
         mesh, versions = self._node.mesh, self._node.versions
         others = sorted(mesh.routes.unicast_all.keys() - {mesh.self_name})
-        unable = [mesh.label(peer) for peer in others if versions and not versions.shares_gateways(peer)]
+        unable = [
+            mesh.label(peer)
+            for peer in others
+            if versions and not versions.supports(peer, Capability.PUBLISHED_PORTS)
+        ]
         if not unable:
             return []
         hosts = some_of(unable)

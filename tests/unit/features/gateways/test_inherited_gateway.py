@@ -33,7 +33,7 @@ async def test_a_setting_that_arrives_late_waits_for_its_host(
     node.mesh = Mock(self_name=OWN, short_ids={OWN_ID: OWN}, nickname="h{}".format)
     node.mesh.routes.unicast_all = {}
     node.forwards_to.return_value = False
-    node.versions.shares_gateways.return_value = True
+    node.versions.supports.return_value = True
     node.settings.of_kind.return_value = []
     path = Mock(**{"tables.self_id": OWN_ID, "egress.standby.written": {}})
     earlier = EarlierRoutes({EVERYWHERE: OTHER_ID}, OWN_ID)
