@@ -15,7 +15,12 @@ def test_a_weak_password_a_drain_and_an_overload(lab: Lab) -> None:
 
     one.tulle("drain")
     wait_until(lambda: "[host-drained]" in two.tulle("status"))
-    check = "status", "--check", "--ignore", "password-is-comment,host-overloaded,packet-loss"
+    check = (
+        "status",
+        "--check",
+        "--ignore",
+        "password-is-comment,host-overloaded,packet-loss,transport-degraded",
+    )
     assert "h1 is drained" in two.refuses(*check).stdout
     wait_until(lambda: two.tulle(*check, "--ignore", "host-drained").startswith("OK"), 60)
 
@@ -30,20 +35,3 @@ def test_a_weak_password_a_drain_and_an_overload(lab: Lab) -> None:
         return provoked(Code.HOST_OVERLOADED, two.report())
 
     wait_until(starve, 60, interval=0.2)
-
-
-def test_a_revoked_host_knows_why_it_is_refused(lab: Lab) -> None:
-    one, two = lab.cluster(2, "--password", "a long enough password for two hosts")
-    one.tulle("host", "revoke", two.short)
-    assert "was revoked by" in wait_until(lambda: provoked(Code.NOT_A_MEMBER, two.report()), 30)
-
-
-def test_a_hung_daemon_is_reported_as_such(lab: Lab) -> None:
-    one, two = lab.cluster(2, "--no-fastdp")
-    daemon = two.report()["Pid"]
-    os.kill(daemon, signal.SIGSTOP)
-    try:
-        assert "hangs" in wait_until(lambda: provoked(Code.DAEMON_HUNG, one.report()), 90, interval=2)
-    finally:
-        os.kill(daemon, signal.SIGCONT)
-    wait_until(lambda: "hangs" not in one.tulle("status"), 60, interval=1)

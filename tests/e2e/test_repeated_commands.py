@@ -3,6 +3,8 @@
 import shlex
 
 from lab import Host, Lab, wait_until
+from problem_codes import provoked
+from tulle.problems import Code
 
 
 def modifies(host: Host, line: str) -> bool:
@@ -60,6 +62,7 @@ def test_an_expelled_host_is_not_taken_for_a_member(lab: Lab) -> None:
     wait_until(lambda: two.short in one.view("members"), what="its name is known")
     one.tulle("host", "revoke", two.short)
     wait_until(lambda: "was revoked" in two.view("connections"), what="it is refused")
+    wait_until(lambda: "was revoked by" in provoked(Code.NOT_A_MEMBER, two.report()))
     join = shlex.split(one.tulle("host", "invite"))[1:]
     assert "was revoked" in two.refuses(*join, "--if-needed").stderr
     assert "was expelled" in two.refuses("init", "--if-needed").stderr
