@@ -35,3 +35,14 @@ def test_a_weak_password_a_drain_and_an_overload(lab: Lab) -> None:
         return provoked(Code.HOST_OVERLOADED, two.report())
 
     wait_until(starve, 60, interval=0.2)
+
+
+def test_a_hung_daemon_is_reported_as_such(lab: Lab) -> None:
+    one, two = lab.cluster(2, "--no-fastdp")
+    daemon = two.report()["Pid"]
+    os.kill(daemon, signal.SIGSTOP)
+    try:
+        assert "hangs" in wait_until(lambda: provoked(Code.DAEMON_HUNG, one.report()), 90, interval=2)
+    finally:
+        os.kill(daemon, signal.SIGCONT)
+    wait_until(lambda: "hangs" not in one.tulle("status"), 60, interval=1)
