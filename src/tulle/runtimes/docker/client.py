@@ -16,6 +16,7 @@ import msgspec
 from aiohttp.http_exceptions import LineTooLong
 
 from tulle.errors import Kind, UserError
+from tulle.host.socket_activation import SocketActivation
 
 T = TypeVar("T")
 DEFAULT_SOCKET = "/var/run/docker.sock"
@@ -34,6 +35,13 @@ class EngineUnreachable(UserError):
 
     def __init__(self, socket: str, reason: str, kind: Kind = Kind.OTHER) -> None:
         super().__init__(f"Docker does not answer on {socket} ({reason}); is it running?", 503, kind)
+
+
+class EngineStopped(EngineUnreachable):
+    """Only systemd listens on the socket. A connection would start the engine, so none is made."""
+
+    def __init__(self) -> None:
+        UserError.__init__(self, "Docker is not running; `systemctl start docker` starts it", 503)
 
 
 class EngineRefused(UserError):
@@ -234,6 +242,7 @@ class DockerClient:
 
     def __init__(self, socket: str = DEFAULT_SOCKET) -> None:
         self.socket = socket
+        self._activation = SocketActivation(socket)
         self._session: aiohttp.ClientSession | None = None
 
     async def close(self) -> None:
@@ -321,6 +330,8 @@ class DockerClient:
         The caller limits the time. An aiohttp timeout hides a cancellation that comes at the same moment, and
         a caller that then retries cannot be stopped.
         """
+        if await self._activation.would_start_service():
+            raise EngineStopped
         if self._session is None:
             connector = aiohttp.UnixConnector(self.socket, limit=0)
             self._session = aiohttp.ClientSession(

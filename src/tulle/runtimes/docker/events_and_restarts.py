@@ -86,7 +86,7 @@ class Watch:
             await self._follow()
         except (EngineUnreachable, EngineRefused) as error:
             if self.connected:
-                log.warning("lost the connection: %s", error)
+                log.info("lost the connection: %s", error)
                 self._pause = FIRST_PAUSE
             elif str(error) != str(self._failure):
                 log.info("%s", error)
