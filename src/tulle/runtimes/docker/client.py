@@ -7,7 +7,7 @@ versions.
 import asyncio
 import json
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import TypeVar
 from urllib.parse import quote
 
@@ -258,7 +258,7 @@ class DockerClient:
         *,
         query: Mapping[str, str] | None = None,
         body: object = None,
-        timeout: float = TIMEOUT,
+        timeout: float | None = TIMEOUT,
     ) -> bytes:
         """The body of the response. Raises EngineRefused when the status is an error."""
         with self._explained():
@@ -288,6 +288,19 @@ class DockerClient:
             await self.request("POST", "/networks/prune", query={"filters": filters})
         except EngineRefused as error:
             return error.status == 409
+        return False
+
+    async def is_busy(self) -> bool:
+        """Whether the engine may still be starting or connecting a container that it began before this call.
+
+        It holds the container's lock meanwhile, which ``inspect`` needs too. A stopped engine is not busy.
+        """
+        try:
+            for container in await self.containers():
+                with suppress(EngineRefused):  # it was removed
+                    await self.inspect(container.id)
+        except EngineUnreachable as error:
+            return error.kind is Kind.SILENT
         return False
 
     async def containers(self, timeout: float = TIMEOUT) -> list[Summary]:

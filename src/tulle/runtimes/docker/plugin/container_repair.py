@@ -122,8 +122,11 @@ class ContainerRepair:
             body = {"Container": container.id, "EndpointConfig": {key: settings.get(key) for key in kept}}
             if leave:
                 leaving = {"Container": container.id, "Force": True}
-                await self._engine.request("POST", f"/networks/{network}/disconnect", body=leaving)
-            await self._engine.request("POST", f"/networks/{network}/connect", body=body)
+                # After a timeout, a slow engine would still disconnect it, and nothing would connect it.
+                await self._engine.request(
+                    "POST", f"/networks/{network}/disconnect", body=leaving, timeout=None
+                )
+            await self._engine.request("POST", f"/networks/{network}/connect", body=body, timeout=None)
         except EngineRefused as error:
             log.warning("%s cannot be connected to the network %s again: %s", container.name, network, error)
         else:

@@ -3,6 +3,7 @@
 They remain after a crash of Docker or of the daemon. This needs no engine.
 """
 
+from collections.abc import Awaitable, Callable
 from ipaddress import IPv4Address
 
 from tulle.networks.endpoints import Endpoint
@@ -10,15 +11,16 @@ from tulle.runtimes.docker.plugin.network_driver import Driver
 from tulle.runtimes.docker.rechecks import INTERVAL
 
 RECHECK_DELAY = 20.0
-"""Seconds until the second check after the start of the daemon; Docker starts a container in less."""
+"""Seconds until the second check after the start of the daemon."""
 
 
 class Leftovers:
     """An unused address loses its DNS names immediately. Unused endpoints and addresses are removed only if
-    the next check finds them too, because Docker may be starting the container.
+    the next check finds them too, and Docker has finished the starts that it had begun.
     """
 
-    def __init__(self, driver: Driver) -> None:
+    def __init__(self, driver: Driver, engine_is_busy: Callable[[], Awaitable[bool]]) -> None:
+        self._engine_is_busy = engine_is_busy
         self._driver, self._ipam = driver, driver.ipam
         self._unclaimed: set[str] = set()
         """Host-side veths of containers whose addresses are not allocated, because our state was lost."""
@@ -34,6 +36,8 @@ class Leftovers:
 
     async def remove(self) -> float:
         """Check once. Returns the seconds until the next check. Raises OSError and UserError."""
+        if self._unused and await self._engine_is_busy():
+            self._unused = set()
         running = await self._driver.running()
         self.claim(running)
         veths, needed = {endpoint.veth for endpoint in running}, self._needed(running) | self._ipam.idle

@@ -77,7 +77,7 @@ class ManagedPlugin:
         ipam = Ipam(containers, None)
         self._driver = Driver(networks, ipam, wire, containers, scope="global", isolated=swarm)
         self._server = DriverServer(self._driver)
-        self._leftovers = Leftovers(self._driver)
+        self._leftovers = Leftovers(self._driver, engine.is_busy)
         self._rechecks = Rechecks("Docker's network driver")
         self._wire = wire
         self._ports = containers.veths

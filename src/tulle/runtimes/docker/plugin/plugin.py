@@ -102,7 +102,7 @@ class Plugin:
         self._names = EndpointNames(engine, containers, self._ipam, refresh)
         self.release_if_unused = self._ipam.release_if_unused
         self._repair = ContainerRepair(engine, options.name, containers.endpoints)
-        self._leftovers = Leftovers(self._driver)
+        self._leftovers = Leftovers(self._driver, engine.is_busy)
         self._lease: Lease | None = None
         self._listed: list[ListedNetwork] = []
         """The engine's tulle networks when they were last reconciled."""

@@ -1,6 +1,7 @@
 """What Docker forgot goes, but only when it looks unused twice; and networks are known again from Docker."""
 
 from ipaddress import IPv4Address
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -19,7 +20,7 @@ BOX = "/var/run/docker/netns/0123456789ab"
 
 @pytest.fixture
 def upkeep(docker: Docker) -> Leftovers:
-    return Leftovers(docker.driver)
+    return Leftovers(docker.driver, AsyncMock(return_value=False))
 
 
 async def test_what_is_in_use_stays(docker: Docker, upkeep: Leftovers) -> None:
@@ -59,6 +60,20 @@ async def test_what_nobody_uses_goes_at_the_second_look(docker: Docker, upkeep: 
     await docker.driver.stop()
     assert docker.driver.endpoints() == []
     assert docker.daemon.addresses == set()
+
+
+async def test_an_endpoint_stays_for_as_long_as_docker_is_starting_a_container(docker: Docker) -> None:
+    is_busy = AsyncMock(return_value=True)
+    leftovers = Leftovers(docker.driver, is_busy)
+    address = (await docker.call("IpamDriver.RequestAddress", PoolID=await docker.network("n1")))["Address"]
+    await docker.endpoint("n1", ONE, address, BOX)
+    for _ in range(5):
+        await leftovers.remove()
+    assert docker.at(ONE)
+    assert docker.daemon.addresses == {"10.32.0.1"}
+    is_busy.return_value = False
+    await leftovers.remove()
+    assert docker.driver.endpoints() == []
 
 
 async def test_one_that_is_started_between_two_looks_stays(docker: Docker, upkeep: Leftovers) -> None:
@@ -109,7 +124,7 @@ async def test_a_container_that_starts_across_a_restart_keeps_its_address(
     await docker.call("NetworkDriver.CreateNetwork", NetworkID="n1", Options={}, IPv4Data=data)
     await docker.endpoint("n1", ONE, "10.40.0.2/24")
     docker.begin()
-    await Leftovers(docker.driver).take_over()
+    await Leftovers(docker.driver, AsyncMock(return_value=False)).take_over()
     if freed_before_join:
         docker.ipam.free_idle(docker.ipam.idle)
     await docker.call("NetworkDriver.Join", NetworkID="n1", EndpointID=ONE, SandboxKey=BOX)

@@ -16,7 +16,7 @@ from ipaddress import IPv4Address, IPv4Interface
 from random import Random
 from types import SimpleNamespace
 from typing import Any, cast
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from core.fakes import SHARED_ONLY, FakeAddresses, FakeFiles, FakeNames
@@ -77,7 +77,7 @@ class Machine:
         networks = NetworkRecords(docker.records, docker.records.kept.values(), addresses.default_subnet)
         wire = InterfaceOptions("tulle", "tulle", 1376, RESOLVER)
         driver = Driver(networks, self.ipam, wire, Containers(*cast(Any, parts)))
-        self.leftovers = Leftovers(driver)
+        self.leftovers = Leftovers(driver, AsyncMock(return_value=False))
         await self.leftovers.take_over()
         docker.table = calls(driver, self.ipam)
 
