@@ -67,7 +67,8 @@ def _end(child: "subprocess.Popen[bytes]") -> None:
     try:
         child.wait(TIMEOUT)
     except subprocess.TimeoutExpired:
-        child.kill()
+        _detach(child)
+        note(f"the daemon (process {child.pid}) is still undoing its start, and exits after that")
 
 
 def wait_until_exited(client: Client, pid: int | None) -> None:

@@ -1,4 +1,4 @@
-"""Tells systemd the daemon's state: ready, still starting, or alive (sd_notify, WatchdogSec).
+"""Tells systemd the daemon's state: ready, still starting or stopping, or alive (sd_notify, WatchdogSec).
 
 Without systemd, nothing is sent. A daemon that hangs stops reporting, and systemd starts it again.
 """
@@ -12,10 +12,10 @@ from collections.abc import Callable
 
 log = logging.getLogger(__name__)
 
-EXTENSION = 60.0
-"""Seconds that systemd waits for the next report during the start."""
-START_TIMEOUT = 900.0
-"""Seconds after which the start counts as hanging, whatever the daemon does."""
+EXTENSION = 120.0
+"""Seconds that systemd waits for the next report during the start and the stop."""
+MAX_EXTENDED = 900.0
+"""Seconds after which a start or a stop is considered hung, whatever the daemon does."""
 _SEND_TIMEOUT = 5.0
 
 
@@ -35,23 +35,21 @@ def notify(state: str) -> None:
 
 
 async def report_life(ready: asyncio.Event, works: Callable[[], bool]) -> None:
-    """Tell systemd that the daemon starts, and later that it is alive; forever.
+    """Tell systemd that the daemon is alive, and extend its timeouts for the start and the stop; forever.
 
-    ``works`` returns whether the threads of the event loop have made progress since the last call.
+    ``ready`` is set between the two. ``works`` returns whether the threads of the event loop have made
+    progress since the last call.
     """
-    until = time.monotonic() + START_TIMEOUT
-    while not ready.is_set():
-        try:
-            async with asyncio.timeout(EXTENSION / 4):
-                await ready.wait()
-        except TimeoutError:
-            if works() and time.monotonic() < until:
-                notify(f"EXTEND_TIMEOUT_USEC={EXTENSION * 1e6:.0f}")
-    limit = _watchdog_seconds()
-    while limit is not None:
-        if works():
-            notify("WATCHDOG=1")
-        await asyncio.sleep(limit / 4)
+    watchdog = _watchdog_seconds()
+    until = time.monotonic() + MAX_EXTENDED
+    while os.environ.get("NOTIFY_SOCKET"):
+        if ready.is_set():
+            until = time.monotonic() + MAX_EXTENDED
+            if watchdog is not None and works():
+                notify("WATCHDOG=1")
+        elif works() and time.monotonic() < until:
+            notify(f"EXTEND_TIMEOUT_USEC={EXTENSION * 1e6:.0f}")
+        await asyncio.sleep(min(EXTENSION, watchdog or EXTENSION) / 4)
 
 
 def notify_failure(reason: str) -> None:

@@ -27,7 +27,12 @@ async def heard(systemd: socket.socket) -> str:
     return (await asyncio.to_thread(systemd.recv, 1000)).decode()
 
 
-async def test_a_long_start_and_then_a_life(systemd: socket.socket, monkeypatch: pytest.MonkeyPatch) -> None:
+async def _until_extended(systemd: socket.socket) -> None:
+    while (said := await heard(systemd)) != "EXTEND_TIMEOUT_USEC=400000":
+        assert said == "WATCHDOG=1"
+
+
+async def test_a_slow_start_and_a_slow_stop(systemd: socket.socket, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(notify, "EXTENSION", 0.4)
     monkeypatch.setenv("WATCHDOG_USEC", "400000")
     monkeypatch.setenv("WATCHDOG_PID", str(os.getpid()))
@@ -39,6 +44,8 @@ async def test_a_long_start_and_then_a_life(systemd: socket.socket, monkeypatch:
     while (said := await heard(systemd)) != "WATCHDOG=1":
         assert said.startswith("EXTEND")
     assert await heard(systemd) == "WATCHDOG=1"
+    ready.clear()
+    await asyncio.wait_for(_until_extended(systemd), 20)
     life.cancel()
 
 
