@@ -1,6 +1,7 @@
+import errno
 import socket
 from collections.abc import Callable
-from ipaddress import IPv4Address, IPv4Interface
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 
 import pytest
 
@@ -12,6 +13,7 @@ from tulle.errors import UserError
 from tulle.host.containers.bridge import BridgeConfig, add_port, ensure_bridge, mac_of_bridge, remove_bridge
 from tulle.host.containers.naming import find_container
 from tulle.host.containers.veth import VethConfig, attach
+from tulle.host.probes.uplinks import mac_towards
 
 CONFIG = BridgeConfig("tulle", MAC)
 
@@ -77,6 +79,32 @@ def test_the_resolver_address_moves_and_goes(host: Namespace, run: Run) -> None:
     assert resolver_state(host) == (["169.254.1.1"], ["169.254.1.1"], 1)
     run(ensure_bridge(BridgeConfig("tulle", MAC, resolver=None)))
     assert resolver_state(host)[:2] == ([], [])
+
+
+def test_a_host_without_ipv6_gets_a_route_only_to_containers(host: Namespace, run: Run) -> None:
+    run(ensure_bridge(CONFIG))
+    for address, error in (("2001:db8::80", errno.ENETUNREACH), ("fd74:756c:6c65::a20:1", 0)):
+        with host.socket(socket.AF_INET6, socket.SOCK_DGRAM) as udp:
+            assert udp.connect_ex((address, 80)) == error
+
+
+def test_a_route_to_the_bridge_is_no_uplink(host: Namespace, run: Run) -> None:
+    async def uplink() -> str:
+        return mac_towards(IPv4Network("10.40.0.0/24"))
+
+    run(ensure_bridge(CONFIG))
+    host.ip("route add 10.32.0.0/12 dev tulle table 6786", "rule add pref 32768 iif lo lookup 6786")
+    assert run(uplink()) == ""
+
+
+def test_rules_of_older_versions_get_the_protocol_that_networkd_keeps(host: Namespace, run: Run) -> None:
+    host.ip("rule add pref 6783 from 169.254.53.53 lookup 6783")
+    host.run("ip", "-6", "rule", "add", "pref", "6783", "from", "fd74:756c:6c65::53", "lookup", "6783")
+    run(ensure_bridge(CONFIG))
+    for family in ("-4", "-6"):
+        rules = shown(host, family, "-details", "rule")
+        assert {rule["protocol"] for rule in rules} == {"kernel"}
+        assert [rule["priority"] for rule in rules].count(6783) == 1
 
 
 def test_believes_no_advertisement_and_answers_for_itself_alone(host: Namespace, run: Run) -> None:

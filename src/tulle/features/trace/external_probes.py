@@ -114,7 +114,7 @@ def _source_for(client: str) -> IPv4Address | IPv6Address | None:
         if unused.connect_ex((str(address), packets.DISCARD)):
             return None
         source = ip_address(unused.getsockname()[0])
-    return None if source == RESOLVER_6 else source  # its table routes to the bridge
+    return None if source in (DEFAULT_RESOLVER, RESOLVER_6) else source  # a route to the bridge
 
 
 def _is_external(address: IPv4Address | IPv6Address) -> bool:

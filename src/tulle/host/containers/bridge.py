@@ -25,6 +25,7 @@ from tulle.host.netlink.requests import KernelRefused, Request, Rtnl
 from tulle.host.reconcile.objects import Address, KernelObject, Link, OwnEntry, Route, Sysctl, restore
 from tulle.host.reconcile.routing_rules import RoutingRules, Rule
 from tulle.mtu import DEFAULT_MTU
+from tulle.networks.ipv6 import PREFIX
 
 DEFAULT_RESOLVER = IPv4Address("169.254.53.53")
 RESOLVER_6 = IPv6Address("fd74:756c:6c65::53")
@@ -32,6 +33,7 @@ RESOLVER_6 = IPv6Address("fd74:756c:6c65::53")
 ``tulle.host.dns.redirect_rules``."""
 RESOLVER_TABLE = 6783
 _EVERYTHING = {4: ip_network("0.0.0.0/0"), 6: ip_network("::/0")}
+_LINK_LOCAL = ip_network("fe80::/64")
 OPEN_PORT = {
     "IFLA_BRPORT_STATE": 3,
     "IFLA_BRPORT_LEARNING": 1,
@@ -201,14 +203,21 @@ def _routing_rules(bridge: str, resolver: IPv4Address | IPv6Address) -> RoutingR
 
     Over IPv6, containers can have a default route although their network has no egress. They are told so.
     And firewalld drops bridged IPv6 packets unless it finds a route back to the bridge with their mark.
+
+    A host without IPv6 chooses the resolver's address as the source for any destination, and then looks for a
+    route again. So the IPv6 rules for that source apply only to the addresses that containers have.
     """
-    of_ipv6 = (
-        Rule(RESOLVER_TABLE, marks.BRIDGED, marks.MASK),
-        Rule(RESOLVER_TABLE, incoming=bridge, refused=True),
-    )
-    more = of_ipv6 if resolver.version == 6 else ()
-    rules = (*marks.rules(bridge, RESOLVER_TABLE), *more, Rule(RESOLVER_TABLE, source=resolver))
-    return RoutingRules(rules, RESOLVER_TABLE, resolver.version)
+    rules = marks.rules(bridge, RESOLVER_TABLE)
+    if resolver.version == 4:
+        rules.append(Rule(RESOLVER_TABLE, source=resolver))
+    else:
+        rules += [
+            Rule(RESOLVER_TABLE, marks.BRIDGED, marks.MASK),
+            Rule(RESOLVER_TABLE, incoming=bridge, refused=True),
+            Rule(RESOLVER_TABLE, source=resolver, destination=_LINK_LOCAL),
+            Rule(RESOLVER_TABLE, source=resolver, destination=PREFIX),
+        ]
+    return RoutingRules(tuple(rules), RESOLVER_TABLE, resolver.version)
 
 
 def _remove_routing_rules(rtnl: Rtnl, bridge: str) -> None:

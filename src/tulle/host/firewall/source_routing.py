@@ -22,7 +22,7 @@ from tulle.host.netlink.host_addresses import all_addresses
 from tulle.host.netlink.interfaces import has_ipv6
 from tulle.host.netlink.requests import Request, Rtnl
 from tulle.host.reconcile.reconciler import Difference
-from tulle.host.reconcile.routing_rules import OWN_TABLES, TO_TABLE
+from tulle.host.reconcile.routing_rules import KERNEL_PROTOCOL, OWN_TABLES, TO_TABLE
 
 TABLE = "tulle-uplinks"
 MAX_ADDRESSES = 127
@@ -68,6 +68,7 @@ class _Copy(NamedTuple):
             ("FRA_FWMARK", self.mark),
             ("FRA_FWMASK", _MASK),
             *([("FRA_IIFNAME", bridge)] if bridge else []),
+            *([("FRA_PROTOCOL", KERNEL_PROTOCOL)] if kind == netlink.NEWRULE else []),
         ]
         fields = {"family": self.family, "action": TO_TABLE}
         return Request(kind, flags, fields, attributes, frozenset({errno.EEXIST, errno.ENOENT}))

@@ -14,6 +14,7 @@ from typing import Any
 from tulle.datapath.checksum import checksum
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Request, Rtnl
+from tulle.host.reconcile.routing_rules import OWN_TABLES
 from tulle.resources.egress import INTERNET, Address, Subnet, examples
 
 _WORKING = 0x10001
@@ -52,11 +53,13 @@ def mac_towards(subnet: Subnet) -> str:
 
 
 def _route(rtnl: Rtnl, subnet: Subnet, flags: int = 0) -> Any:
-    """The route to a subnet; None without one. Sends no packet."""
+    """The route to a subnet; None without one. tulle's own routes are no uplink. Sends no packet."""
     for address in examples(subnet):
         fields = {"family": netlink.FAMILY[address.version], "dst_len": address.max_prefixlen, "flags": flags}
+        if address.version == 4:
+            fields["flags"] |= netlink.LOOKUP_TABLE
         route = rtnl.get(Request(netlink.GETROUTE, 0, fields, [("RTA_DST", str(address))], netlink.NO_ROUTE))
-        if route is not None:
+        if route is not None and route.get_attr("RTA_TABLE") not in OWN_TABLES:
             return route
     return None
 

@@ -6,7 +6,7 @@ images for the addresses of containers. If these came first, replies to containe
 
 import errno
 import socket
-from ipaddress import IPv4Address, IPv4Network, IPv6Address
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from typing import Any, ClassVar
 
 import msgspec
@@ -15,6 +15,8 @@ from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Request, Rtnl
 
 TO_TABLE, _GO_TO, _UNREACHABLE = 1, 2, 7
+KERNEL_PROTOCOL = 2
+"""systemd-networkd removes all foreign rules and routes, except those with the protocol ``kernel``."""
 _INVERTED = 2
 """The flag of a rule for all packets that do not match it."""
 _LOCAL_TABLE = 255
@@ -34,7 +36,7 @@ _SELECTORS = (
     "FRA_SPORT_RANGE",
     "FRA_DPORT_RANGE",
 )
-_COPIED = (*_SELECTORS, "FRA_TABLE", "FRA_GOTO", "FRA_PRIORITY")
+_COPIED = (*_SELECTORS, "FRA_TABLE", "FRA_GOTO", "FRA_PRIORITY", "FRA_PROTOCOL")
 
 
 class Rule(msgspec.Struct, frozen=True):
@@ -49,7 +51,7 @@ class Rule(msgspec.Struct, frozen=True):
     mask: int = 0xFFFFFFFF
     source: IPv4Address | IPv6Address | None = None
     incoming: str | None = None
-    destination: IPv4Network | None = None
+    destination: IPv4Network | IPv6Network | None = None
     source_port: int | None = None
     destination_port: int | None = None
     refused: bool = False
@@ -95,6 +97,7 @@ class Rule(msgspec.Struct, frozen=True):
             "FRA_FWMARK": self.mark,
             "FRA_FWMASK": None if self.mark is None else self.mask,
             "FRA_TABLE": self.table,
+            "FRA_PROTOCOL": KERNEL_PROTOCOL,
         }
         return {key: value for key, value in attributes.items() if value is not None}
 
@@ -118,7 +121,7 @@ class RoutingRules(msgspec.Struct, frozen=True):
         there = self._list(rtnl)
         places = [place for place, found in enumerate(there) if self._is_ours(found)]
         if len(places) != len(self.rules):
-            return "were removed" if len(places) < len(self.rules) else "were more"
+            return "were removed" if len(places) < len(self.rules) else "had additions"
         if not all(rule.is_(there[place]) for rule, place in zip(self.rules, places, strict=True)):
             return "were changed"
         is_late = self.first and any(map(_is_general, there[: places[-1]]))

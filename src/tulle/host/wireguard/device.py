@@ -23,7 +23,7 @@ from tulle.host.netlink import interfaces
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import KernelRefused, Request, Rtnl
 from tulle.host.reconcile.objects import Address, KernelObject, Route, restore
-from tulle.host.reconcile.routing_rules import RoutingRules, Rule
+from tulle.host.reconcile.routing_rules import KERNEL_PROTOCOL, RoutingRules, Rule
 from tulle.host.wireguard.netlink import Device, Peer, WireguardSocket
 from tulle.mtu import VXLAN_OVERHEAD
 from tulle.node.nat_traversal.agreement import public_key
@@ -204,7 +204,7 @@ class UnreachableInside(msgspec.Struct, frozen=True):
         fields = {
             "family": socket.AF_INET,
             "dst_len": INSIDE.prefixlen,
-            "proto": 3,
+            "proto": KERNEL_PROTOCOL if kind == netlink.NEWROUTE else 0,  # 0 matches any
             "type": _UNREACHABLE,
         }
         place = [("RTA_DST", str(INSIDE.network_address)), ("RTA_TABLE", table)]
