@@ -112,12 +112,15 @@ def test_what_others_change_is_restored(pair: tuple[Host, Container, str]) -> No
     assert "Traceback" not in one.log.read_text()
 
 
-def test_a_program_that_insists_is_reported_and_left_alone(lab: Lab) -> None:
+def test_a_program_that_insists_is_reported_until_it_stops(lab: Lab) -> None:
     (one,) = lab.cluster(1)
     insisting = "while :; do ip addr del 169.254.53.53/32 dev tulle 2>/dev/null; sleep 0.1; done"
-    one.start("sh", "-c", insisting)
+    process = one.start("sh", "-c", insisting)
     said = "keeps changing the address 169.254.53.53/32 of tulle"
     wait_until(lambda: said in str(one.report()["Warnings"]), 60, what="status says so", interval=1)
+    process.kill()
+    wait_until(lambda: "169.254.53.53" in one.run("ip", "address").stdout, 45, "the address is back")
+    wait_until(lambda: said not in str(one.report()["Warnings"]), what="the warning ends")
     assert one.log.read_text().count(said) == 1
 
 

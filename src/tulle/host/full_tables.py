@@ -14,7 +14,7 @@ from tulle.problems import Code, Problem
 log = logging.getLogger(__name__)
 
 SHOWN_FOR = 60.0
-"""Seconds that a problem is reported after the last lost packet."""
+"""Seconds that a problem is reported after the last lost packet, unless the limit is raised."""
 
 
 class _Table(msgspec.Struct, frozen=True):
@@ -42,7 +42,10 @@ _CONNECTIONS_FULL = Problem(
 class FullTables:
     """Compares the kernel's counters with their values at the last ``check``."""
 
-    def __init__(self, directory: Path = Path("/proc/net/stat")) -> None:
+    def __init__(self, directory: Path = Path("/proc/net/stat"), sysctls: Path = Path("/proc/sys")) -> None:
+        self._sysctls = sysctls
+        self._reached: dict[_Table, int] = {}
+        """The limit at which each table became full."""
         self._directory = directory
         self._counts = {table: self._count(table) for table in _TABLES}
         self._full_until: dict[Problem, float] = {}
@@ -56,6 +59,10 @@ class FullTables:
             count = self._counts[table] = self._count(table)
             if count > before:
                 full.append(_described(table))
+                self._reached.setdefault(table, self._limit(table))
+            elif _described(table) not in self._full_until or self._limit(table) > self._reached[table]:
+                self._full_until.pop(_described(table), None)
+                self._reached.pop(table, None)
         for problem in full:
             if problem not in self._full_until:
                 log.error("%s", problem)
@@ -65,6 +72,13 @@ class FullTables:
     def problems(self) -> list[Problem]:
         """One line for each table that was full within the last minute, with the remedy."""
         return list(self._full_until)
+
+    def _limit(self, table: _Table) -> int:
+        """0 if this namespace does not show it."""
+        try:
+            return int((self._sysctls / table.limit.replace(".", "/")).read_text())
+        except OSError:
+            return 0
 
     def _count(self, table: _Table) -> int:
         """The sum over all CPUs; 0 if this kernel or namespace has no such statistics."""

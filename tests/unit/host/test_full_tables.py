@@ -38,3 +38,17 @@ def test_this_kernel_has_the_counters() -> None:
     """Only the first namespace has those of the neighbour table."""
     header = Path("/proc/net/stat/arp_cache").read_text().splitlines()[0]
     assert "table_fulls" in header.split()
+
+
+def test_a_higher_limit_ends_the_problem(tmp_path: Path) -> None:
+    limit = tmp_path / "net/ipv4/neigh/default/gc_thresh3"
+    limit.parent.mkdir(parents=True)
+    limit.write_text("1024")
+    tables = FullTables(tmp_path, tmp_path)
+    (tmp_path / "arp_cache").write_text(ARP.format(7, 1))
+    tables.check(0.0)
+    tables.check(1.0)
+    assert tables.problems()
+    limit.write_text("4096")
+    tables.check(2.0)
+    assert tables.problems() == []

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -11,7 +12,7 @@ from tulle.errors import UserError
 from tulle.host.reconcile import reconciler as module
 from tulle.host.reconcile.objects import Link
 from tulle.host.reconcile.reconciler import Difference, KernelObjects, Reconciler
-from tulle.host.reconcile.repair_limit import LIMIT, MAX_PAUSE, PERIOD, RepairLimit
+from tulle.host.reconcile.repair_limit import LIMIT, PAUSE, PERIOD, RepairLimit
 from tulle.problems import Code
 
 
@@ -43,24 +44,21 @@ def test_what_is_wrong_with_a_link(found: Any, wrong: list[str]) -> None:
     assert [text for text, _ in wanted.changes(found, 3)] == wrong
 
 
-def test_accidents_are_restored_and_fights_are_left() -> None:
+def test_a_contested_object_is_restored_less_often_but_soon_after_the_fight() -> None:
     repair_limit = RepairLimit()
     now = 0.0
     for _ in range(3 * LIMIT):  # now and then: an accident each time
         now += PERIOD
-        assert repair_limit.restored("route", now) == 0
-    pauses = []
-    while len(pauses) < 20:
+        assert not repair_limit.restored("route", now)
+    contested = []
+    for _ in range(3600):
         now += 1
-        if repair_limit.may_restore("route", now):
-            pauses.append(repair_limit.restored("route", now))
-    pauses = [pause for pause in pauses if pause]
-    assert pauses == sorted(pauses)
-    assert pauses[0] == PERIOD
+        if repair_limit.may_restore("route", now) and repair_limit.restored("route", now):
+            contested.append(now)
+    assert {later - earlier for earlier, later in pairwise(contested)} == {PAUSE}
     assert repair_limit.may_restore("another", now)
-    assert pauses[-1] > PERIOD
-    now += MAX_PAUSE + 2 * PERIOD
-    assert repair_limit.restored("route", now) == 0
+    assert repair_limit.may_restore("route", now + PAUSE)
+    assert not repair_limit.restored("route", now + PERIOD)
 
 
 @dataclass
@@ -110,7 +108,7 @@ async def test_a_fight_is_given_up_and_said_once(caplog: pytest.LogCaptureFixtur
         await reconciler.check()
     assert len(thing.restored) == reconciler.repairs["route"] == LIMIT
     problem = provoked_alone(Code.REPAIR_PAUSED, reconciler.problems())
-    assert problem.startswith("systemd-network keeps changing the route: it was removed")
+    assert problem.startswith("systemd-network keeps changing the route, which was removed")
     assert module._REMEDIES["systemd-network"] in problem
     assert caplog.text.count("keeps changing") == 1
 

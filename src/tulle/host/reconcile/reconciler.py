@@ -2,7 +2,7 @@
 
 One check compares the desired with the actual state. It runs after notifications of the kernel, and every few
 seconds, because the kernel does not report every change. If another process changes something again and
-again, it is left alone for a while, and ``problems`` reports it.
+again, it is restored less often, and ``problems`` reports it.
 """
 
 import asyncio
@@ -38,7 +38,7 @@ from tulle.host.netlink.notifications import (
 )
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.reconcile.objects import KernelObject, differences
-from tulle.host.reconcile.repair_limit import RepairLimit
+from tulle.host.reconcile.repair_limit import PAUSE, RepairLimit
 from tulle.host.tasks import Tasks
 from tulle.problems import Code, Problem
 
@@ -67,8 +67,7 @@ _GENERATION = 10 << 8 | 15
 _PROCESS_NAME = 3
 _REMEDIES = {
     "NetworkManager": "`nmcli device set DEVICE managed no` has it leave a device alone",
-    "systemd-network": "ManageForeignRoutingPolicyRules=no and ManageForeignRoutes=no in"
-    " /etc/systemd/networkd.conf have it leave them alone",
+    "systemd-network": "add a .network file with Name=tulle* and Unmanaged=yes that sorts before the others",
 }
 
 
@@ -140,8 +139,8 @@ class Reconciler:
         self._parts = list(parts)
         self._repair_limit = RepairLimit()
         self._problems: dict[str, Problem] = {}
-        self._left_alone: dict[str, Problem] = {}
-        """The problem with each object that is left alone; it is reported when the object differs again."""
+        self._contested: dict[str, Problem] = {}
+        """The problem with each object that is contested; it is reported while the object differs."""
         self._changed_by: dict[str, str] = {}
         """The process that changed objects of a kind since the last comparison."""
         self._last_changed_by: dict[str, str] = {}
@@ -210,7 +209,11 @@ class Reconciler:
                         what: problem for what, problem in self._problems.items() if what in seen
                     }
                     break
-            repairs = [difference for difference in restored.values() if not difference.expected]
+            repairs = [
+                difference
+                for name, difference in restored.items()
+                if not difference.expected and name not in self._contested
+            ]
             if repairs and by_others:
                 self._log_repairs(repairs)
             return list(restored)
@@ -227,10 +230,10 @@ class Reconciler:
             return []
 
     async def _restore(self, found: Difference) -> bool:
-        """Restore a difference. Returns False if that failed, or if the object is left alone."""
+        """Restore a difference. Returns False if that failed, or if its repairs are paused."""
         now = asyncio.get_running_loop().time()
         if not self._repair_limit.may_restore(str(found), now):
-            self._problems[str(found)] = self._left_alone[str(found)]
+            self._problems[str(found)] = self._contested[str(found)]
             return False
         try:
             await found.restore()
@@ -243,20 +246,24 @@ class Reconciler:
         self.repairs[found.kind] += 1
         if found.kind in self._changed_by:
             self._last_changed_by[str(found)] = self._changed_by[found.kind]
-        if pause := self._repair_limit.restored(str(found), now):
-            self._leave_alone(found, pause)
+        if not self._repair_limit.restored(str(found), now):
+            self._contested.pop(str(found), None)
+        elif str(found) not in self._contested:
+            self._report_contested(found)
         return True
 
-    def _leave_alone(self, found: Difference, pause: float) -> None:
+    def _report_contested(self, found: Difference) -> None:
         process = self._last_changed_by.get(str(found), "")
-        remedy = _REMEDIES.get(process, "find out which process does that and have it leave tulle's alone")
+        remedy = _REMEDIES.get(
+            process, "find out which process does that and have it leave tulle's objects alone"
+        )
         problem = Problem(
             Code.REPAIR_PAUSED,
-            f"{process or 'another process'} keeps changing {found.what}: it {found.wrong} each time it was"
-            f" restored. It is left alone for {pause:.0f} s",
+            f"{process or 'another process'} keeps changing {found.what}, which {found.wrong} after each"
+            f" repair. Repairs now pause for {PAUSE:.0f} s",
             remedy,
         )
-        self._left_alone[str(found)] = problem
+        self._contested[str(found)] = problem
         self._report(str(found), problem)
 
     def _report(self, what: str, problem: Problem) -> None:
