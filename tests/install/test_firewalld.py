@@ -1,7 +1,10 @@
 """Debian 13's firewalld, which protects its nftables table, as installed and as administrators change it."""
 
+import json
+import re
 import socket
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -9,10 +12,16 @@ from e2e.test_connection_tracking import backend, outside_client
 from lab import Lab, wait_until
 from lab.debian import Debian
 from lab.reach import ANSWERED, Echo, attempt
+from problem_codes import provoked
+from tulle.problems import Code
 
 BOX = """
 ip netns add box
 tulle attach netns:/run/netns/box --hostname box
+"""
+STRICT = """
+sed -i 's/^StrictForwardPorts=.*/StrictForwardPorts={}/' /etc/firewalld/firewalld.conf
+firewall-cmd --reload
 """
 RESTRICTED = 'rule family="ipv4" source address="{}" port port="6783-6784" protocol="{}" accept'
 
@@ -25,6 +34,7 @@ def test_it_works_as_installed_and_respects_restrictions(
     client = outside_client(lab)
     wait_until(lambda: machine.sh("firewall-cmd --state", check=False).returncode == 0, 120, "firewalld runs")
     before = machine.sh("firewall-cmd --list-all-zones").stdout
+    machine.sh("rm /usr/bin/busctl")  # the image has none
     machine.sh(f"dpkg --install {machine.put(debian_packages[0])}; tulle enable")
     other.launch(machine.address)
     web = backend(other, "web")
@@ -37,6 +47,9 @@ def test_it_works_as_installed_and_respects_restrictions(
         with client.socket(kind=socket.SOCK_STREAM) as probe:
             probe.settimeout(5)
             return probe.connect_ex((machine.address, port)) == 0
+
+    def report() -> Any:
+        return json.loads(machine.sh("tulle report").stdout)
 
     def all_works() -> None:
         succeeds("tulle status connections | grep 'established.* fastdp'")
@@ -52,6 +65,27 @@ def test_it_works_as_installed_and_respects_restrictions(
         all_works()
         machine.sh("firewall-cmd --reload")
         wait_until(lambda: is_open(6783), 120, "the port is open again")
+        all_works()
+
+        machine.sh("firewall-cmd --add-port=5000-7000/udp")
+        succeeds("! firewall-cmd --list-rich-rules | grep udp")
+        assert is_open(6783)
+
+        machine.sh(STRICT.format("yes"))
+        assert "StrictForwardPorts" in wait_until(lambda: provoked(Code.PORT_UNAVAILABLE, report()))
+        assert "StrictForwardPorts" in machine.sh("tulle port ls").stdout
+        assert attempt(client, machine.address, 443, wait=2) != ANSWERED
+        machine.sh("firewall-cmd --add-forward-port=port=443:proto=tcp:toaddr=10.32.0.1")
+        all_works()
+        machine.sh(STRICT.format("no"))
+
+        machine.sh("tulle expose")
+        box = machine.sh("tulle dns-lookup box").stdout.split()[0]
+        client.ip(f"route add {box} via {machine.address}")
+        remedy = re.findall("`(.+?)`", wait_until(lambda: provoked(Code.FORWARDING_BLOCKED, report())))
+        assert not client.pings(box)
+        machine.sh("; ".join(remedy))
+        wait_until(lambda: client.pings(box), 60, "the exposed host forwards from its LAN")
         all_works()
 
         for protocol in ("tcp", "udp"):

@@ -307,3 +307,22 @@ def test_where_the_old_iptables_was_never_used_it_stays_so(host: Namespace, run:
         pytest.skip("this kernel has no old iptables")
     with_firewall(run)
     assert "filter" not in host.inside(tables.read_text)
+
+
+@pytest.mark.parametrize("program", ["iptables-nft", "iptables-legacy"])
+def test_dockers_start_causes_no_repairs(host: Namespace, run: Run, program: str) -> None:
+    steps = ["-P FORWARD DROP", "-N DOCKER", "-I FORWARD -o docker0 -j DOCKER"]
+    steps += ["-N DOCKER-USER", "-I FORWARD -j DOCKER-USER"]
+
+    async def scenario() -> None:
+        firewall = Firewall(CONFIG)
+        await firewall.start()
+        reconciler = Reconciler([firewall])
+        for step in steps:
+            host.run(program, *step.split())
+            await reconciler.check()
+            assert "within tulle" in host.run(program, "-S", "FORWARD").stdout
+            assert reconciler.repairs["firewall"] == 0, step
+        await firewall.stop()
+
+    run(scenario())

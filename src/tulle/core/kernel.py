@@ -48,6 +48,7 @@ from tulle.host.vxlan.multicast_snooping import GroupWatch, Joined
 from tulle.host.wireguard.device import Wireguard, remove_wireguard
 from tulle.host.wireguard.vpn import ClientTunnels
 from tulle.mesh.config import is_within
+from tulle.problems import Problem
 
 log = logging.getLogger(__name__)
 
@@ -185,6 +186,10 @@ class Kernel:
         """Read all waiting frames for the daemon, and all waiting datagrams of the sleeve."""
         self.path.tap.drain(deliver)
         self.sleeve.receive(drain=True)
+
+    def problems(self) -> list[Problem]:
+        """What is wrong with tulle's kernel objects, the kernel's tables, or another firewall."""
+        return [*self.reconciler.problems(), *self.full_tables.problems(), *self._firewall.problems()]
 
     @property
     def blocked_by(self) -> Sequence[str]:

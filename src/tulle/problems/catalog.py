@@ -77,8 +77,13 @@ class Code(Enum):
     )
     REPAIR_PAUSED = (
         Severity.ERROR,
-        "Another process keeps changing one of tulle's kernel objects, so the daemon has paused its repairs.",
+        "Another process keeps changing one of tulle's kernel objects, so the daemon repairs it less often.",
         "Configure that process, often a network manager or firewall, to leave tulle's objects alone.",
+    )
+    FORWARDING_BLOCKED = (
+        Severity.WARNING,
+        "This host is exposed, but firewalld forwards nothing from other machines to the containers.",
+        "Add the firewalld policy in the message. If only this host needs access, give it the target REJECT.",
     )
     KERNEL_TABLE_FULL = (
         Severity.ERROR,

@@ -111,9 +111,9 @@ async def test_nothing_waits_while_another_program_holds_the_lock(
     monkeypatch.setattr(legacy_iptables, "_PATH", f"{tmp_path}:/usr/bin:/bin")
     monkeypatch.setattr(legacy_iptables, "_in_use", lambda *_: True)
     monkeypatch.setattr(legacy_iptables, "_LOCK_FILE", lock)
-    assert not await legacy_iptables.differs(AcceptedTraffic("tulle"))
+    assert not await legacy_iptables.differing_chains(AcceptedTraffic("tulle"))
     program.unlink()
     with lock.open("w") as held:
         fcntl.flock(held, fcntl.LOCK_EX)
-        assert not await legacy_iptables.differs(AcceptedTraffic("tulle"))
+        assert not await legacy_iptables.differing_chains(AcceptedTraffic("tulle"))
         assert not legacy_iptables.drops_output()

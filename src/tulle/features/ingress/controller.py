@@ -301,11 +301,14 @@ class IngressController:
                 containers=[
                     f"{target.address}:{target.port}" for target in sorted(port_status.service.targets)
                 ],
-                problem=port_status.problem or port_status.gaps,
-                firewalls=[] if port_status.problem else self._firewalls,
+                problem=self._problem_of(port_status) or port_status.gaps,
+                firewalls=[] if self._problem_of(port_status) else self._firewalls,
             )
             for port_status in self.status
         ]
+
+    def _problem_of(self, port_status: PortStatus) -> str:
+        return port_status.problem or self._published.rejection(port_status.port)
 
     def problems(self) -> list[Problem]:
         """Hosts that cannot take part, ports that should forward to backends here and do not, and ports that
@@ -315,10 +318,11 @@ class IngressController:
             Problem(
                 Code.PORT_UNAVAILABLE,
                 f"port {port_status.port} forwards to {port_status.service.name} on other hosts, but not"
-                f" here: {port_status.problem}",
+                f" here: {problem}",
             )
             for port_status in self.status
-            if port_status.problem not in ("", _CLOSED, _OTHER_ADDRESS) and port_status.service.targets
+            if (problem := self._problem_of(port_status)) not in ("", _CLOSED, _OTHER_ADDRESS)
+            and port_status.service.targets
         ]
         problems += [
             Problem(

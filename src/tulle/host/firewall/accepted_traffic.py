@@ -13,6 +13,8 @@ from tulle.host.firewall.ruleset import FirewallConfig, Wanted
 MARK = "tulle: "
 """The beginning of the comments of tulle's rules in chains of other processes."""
 USER_CHAIN = "DOCKER-USER"
+DOCKER_CHAINS = USER_CHAIN, "DOCKER", "DOCKER-FORWARD", "DOCKER-ISOLATION-STAGE-1"
+"""While Docker starts, FORWARD jumps to only some of them."""
 LAST = f"{MARK}published to "
 """The beginning of the comment of the rule that comes last."""
 PODS = f"{MARK}pods: "

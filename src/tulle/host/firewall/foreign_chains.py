@@ -15,6 +15,7 @@ from typing import Any
 
 from tulle.host.firewall import default_verdict, nft
 from tulle.host.firewall.accepted_traffic import (
+    DOCKER_CHAINS,
     LAST,
     MARK,
     PODS,
@@ -181,7 +182,8 @@ class Chain:
         """Whether Docker uses this chain, and none of tulle's rules is missing. Before version 28, Docker
         inserts the rules of each new bridge before them."""
         comments = {rule.comment for rule in self.rules}
-        return _start(self.rules) > 0 and comments >= accepts(accepted, self.hook, self.family).keys()
+        has_docker = any(rule.jumps_to(chain) for rule in self.rules for chain in DOCKER_CHAINS)
+        return has_docker and comments >= accepts(accepted, self.hook, self.family).keys()
 
     def changes(self, wanted: dict[str, bytes], bridge: str) -> list[Message]:
         """The requests that replace tulle's rules in this chain; none if they are complete and in the right
@@ -243,6 +245,12 @@ def _foreign_chains(bridged: Bridged | None = None) -> list[Chain]:
             if message.family in _FAMILIES
             for chain in _chain(kernel, message, bridged)
         ]
+
+
+def with_own_rules() -> set[str]:
+    """The chains that have rules of tulle. Blocking. Raises OSError."""
+    chains = _foreign_chains()
+    return {str(chain) for chain in chains if any(rule.comment.startswith(MARK) for rule in chain.rules)}
 
 
 def default_denies() -> list[str]:
@@ -329,12 +337,12 @@ def _chain(kernel: NftSocket, message: Message, bridged: Bridged | None) -> Iter
         return
 
     def read(chain: str) -> Iterator[Step]:
-        return steps(_rules(kernel, message.family, table, chain))
+        return steps(read_rules(kernel, message.family, table, chain))
 
     def steps(rules: Sequence[Rule]) -> Iterator[Step]:
         return (step for rule in rules if (step := rule.step(hook, bridged)) is not None)
 
-    rules = _rules(kernel, message.family, table, name)
+    rules = read_rules(kernel, message.family, table, name)
     drops = (
         number_of(found.get(CHAIN_POLICY, b"")) == DROP
         or drops_the_rest(steps(rules), read)
@@ -346,7 +354,7 @@ def _chain(kernel: NftSocket, message: Message, bridged: Bridged | None) -> Iter
     yield Chain(message.family, table, name, hook, drops, rules, blocks, next(denying, b""))
 
 
-def _rules(kernel: NftSocket, family: int, table: str, chain: str) -> tuple[Rule, ...]:
+def read_rules(kernel: NftSocket, family: int, table: str, chain: str) -> tuple[Rule, ...]:
     place = attribute(TABLE, name_bytes(table)) + attribute(RULE_CHAIN, name_bytes(chain))
     bodies = [dict(attributes(rule.body)) for rule in kernel.dump(GETRULE, family, place)]
     return tuple(parse_rule(body) for body in bodies if text_of(body.get(RULE_CHAIN, b"")) == chain)

@@ -12,13 +12,14 @@ import os
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from functools import partial
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv6Network
 from typing import ClassVar
 
 from tulle.host.containers.existing_veths import is_container_veth
 from tulle.host.firewall import nft
 from tulle.host.firewall.expressions import DROP, match, meta
 from tulle.host.firewall.nfnetlink import key_of, text_of
+from tulle.host.firewall.other_bridges import local_bridges
 from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.netlink import interfaces, ipv6_forwarding, sysctl
 from tulle.host.netlink import requests as netlink
@@ -107,6 +108,14 @@ def turn_off() -> None:
             settings = map(_forwards, [*links, "default"]) if family == "ip" else [ipv6_forwarding.SETTING]
             sysctl.write({} if _is_router() else dict.fromkeys(settings, "0"))
             OwnedTable(TABLE, family).remove()
+    if ipv6_forwarding.is_only_ours() and not _has_ipv6_bridge():
+        sysctl.write({ipv6_forwarding.SETTING: "0"})
+
+
+def _has_ipv6_bridge() -> bool:
+    """Container engines may rely on forwarding that was on already, without writing the setting."""
+    subnets = (subnet for subnet in local_bridges() if isinstance(subnet, IPv6Network))
+    return any(not (subnet.is_link_local or subnet.is_multicast) for subnet in subnets)
 
 
 def _is_router() -> bool:

@@ -257,6 +257,16 @@ class IngressTable:
         """The firewall chains whose default deny published ports pass. Raises UserError."""
         return await self._firewall.default_denies()
 
+    def rejection(self, port: Port) -> str:
+        """Why another firewall rejects the clients of a port; "" if none is known to."""
+        accepted = self._firewall.strict_forward_ports
+        if accepted is None or all(any(number in span for span in accepted) for number in port.numbers):
+            return ""
+        return (
+            "firewalld rejects its clients; set StrictForwardPorts=no in /etc/firewalld/firewalld.conf,"
+            " and run `firewall-cmd --reload`"
+        )
+
     def is_gateway_of(self, address: IPv4Address) -> bool:
         """Whether this address is in a container network whose gateway this host is."""
         return any(address in network for network in self._firewall.routed.networks)

@@ -15,8 +15,10 @@ from collections.abc import Container, Iterator, Sequence
 from functools import lru_cache
 from ipaddress import IPv4Network
 from pathlib import Path
+from typing import NamedTuple
 
 from tulle.host.firewall.accepted_traffic import (
+    DOCKER_CHAINS,
     LAST,
     MARK,
     PODS,
@@ -73,19 +75,21 @@ def in_use() -> bool:
     return any(map(_in_use, _PROGRAMS))
 
 
-async def differs(accepted: AcceptedTraffic) -> bool:
-    """Whether the accept rules are missing or wrong. Raises IptablesRefused."""
-    return bool(await differing_tables(accepted))
+class ChainName(NamedTuple):
+    program: str
+    table: str
+    chain: str
 
 
-async def differing_tables(accepted: AcceptedTraffic) -> set[str]:
-    """The tables ("filter", "raw") whose accept rules are missing or wrong. Raises IptablesRefused.
+async def differing_chains(accepted: AcceptedTraffic | None) -> set[ChainName]:
+    """The chains whose accept rules are missing or wrong; for None, that have any. Raises IptablesRefused.
 
     None while another process holds the lock of the tables, so that other checks do not wait for it.
     """
 
-    def check() -> set[str]:
-        return set() if _is_locked() else {table for _, _, table, *_ in _needed(accepted, _SHORT_TIMEOUT)}
+    def check() -> set[ChainName]:
+        calls = [] if _is_locked() else _needed(accepted, _SHORT_TIMEOUT)
+        return {ChainName(program, table, chain) for program, _, table, _, chain, *_ in calls}
 
     try:
         return await asyncio.to_thread(check) if in_use() else set()
@@ -106,7 +110,8 @@ def is_reordered_by_docker(accepted: AcceptedTraffic) -> bool:
         accepts = _all_accepts(accepted, program)
         for chain in _CHAINS["filter"]:
             rules = _by_chain(_words(listed))[chain]
-            is_complete = _start(rules) > 0 and set(rules) >= set(accepts[chain])
+            has_docker = any(name in rule for rule in rules for name in DOCKER_CHAINS)
+            is_complete = has_docker and set(rules) >= set(accepts[chain])
             if not is_complete and changes(listed, accepts[chain], chain):
                 return False
     return True

@@ -51,7 +51,7 @@ class RejectTable:
             if error.errno not in _MISSING:
                 raise
             _UNSUPPORTED.append(error)
-            log.info("connections of containers fail slowly if this host has no route: %s", error.strerror)
+            log.debug("this kernel cannot reject packets in the nftables family netdev: %s", error.strerror)
 
 
 def forget() -> None:

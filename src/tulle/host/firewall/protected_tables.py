@@ -6,15 +6,20 @@ What these rules allow is the administrator's decision.
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
+from typing import NamedTuple
 
-from tulle.host.firewall.foreign_chains import Rule, number_of, parse_rule, value_of
-from tulle.host.firewall.nfnetlink import GETTABLE, NAME, NftSocket, key_of, text_of
+from tulle.host.firewall.foreign_chains import Rule, number_of, parse_rule, read_rules, value_of
+from tulle.host.firewall.nfnetlink import GETTABLE, NAME, RULE_CHAIN, NftSocket, key_of, text_of
 from tulle.host.netlink.notifications import attributes
 
 _FLAGS, _HAS_OWNER = 2, 2
 """An attribute of a table, and a bit in it."""
 _INTERFACE_NAMES = frozenset({6, 7, 17, 18})
 """Keys of ``meta``."""
+_L4_PROTOCOL, _TRACKED_PORT = 16, 12
+"""The keys of ``meta l4proto`` and ``ct proto-dst``."""
+_PROTOCOLS = {b"\x06": "tcp", b"\x11": "udp"}
 _DESTINATION_PORT = 2, 2, 2
 """Header, offset and length."""
 _EQUAL, _AT_MOST, _AT_LEAST = 0, 3, 5
@@ -22,18 +27,28 @@ _ELEMENT_FLAGS = 3
 """The attribute that marks the end of an interval in a set."""
 
 
+class PortRule(NamedTuple):
+    """A rule that matches destination ports. ``protocol``: "tcp", "udp", "other", or "" for several."""
+
+    chain: str
+    protocol: str
+    ports: tuple[range, ...]
+
+    def matches(self, port: int, protocol: str) -> bool:
+        return self.protocol in ("", protocol) and any(port in span for span in self.ports)
+
+
 @dataclass(frozen=True, slots=True)
 class ProtectedTable:
-    """The interfaces that the rules of a table match, and the destination ports of each rule that has any."""
+    """The interfaces that the rules of a table match, and its rules for destination ports."""
 
     interfaces: frozenset[str]
-    ports: tuple[tuple[range, ...], ...]
+    ports: tuple[PortRule, ...]
     rules: tuple[bytes, ...]
     """The handles of all rules, which change with them."""
 
-    def rules_for(self, *ports: int) -> int:
-        """How many rules match one of these destination ports."""
-        return sum(any(port in span for span in spans for port in ports) for spans in self.ports)
+    def has_rule_for(self, port: int, protocol: str) -> bool:
+        return any(rule.matches(port, protocol) for rule in self.ports)
 
 
 def read_all() -> dict[tuple[int, str], ProtectedTable]:
@@ -48,21 +63,34 @@ def read_all() -> dict[tuple[int, str], ProtectedTable]:
         return {(family, name): _read(kernel, family, name) for family, name in names}
 
 
+def ports_of_chain(family: int, table: str, chain: str) -> list[range] | None:
+    """The destination ports that a chain matches; None if it has no rules. Blocking. Raises OSError."""
+    with NftSocket() as kernel:
+        rules = read_rules(kernel, family, table, chain)
+        members = partial(kernel.members, family, table)
+        return [span for rule in rules for span in _ports(rule, members)] if rules else None
+
+
 def _read(kernel: NftSocket, family: int, name: str) -> ProtectedTable:
     def members(set_name: str) -> list[bytes]:
         return kernel.members(family, name, set_name)
 
-    rules = [parse_rule(body) for body in kernel.rules(family, name)]
-    ports = (tuple(_ports(rule, members)) for rule in rules)
+    bodies = kernel.rules(family, name)
+    rules = [parse_rule(body) for body in bodies]
+    port_rules = (
+        PortRule(text_of(body[RULE_CHAIN]), _protocol(rule), ports)
+        for body, rule in zip(bodies, rules, strict=True)
+        if (ports := tuple(_ports(rule, members)))
+    )
     return ProtectedTable(
         frozenset(interface for rule in rules for interface in _interfaces(rule, members)),
-        tuple(filter(None, ports)),
+        tuple(port_rules),
         tuple(rule.handle for rule in rules),
     )
 
 
 def _comparisons(rule: Rule, subject: str) -> Iterator[tuple[str, dict[int, bytes]]]:
-    """The kind and the attributes of each expression that compares an "interface" or a "port"."""
+    """The kind and the attributes of each expression that compares an "interface", "protocol" or "port"."""
     loaded = ""
     for kind, data in rule.expressions:
         found = dict(attributes(data))
@@ -72,8 +100,19 @@ def _comparisons(rule: Rule, subject: str) -> Iterator[tuple[str, dict[int, byte
                 yield kind, found
         elif kind == "meta" and place[0] in _INTERFACE_NAMES:
             loaded = "interface"
+        elif (kind, place[0]) == ("meta", _L4_PROTOCOL):
+            loaded = "protocol"
+        elif (kind, place[0]) == ("ct", _TRACKED_PORT):
+            loaded = "port"
         else:
             loaded = "port" if (kind, place) == ("payload", _DESTINATION_PORT) else ""
+
+
+def _protocol(rule: Rule) -> str:
+    for kind, found in _comparisons(rule, "protocol"):
+        if kind == "cmp" and number_of(found[2]) == _EQUAL:
+            return _PROTOCOLS.get(value_of(found[3]), "other")
+    return ""
 
 
 def _interfaces(rule: Rule, members: Callable[[str], list[bytes]]) -> Iterator[str]:

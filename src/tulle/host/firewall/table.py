@@ -14,7 +14,14 @@ from ipaddress import ip_address
 from typing import Any
 
 from tulle.errors import UserError
-from tulle.host.firewall import firewalld, foreign_chains, legacy_iptables, nft, protected_tables
+from tulle.host.firewall import (
+    firewalld,
+    firewalld_api,
+    foreign_chains,
+    legacy_iptables,
+    nft,
+    protected_tables,
+)
 from tulle.host.firewall import ruleset as rules
 from tulle.host.firewall import vpn as clients
 from tulle.host.firewall.accepted_traffic import AcceptedTraffic
@@ -31,6 +38,7 @@ from tulle.host.firewall.ruleset import OWN_TABLE, PEERS, Exposed, FirewallConfi
 from tulle.host.netlink import sysctl
 from tulle.host.netlink.notifications import IPV6_ROUTES, ROUTES, ROUTING, Notifications
 from tulle.host.reconcile.reconciler import Difference
+from tulle.problems import Code, Problem
 
 log = logging.getLogger(__name__)
 
@@ -56,6 +64,11 @@ class Firewall:
         """The generation of the kernel's tables at the last comparison without differences."""
         self._firewalld: tuple[ProtectedTable, firewalld.Settings] | None = None
         """firewalld's table when its settings were last read, and these settings."""
+        self._firewalld_runs = False
+        self.strict_forward_ports: list[range] | None = None
+        """See ``firewalld.strict_forward_ports``."""
+        self._accepting: set[str | legacy_iptables.ChainName] = set()
+        """The foreign chains that have had tulle's rules. Adding them to another chain is no repair."""
         self._blocking: list[str] = []
         self.blocked_by: Sequence[str] = ()
         """The chains that drop all packets between containers, including legacy iptables chains."""
@@ -69,6 +82,8 @@ class Firewall:
         async with self._lock:
             with _explained():
                 self._peers, routed = await asyncio.to_thread(self._read_sets)
+                self._accepting.update(await asyncio.to_thread(foreign_chains.with_own_rules))
+                self._accepting.update(await legacy_iptables.differing_chains(None))
             has_clients = await asyncio.to_thread(nft.exists, clients.TABLE)
             self._wanted = Wanted(tuple(exposed), routed, publishes=publishes, has_clients=has_clients)
             await self._load()
@@ -161,6 +176,23 @@ class Firewall:
             found = await asyncio.to_thread(foreign_chains.default_denies)
             return found + await asyncio.to_thread(legacy_iptables.default_denies)
 
+    def problems(self) -> list[Problem]:
+        """What only an administrator can permit."""
+        if self._firewalld is None or not self._firewalld_runs or not self._wanted.exposed:
+            return []
+        settings = self._firewalld[1]
+        if not (zone := firewalld.rejects_forwarding(settings, self.config.bridge)):
+            return []
+        policy = "firewall-cmd --permanent --policy=to-containers"
+        problem = Problem(
+            Code.FORWARDING_BLOCKED,
+            "firewalld forwards no connections from other machines to the exposed container subnet",
+            "run `firewall-cmd --permanent --new-policy=to-containers`,"
+            f" `{policy} --add-ingress-zone={settings.default} --add-egress-zone={zone}`,"
+            f" `{policy} --set-target=ACCEPT` (or REJECT, to keep it so) and `firewall-cmd --reload`",
+        )
+        return [problem]
+
     async def differences(self, complete: bool) -> list[Difference]:
         """See ``reconcile.reconciler.Part``."""
         return [*await self._own_differences(complete), *await self._blocked()]
@@ -199,9 +231,11 @@ class Firewall:
                     return await self._missing_in_legacy()
                 self._blocking = await asyncio.to_thread(foreign_chains.blocking, self._bridged)
                 wrong = await asyncio.to_thread(self._table.difference)
+                is_intact = not wrong  # then it only follows a change of the host, which is no repair
                 if not wrong and self._routes_changed:
                     self._routes_changed = False
                     wrong = "" if await self._uplinks() == self._wanted.uplinks else "named other bridges"
+                self.strict_forward_ports = await asyncio.to_thread(firewalld.strict_forward_ports)
                 protected = await asyncio.to_thread(protected_tables.read_all)
                 in_firewalld = await self._missing_in_firewalld(protected.get(firewalld.TABLE))
                 missing = [
@@ -212,7 +246,7 @@ class Firewall:
                 unmarked = any(chain.hook == "output" and chain.drops for chain, _ in missing)
                 if not wrong and unmarked and not self._wanted.drops_output:
                     wrong = "did not mark what an output chain drops"
-                table = Difference(_KIND, str(self._table), wrong, self._restore)
+                table = Difference(_KIND, str(self._table), wrong, self._restore, is_intact)
                 found = [*([table] if wrong else []), *(rule for _, rule in missing), *in_firewalld]
                 self._compared = b"" if found else generation
                 return [*found, *await self._missing_in_legacy()]
@@ -239,27 +273,29 @@ class Firewall:
         for chain, changes in await asyncio.to_thread(foreign_chains.needed, accepted):
             what = f"the rule for tulle in the {chain.hook} chain {chain}"
             restore = partial(self._accept_in, chain, changes)
-            expected = chain.changes_often or chain.is_reordered_by_docker(accepted)
+            is_new = str(chain) not in self._accepting
+            expected = is_new or chain.changes_often or chain.is_reordered_by_docker(accepted)
             missing.append((chain, Difference(_KIND, what, "was missing", restore, expected)))
         return missing
 
     async def _missing_in_legacy(self) -> list[Difference]:
-        tables = await legacy_iptables.differing_tables(self._accepted())
+        chains = await legacy_iptables.differing_chains(self._accepted())
         what = "the rule for tulle in the chains of iptables-legacy"
-        expected = tables == {"raw"}  # see Chain.changes_often
-        if "filter" in tables:
+        expected = True  # for the table raw, see Chain.changes_often
+        if any(chain.table == "filter" and chain in self._accepting for chain in chains):
             expected = await asyncio.to_thread(legacy_iptables.is_reordered_by_docker, self._accepted())
-        return [Difference(_KIND, what, "was missing", self._restore, expected)] if tables else []
+        return [Difference(_KIND, what, "was missing", self._restore, expected)] if chains else []
 
     async def _missing_in_firewalld(self, table: ProtectedTable | None) -> list[Difference]:
         """What the firewalld of a protected table lacks. If it is unreachable, its chains are reported."""
+        self._firewalld_runs = table is not None
         if table is None:
             if await asyncio.to_thread(nft.exists, "firewalld"):  # it runs with NftablesTableOwner=no now
                 self._firewalld = None
             return []
         if self._firewalld is None or self._firewalld[0] != table:
             try:
-                self._firewalld = table, await asyncio.to_thread(firewalld.read_settings)
+                self._firewalld = table, await asyncio.to_thread(firewalld_api.read_settings)
             except UserError as error:
                 log.debug("%s", error)
                 self._firewalld = None
@@ -270,7 +306,7 @@ class Firewall:
 
         async def apply() -> None:
             self._firewalld = None
-            await asyncio.to_thread(firewalld.apply, changes)
+            await asyncio.to_thread(firewalld_api.apply, changes)
 
         async def refuse() -> None:
             raise UserError(
@@ -289,7 +325,7 @@ class Firewall:
             return True
         if table is None:
             return False
-        has_ports = chain.hook in ("prerouting", "forward") or table.rules_for(self.config.port) > 0
+        has_ports = chain.hook in ("prerouting", "forward") or table.has_rule_for(self.config.port, "tcp")
         return has_ports and self.config.bridge in table.interfaces
 
     @property
@@ -306,6 +342,7 @@ class Firewall:
     async def _accept_in(self, chain: Chain, changes: Sequence[Message]) -> None:
         try:
             await asyncio.to_thread(nft.send, changes)
+            self._accepting.add(str(chain))
         except PermissionError:
             raise UserError(
                 f"only the process that made this table may change it; {self._command_for(chain)}"
@@ -341,8 +378,9 @@ class Firewall:
             for _, missing in await self._missing_accepts():  # first, so that no packet is dropped meanwhile
                 with suppress(UserError):  # the reconciler reports it
                     await missing.restore()
-            if await legacy_iptables.differs(self._accepted()):
+            if chains := await legacy_iptables.differing_chains(self._accepted()):
                 await legacy_iptables.accept(self._accepted())
+                self._accepting.update(chains)
             await asyncio.to_thread(
                 self._table.write, rules.whole_table(self.config, self._peers, self._wanted)
             )
@@ -361,9 +399,9 @@ class Firewall:
 def _leave_firewalld(bridge: str) -> None:
     if firewalld.TABLE in protected_tables.read_all():
         try:
-            firewalld.remove(bridge)
+            firewalld_api.remove(bridge)
         except UserError as error:
-            log.warning("%s; any rules of tulle stay there until its next restart", error)
+            log.warning("%s; `firewall-cmd --list-all-zones` shows whether tulle's rules remain", error)
 
 
 def _generation() -> bytes:

@@ -17,8 +17,7 @@ _ACCEPT, _ALWAYS_ACCEPT = "1", "2"
 
 def turn_on() -> None:
     """Forward packets. Raises UserError if a setting cannot be changed."""
-    names = [path.name for path in _INTERFACES.iterdir() if path.name != "all"]
-    hosts = [name for name in names if sysctl.read(f"ipv6/conf/{name}/forwarding") == "0"]
+    hosts = [name for name in _names() if sysctl.read(f"ipv6/conf/{name}/forwarding") == "0"]
     accepting = [
         setting for name in hosts if sysctl.read(setting := f"ipv6/conf/{name}/accept_ra") == _ACCEPT
     ]
@@ -26,3 +25,14 @@ def turn_on() -> None:
     sysctl.write({SETTING: "1"})
     sysctl.write({f"ipv6/conf/{name}/forwarding": "0" for name in hosts})
     sysctl.write(dict.fromkeys(accepting, _ACCEPT))
+
+
+def is_only_ours() -> bool:
+    """Whether the settings are as ``turn_on`` leaves them. Any other write makes all interfaces forward."""
+    return sysctl.read(SETTING) == "1" and all(
+        sysctl.read(f"ipv6/conf/{name}/forwarding") != "1" for name in _names()
+    )
+
+
+def _names() -> list[str]:
+    return [path.name for path in _INTERFACES.iterdir() if path.name != "all"]
