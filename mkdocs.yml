@@ -47,6 +47,7 @@ nav:
   - Operate:
       - Production checklist: production.md
       - Hosts and upgrades: operations.md
+      - The host and its firewall: host.md
       - Failover and draining: failover.md
       - Security: security.md
       - Monitoring: metrics.md
