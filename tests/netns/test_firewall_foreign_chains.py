@@ -326,3 +326,21 @@ def test_dockers_start_causes_no_repairs(host: Namespace, run: Run, program: str
         await firewall.stop()
 
     run(scenario())
+
+
+def test_a_chain_may_change_between_the_comparison_and_the_repair(host: Namespace, run: Run) -> None:
+    def iptables(*commands: str) -> None:
+        for command in commands:
+            host.run("iptables-nft", *command.split())
+
+    async def scenario() -> None:
+        firewall = Firewall(CONFIG)
+        await firewall.start()
+        iptables("-P FORWARD DROP", "-N DOCKER-USER", "-I FORWARD -j DOCKER-USER")
+        (missing,) = await firewall.differences(complete=True)
+        iptables("-D FORWARD -j DOCKER-USER", "-I FORWARD -j DOCKER-USER")  # as for each new network
+        await missing.restore()
+        assert "within tulle" in host.run("iptables-nft", "-S", "FORWARD", "2").stdout
+        await firewall.stop()
+
+    run(scenario())

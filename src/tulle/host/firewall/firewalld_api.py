@@ -7,7 +7,8 @@ from contextlib import contextmanager
 from typing import Any
 
 from tulle.errors import UserError
-from tulle.host.firewall.firewalld import OWN_RULE, TRUSTED, Change, Settings, Zone, own_rules
+from tulle.host.firewall import protected_tables
+from tulle.host.firewall.firewalld import OWN_RULE, TABLE, TRUSTED, Change, Settings, Zone, own_rules
 from tulle.host.firewall.other_bridges import local_bridges
 
 log = logging.getLogger(__name__)
@@ -83,13 +84,30 @@ def apply(changes: Iterable[Change]) -> None:
             log.info("firewalld, zone %s: %s %s", zone, method, value)
 
 
-def remove(bridge: str) -> None:
-    """Remove tulle's interfaces and rich rules, also the copies that `--runtime-to-permanent` has made."""
+def remove(bridge: str, keep_runtime: bool = False) -> None:
+    """Remove tulle's interfaces and rich rules, also the copies that `--runtime-to-permanent` has made.
+
+    An unreachable firewalld is only logged. Raises OSError.
+    """
+    if TABLE not in protected_tables.read_all():
+        return
     interfaces = {bridge, f"{bridge}-wg"}
+    try:
+        if not keep_runtime:
+            _remove_runtime(interfaces)
+        _remove_permanent(interfaces)
+    except UserError as error:
+        log.warning("%s; `firewall-cmd --list-all-zones` shows whether tulle's rules remain", error)
+
+
+def _remove_runtime(interfaces: set[str]) -> None:
     settings = read_settings()
     trusted = interfaces.intersection(settings.zones.get(TRUSTED, Zone()).interfaces)
     apply(Change("removeInterface", TRUSTED, name) for name in trusted)
     apply(Change("removeRichRule", *rule) for rule in own_rules(settings))
+
+
+def _remove_permanent(interfaces: set[str]) -> None:
     with _connect() as client:
         config = f"{_ROOT}/config"
         for zone in client.call("config.listZones", path=config):

@@ -62,6 +62,7 @@ _VERDICTS = {
     -4: default_verdict.GOTO,
     -5: default_verdict.RETURN,
 }
+_MAX_RETRIES = 5
 _HOOK_NUMBER = 1
 DROP = 0
 """The number of this verdict."""
@@ -233,6 +234,23 @@ def needed(accepted: AcceptedTraffic, remove: bool = False) -> list[tuple[Chain,
         if changes := chain.changes(wanted, accepted.bridge):
             found.append((chain, changes))
     return found
+
+
+def apply(chain: Chain, changes: Sequence[Message], accepted: AcceptedTraffic, remove: bool = False) -> None:
+    """Send one result of ``needed``. Blocking. Raises OSError.
+
+    The requests refer to other rules, which their owner may just have replaced. Then the chain is read again.
+    """
+    for _ in range(_MAX_RETRIES):
+        try:
+            nft.send(changes)
+            return
+        except FileNotFoundError:
+            current = {str(found): requests for found, requests in needed(accepted, remove)}
+            if str(chain) not in current:
+                return
+            changes = current[str(chain)]
+    nft.send(changes)
 
 
 def _foreign_chains(bridged: Bridged | None = None) -> list[Chain]:

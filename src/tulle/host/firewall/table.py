@@ -101,11 +101,11 @@ class Firewall:
         async with self._lock:
             with _explained():
                 await asyncio.to_thread(self._table.remove)
-                for _, changes in await asyncio.to_thread(foreign_chains.needed, self._accepted(), True):
+                for chain, changes in await asyncio.to_thread(foreign_chains.needed, self._accepted(), True):
                     with suppress(PermissionError):
-                        await asyncio.to_thread(nft.send, changes)
+                        await asyncio.to_thread(foreign_chains.apply, chain, changes, self._accepted(), True)
                 await legacy_iptables.remove()
-                await asyncio.to_thread(_leave_firewalld, self.config.bridge)
+                await asyncio.to_thread(firewalld_api.remove, self.config.bridge)
                 await asyncio.to_thread(forget_other_bridges)
 
     async def set_peers(self, addresses: Collection[str]) -> None:
@@ -188,7 +188,7 @@ class Firewall:
             Code.FORWARDING_BLOCKED,
             "firewalld forwards no connections from other machines to the exposed container subnet",
             "run `firewall-cmd --permanent --new-policy=to-containers`,"
-            f" `{policy} --add-ingress-zone={settings.default} --add-egress-zone={zone}`,"
+            f" `{policy} --add-ingress-zone={settings.default}`, `{policy} --add-egress-zone={zone}`,"
             f" `{policy} --set-target=ACCEPT` (or REJECT, to keep it so) and `firewall-cmd --reload`",
         )
         return [problem]
@@ -341,7 +341,7 @@ class Firewall:
 
     async def _accept_in(self, chain: Chain, changes: Sequence[Message]) -> None:
         try:
-            await asyncio.to_thread(nft.send, changes)
+            await asyncio.to_thread(foreign_chains.apply, chain, changes, self._accepted())
             self._accepting.add(str(chain))
         except PermissionError:
             raise UserError(
@@ -394,14 +394,6 @@ class Firewall:
 
     def _route_changed(self) -> None:
         self._routes_changed = True
-
-
-def _leave_firewalld(bridge: str) -> None:
-    if firewalld.TABLE in protected_tables.read_all():
-        try:
-            firewalld_api.remove(bridge)
-        except UserError as error:
-            log.warning("%s; `firewall-cmd --list-all-zones` shows whether tulle's rules remain", error)
 
 
 def _generation() -> bytes:
