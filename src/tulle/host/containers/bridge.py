@@ -178,7 +178,12 @@ def describe(config: BridgeConfig, index: int = 0) -> list[KernelObject]:
     description: list[KernelObject] = [link, OwnEntry(config.name, config.mac), *settings]
     if config.resolver is not None:
         addresses = _both(config.resolver, has_ipv6(config.mtu))
-        description += [Address(config.name, ip_interface(own), netlink.SCOPE_LINK) for own in addresses]
+        # systemd resolves the host's name to all addresses that are not deprecated. The IPv6 address must
+        # remain the preferred source for packets to containers.
+        description += [
+            Address(config.name, ip_interface(own), netlink.SCOPE_LINK, deprecated=own.version == 4)
+            for own in addresses
+        ]
         if not config.has_pods:
             description += _routing(config.name, addresses)
     return description

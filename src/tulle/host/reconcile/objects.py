@@ -155,6 +155,7 @@ class Address(msgspec.Struct, frozen=True):
     address: netlink.Interface
     scope: int = netlink.SCOPE_GLOBAL
     label: str = ""
+    deprecated: bool = False
     kind: ClassVar[str] = "address"
 
     def __str__(self) -> str:
@@ -174,7 +175,8 @@ class Address(msgspec.Struct, frozen=True):
 
     def restore(self, rtnl: Rtnl) -> None:
         index = _index(self.link)
-        rtnl.send([netlink.add_address(index, self.address, scope=self.scope, label=self.label)])
+        addition = netlink.add_address(index, self.address, scope=self.scope, label=self.label)
+        rtnl.send([netlink.deprecated(addition) if self.deprecated else addition])
 
 
 class Route(msgspec.Struct, frozen=True):
