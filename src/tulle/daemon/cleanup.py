@@ -21,12 +21,14 @@ from tulle.host.containers.existing_veths import list_endpoints
 from tulle.host.containers.veth import VethConfig
 from tulle.host.containers.veths import Veths
 from tulle.host.dns import redirects
-from tulle.host.firewall import forwarding, host_access, ingress, source_routing
+from tulle.host.firewall import firewalld_api, forwarding, host_access, ingress, source_routing
 from tulle.host.firewall.pods import remove_policy_tables
 from tulle.host.firewall.resolver_port import ResolverPort
 from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.host.firewall.table import Firewall
 from tulle.host.host_key_file import FILE as HOST_KEY_FILE
+from tulle.host.netlink.links import list_links
+from tulle.host.netlink.requests import Rtnl
 from tulle.host.store import STATE_FILE, Store
 from tulle.host.vxlan.device import remove_device
 from tulle.host.wireguard.device import remove_wireguard
@@ -64,8 +66,12 @@ async def remove_unused(options: LaunchOptions) -> int:
     """
     if not _has_bridge(options.bridge):
         return 0
-    connected = len(await list_endpoints(options.bridge))
-    if not connected:
+    with Rtnl() as rtnl:  # Docker moves the interface of a disconnected container back to the host
+        in_containers = {link.name for link in list_links(rtnl, "veth") if link.peer_namespace is not None}
+    connected = sum(endpoint.veth in in_containers for endpoint in await list_endpoints(options.bridge))
+    if connected:
+        await asyncio.to_thread(firewalld_api.remove, options.bridge, keep_runtime=True)
+    else:
         with _locked_store(options):
             await remove_from_kernel(options)
     return connected
