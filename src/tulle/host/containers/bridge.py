@@ -221,6 +221,8 @@ def _routing_rules(bridge: str, resolver: IPv4Address | IPv6Address) -> RoutingR
             Rule(RESOLVER_TABLE, incoming=bridge, refused=True),
             Rule(RESOLVER_TABLE, source=resolver, destination=_LINK_LOCAL),
             Rule(RESOLVER_TABLE, source=resolver, destination=PREFIX),
+            # Never applies. After a downgrade, 0.8 would mistake a last rule with that source for its own.
+            Rule(RESOLVER_TABLE, destination=ip_network(resolver)),
         ]
     return RoutingRules(tuple(rules), RESOLVER_TABLE, resolver.version)
 
