@@ -29,6 +29,8 @@ class DefaultGateway:
     ) -> None:
         self._veths, self._addresses, self._networks, self._routed = veths, addresses, networks, routed
         self._is_needed = False
+        self._has_loopback_access = False
+        """Until tulle has set it up, its absence is not a change by another process."""
         routed.add_source(self._wanted)
         self.check = Check("the gateway of attached containers", self._route_networks)
 
@@ -44,6 +46,7 @@ class DefaultGateway:
         if endpoint.engine.routed:
             await self._route_networks()
             await asyncio.to_thread(restore, loopback_access(self._veths.bridge))
+            self._has_loopback_access = True
         elif _is_attached_with_route(endpoint):
             try:
                 await self._route_networks()
@@ -53,13 +56,14 @@ class DefaultGateway:
     async def take_over(self, was_gateway: bool) -> None:
         """Remain the gateway of containers that a previous daemon connected."""
         ours = [endpoint for endpoint in self._veths.endpoints if not endpoint.engine.moves_interface]
+        self._has_loopback_access = any(endpoint.engine.routed for endpoint in self._veths.endpoints)
         if any(endpoint.engine.routed or (was_gateway and endpoint.ipv6) for endpoint in ours):
             await self._route_networks()
 
     def describe(self) -> list[KernelObject]:
         """What the reconciler restores."""
         there = any(endpoint.engine.routed for endpoint in self._veths.endpoints)
-        return loopback_access(self._veths.bridge) if there else []
+        return loopback_access(self._veths.bridge) if there and self._has_loopback_access else []
 
     async def _route_networks(self) -> None:
         self._is_needed = True
