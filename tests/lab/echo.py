@@ -21,14 +21,16 @@ Attempt = tuple[Namespace, object, int, int]
 """Client, address, port, and TCP or UDP."""
 
 
-def background(work: Callable[..., object], *arguments: object) -> None:
+def background(work: Callable[..., object], *arguments: object) -> threading.Thread:
     """The work ends when its socket is closed."""
 
     def until_closed() -> None:
         with contextlib.suppress(OSError):
             work(*arguments)
 
-    threading.Thread(target=until_closed, daemon=True).start()
+    thread = threading.Thread(target=until_closed, daemon=True)
+    thread.start()
+    return thread
 
 
 def socket_for(place: Namespace, address: object, kind: int) -> socket.socket:
@@ -64,11 +66,21 @@ def serve(cleanup: contextlib.ExitStack, place: Namespace, port: int, address: s
     def reply(server: socket.socket) -> None:
         while True:
             data, client = server.recvfrom(65536)
+            if client is None:  # the socket was shut down
+                return
             with contextlib.suppress(OSError):  # the client is unreachable
                 server.sendto(greeting(client).ljust(len(data)), client)
 
-    background(accept, cleanup.enter_context(listen(place, TCP, port, address)))
-    background(reply, cleanup.enter_context(listen(place, UDP, port, address)))
+    for work, kind in ((accept, TCP), (reply, UDP)):
+        server = cleanup.enter_context(listen(place, kind, port, address))
+        cleanup.callback(_stop, server, background(work, server))
+
+
+def _stop(server: socket.socket, thread: threading.Thread) -> None:
+    """Closing does not wake the thread, which could then read from a later socket with the same number."""
+    with contextlib.suppress(OSError):  # UDP is not connected, but wakes up all the same
+        server.shutdown(socket.SHUT_RDWR)
+    thread.join(10)
 
 
 def ask(client: Namespace, address: object, port: int, kind: int = TCP, size: int = 1) -> list[str]:
