@@ -38,6 +38,7 @@ nav:
       - Docker: docker.md
       - Podman and CNI: podman.md
       - Kubernetes: kubernetes.md
+      - Migrate from flannel: flannel.md
       - Networks and IPAM: networks.md
       - DNS and service discovery: dns.md
       - Published ports (ingress): published-ports.md

@@ -22,6 +22,7 @@ from bench.kubernetes import api_server
 from bench.kubernetes.api_server import FIRST_ADDRESS, PODS, POLICIES, Json
 from tulle.features.kubernetes.client import Client
 from tulle.features.kubernetes.policies import Policies
+from tulle.host.firewall.pods_policy import KernelSupport
 from tulle.resources.network_policy.pod_index import Sandbox
 
 ROUNDS = 30
@@ -40,7 +41,7 @@ class _Node:
             for number, app, node in api_server.placements()
             if node == 0
         }
-        self.policies = Policies(client, "n0", self._sandboxes.copy)
+        self.policies = Policies(client, "n0", self._sandboxes.copy, "tulle", KernelSupport())
         self.durations: dict[str, list[float]] = defaultdict(list)
         self.loop_delays: dict[str, float] = defaultdict(float)
 

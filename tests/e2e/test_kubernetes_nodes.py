@@ -200,3 +200,24 @@ def test_a_node_with_a_full_disk_is_not_ready(lab: Lab) -> None:
         node.run("rm", node.state / "filler")
         wait_until(node.passes_readiness_probe)
         node.pod("web")
+
+
+def test_a_guessed_range_is_reported_until_kube_proxy_tells_the_real_one(lab: Lab) -> None:
+    class HelmNode(SmallNode):
+        def environment(self) -> dict[str, str]:
+            return super().environment() | {"INSTALLED_WITH": "helm"}
+
+    with ApiServer(lab) as api:
+        node = lab.host("n1", kind=HelmNode)
+        node.register(api)
+        api.put(("nodes", "", "n1"), spec={"podCIDRs": ["10.42.0.0/24"]})
+        node.begin_as_node()
+        node.wait_ready()
+        wait_until(node.passes_readiness_probe, 60)
+        assert "10.42.0.0/16 is a guess" in warnings(node)
+        assert "the Helm value podRange" in warnings(node)
+
+        proxy = {"command": ["kube-proxy"], "args": ["--cluster-cidr=10.42.0.0/20"]}
+        api.put(("pods", "kube-system", "kube-proxy-n1"), spec={"hostNetwork": True, "containers": [proxy]})
+        patch_registry(api, {"new-range": "10.42.0.0/16"})  # has the ranges read again now
+        wait_until(lambda: "but the cluster's is 10.42.0.0/20" in warnings(node), 60)

@@ -8,6 +8,7 @@ import re
 import socket
 import struct
 from collections.abc import Generator
+from contextlib import ExitStack, suppress
 from ipaddress import IPv4Address
 from itertools import count
 
@@ -15,6 +16,7 @@ import pytest
 
 from e2e.test_released_version import released_host
 from lab import Container, Host, Lab, receive_all, wait_until
+from lab.echo import serve
 from lab.host import tulle_program
 from lab.reach import ANSWERED, RESET, SILENT, Echo, attempt, is_allowed
 from tulle.host.bpf import hook_order
@@ -332,3 +334,28 @@ def test_a_host_that_enforces_no_rules_is_named(lab: Lab) -> None:
         assert db.pings(guest_address)
         assert attempt(guest, address, 80) != ANSWERED
     assert re.search(f"Rules: not enforced on .*{old.short}", one.view("status"))
+
+
+def test_a_container_does_not_inherit_allowed_flows_with_its_address(lab: Lab) -> None:
+    (host,) = hosts = lab.cluster(1)
+    place = Place(hosts, shared=True)
+    (server, address), (friend, former) = (
+        place.start(host, "db", "--allow", "friend"),
+        place.start(host, "friend"),
+    )
+
+    def is_answered(box: Container) -> bool:
+        with box.socket() as client, suppress(TimeoutError):
+            client.settimeout(1)
+            client.bind(("", 5060))
+            client.sendto(b"x", (str(address), 5060))
+            return bool(client.recv(100))
+        return False
+
+    with ExitStack() as cleanup:
+        serve(cleanup, server, 5060)
+        wait_until(lambda: is_answered(friend))
+        host.tulle("container", "detach", f"netns:{friend.name}")
+        successor, reused = place.start(host, "successor", f"{former}/12")
+        assert reused == former
+        wait_until(lambda: not is_answered(successor))

@@ -43,6 +43,7 @@ def test_the_chart_is_valid_and_has_the_version_of_tulle() -> None:
 def test_the_manifest_equals_the_chart(registry: str, repository: str) -> None:
     run([ROOT / "scripts/kubernetes-manifest", registry])
     manifest = objects_in((ROOT / "build/tulle.yaml").read_text())
+    pod_of(manifest)["spec"]["containers"][0]["env"].append({"name": "INSTALLED_WITH", "value": "helm"})
     assert manifest == render(image={"repository": repository})
     assert pod_of(manifest)["metadata"]["labels"]["app.kubernetes.io/version"] == VERSION
 
@@ -70,7 +71,11 @@ def test_values_become_options_of_the_daemon() -> None:
     )
     (container,) = pod_of(objects)["spec"]["containers"]
     options = parse_options(
-        {entry["name"].removeprefix("TULLE_").lower(): entry.get("value") for entry in container["env"]}
+        {
+            entry["name"].removeprefix("TULLE_").lower(): entry.get("value")
+            for entry in container["env"]
+            if entry["name"].startswith("TULLE_")
+        }
     )
     assert (str(options.ipalloc_range), options.mtu, options.log_level) == ("10.8.0.0/16", 8916, "debug")
     assert options.ip_families == "ipv4,ipv6"

@@ -84,8 +84,7 @@ def migrate(cluster: Cluster, manifest: str, cleanup: contextlib.ExitStack) -> N
     prepare, install, drain, resume, finish = shell_blocks("From Weave Net")
     pods = [start_server(cluster, cleanup, f"old-{node.short}", node) for node in cluster.nodes]
     check_pods(pods)
-    (cluster.directory / "build").mkdir(exist_ok=True)
-    (cluster.directory / "build/tulle.yaml").write_text(manifest)
+    (cluster.directory / "tulle.yaml").write_text(manifest)
     cluster.shell(prepare)
     cluster.shell(install)
     for node in cluster.nodes[::-1]:  # the control plane comes last

@@ -47,9 +47,10 @@ class CurrentNode(Node):
 
 class K3sLikeCluster(Cluster):
     """k3s is in no package. With ``--flannel-backend=none``, it has the usual CNI directories, podCIDRs, and
-    no ConfigMap with its ranges. Here containerd also keeps namespaces below its state directory."""
+    no ConfigMap with its ranges. Here the pod range is smaller than the default, so that a guess fails, and
+    containerd keeps namespaces below its state directory."""
 
-    pod_ranges, service_ranges, dns = ("10.42.0.0/16",), ("10.43.0.0/16",), "10.43.0.10"
+    pod_ranges, service_ranges, dns = ("10.42.0.0/20",), ("10.43.0.0/16",), "10.43.0.10"
     controller_flags = ("--allocate-node-cidrs", f"--cluster-cidr={pod_ranges[0]}")
     node_kind = CurrentNode
     containerd = containerd_configuration(

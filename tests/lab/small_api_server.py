@@ -62,11 +62,12 @@ class ApiServer(ThreadingHTTPServer):
         self.end_watches()
         super().server_close()
 
-    def put(self, key: Key, **fields: Any) -> Any:
+    def put(self, key: Key, labels: dict[str, str] | None = None, **fields: Any) -> Any:
         """Create an object with the label ``name``, or replace some of its fields."""
         _, namespace, name = key
         with self.changed:
-            metadata = {"name": name, "namespace": namespace, "uid": "-".join(key), "labels": {"name": name}}
+            metadata = {"name": name, "namespace": namespace, "uid": "-".join(key)}
+            metadata["labels"] = {"name": name, **(labels or {})}
             metadata["resourceVersion"] = str(len(self.history) + 1)
             changed = dict(self.history).get(key, {}) | fields | {"metadata": metadata}
             self.history.append((key, changed))
@@ -160,6 +161,7 @@ class SmallNode(PluginHost):
     def register(self, api: ApiServer) -> None:
         self.api, account = api, self.private("/run/secrets") / "kubernetes.io/serviceaccount"
         self.account = account
+        self._calls: dict[str, list[tuple[Any, dict[str, str]]]] = {}
         account.mkdir(parents=True)
         for name, text in {
             "token": "lab",
@@ -175,10 +177,19 @@ class SmallNode(PluginHost):
         self.begin_launch("--kubernetes", "--no-pm-qos", "--status-addr", "127.0.0.1:6782", *arguments)
 
     def passes_readiness_probe(self) -> bool:
+        return " 200 " in self.status_page("/ready").partition("\n")[0]
+
+    def status_page(self, path: str) -> str:
+        """With the head of the response."""
         with self.socket(kind=socket.SOCK_STREAM) as probe:
             probe.connect(("127.0.0.1", 6782))
-            probe.sendall(b"GET /ready HTTP/1.0\r\nHost: 127.0.0.1:6782\r\n\r\n")
-            return b" 200 " in probe.recv(100)
+            probe.sendall(f"GET {path} HTTP/1.0\r\nHost: 127.0.0.1:6782\r\n\r\n".encode())
+            with probe.makefile() as response:
+                return response.read()
+
+    def first_network(self) -> Any:
+        """The network that a runtime would use."""
+        return json.loads(min(self.private("/etc/cni").glob("net.d/*.conflist")).read_text())
 
     def pod(self, name: str, is_reported: bool = True, **capabilities: Any) -> tuple[Container, str]:
         """A sandbox and its IPv4 address. The chain of the node's network is called with ``capabilities``."""
@@ -186,24 +197,32 @@ class SmallNode(PluginHost):
         uid = self.api.put(key, spec={"nodeName": self.short}, status={"phase": "Pending"})["metadata"]["uid"]
         variables = {"CONTAINERID": secrets.token_hex(32), "NETNS": str(sandbox.path), "IFNAME": "eth0"}
         variables["ARGS"] = f"IgnoreUnknown=1;K8S_POD_NAMESPACE=default;K8S_POD_NAME={name};K8S_POD_UID={uid}"
-        network, result = self.network(), None
+        network, result = self.first_network(), None
         for plugin in network.pop("plugins"):
-            passed = {what: value for what, value in capabilities.items() if what in plugin["capabilities"]}
+            passed = {
+                what: value for what, value in capabilities.items() if what in plugin.get("capabilities", ())
+            }
             call = network | plugin | {"runtimeConfig": passed} | ({"prevResult": result} if result else {})
             result = self.cni("ADD", call, f"/usr/lib/cni/{plugin['type']}", **variables)
+            self._calls.setdefault(name, []).append((call, variables))
         assert result is not None
         addresses = [entry["address"].partition("/")[0] for entry in result["ips"]]
         if is_reported:  # kubelet does that after the postStart hooks
             self.api.put(key, status={"phase": "Running", "podIPs": [{"ip": ip} for ip in addresses]})
         return sandbox, addresses[0]
 
+    def delete_pod(self, name: str) -> None:
+        for call, variables in reversed(self._calls.pop(name)):
+            self.cni("DEL", call, f"/usr/lib/cni/{call['type']}", **variables)
+        self.api.put(("pods", "default", name), status={"phase": "Succeeded"})
 
-def start_nodes(lab: Lab, api: ApiServer, count: int) -> list[SmallNode]:
+
+def start_nodes(lab: Lab, api: ApiServer, count: int, *arguments: str) -> list[SmallNode]:
     nodes = [lab.host(f"n{number + 1}", kind=SmallNode) for number in range(count)]
     for node in nodes:
         node.register(api)
     for node in nodes:
-        node.begin_as_node()
+        node.begin_as_node(*arguments)
     for node in nodes:
         node.wait_ready()
         wait_until(node.passes_readiness_probe, 60, f"{node.short} is ready")

@@ -26,12 +26,21 @@ from tulle.resources.policy import NOBODY, parse_rules
 )
 @click.option("--remove", is_flag=True, help="Remove these rules.")
 @click.option("--reset", is_flag=True, help="Go back to the rules of its label, or to none.")
+@click.option(
+    "-n", "--namespace", metavar="NAME", help="Only connections from or to this Kubernetes namespace."
+)
 @click.argument("container", required=False, shell_complete=complete_containers)
 @click.argument("rules", nargs=-1, metavar="[RULE...]")
 @json_option()
 @pass_session
 def allow(
-    session: Session, remove: bool, reset: bool, container: str | None, rules: tuple[str, ...], as_json: bool
+    session: Session,
+    remove: bool,
+    reset: bool,
+    namespace: str | None,
+    container: str | None,
+    rules: tuple[str, ...],
+    as_json: bool,
 ) -> None:
     """Allow connections to a CONTAINER on this host. Once it has allow rules, all others are denied.
 
@@ -44,6 +53,8 @@ def allow(
         raise click.UsageError("--reset takes only a container, as in: tulle policy reset db")
     if remove and not rules:
         raise click.UsageError("name the rules to remove, as in: tulle policy rm db web:5432")
+    if namespace and (rules or reset):
+        raise click.UsageError("--namespace only filters the list, as in: tulle policy ls -n shop")
     if rules or reset:
         body = {"container": container, "reset": reset, "remove" if remove else "add": list(rules)}
         before = _policies(session) if as_json else {}
@@ -53,11 +64,15 @@ def allow(
             say_result(any(before.get(key) != policy for key, policy in changed.items()), response)
             return
     else:
-        response = session.client.get_json("rules", container=container or "")
+        filters = {"namespace": namespace} if namespace else {}
+        response = session.client.get_json("rules", container=container or "", **filters)
     if as_json:
         say_json(response)
         return
-    _show(response["containers"])
+    if "denied" in response:
+        _show_cluster_with_pods(response)
+    else:
+        _show(response["containers"])
     for listed in response["containers"]:
         if listed["fault"]:
             note(f"the rules of {listed['name']} on {listed['host']} {listed['fault']}")
@@ -111,6 +126,24 @@ def _show(containers: Sequence[Any]) -> None:
     if refused:
         say("\n")
         say_table([("REFUSED BY", "HOST", "FROM", "PORT", "PACKETS", "LAST"), *refused])
+
+
+def _show_cluster_with_pods(response: Any) -> None:
+    """Pods have no allow rules, but containers on hosts outside Kubernetes may."""
+    if containers := [listed for listed in response["containers"] if "/" not in listed["name"]]:
+        _show(containers)
+        say("\n")
+    rows = [
+        (
+            *(str(denied[key]) for key in ("source", "destination", "port", "direction", "packets")),
+            _ago(denied["seconds"]),
+            ", ".join(denied["policies"]) or "-",
+        )
+        for denied in response["denied"]
+    ]
+    say_table([("SOURCE", "DESTINATION", "PORT", "DENIED", "PACKETS", "LAST", "ISOLATED BY"), *rows])
+    if missing := response["missing_hosts"]:
+        note(f"the list lacks the denied connections of {', '.join(missing)}; see `tulle status` there")
 
 
 def _accepted(container: Any) -> str:

@@ -107,8 +107,10 @@ _POLICY = {
         "allow:allow",
         "List the allow rules on all hosts, and what they refused.",
         "db",
-        only=("container", "as_json"),
-        help="List the allow rules of all containers or of one CONTAINER, and what they refused recently.",
+        only=("container", "namespace", "as_json"),
+        help="List the allow rules of all containers or of one CONTAINER, and what they refused recently."
+        "\n\nOn a Kubernetes node, list the connections that network policies denied in the last 10 minutes,"
+        " on all nodes. CONTAINER is then NAMESPACE/POD.",
     ),
     "add": Entry(
         "allow:allow",

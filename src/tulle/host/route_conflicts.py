@@ -5,7 +5,7 @@ An overlap would make containers or the other network unreachable, so it is chec
 
 import asyncio
 import socket
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from typing import Any
 
@@ -58,9 +58,11 @@ async def check_range(allocation_range: IPv4Network, bridge: str, joins: bool = 
         raise UserError(f"{problem}; choose another range with --ipalloc-range, the same on all hosts", 409)
 
 
-async def hidden_part(allocation_range: IPv4Network, bridge: str) -> str | None:
+async def hidden_part(
+    allocation_range: IPv4Network, bridge: str, ignores: Callable[[str], bool] = lambda device: False
+) -> str | None:
     """The route of this host that would hide containers in this range, as a clause; None if there is none."""
-    routes = await asyncio.to_thread(host_routes)
+    routes = [route for route in await asyncio.to_thread(host_routes) if not ignores(route.device)]
     hiding = (route for route in routes if route.device != bridge and route.hides_part_of(allocation_range))
     return find_overlap(allocation_range, hiding)
 

@@ -375,6 +375,26 @@ class Code(Enum):
         "The container runtime does not call tulle's CNI plugin.",
         "Remove CNI configurations that come first, and set the chart's CNI directories to the runtime's.",
     )
+    KUBE_LEFTOVERS = (
+        Severity.WARNING,
+        "flannel, Calico or Weave Net has left interfaces, routes, rules or a CNI file on this node.",
+        "For flannel, label the Nodes `tulle/migration=cleanup`. Otherwise remove the CNI file and reboot.",
+    )
+    KUBE_MIGRATING = (
+        Severity.INFO,
+        "Nodes have the label `tulle/migration`, so tulle runs beside flannel.",
+        "Take the next step of the migration, which the message gives.",
+    )
+    KUBE_MIGRATION_BLOCKED = (
+        Severity.ERROR,
+        "A label or a `podCIDR` keeps tulle from running correctly beside flannel.",
+        "Correct what the message says before you move more nodes.",
+    )
+    KUBE_KERNEL_LIMITED = (
+        Severity.WARNING,
+        "The kernel lacks an optional part of nftables. Network policies are enforced without it.",
+        "Use a kernel with the option in the message, if you need what is missing.",
+    )
     KUBE_BANDWIDTH = (
         Severity.WARNING,
         "The CNI configuration keeps the pods' bandwidth annotations from working.",

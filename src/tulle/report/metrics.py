@@ -60,6 +60,7 @@ def metrics(report: Report) -> Iterator[Metric]:
     )
     yield from _container_traffic(report)
     yield _refused(report)
+    yield _denied(report)
     if report.ipam is not None:
         yield from _ipam(report, report.ipam)
     if report.dns is not None:
@@ -240,6 +241,17 @@ def _refused(report: Report) -> Metric:
             sums[container.container] += container.refused
     for ident, name in names.items():
         family.add_metric([ident, name], sums[ident])
+    return family
+
+
+def _denied(report: Report) -> Metric:
+    family = CounterMetricFamily(
+        "tulle_pod_denied_packets",
+        "Packets that network policies have dropped, by the namespace of the isolated pod.",
+        labels=["pod_namespace", "direction"],  # Prometheus sets `namespace` to the daemon's own
+    )
+    for denied in report.denied_packets:
+        family.add_metric([denied.namespace, denied.direction], denied.packets)
     return family
 
 

@@ -361,6 +361,14 @@ class NetworkTotals(Traffic, frozen=True, kw_only=True):
     network: str
 
 
+class DeniedPackets(_Shape, frozen=True, kw_only=True):
+    """What network policies have dropped for this node's isolated pods in one Kubernetes namespace."""
+
+    namespace: str
+    direction: str
+    packets: int
+
+
 class ContainerTotals(NetworkTotals, frozen=True, kw_only=True):
     """New: what one container has exchanged since the daemon started. ``name`` is never empty."""
 
@@ -466,6 +474,7 @@ class Report(_Shape, frozen=True, kw_only=True):
     bridge_mac: str = field(name="BridgeMAC", default="")
     network_traffic: list[NetworkTotals] = field(default_factory=list)
     container_traffic: list[ContainerTotals] = field(default_factory=list)
+    denied_packets: list[DeniedPackets] = field(default_factory=list)
     rule_notes: list[str] = field(default_factory=list)
     unapplied: list[UnappliedReport] = field(default_factory=list)
 

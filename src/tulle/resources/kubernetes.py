@@ -188,6 +188,21 @@ class Pod(Object, frozen=True):
         return [port.container_port for port in ports if port.name == name and port.protocol == protocol]
 
 
+class ContainerCommand(_Fields, frozen=True):
+    command: tuple[str, ...] = ()
+    args: tuple[str, ...] = ()
+
+
+class CommandsSpec(_Fields, frozen=True):
+    containers: tuple[ContainerCommand, ...] = ()
+
+
+class PodCommands(Object, frozen=True):
+    """A pod with its command lines, which are too large to keep for every ``Pod``."""
+
+    spec: CommandsSpec = CommandsSpec()
+
+
 class ServiceCidrSpec(_Fields, frozen=True):
     cidrs: tuple[str, ...] = ()
 

@@ -398,6 +398,18 @@ def network_policies(path: TracedPath) -> Iterator[Step]:
             yield end.step("ok", f"the NetworkPolicy {policies} allows {text}")
 
 
+def host_network_note(pod: str, node: str) -> Step:
+    """Why the trace of a pod is the trace of its node."""
+    return Step(
+        location=pod,
+        detail=f"on {node}",
+        status="note",
+        text=f"uses hostNetwork, so it has the addresses of {node}: no selector matches it, and no"
+        " policy isolates it",
+        advice=f"to allow it in a policy, use an ipBlock with the InternalIP of {node}",
+    )
+
+
 def ping(path: TracedPath) -> Iterator[Step]:
     """Whether the destination replies at all, or the source if the packets were sent from the destination."""
     answering = path.start if path.returned else path.end

@@ -34,6 +34,7 @@ spec:
             - {name: TULLE_KUBERNETES, value: "1"} # for the advice of commands in `kubectl exec`
             - {name: TULLE_STATUS_ADDR, value: "127.0.0.1:6782"}
             - {name: TULLE_METRICS_ADDR, value: "0.0.0.0:6781"}
+            - {name: INSTALLED_WITH, value: helm} # for the remedies in `tulle status`
             {{- with .Values.podRange }}
             - {name: TULLE_IPALLOC_RANGE, value: {{ quote . }}}
             {{- end }}

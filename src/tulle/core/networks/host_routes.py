@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection
 from contextlib import closing
 from functools import partial
 from ipaddress import IPv4Network
+from itertools import filterfalse
 
 from tulle.core.networks.advertiser import Advertiser
 from tulle.errors import UserError
@@ -48,6 +49,8 @@ class HostRoutes:
         self._routes: frozenset[IPv4Network] = frozenset()
         self.problem: str | None = None
         """A warning about a route of this host into the range of the containers."""
+        self.is_explained: Callable[[route_conflicts.HostRoute], bool] = lambda route: False
+        """Selects the routes that a feature expects or reports itself."""
 
     def reserve(self) -> None:
         """Reserve the subnets that are used on other hosts."""
@@ -78,7 +81,9 @@ class HostRoutes:
 
     async def _update(self, whole: IPv4Network) -> None:
         routes = await asyncio.to_thread(route_conflicts.host_routes)
-        self.problem = route_conflicts.describe_hidden(whole, self._bridge, routes)
+        self.problem = route_conflicts.describe_hidden(
+            whole, self._bridge, filterfalse(self.is_explained, routes)
+        )
         own = [route for route in routes if route.device != self._bridge]
         self._on_read(own)
         found = private_part(route.network for route in own)

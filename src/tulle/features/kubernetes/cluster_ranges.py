@@ -4,6 +4,8 @@ Kubernetes has no object with the pod range. kube-proxy's configuration matters 
 connections to Services from outside that range, so policies would not recognize the clients.
 """
 
+import asyncio
+import logging
 import os
 import re
 from collections.abc import Iterable, Sequence
@@ -16,13 +18,17 @@ from tulle.config import flag_values
 from tulle.config.options import DEFAULT_RANGE, DUAL_STACK, IPV4
 from tulle.errors import UserError
 from tulle.features.kubernetes.client import NOT_FOUND, ApiError, Client
+from tulle.host.firewall import pods_iptables
 from tulle.networks.ipv6 import PREFIX
 from tulle.problems import Code, Problem
-from tulle.resources.kubernetes import KeyValues, Node, ServiceCidr
+from tulle.resources.kubernetes import KeyValues, Node, PodCommands, ServiceCidr
+
+log = logging.getLogger(__name__)
 
 Network = IPv4Network | IPv6Network
 
 _CONFIG_MAPS = "/api/v1/namespaces/kube-system/configmaps"
+_SYSTEM_PODS = "/api/v1/namespaces/kube-system/pods"
 _SERVICE_CIDRS = "/apis/networking.k8s.io/v1/servicecidrs"
 _USUAL_PREFIX = 16
 """Of a range of which only some addresses are known."""
@@ -31,7 +37,7 @@ _FALLBACKS = (DEFAULT_RANGE, IPv4Network("10.244.0.0/16"), IPv4Network("172.20.0
 
 
 class ClusterRanges(msgspec.Struct, frozen=True, kw_only=True):
-    """``of_proxy``: what kube-proxy takes for pods; None if its configuration is not in the API server.
+    """``of_proxy``: what kube-proxy takes for pods; None if its configuration and rules were not found.
     ``of_kubeadm``: the pod ranges given to kubeadm. ``of_nodes``: the ``podCIDRs`` of all Nodes.
     ``api_server``: the address at which pods reach the API server, normally its ClusterIP.
     """
@@ -47,6 +53,11 @@ class ClusterRanges(msgspec.Struct, frozen=True, kw_only=True):
         """Pods always have IPv4, from which tulle derives their IPv6 addresses."""
         known = (*(self.of_proxy or ()), *self.of_kubeadm, *self.of_nodes, *self.services, *self.api_server)
         return DUAL_STACK if any(network.version == 6 for network in known) else IPV4
+
+    @property
+    def is_guessed(self) -> bool:
+        """Whether the cluster has a pod range, of which only parts are known."""
+        return self.of_proxy is None and not self.of_kubeadm and bool(self.of_nodes)
 
     def best_range(self) -> IPv4Network:
         """The range for a new installation."""
@@ -119,12 +130,13 @@ def how_to_change(new: IPv4Network) -> str:
     return f'change the range to {new}, as "Changing the pod range" in the manual describes'
 
 
-async def read(client: Client, nodes: Iterable[Node]) -> ClusterRanges:
+async def read(client: Client, nodes: Iterable[Node], own_name: str) -> ClusterRanges:
     """Raises ApiError."""
     proxy = await client.get(f"{_CONFIG_MAPS}/kube-proxy", KeyValues)
     kubeadm = await client.get(f"{_CONFIG_MAPS}/kubeadm-config", KeyValues)
-    of_proxy = None
-    if proxy is not None:
+    if proxy is None:
+        of_proxy = await _of_running_proxy(client, own_name)
+    else:
         detects_by_range = _setting(proxy, "detectLocalMode") in ([], ["ClusterCIDR"])
         of_proxy = _networks(_setting(proxy, "clusterCIDR") if detects_by_range else ())
     return ClusterRanges(
@@ -134,6 +146,26 @@ async def read(client: Client, nodes: Iterable[Node]) -> ClusterRanges:
         services=_networks([*await _service_cidrs(client), *_setting(kubeadm, "serviceSubnet")]),
         api_server=_networks([os.environ.get("KUBERNETES_SERVICE_HOST", "")]),
     )
+
+
+async def _of_running_proxy(client: Client, node: str) -> tuple[Network, ...] | None:
+    """Without a ConfigMap. RKE2 runs kube-proxy as a static pod; in k3s and MicroK8s only its rules show."""
+    query = {"fieldSelector": f"metadata.name=kube-proxy-{node}"}
+    pods = [pod async for page, _ in client.pages(_SYSTEM_PODS, PodCommands, query) for pod in page]
+    words = [
+        word
+        for pod in pods
+        for container in pod.spec.containers
+        for word in container.command + container.args
+    ]
+    flags = dict(re.findall(r"--(cluster-cidr|detect-local-mode)[= ](\S+)", " ".join(words)))
+    if "cluster-cidr" in flags and flags.get("detect-local-mode", "ClusterCIDR") == "ClusterCIDR":
+        return _networks(flags["cluster-cidr"].split(","))
+    try:
+        return await asyncio.to_thread(pods_iptables.kube_proxy_ranges)
+    except OSError as error:
+        log.warning("the rules of kube-proxy cannot be read: %s", error)
+        return None
 
 
 async def _service_cidrs(client: Client) -> list[str]:

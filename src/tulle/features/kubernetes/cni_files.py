@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from tulle.features.kubernetes import installation
 from tulle.host.programs import compiled
 from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import Pod
@@ -20,8 +21,9 @@ log = logging.getLogger(__name__)
 
 _IN_IMAGE = Path("/usr/share/tulle/cni")
 """``portmap`` for hostPort, and ``loopback``, which containerd calls for each pod."""
-_PLUGINS, _NETWORKS = Path("/opt/cni/bin"), Path("/etc/cni/net.d")
+_PLUGINS, NETWORKS = Path("/opt/cni/bin"), Path("/etc/cni/net.d")
 _OURS, _OF_WEAVE = "99-tulle.conflist", "10-weave.conflist"
+_BEFORE_FLANNEL = "05-tulle.conflist"
 _HOST = Path("/host")
 """Where the manifest mounts further directories of the node."""
 _CONTAINERD = "etc/containerd/config.toml"
@@ -38,6 +40,7 @@ class NodePlugins:
     def __init__(self) -> None:
         self._files = EngineFiles(Path("/"))
         self._searched = [_PLUGINS]
+        self._sees_all_plugins = True
 
     def install(self) -> None:
         """Add the plugins that the node lacks. Blocking."""
@@ -52,29 +55,49 @@ class NodePlugins:
                 if not target.exists() and not target.is_symlink():
                     self._files.change(target, plugin.read_bytes(), 0o755)
         self._searched = directories if len(configured) > 1 else directories[-1:]
+        self._sees_all_plugins = len(configured) <= len(directories)
 
     def obstacle(self) -> str:
         """Why the runtime cannot call the plugins; "" if it can."""
         for name in ("tulle", *(plugin.name for plugin in _IN_IMAGE.glob("*"))):
-            paths = [directory / name for directory in self._searched]
-            # The target of a link may exist only outside the pod.
-            if not any(path.is_symlink() or os.access(path, os.X_OK) for path in paths):
-                on_node = str(paths[0]).removeprefix(str(_HOST))
+            if on_node := self._missing(name):
                 return (
                     f"no pod starts here, because {on_node} is missing or not executable; {_CHECK_DISK},"
                     " and not mounted noexec"
                 )
-        if not _network_files():
-            return f"no pod starts here, because {_NETWORKS / _OURS} is missing; {_CHECK_DISK}"
+        if not network_files():
+            return f"no pod starts here, because {NETWORKS / _OURS} is missing; {_CHECK_DISK}"
+        chain = active_chain()
+        for plugin in chain.plugins if chain.calls_tulle and self._sees_all_plugins else ():
+            if on_node := self._missing(plugin["type"]):
+                return (
+                    f"no pod starts here, because {chain.file} calls the plugin {on_node}, which is missing"
+                    " or not executable; install or link it there, or remove its entry from that file"
+                )
         return ""
+
+    def _missing(self, name: str) -> str:
+        """The path on the node at which a plugin should be; "" if it is there."""
+        paths = [directory / name for directory in self._searched]
+        # The target of a link may exist only outside the pod.
+        if any(os.path.islink(path) or os.access(path, os.X_OK) for path in paths):
+            return ""
+        return str(paths[0]).removeprefix(str(_HOST))
 
 
 def prepare() -> None:
     """Add the plugins that the node lacks, and remove the network of Weave Net. Blocking."""
     NodePlugins().install()
-    if (_NETWORKS / _OF_WEAVE).exists():
-        log.info("removing %s, because tulle replaces Weave Net on this node", _NETWORKS / _OF_WEAVE)
-        EngineFiles(Path("/")).change(_NETWORKS / _OF_WEAVE, None)
+    if (NETWORKS / _OF_WEAVE).exists():
+        log.info("removing %s, because tulle replaces Weave Net on this node", NETWORKS / _OF_WEAVE)
+        EngineFiles(Path("/")).change(NETWORKS / _OF_WEAVE, None)
+
+
+def take_precedence(is_wanted: bool) -> None:
+    """Link tulle's network under a name that sorts before flannel's, which flannel rewrites at each start."""
+    link = NETWORKS / _BEFORE_FLANNEL
+    if is_wanted or link.is_symlink():  # a regular file is a user's copy
+        EngineFiles(Path("/")).change(link, Path(_OURS) if is_wanted else None)
 
 
 def request_pins() -> None:
@@ -123,7 +146,7 @@ def has_capability(plugin: Description, name: str) -> bool:
 
 def active_chain() -> Chain:
     """Runtimes use the first network by name."""
-    return next(_chains(), Chain(_NETWORKS / _OURS, []))
+    return next(_chains(), Chain(NETWORKS / _OURS, []))
 
 
 def problems() -> list[Problem]:
@@ -164,18 +187,18 @@ class UncalledPlugin:
             Problem(
                 Code.KUBE_CNI_UNUSED,
                 f"the pod {late[0]} waits, and the container runtime has not called tulle's CNI plugin.",
-                "If `kubectl describe pod` blames the network, set the CNI directories of the Helm chart or"
-                f" the manifest to the runtime's directories{hint}",
+                f"If `kubectl describe pod` blames the network, set {installation.cni_settings()}"
+                f" to the runtime's directories{hint}",
             )
         ]
 
 
-def _network_files() -> list[Path]:
-    return sorted(path for path in _NETWORKS.glob("*") if path.suffix in (".conf", ".conflist", ".json"))
+def network_files() -> list[Path]:
+    return sorted(path for path in NETWORKS.glob("*") if path.suffix in (".conf", ".conflist", ".json"))
 
 
 def _chains() -> Iterator[Chain]:
-    networks = {file: _read(file) for file in _network_files()}
+    networks = {file: _read(file) for file in network_files()}
     for file, network in networks.items():
         plugins = entries(network)
         delegates = [

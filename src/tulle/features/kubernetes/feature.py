@@ -1,7 +1,7 @@
 """Connects the parts of the feature to the daemon."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from ipaddress import ip_address
 from typing import Any
@@ -15,6 +15,7 @@ from tulle.core.feature import Feature, Routes
 from tulle.core.requests import Connect, ConnectRequest
 from tulle.errors import UserError
 from tulle.features.kubernetes.client import Client, Watch
+from tulle.features.kubernetes.migration import Migration
 from tulle.features.kubernetes.nodes import Nodes
 from tulle.features.kubernetes.password import PasswordSecret
 from tulle.features.kubernetes.pod_range import PodRange
@@ -22,11 +23,15 @@ from tulle.features.kubernetes.pods import Pods, restore_names, sandboxes_of
 from tulle.features.kubernetes.policies import Policies
 from tulle.features.kubernetes.policy_peers import PolicyPeers
 from tulle.features.kubernetes.runtime import Runtime
+from tulle.features.policy.schema import DENIED_SUBJECT, DeniedConnection, DeniedQuery
 from tulle.host.checks import Check
 from tulle.host.firewall.pods import remove_policy_tables
+from tulle.host.firewall.pods_policy import probe_kernel
+from tulle.host.route_conflicts import HostRoute
 from tulle.kubernetes_remedies import DELETE_NODE
 from tulle.networks.endpoints import Change, Endpoint
 from tulle.problems import Code, Problem
+from tulle.report.schema import DeniedPackets, Report
 from tulle.resources.channel import Gateway
 from tulle.trace.facts import PolicyQuery, PolicyVerdict
 
@@ -61,20 +66,26 @@ class Kubernetes(Feature):
         self._watches: list[Watch[Any]] = [*self._nodes.watches, self._secret.watch]
         self._policies = self._peers = None
         if not options.no_network_policy:
-            self._policies = Policies(self._client, options.nickname, partial(sandboxes_of, core))
+            self._policies = Policies(
+                self._client, options.nickname, partial(sandboxes_of, core), options.bridge, probe_kernel()
+            )
             self._peers = PolicyPeers(core, self._nodes, self._policies)
             self._watches += self._policies.watches
         for watch in self._watches:
             watch.on_restore = self._list_again
+        self._migration = Migration(core, self._nodes, self._policies)
         self._pods = Pods(
             core,
             self._policies,
             lambda: self._nodes.is_announced,
             lambda: self._range.may_change,
             self._list_again,
+            self._migration.address_pool,
         )
         self._runtime = Runtime(core, self._policies.local_pods if self._policies else tuple)
         core.rpc.serve("trace-policy", self._judge)
+        core.rpc.serve("trace-host-network", self._node_of_host_network_pod)
+        core.rpc.serve(DENIED_SUBJECT, self._denied)
 
     def status_routes(self, with_secrets: bool) -> Routes:
         return [web.get("/ready", self._ready)]
@@ -86,7 +97,12 @@ class Kubernetes(Feature):
         return await self._runtime.connect(request, partial(self._pods.connect, attach=proceed))
 
     def unavailable(self) -> str:
-        return self._pods.unavailable() or self._runtime.unavailable() or self._core.disk.problem
+        return (
+            self._pods.unavailable()
+            or self._runtime.unavailable()
+            or self._migration.unavailable()
+            or self._core.disk.problem
+        )
 
     def _list_again(self) -> None:
         for watch in self._watches:
@@ -99,13 +115,17 @@ class Kubernetes(Feature):
         spawn(self._runtime.check.run())
         for check in (*self._nodes.checks, self._range.check, self._secret.check):
             spawn(check.run())
-        spawn(Check("the address of this node", self._pods.expose_node).finish())
+        spawn(self._join_pod_network())
         if self._policies is None or self._peers is None:
             await asyncio.to_thread(remove_policy_tables)
         else:
             for part in (self._policies, self._peers.announcing, self._peers.learning):
                 spawn(part.run())
             self._core.kernel.reconciler.add(self._policies)
+
+    async def _join_pod_network(self) -> None:
+        await Check("the address of this node", self._pods.expose_node).finish()
+        await self._migration.check.run()
 
     async def _watch_cluster(self) -> None:
         try:
@@ -117,13 +137,17 @@ class Kubernetes(Feature):
         if self._policies is not None:
             self._policies.check.request()
 
+    def host_routes_read(self, routes: Sequence[HostRoute]) -> None:
+        self._migration.host_routes_read(routes)
+
     def shared_state_changed(self) -> None:
         if self._peers is not None:
             self._peers.learning.request()
 
     def problems(self) -> list[Problem]:
-        parts = self._nodes, self._range, self._secret, self._runtime
+        parts = self._nodes, self._range, self._secret, self._migration
         found = [problem for part in parts for problem in part.problems()]
+        found += self._runtime.problems(self._migration.keeps_flannel)
         if reason := next((watch.problem for watch in self._watches if watch.problem), ""):
             found.append(
                 Problem(
@@ -140,6 +164,14 @@ class Kubernetes(Feature):
                 )
             )
         return found + (self._policies.problems() if self._policies is not None else [])
+
+    async def report(self, report: Report) -> Report:
+        counts = await self._policies.denied_packets() if self._policies is not None else {}
+        denied = [
+            DeniedPackets(namespace=namespace, direction=direction.lower(), packets=packets)
+            for (namespace, direction), packets in sorted(counts.items())
+        ]
+        return msgspec.structs.replace(report, denied_packets=denied)
 
     async def _ready(self, request: web.Request) -> web.Response:
         """For the readiness probe: whether this daemon can connect pods."""
@@ -161,3 +193,16 @@ class Kubernetes(Feature):
             raise UserError(str(error)) from None
         verdict = ruleset.verdict(query.direction, source, destination, query.protocol, query.port)
         return PolicyVerdict(allowed=verdict.allowed, policies=list(verdict.policies))
+
+    async def _node_of_host_network_pod(self, body: object) -> str:
+        """For ``tulle trace``; "" if there is no such pod with ``hostNetwork``."""
+        pod = self._policies.pod(msgspec.convert(body, str)) if self._policies is not None else None
+        return pod.spec.node_name if pod is not None and pod.spec.host_network else ""
+
+    async def _denied(self, body: object) -> list[DeniedConnection]:
+        """For ``tulle policy ls``."""
+        if self._policies is None:
+            return []
+        if self._policies.ruleset is None:
+            raise UserError("this node does not know the network policies", 503)
+        return await self._policies.denied_connections(msgspec.convert(body, DeniedQuery))

@@ -12,11 +12,20 @@ from dataclasses import replace
 from ipaddress import IPv4Network
 from pathlib import Path
 
-from tulle.config.options import DUAL_STACK, LaunchOptions
+from tulle.config.options import DEFAULT_RANGE, DUAL_STACK, LaunchOptions
 from tulle.errors import UserError
 from tulle.events import Save
-from tulle.features.kubernetes import cluster_ranges, cni_files, password, registry, stored
+from tulle.features.kubernetes import (
+    cluster_ranges,
+    cni_files,
+    installation,
+    migration,
+    password,
+    registry,
+    stored,
+)
 from tulle.features.kubernetes.client import FIRST_PAUSE, MAX_PAUSE, NODES, ApiError, Client
+from tulle.features.kubernetes.leftovers import FLANNEL
 from tulle.features.kubernetes.nodes import may_bootstrap, peer_addresses
 from tulle.features.kubernetes.pod_range import requested_range
 from tulle.host import route_conflicts
@@ -133,7 +142,7 @@ async def _choose_addressing(
     families = found.data.get(registry.FAMILIES_ENTRY, DUAL_STACK)
     cluster = cluster_ranges.ClusterRanges()
     if ring is None or registry.NEW_RANGE_ENTRY in found.data:
-        cluster = await cluster_ranges.read(client, nodes)
+        cluster = await cluster_ranges.read(client, nodes, options.nickname)
     try:
         requested = await requested_range(found, cluster, options)
     except UserError as error:
@@ -146,14 +155,24 @@ async def _choose_addressing(
             raise ApiError(
                 "no other Node has an address yet, and the first Node by name has no IPAM ring yet"
             )
+        await _check_routes(options.ipalloc_range or DEFAULT_RANGE, options.bridge, nodes)
         return options, changes
     wanted = requested or options.chosen_range or cluster.best_range()
-    if overlap := await route_conflicts.hidden_part(wanted, options.bridge):
+    await _check_routes(wanted, options.bridge, nodes)
+    return replace(options, ipalloc_range=wanted, ipalloc_init=Observer()), changes
+
+
+async def _check_routes(pod_range: IPv4Network, bridge: str, nodes: Sequence[Node]) -> None:
+    """Before the range is fixed for all nodes. Later nodes start, and report such routes."""
+    if overlap := await route_conflicts.hidden_part(pod_range, bridge, FLANNEL.routes_through):
         raise UserError(
             f"{overlap}; reboot this node if a former pod network has left that route, or else set"
-            " TULLE_IPALLOC_RANGE and kube-proxy's clusterCIDR to another range"
+            f" {installation.range_setting()} and kube-proxy's clusterCIDR to another range"
         )
-    return replace(options, ipalloc_range=wanted, ipalloc_init=Observer()), changes
+    if not migration.is_migrating(nodes) and (
+        overlap := await route_conflicts.hidden_part(pod_range, bridge)
+    ):
+        raise UserError(f"{overlap}; label the Nodes as {migration.GUIDE} describes")
 
 
 async def _has_other_peers(client: Client, options: LaunchOptions) -> bool:

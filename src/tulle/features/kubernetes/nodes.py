@@ -14,7 +14,7 @@ from tulle.config.options import DUAL_STACK
 from tulle.core.core import Core
 from tulle.core.node.runner import now
 from tulle.errors import UserError
-from tulle.features.kubernetes import registry, stored
+from tulle.features.kubernetes import installation, registry, stored
 from tulle.features.kubernetes.client import NODES, Client, Watch
 from tulle.host.checks import Check
 from tulle.ipam.merge import RingMismatch, repairing_merge
@@ -135,6 +135,11 @@ class Nodes:
     def all(self) -> list[Node]:
         return list(self._nodes.objects.values())
 
+    @property
+    def own(self) -> Node | None:
+        """None until all Nodes were listed."""
+        return self._nodes.objects.get(self._name) if self._nodes.is_complete else None
+
     def internal_addresses(self) -> dict[str, tuple[Address, ...]]:
         """The InternalIPs of each Node."""
         return {node.key: tuple(filter(None, map(parse_ip_address, node.internal_ips))) for node in self.all}
@@ -165,7 +170,7 @@ class Nodes:
         found, place = [*self._address_problems], self.place
         if self.registry.is_complete and self.registry.only is None:
             found.append(
-                Problem(Code.KUBE_MANIFEST_INCOMPLETE, f"{place} is missing", "apply tulle's manifest again")
+                Problem(Code.KUBE_MANIFEST_INCOMPLETE, f"{place} is missing", installation.reinstall())
             )
         own = self._nodes.objects.get(self._name)
         if own is not None and _UNAVAILABLE in own.status.conditions:
@@ -240,7 +245,7 @@ class Nodes:
             await self._client.update(self._path, {registry.peer_entry(self._mesh.self_name): self._name})
             return
         await self._publish_ring(found)
-        await self._publish_address(found)
+        await self._publish_address()
         await self._reclaim(found)
 
     async def _register(self, own: Node) -> None:
@@ -268,12 +273,16 @@ class Nodes:
                 return
         self._compared = ring.digest, version
 
-    async def _publish_address(self, found: KeyValues) -> None:
+    async def _publish_address(self) -> None:
         """For policies that admit a node by its InternalIP."""
-        key = registry.address_entry(self._mesh.self_name)
         address = next((str(held.ip) for held in self._addresses.held_by(EXPOSED_HOST)), None)
-        if found.data.get(key) != address:
-            await self._client.update(self._path, {key: address})
+        await self.publish(registry.address_entry, address)
+
+    async def publish(self, entry: Callable[[PeerName], str], value: str | None) -> None:
+        """Set or remove one of this node's entries in the ConfigMap. Raises ApiError."""
+        found, key = self.registry.only, entry(self._mesh.self_name)
+        if found is not None and found.data.get(key) != value:
+            await self._client.update(self._path, {key: value})
 
     async def write_ring(self, ring: Ring, found: KeyValues) -> bool:
         """False if the ConfigMap has changed since ``found``."""
@@ -319,7 +328,10 @@ class Nodes:
             )
         elif owners <= self.reachable() and (copy is None or peer not in copy.owners):
             await self._client.update(
-                self._path, dict.fromkeys([announcement, claim, registry.address_entry(peer)])
+                self._path,
+                dict.fromkeys(
+                    [announcement, claim, registry.address_entry(peer), registry.flannel_entry(peer)]
+                ),
             )
 
     def reachable(self) -> set[PeerName]:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from hashlib import sha256
 
 from tulle.core.core import Core
-from tulle.features.kubernetes import stored
+from tulle.features.kubernetes import installation, stored
 from tulle.features.kubernetes.client import ApiError, Client, Watch
 from tulle.host.checks import Check
 from tulle.problems import Code, Problem
@@ -55,7 +55,7 @@ async def _write(client: Client, secret: KeyValues, password: str) -> None:
 
 
 def _missing(client: Client) -> str:
-    return f"the Secret {client.namespace}/{NAME} is missing; apply tulle's manifest again"
+    return f"the Secret {client.namespace}/{NAME} is missing; {installation.reinstall()}"
 
 
 def _digest(password: str) -> str:

@@ -14,7 +14,7 @@ from tulle.config.options import LaunchOptions
 from tulle.core.core import Core
 from tulle.core.node.runner import now
 from tulle.errors import UserError
-from tulle.features.kubernetes import cluster_ranges, registry, stored
+from tulle.features.kubernetes import cluster_ranges, installation, registry, stored
 from tulle.features.kubernetes.client import ApiError, Client
 from tulle.features.kubernetes.cluster_ranges import ClusterRanges, how_to_change
 from tulle.features.kubernetes.nodes import Nodes
@@ -77,12 +77,23 @@ class PodRange:
             found.append(
                 Problem(
                     Code.KUBE_POD_RANGE,
-                    f"TULLE_IPALLOC_RANGE has no effect, because the cluster uses {self._range} already",
-                    f"remove the variable, or {how_to_change(options.chosen_range)}",
+                    f"{installation.range_setting()} has no effect, because the cluster uses"
+                    f" {self._range} already",
+                    f"remove it, or {how_to_change(options.chosen_range)}",
                 )
             )
         if self._cluster is not None:
             found += self._cluster.problems(self._range, options.has_ipv6)
+            if self._cluster.is_guessed and options.chosen_range is None:
+                found.append(
+                    Problem(
+                        Code.KUBE_POD_RANGE,
+                        f"kube-proxy's range was not found, so the pod range {self._range} is a guess. If"
+                        " it is wrong, Services hide the addresses of clients from policies",
+                        "compare it with the cluster's --cluster-cidr, and confirm it with"
+                        f" {installation.range_setting()}",
+                    )
+                )
         return found
 
     async def _reconcile(self) -> float | None:
@@ -112,7 +123,9 @@ class PodRange:
 
     async def _read_cluster(self) -> None:
         try:
-            self._cluster = await cluster_ranges.read(self._client, self._nodes.all)
+            self._cluster = await cluster_ranges.read(
+                self._client, self._nodes.all, self._core.options.nickname
+            )
             self._read_at, self._unreadable = now().mono, None
         except ApiError as error:
             if not error.is_forbidden:
@@ -121,7 +134,7 @@ class PodRange:
             self._unreadable = Problem(
                 Code.KUBE_MANIFEST_INCOMPLETE,
                 "the ranges of the cluster are unknown",
-                f"apply tulle's manifest again: {error}",
+                f"{installation.reinstall()}: {error}",
             )
 
     async def _start_afresh(self, reason: str) -> None:

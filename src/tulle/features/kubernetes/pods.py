@@ -9,12 +9,12 @@ import logging
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from dataclasses import replace
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 
 from tulle.core.core import Core
 from tulle.core.requests import Connect, ConnectRequest, ExposeRequest
 from tulle.errors import UserError
-from tulle.features.kubernetes import stored
+from tulle.features.kubernetes import stale_connections, stored
 from tulle.features.kubernetes.policies import Policies
 from tulle.host.netlink import interfaces
 from tulle.host.reconcile.objects import Address, restore
@@ -76,7 +76,8 @@ def next_address(
 
 
 class Pods:
-    """``policies`` None: another controller enforces them. ``list_again`` is for stale watches."""
+    """``policies`` None: another controller enforces them. ``list_again`` is for stale watches. ``pool``
+    returns the subnet from which new addresses come."""
 
     def __init__(
         self,
@@ -85,7 +86,9 @@ class Pods:
         is_announced: Callable[[], bool],
         range_may_change: Callable[[], bool],
         list_again: Callable[[], None],
+        pool: Callable[[], IPv4Network],
     ) -> None:
+        self._pool = pool
         self._core, self._policies, self._is_announced = core, policies, is_announced
         self._range_may_change, self._list_again = range_may_change, list_again
         self._next_list = 0.0
@@ -96,8 +99,13 @@ class Pods:
     async def expose_node(self) -> float | None:
         """For a ``Check``. The node announces itself before it takes addresses, so that they can return."""
         core = self._core
-        if not self._is_announced() and not core.addresses.held_by(EXPOSED_HOST):
-            return 0.2
+        if not core.addresses.held_by(EXPOSED_HOST):
+            if not self._is_announced():
+                return 0.2
+            subnet = core.addresses.allocator.config.default_subnet
+            if self._pool() != subnet:
+                chosen = await self._choose_address()
+                await core.addresses.claim(EXPOSED_HOST, IPv4Interface((chosen, subnet.prefixlen)))
         own = await core.exposures.expose(ExposeRequest())
         if core.options.has_ipv6 and interfaces.uses_ipv6(core.options.mtu):
             ipv6 = [Address(core.options.bridge, interface_with_prefix(address)) for address in own]
@@ -130,6 +138,7 @@ class Pods:
         self._reserved.add(int(address))
         try:
             async with self._policies.protecting(request.pod, address) if self._policies else nullcontext():
+                await stale_connections.forget([address])
                 return await attach(request)
         except OSError as error:  # the runtime cleans up with DEL
             raise UserError(f"{request.pod} cannot be connected: {error.strerror}", 503) from error
@@ -162,7 +171,7 @@ class Pods:
         if reason := self._node_obstacle():
             return reason
         if self._policies is not None and (self._policies.failure or not self._policies.is_in_force):
-            return self._policies.failure or "the network policies are not in force yet"
+            return self._policies.failure or "the network policies are not in force"
         allocator = self._core.addresses.allocator
         subnet = allocator.config.default_subnet
         if not allocator.has_free(subnet) and allocator.is_out_of_reach(subnet):
@@ -194,7 +203,7 @@ class Pods:
     async def _choose_address(self) -> IPv4Address:
         addresses = self._core.addresses
         allocator = addresses.allocator
-        subnet = allocator.config.default_subnet
+        subnet = self._pool()
         while True:
             found = next_address(
                 allocator.first_free, host_range(subnet), self._last_address, self._is_avoided

@@ -8,26 +8,31 @@ previous daemon stay as they are.
 import asyncio
 import sys
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Set
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence, Set
 from contextlib import asynccontextmanager
 from functools import partial
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Network
+from itertools import islice
 from typing import Any
 
 from msgspec.structs import replace
 
 from tulle.features.kubernetes.client import Client, Watch
+from tulle.features.kubernetes.denials import Denials
+from tulle.features.kubernetes.stale_connections import StaleConnections
+from tulle.features.policy.schema import MAX_DENIED, DeniedConnection, DeniedQuery
 from tulle.host.checks import Check
-from tulle.host.firewall.pods_policy import PolicyTables
-from tulle.host.netlink import interfaces
+from tulle.host.firewall import pods_denied
+from tulle.host.firewall.pods_policy import KernelSupport, PolicyTables
+from tulle.host.netlink import interfaces, sysctl
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.tasks import uncancelled
 from tulle.node.starting_pods import StartingPod
 from tulle.problems import Code, Problem
-from tulle.resources.kubernetes import NetworkPolicy, Object, Pod, PodIp
+from tulle.resources.kubernetes import Direction, NetworkPolicy, Object, Pod, PodIp
 from tulle.resources.network_policy.compiler import PolicyCompiler
 from tulle.resources.network_policy.pod_index import Sandbox
-from tulle.resources.network_policy.ruleset import Ruleset
+from tulle.resources.network_policy.ruleset import Address, Ruleset, pod_number
 from tulle.resources.network_policy.translation import NodeAddresses
 
 _GROUP = "/apis/networking.k8s.io/v1"
@@ -38,6 +43,7 @@ _PACE = 0.05
 _SWITCH_INTERVAL = 0.0005
 """Seconds for which the thread keeps the interpreter when the event loop needs it. The loop waits that long
 after each system call, and Python's default of 5 ms would stall the traffic of the sleeve."""
+_BRIDGE_FILTERS = "bridge/bridge-nf-call-iptables", "bridge/bridge-nf-call-ip6tables"
 
 Setter = Callable[[str, Any], None]
 
@@ -45,9 +51,21 @@ Setter = Callable[[str, Any], None]
 class Policies:
     """``sandboxes`` returns the sandboxes of the connected pods."""
 
-    def __init__(self, client: Client, node: str, sandboxes: Callable[[], Mapping[int, Sandbox]]) -> None:
+    def __init__(
+        self,
+        client: Client,
+        node: str,
+        sandboxes: Callable[[], Mapping[int, Sandbox]],
+        bridge: str,
+        support: KernelSupport,
+    ) -> None:
         self._client, self._node, self._sandboxes = client, node, sandboxes
-        self._compiler, self._tables, self._lock = PolicyCompiler(node), PolicyTables(), asyncio.Lock()
+        self._compiler, self._lock = PolicyCompiler(node), asyncio.Lock()
+        self._support, self._tables = support, PolicyTables(bridge, support)
+        self._denials, self._stale = Denials(node, self._name_at), StaleConnections()
+        self._flannel_subnets: Sequence[IPv4Network] = ()
+        self.node_names: Mapping[Address, str] = {}
+        """By each of their addresses."""
         self._pending: defaultdict[Setter, set[str]] = defaultdict(set)
         self._starting: dict[int, Sandbox] = {}
         self._gossiped: Mapping[tuple[str, str], StartingPod] = {}
@@ -79,17 +97,16 @@ class Policies:
     async def run(self) -> None:
         sys.setswitchinterval(_SWITCH_INTERVAL)
         try:
-            await self.check.run()
+            await asyncio.gather(self.check.run(), self._stale.check.run(immediately=False))
         finally:
             async with self._lock:
                 await asyncio.to_thread(self._tables.close)
 
     def problems(self) -> list[Problem]:
-        found = [*self._problems]
+        found = [*self._problems, *self._kernel_problems()]
         if self._write_error:
             found.append(Problem(Code.KUBE_POLICY_UNENFORCED, self._write_error))
-        isolates = self.ruleset is not None and any(self.ruleset.isolated.values())
-        if isolates and interfaces.index_of(_IPVS_LINK) is not None:
+        if self._isolates and interfaces.index_of(_IPVS_LINK) is not None:
             found.append(
                 Problem(
                     Code.KUBE_POLICY_UNENFORCED,
@@ -100,9 +117,37 @@ class Policies:
             )
         return found
 
+    def _kernel_problems(self) -> Iterator[Problem]:
+        if not self._filters_multicast():
+            yield Problem(
+                Code.KUBE_POLICY_UNENFORCED,
+                "the kernel lacks the nftables family bridge, so policies miss multicast and broadcast",
+                "load br_netfilter, and set net.bridge.bridge-nf-call-iptables and -ip6tables to 1",
+            )
+        elif not self._support.bridge:
+            yield Problem(
+                Code.KUBE_KERNEL_LIMITED,
+                "the kernel lacks the nftables family bridge, so while a policy isolates a pod of this node,"
+                " none of its pods has multicast or broadcast",
+                "if they need it, use a kernel with CONFIG_NF_TABLES_BRIDGE",
+            )
+        if not self._support.recording:
+            yield Problem(
+                Code.KUBE_KERNEL_LIMITED,
+                "the kernel lacks nftables rate limits, so `tulle policy ls` omits what this node denies",
+                "use a kernel with CONFIG_NFT_LIMIT",
+            )
+
+    def _filters_multicast(self) -> bool:
+        return self._support.bridge or all(sysctl.read(name) == "1" for name in _BRIDGE_FILTERS)
+
+    @property
+    def _isolates(self) -> bool:
+        return self.ruleset is not None and any(self.ruleset.isolated.values())
+
     @property
     def is_in_force(self) -> bool:
-        return self.ruleset is not None and not self._write_error
+        return self.ruleset is not None and not self._write_error and self._filters_multicast()
 
     @property
     def failure(self) -> str:
@@ -116,6 +161,33 @@ class Policies:
             self._gossiped, self._node_addresses = gossiped, nodes
             self._pending[self._compiler.set_pod] |= changed
             self.check.request()
+
+    def set_flannel_subnets(self, subnets: Sequence[IPv4Network]) -> None:
+        """Where this node has pods that tulle has not connected."""
+        if tuple(subnets) != self._flannel_subnets:
+            self._flannel_subnets = tuple(subnets)
+            self.check.request()
+
+    async def denied_connections(self, query: DeniedQuery) -> list[DeniedConnection]:
+        """Raises OSError."""
+        flows = await asyncio.to_thread(pods_denied.read_flows)
+        async with self._lock:
+            described = self._denials.describe(flows, self.ruleset or Ruleset(), query)
+            return await uncancelled(asyncio.to_thread(list, islice(described, MAX_DENIED)))
+
+    async def denied_packets(self) -> Mapping[tuple[str, Direction], int]:
+        """By namespace and direction. Raises OSError."""
+        if not self._isolates:
+            return {}
+        async with self._lock:
+            return await uncancelled(asyncio.to_thread(self._tables.denied_packets))
+
+    def _name_at(self, address: Address) -> str:
+        pod = self._compiler.holder(pod_number(address))
+        return pod.key if pod is not None else self.node_names.get(address, "")
+
+    def pod(self, key: str) -> Pod | None:
+        return self._pods.objects.get(key)
 
     def local_pods(self) -> Iterator[Pod]:
         return (pod for pod in self._pods.objects.values() if pod.spec.node_name == self._node)
@@ -185,11 +257,19 @@ class Policies:
             except OSError as error:
                 self._write_error = (
                     f"the kernel rejects the network policies ({error.strerror}), so no pod starts here; it"
-                    " needs nftables for the families inet and bridge"
+                    " needs nftables for the family inet"
                 )
                 raise
             self._write_error = ""
             self._note_connected_pods()
+            self._note_released_addresses()
+
+    def _note_released_addresses(self) -> None:
+        """The conntrack entries of a local address are deleted when the next pod gets it."""
+        released, assigned = self._compiler.take_address_changes()
+        self._denials.remember({address: pod.key for address, pod in released.items()})
+        remote = [address for address, pod in released.items() if pod.spec.node_name != self._node]
+        self._stale.update(remote, assigned, self._isolates)
 
     def _completed(self, found: Object | None) -> Object | None:
         """A pod gets the address that its node has gossiped."""
@@ -219,6 +299,7 @@ class Policies:
         from_scratch: bool,
     ) -> None:
         self._compiler.set_nodes(nodes)
+        self._compiler.set_flannel_subnets(self._flannel_subnets)
         for setter, objects in changes.items():
             for key, value in objects.items():
                 setter(key, value)

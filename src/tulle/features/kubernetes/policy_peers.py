@@ -11,6 +11,7 @@ from tulle.features.kubernetes import registry
 from tulle.features.kubernetes.nodes import Nodes
 from tulle.features.kubernetes.policies import Policies
 from tulle.host.checks import Check
+from tulle.networks.ipv6 import with_prefix
 from tulle.node.starting_pods import StartingPod
 from tulle.resources.kubernetes import KeyValues
 
@@ -56,3 +57,8 @@ class PolicyPeers:
             if node in internal and (address := registry.node_address(found, peer)) is not None
         }
         self._policies.set_peers(starting, of_nodes)
+        names = {address: node for node, addresses in internal.items() for address in addresses}
+        for peer, node in announced.items():
+            if (address := registry.node_address(found, peer)) is not None:
+                names[address] = names[with_prefix(address)] = node
+        self._policies.node_names = names

@@ -68,6 +68,11 @@ def address_entry(peer: PeerName) -> str:
     return "address." + peer_entry(peer)
 
 
+def flannel_entry(peer: PeerName) -> str:
+    """The key that exists while the peer's node needs flannel, during a migration."""
+    return "flannel." + peer_entry(peer)
+
+
 def node_address(registry: KeyValues, peer: PeerName) -> IPv4Address | None:
     """None if the peer has announced none, or if its addresses are being reclaimed."""
     if claim_entry(peer) in registry.data:

@@ -39,9 +39,11 @@ class Runtime:
         """Why the runtime cannot call tulle; "" if nothing is known against it."""
         return self._installed.obstacle() if self._installed is not None else ""
 
-    def problems(self) -> list[Problem]:
+    def problems(self, keeps_flannel: bool) -> list[Problem]:
         if obstacle := self.unavailable():
             return [Problem(Code.KUBE_CNI_UNUSED, obstacle)]
+        if keeps_flannel:
+            return []
         unused = cni_files.problems() or self._plugin.problems(time.monotonic())
         return unused + bandwidth.problems(self._pods())
 

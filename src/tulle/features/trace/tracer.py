@@ -26,7 +26,7 @@ from tulle.names.hostname import is_under
 from tulle.networks.address_arguments import is_ip
 from tulle.report.schema import Report, nicknames
 from tulle.trace.ambiguity import not_on_network, other_meanings, share_network
-from tulle.trace.diagnosis import diagnose
+from tulle.trace.diagnosis import diagnose, host_network_note
 from tulle.trace.external import from_host, from_vpn_client, isolated, through_gateway
 from tulle.trace.facts import (
     Found,
@@ -72,7 +72,20 @@ class Tracer:
     async def trace(self, start: str, end: str, port: int | None, udp: bool) -> Trace:
         """Trace from one container, address or host to another one. Raises UserError."""
         (start, _), (end, written), report = parse_end(start), parse_end(end), await self._report()
-        port = port or written
+        nodes = {text: await self._node_of(report, text) for text in (start, end)}
+        if start != end and (nodes[start] or start) == (nodes[end] or end):
+            raise UserError(f"{start} and {end} share the network of one node, where no policy applies")
+        trace = await self._trace(report, nodes[start] or start, nodes[end] or end, port or written, udp)
+        notes = [host_network_note(pod, node) for pod, node in nodes.items() if node]
+        return msgspec.structs.replace(trace, steps=[*notes, *trace.steps])
+
+    async def _node_of(self, report: Report, text: str) -> str:
+        """The node of a pod with ``hostNetwork``; "" for anything else."""
+        if "/" not in text:
+            return ""
+        return (await self._rpc.try_call(report.router.name, "host-network", text, str))[0] or ""
+
+    async def _trace(self, report: Report, start: str, end: str, port: int | None, udp: bool) -> Trace:
         search = Search(self._rpc, report)
         starts, ends = await asyncio.gather(search.find(start), search.find(end))
         for client in self._clients():

@@ -131,6 +131,7 @@ _NAT = {"snat": 0, "dnat": 1}
 _REJECT = {"tcp reset": 1, "icmpx": 2}
 """How to reject a packet; "icmpx" is the error of its IP version."""
 _NO_ROUTE = 0
+_SECONDS = {"minute": 60}
 _WITHOUT_DATA = {"masquerade": "masq", "notrack": "notrack"}
 
 
@@ -173,7 +174,8 @@ class _Rule:
         elif kind == "set":
             place = text(1, content["set"].removeprefix("@")) + number(3, _SET_CHANGES[content["op"]])
             self._load(content["elem"])
-            self._append("dynset", place + number(4, _REGISTER))
+            state = b"".join(nested(7, stateful(statement)) for statement in content.get("stmt", ()))
+            self._append("dynset", place + number(4, _REGISTER) + state)
         elif kind in _NAT:
             self._translate(kind, content)
         elif kind == "reject":
@@ -263,11 +265,19 @@ class _Rule:
         return found
 
     def _load_fields(self, fields: Sequence[Any]) -> int:
-        """Load several header fields, each padded to four bytes. Returns their length."""
-        places, length = [self._place(part["payload"]) for part in fields], 0
-        for header, offset, found in places:
-            where = number(2, header) + number(3, offset) + number(4, found.length)
-            self._append("payload", number(1, _PARTS + length // 4) + where)
+        """Load header fields and metadata, each padded to four bytes. Returns their length."""
+        # First the conditions of all fields, which overwrite the register.
+        places, length = [self._place(part["payload"]) if "payload" in part else None for part in fields], 0
+        for part, place in zip(fields, places, strict=True):
+            register = number(1, _PARTS + length // 4)
+            if place is None:
+                key, found = _META[part["meta"]["key"]]
+                self._append("meta", number(2, key) + register)
+            else:
+                header, offset, found = place
+                self._append(
+                    "payload", register + number(2, header) + number(3, offset) + number(4, found.length)
+                )
             length += found.length + -found.length % 4
         return length
 
@@ -333,6 +343,8 @@ class _Rule:
             self._map(to["port"]["map"], PORT, _THIRD_REGISTER)
         if isinstance(to["addr"], str):
             self._put(ip_address(to["addr"]).packed)
+        elif "payload" in to["addr"]:
+            self._load(to["addr"])
         else:
             self._map(to["addr"]["map"], IPV4 if to["family"] == "ip" else IPV6)
         where = number(3, _REGISTER)
@@ -368,6 +380,16 @@ class _Rule:
 
     def _append(self, name: str, data: bytes) -> None:
         self.encoded.append(nested(1, text(1, name) + nested(2, data)))
+
+
+def stateful(statement: Expression) -> bytes:
+    """A counter or a rate limit that each member of a set has for itself."""
+    ((kind, content),) = statement.items()
+    data = b""
+    if kind == "limit":
+        rate = attribute(1, _big(content["rate"], 8)) + attribute(2, _big(_SECONDS[content["per"]], 8))
+        data = rate + number(3, content["burst"])
+    return text(1, kind) + nested(2, data)
 
 
 def nested(kind: int, value: bytes) -> bytes:

@@ -127,6 +127,14 @@ async def remove() -> None:
     await asyncio.to_thread(_change, None)
 
 
+def run_on_table(version: int, table: str, *arguments: str) -> str:
+    """The output of a command; "" if this legacy table does not exist. Blocking. Raises IptablesRefused."""
+    program = _IPV4 if version == 4 else _IPV6
+    if not _in_use(program, table) or shutil.which(program, path=_PATH) is None:
+        return ""
+    return _run(program, "-t", table, *arguments, timeout=_TIMEOUT)
+
+
 def drops_output() -> bool:
     """Whether outgoing packets are dropped by default. Blocking. Raises IptablesRefused.
 

@@ -19,7 +19,7 @@ from tulle.host.netlink.netlink_socket import (
 )
 from tulle.host.netlink.notifications import NETFILTER, attributes
 
-NEWTABLE, DELTABLE, NEWCHAIN, GETCHAIN = 0, 2, 3, 4
+NEWTABLE, DELTABLE, NEWCHAIN, GETCHAIN, DELCHAIN = 0, 2, 3, 4, 5
 NEWRULE, GETRULE, DELRULE, NEWSET, NEWSETELEM, GETSETELEM, DELSETELEM = 6, 7, 8, 9, 12, 13, 14
 FAMILIES = {"inet": 1, "ip": 2, "netdev": 5, "bridge": 7, "ip6": 10}
 NAME, TABLE = 1, 1

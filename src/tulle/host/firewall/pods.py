@@ -5,7 +5,7 @@ destinations, and replace the source wherever the reply would not come back.
 """
 
 from collections.abc import Iterator
-from ipaddress import IPv6Network
+from ipaddress import IPv4Network, IPv6Network
 
 from tulle.host.firewall import nft
 from tulle.host.firewall.default_gateway import Gateway
@@ -27,7 +27,10 @@ from tulle.networks.ipv6 import PREFIX
 
 POLICY_TABLE, POLICY_FAMILIES = "tulle-pods", ("inet", "bridge")
 """The tables of ``pods_policy``."""
+MIGRATION_TABLE = "tulle-migration"
 
+_MASQUERADE_MARKS = 0x4000 | 0x2000
+"""With these, kube-proxy and ``portmap`` request masquerading."""
 _DESTINATION_NAT = 0x20
 _INVALID = 1
 _LINK_LOCAL = IPv6Network("fe80::/10")
@@ -70,6 +73,27 @@ def rules(gateway: Gateway) -> Iterator[nft.Rule]:
         entering = [to_pods, match(source, pods, "!="), match(destination, pods)]
         yield "postrouting", "from pods", [*leaving, MASQUERADE]
         yield "postrouting", "to pods", [*entering, MASQUERADE]
+
+
+def migration_table(pod_range: IPv4Network) -> list[nft.Command]:
+    """Keeps flannel from masquerading connections between pods, without changing flannel's rules.
+
+    flannel spares only the node's ``podCIDR``. A connection gets one source translation, so a translation to
+    its own address hides it from all later chains.
+    """
+    between_pods = [match(field("ip", end), prefix(pod_range)) for end in ("saddr", "daddr")]
+    unmarked = match(bits(meta("mark"), _MASQUERADE_MARKS), 0)
+    keep_source = {"snat": {"family": "ip", "addr": field("ip", "saddr")}}
+    chain = nft.Chain("postrouting", "postrouting", "nat", 98)
+    rule = chain.name, "pods keep their addresses", [*between_pods, unmarked, keep_source]
+    return nft.whole_table(MIGRATION_TABLE, [chain], [rule], family="ip")
+
+
+def remove_node_tables() -> None:
+    """Blocking. Raises OSError."""
+    remove_policy_tables()
+    if nft.exists(MIGRATION_TABLE, "ip"):
+        nft.apply_here(nft.removal(MIGRATION_TABLE, "ip"))
 
 
 def remove_policy_tables() -> None:

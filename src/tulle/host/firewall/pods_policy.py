@@ -3,18 +3,20 @@
 The table ``inet tulle-pods`` checks new connections after kube-proxy has replaced the address of a Service.
 What the node itself sends passes no chain, as Kubernetes requires. Each policy has a chain that jumps, by
 port, to a chain with the peers of a rule. Multicast and broadcast stay on the bridge, so the table ``bridge
-tulle-pods`` keeps them from isolated pods.
+tulle-pods`` keeps them from isolated pods. On a kernel without that family, the forward hook drops them for
+all pods instead; it sees them with ``br_netfilter``.
 
 Each change is one transaction with only the differences. Without isolated pods there are no tables.
 """
 
+import errno
 import logging
 import struct
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Set
-from functools import cache
 from typing import Any, NamedTuple
 
-from tulle.host.firewall import nfnetlink, nft
+from tulle.host.firewall import nfnetlink, nft, pods_denied
 from tulle.host.firewall.encoder import IPV4, IPV6, LINK_NAME, number, text
 from tulle.host.firewall.expressions import (
     ACCEPT,
@@ -27,8 +29,17 @@ from tulle.host.firewall.expressions import (
     meta,
     transport,
 )
-from tulle.host.firewall.nfnetlink import DELRULE, DELSETELEM, NEWSET, NEWSETELEM, Message, NftSocket
+from tulle.host.firewall.nfnetlink import (
+    DELCHAIN,
+    DELRULE,
+    DELSETELEM,
+    NEWSET,
+    NEWSETELEM,
+    Message,
+    NftSocket,
+)
 from tulle.host.firewall.pods import POLICY_FAMILIES, POLICY_TABLE, remove_policy_tables
+from tulle.host.firewall.pods_denied import PROTOCOLS, SUBJECT
 from tulle.host.netlink.netlink_socket import attribute
 from tulle.networks.ipv6 import PREFIX
 from tulle.resources.kubernetes import Direction
@@ -43,11 +54,10 @@ from tulle.resources.network_policy.ruleset import (
 
 log = logging.getLogger(__name__)
 
-_DELCHAIN, _DELSET = 5, 11
+_DELSET = 11
+_PROBE_TABLE = "tulle-probe"
 _INET = nfnetlink.FAMILIES["inet"]
 _PLACE = text(nfnetlink.TABLE, POLICY_TABLE)
-_PROTOCOLS = {4: "ip", 6: "ip6"}
-_SUBJECT: Mapping[Direction, str] = {"Egress": "saddr", "Ingress": "daddr"}
 _PEER: Mapping[Direction, str] = {"Egress": "daddr", "Ingress": "saddr"}
 _ESTABLISHED_OR_RELATED = 2 | 4
 _GROUP_BIT = "01:00:00:00:00:00"
@@ -105,6 +115,7 @@ class _Set(NamedTuple):
     family: int
     key: _Key
     members: Set[Any]
+    has_counters: bool = False
 
 
 class _Chains(NamedTuple):
@@ -117,10 +128,43 @@ class _Chains(NamedTuple):
     dispatch: list[Message]
 
 
+class KernelSupport(NamedTuple):
+    """The optional parts of nftables: the family ``bridge``, and the rate limits for ``pods_denied``."""
+
+    bridge: bool = True
+    recording: bool = True
+
+
+def probe_kernel() -> KernelSupport:
+    """Blocking. Raises OSError."""
+    hook = _BRIDGE_HOOKS[0][0]
+    on_bridge = nft.contents(_PROBE_TABLE, [hook], [(hook.name, "", [ACCEPT])], family="bridge")
+    return KernelSupport(
+        _accepts("bridge", nft.encode(on_bridge)), _accepts("inet", pods_denied.recording(_PROBE_TABLE))
+    )
+
+
+def _accepts(family: str, content: list[Message]) -> bool:
+    add, delete = nft.encode(nft.table(verb, _PROBE_TABLE, family) for verb in ("add", "delete"))
+    try:
+        nft.send([add, delete, add, *content])
+    except OSError as error:
+        if error.errno not in (errno.EOPNOTSUPP, errno.ENOENT, errno.EAFNOSUPPORT):
+            raise
+        return False
+    nft.send([delete])
+    return True
+
+
 class PolicyTables:
     """All methods block and raise OSError. Only one thread may call them at a time."""
 
-    def __init__(self) -> None:
+    def __init__(self, bridge: str, support: KernelSupport) -> None:
+        self._support, self._skeleton = support, _skeleton(bridge, support)
+        self._families = POLICY_FAMILIES if support.bridge else ("inet",)
+        self._counts = Counter[tuple[Direction, int]]()
+        """The kernel's counters at the last reading."""
+        self._denied = Counter[tuple[str, Direction]]()
         # It stays open: closing waits until the kernel has freed what the last transaction removed.
         self._kernel = NftSocket()
         self._written: Ruleset | None = None
@@ -136,6 +180,12 @@ class PolicyTables:
         self._kernel.close()
 
     def write(self, wanted: Ruleset, from_scratch: bool = False) -> None:
+        if self._written is not None and (
+            from_scratch
+            or self._written.namespaces != wanted.namespaces
+            or self._written.isolated != wanted.isolated
+        ):
+            self.denied_packets()  # before counters are removed
         before, self._written = None if from_scratch else self._written, None
         if not _isolates(wanted):
             if before is None or _isolates(before):
@@ -150,6 +200,22 @@ class PolicyTables:
                 log.warning("%s could not be updated (%s); replacing it", self, error.strerror)
                 self._replace(wanted)
         self._written = wanted
+        for direction, pod in list(self._counts):
+            if pod not in wanted.isolated[direction]:
+                del self._counts[direction, pod]
+
+    def denied_packets(self) -> dict[tuple[str, Direction], int]:
+        """The packets dropped since the daemon's start, for each namespace that has isolated pods here."""
+        if self._written is None:
+            return dict(self._denied)
+        counts, namespaces = pods_denied.read_counts(self._kernel), self._written.namespaces
+        for (direction, pod), count in counts.items():
+            if pod in namespaces:
+                self._denied[namespaces[pod], direction] += max(0, count - self._counts[direction, pod])
+        present = set(namespaces.values())
+        self._denied = Counter({key: count for key, count in self._denied.items() if key[0] in present})
+        self._counts = counts
+        return dict(self._denied)
 
     def difference(self) -> str:
         """What another process has done to the tables, as a clause; "" if nothing.
@@ -161,11 +227,11 @@ class PolicyTables:
         generation = self._kernel.generation()
         if generation == self._intact_at:
             return ""
-        expected = sum(message.kind == nfnetlink.NEWRULE for message in _skeleton())
+        expected = sum(message.kind == nfnetlink.NEWRULE for message in self._skeleton)
         expected += sum(chains.rule_count + len(chains.dispatch) for chains in self._chains.values())
         found = sum(
             len(self._kernel.dump(nfnetlink.GETRULE, nfnetlink.FAMILIES[family], _PLACE))
-            for family in POLICY_FAMILIES
+            for family in self._families
         )
         if found != expected:
             return "had other rules" if found else "was removed"
@@ -173,15 +239,15 @@ class PolicyTables:
         return ""
 
     def _replace(self, wanted: Ruleset) -> None:
-        self._chains = {}
+        self._chains, self._counts = {}, Counter()
         tables = [
             command
-            for family in POLICY_FAMILIES
+            for family in self._families
             for command in nft.whole_table(POLICY_TABLE, (), (), family=family)
         ]
         buckets = [f"{direction}-{digit}" for direction in DIRECTIONS for digit in _BUCKETS]
         chains = nft.contents(POLICY_TABLE, map(nft.Chain, [*DIRECTIONS, *buckets]), ())
-        self._kernel.change([*nft.encode([*tables, *chains]), *self._changes(None, wanted), *_skeleton()])
+        self._kernel.change([*nft.encode([*tables, *chains]), *self._changes(None, wanted), *self._skeleton])
 
     def _changes(self, before: Ruleset | None, wanted: Ruleset) -> list[Message]:
         """Objects are added before the rules that use them, and removed after these."""
@@ -190,6 +256,7 @@ class PolicyTables:
         messages = [
             message
             for name, new in new_sets.items()
+            if new.family == _INET or self._support.bridge
             for message in _set_changes(name, old_sets.get(name), new)
         ]
         added, removed = wanted.policies.keys() - old_policies, old_policies.keys() - wanted.policies
@@ -205,7 +272,7 @@ class PolicyTables:
         for chain in (chain for chains in obsolete for chain in chains.names):
             messages += [
                 _flush(chain),
-                Message(_DELCHAIN, _INET, _PLACE + text(nfnetlink.CHAIN_NAME, chain), 0),
+                Message(DELCHAIN, _INET, _PLACE + text(nfnetlink.CHAIN_NAME, chain), 0),
             ]
         for name in old_sets.keys() - new_sets:
             messages.append(
@@ -230,6 +297,9 @@ def _sets(ruleset: Ruleset, other: Ruleset | None) -> dict[str, _Set]:
         if shared.get(name) is not members
         for version, key in keys.items()
     }
+    for direction, pods in ruleset.isolated.items():
+        for version, key in _POD_KEYS.items():
+            found[f"{pods_denied.name_for(direction)}-v{version}"] = _Set(_INET, key, pods, has_counters=True)
     for direction, veths in ruleset.isolated_veths.items():
         found[f"isolated-{direction}"] = _Set(nfnetlink.FAMILIES["bridge"], _VETH_KEY, veths)
     return found
@@ -241,6 +311,8 @@ def _set_changes(name: str, old: _Set | None, new: _Set) -> Iterator[Message]:
         description = number(4, new.key.type) + number(5, new.key.length) + number(nfnetlink.SET_ID, 0)
         if new.key is _VETH_KEY:  # lets `nft list` show the names
             description += attribute(13, struct.pack("=BBI", 0, 4, 1))
+        if new.has_counters:
+            description += pods_denied.WITH_COUNTERS
         yield Message(NEWSET, new.family, the_set + description)
     former = old.members if old is not None else frozenset()
     for verb, members in ((DELSETELEM, former - new.members), (NEWSETELEM, new.members - former)):
@@ -258,11 +330,10 @@ def _jump(chain: str) -> Expression:
 
 def _in_set(end: str, name: str) -> list[Expression]:
     """A condition for each IP version."""
-    return [match(field(protocol, end), f"@{name}-v{version}") for version, protocol in _PROTOCOLS.items()]
+    return [match(field(protocol, end), f"@{name}-v{version}") for version, protocol in PROTOCOLS.items()]
 
 
-@cache
-def _skeleton() -> list[Message]:
+def _skeleton(bridge: str, support: KernelSupport) -> list[Message]:
     """The base chains and the jumps to the buckets, which never change."""
     rules: list[nft.Rule] = [
         (direction, "", [_jump(f"{direction}-{digit}")]) for direction in DIRECTIONS for digit in _BUCKETS
@@ -277,24 +348,37 @@ def _skeleton() -> list[Message]:
             rules.append(
                 (chain.name, "bridged neighbour discovery", [*_LINK_CONTROL[0], _NOT_ROUTED, ACCEPT])
             )
-        for isolated in _in_set(_SUBJECT[direction], f"isolated-{direction}"):
+        for isolated in _in_set(SUBJECT[direction], f"isolated-{direction}"):
             rules.append((chain.name, "", [isolated, _jump(direction)]))
-            rules.append((chain.name, "no policy allows it", [isolated, {"counter": None}, DROP]))
-    on_bridge: list[nft.Rule] = [("group", "", [match(meta("protocol"), "arp"), ACCEPT])]
-    on_bridge += [("group", "", [*conditions, ACCEPT]) for conditions in _LINK_CONTROL]
-    on_bridge.append(("group", "isolated pods have no multicast", [{"counter": None}, DROP]))
-    is_group = match({"&": [field("ether", "daddr"), _GROUP_BIT]}, _GROUP_BIT)
-    for chain, direction, veth in _BRIDGE_HOOKS:
-        on_bridge.append(
-            (chain.name, "", [is_group, match(meta(veth), f"@isolated-{direction}"), _jump("group")])
-        )
-    bridge_chains = [nft.Chain("group"), *(chain for chain, _, _ in _BRIDGE_HOOKS)]
-    return nft.encode(
-        [
-            *nft.contents(POLICY_TABLE, (chain for chain, _ in _HOOKS), rules),
-            *nft.contents(POLICY_TABLE, bridge_chains, on_bridge, family="bridge"),
+    for direction in DIRECTIONS:
+        denied = pods_denied.name_for(direction)
+        rules += [
+            (direction, "count for the pod", [lookup]) for lookup in _in_set(SUBJECT[direction], denied)
         ]
-    )
+        if support.recording:
+            rules.append((direction, "", [_jump(denied)]))
+        rules.append((direction, "no policy allows it", [{"counter": None}, DROP]))
+    unicast = nft.contents(POLICY_TABLE, (chain for chain, _ in _HOOKS), rules)
+    recording = pods_denied.recording() if support.recording else []
+    return [*recording, *nft.encode([*unicast, *_multicast(bridge, support)])]
+
+
+def _multicast(bridge: str, support: KernelSupport) -> list[nft.Command]:
+    chains = [nft.Chain("multicast")]
+    rules: list[nft.Rule] = [("multicast", "", [match(meta("protocol"), "arp"), ACCEPT])]
+    rules += [("multicast", "", [*conditions, ACCEPT]) for conditions in _LINK_CONTROL]
+    rules.append(("multicast", "isolated pods have no multicast", [{"counter": None}, DROP]))
+    is_group = match({"&": [field("ether", "daddr"), _GROUP_BIT]}, _GROUP_BIT)
+    if not support.bridge:  # the forward hook does not know the veths
+        chains.append(nft.Chain("bridged", "forward", "filter", 9))
+        rules.append(("bridged", "", [is_group, match(meta("iifname"), bridge), _jump("multicast")]))
+        return nft.contents(POLICY_TABLE, chains, rules)
+    for chain, direction, veth in _BRIDGE_HOOKS:
+        chains.append(chain)
+        rules.append(
+            (chain.name, "", [is_group, match(meta(veth), f"@isolated-{direction}"), _jump("multicast")])
+        )
+    return nft.contents(POLICY_TABLE, chains, rules, family="bridge")
 
 
 def _chains_of(name: str, policy: CompiledPolicy) -> tuple[_Chains, list[Message]]:
@@ -309,7 +393,7 @@ def _chains_of(name: str, policy: CompiledPolicy) -> tuple[_Chains, list[Message
             rules += [(name, "", [*conditions, _jump(peers_chain)]) for conditions in alternatives]
         peers = (condition for peer in rule.peers for condition in _peer_conditions(peer, policy.direction))
         rules += [(peers_chain, "", [condition, ACCEPT]) for condition in peers]
-    subjects = _in_set(_SUBJECT[policy.direction], policy.subjects)
+    subjects = _in_set(SUBJECT[policy.direction], policy.subjects)
     bucket = f"{policy.direction}-{name[-1]}"  # names end with a digest
     dispatch: list[nft.Rule] = [(bucket, policy.key, [subject, _jump(name)]) for subject in subjects]
     chains = _Chains(tuple(names), len(rules), bucket, nft.encode(nft.contents(POLICY_TABLE, (), dispatch)))
@@ -319,7 +403,7 @@ def _chains_of(name: str, policy: CompiledPolicy) -> tuple[_Chains, list[Message
 def _peer_conditions(peer: AddressRange | str, direction: Direction) -> list[Expression]:
     if isinstance(peer, str):
         return _in_set(_PEER[direction], peer)
-    end = field(_PROTOCOLS[peer.first.version], _PEER[direction])
+    end = field(PROTOCOLS[peer.first.version], _PEER[direction])
     return [match(end, {"range": [str(peer.first), str(peer.last)]})]
 
 
@@ -332,5 +416,5 @@ def _port_conditions(port: PortRange | NamedPort) -> list[list[Expression]]:
             protocol,
             match({"concat": [field(name, "daddr"), destination_port]}, f"@{port.destinations}-v{version}"),
         ]
-        for version, name in _PROTOCOLS.items()
+        for version, name in PROTOCOLS.items()
     ]

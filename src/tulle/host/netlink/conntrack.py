@@ -1,10 +1,12 @@
 """Deletes conntrack entries."""
 
 import errno
+import re
 import socket
 import struct
 from collections.abc import Callable, Collection
 from ipaddress import IPv4Address, IPv6Address, ip_address
+from itertools import product
 from typing import NamedTuple
 
 from tulle.host.netlink.netlink_socket import ACK, DUMP, NESTED, NetlinkSocket, attribute
@@ -23,6 +25,8 @@ _ONLY_UDP = attribute(
 ) + attribute(_FILTER | NESTED, attribute(1, struct.pack("=I", 1 << 3)))
 _ONLY_UNANSWERED = attribute(_STATUS, bytes(4)) + attribute(_STATUS_MASK, struct.pack("!I", _SEEN_REPLY))
 """Linux before 5.15 ignores this filter."""
+_MAX_FILTERED = 4
+"""For more addresses, one search without a filter is quicker than two for each."""
 
 
 class Place(NamedTuple):
@@ -63,11 +67,40 @@ def forget_unanswered(is_wrong: Callable[[ConntrackEntry], bool]) -> None:
     _forget(_ONLY_UNANSWERED, lambda connection: not connection.is_answered and is_wrong(connection))
 
 
-def _forget(selection: bytes, is_wrong: Callable[[ConntrackEntry], bool]) -> None:
+def forget_addresses(addresses: Collection[IPv4Address | IPv6Address]) -> None:
+    """Delete the entries from and to these addresses. Blocking. Raises OSError."""
+    wanted = set(addresses)
+
+    def involves(entry: ConntrackEntry) -> bool:
+        return entry.source.address in wanted or entry.translated.address in wanted
+
+    for version, family in ((4, socket.AF_INET), (6, socket.AF_INET6)):
+        packed = [address.packed for address in wanted if address.version == version]
+        if version == 4 and len(packed) <= _MAX_FILTERED:  # many kernels invert a filter for IPv6 addresses
+            for address, direction in product(packed, (_ORIGINAL, _REPLY)):
+                _forget(_only_from(address, direction), involves, [family])
+        elif packed:
+            _forget(b"", involves, [family], re.compile(b"|".join(map(re.escape, packed))))
+
+
+def _only_from(ipv4: bytes, direction: int) -> bytes:
+    source = attribute(direction | NESTED, attribute(_ADDRESSES | NESTED, attribute(_SOURCE[0], ipv4)))
+    return source + attribute(_FILTER | NESTED, attribute(direction, struct.pack("=I", 1)))
+
+
+def _forget(
+    selection: bytes,
+    is_wrong: Callable[[ConntrackEntry], bool],
+    families: Collection[int] = (socket.AF_INET, socket.AF_INET6),
+    content: re.Pattern[bytes] | None = None,
+) -> None:
+    """Parsing is slow, so entries without the ``content`` are skipped before."""
     with NetlinkSocket(NETFILTER) as kernel:
-        for family in (socket.AF_INET, socket.AF_INET6):
+        for family in families:
             header = _HEADER.pack(family, 0, 0)
             for _, body in kernel.request(_GET, DUMP, header + selection):
+                if content is not None and not content.search(body):
+                    continue
                 found = dict(attributes(body[_HEADER.size :]))
                 original = _place(found[_ORIGINAL], _DESTINATION, _DESTINATION_PORT)
                 translated = _place(found[_REPLY], _SOURCE, _SOURCE_PORT)

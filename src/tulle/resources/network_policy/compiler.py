@@ -1,7 +1,8 @@
 """Keeps the ruleset of one node current. The cost of a change depends on its size, not on the cluster's
 size."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from ipaddress import IPv4Network
 
 from tulle.problems import Code, Problem
 from tulle.resources.kubernetes import NetworkPolicy, Object, Pod
@@ -31,6 +32,8 @@ class PolicyCompiler:
         self._port_names: dict[str, tuple[PortName, frozenset[int]]] = {}
         self._indexed: dict[int, Pod] = {}
         """The holders of addresses with which the sets were computed."""
+        self._released: dict[int, Pod] = {}
+        self._assigned: set[int] = set()
 
     def set_pod(self, key: str, pod: Pod | None) -> None:
         self._changed |= self._index.set_pod(key, pod)
@@ -41,6 +44,9 @@ class PolicyCompiler:
     def set_sandboxes(self, sandboxes: Mapping[int, Sandbox]) -> None:
         """All sandboxes of this node, by address."""
         self._changed |= self._index.set_sandboxes(sandboxes)
+
+    def set_flannel_subnets(self, subnets: Sequence[IPv4Network]) -> None:
+        self._changed |= self._index.set_flannel_subnets(subnets)
 
     def set_policy(self, key: str, policy: NetworkPolicy | None) -> None:
         if policy is None:
@@ -59,6 +65,15 @@ class PolicyCompiler:
         """The pods of this node's sandboxes, by address."""
         holders = self._index.holders
         return {address: holders[address] for address in self._index.sandboxes if address in holders}
+
+    def holder(self, address: int) -> Pod | None:
+        return self._index.holders.get(address)
+
+    def take_address_changes(self) -> tuple[dict[int, Pod], set[int]]:
+        """Since the last call: the pods that released addresses, and the addresses that pods have now."""
+        changes = self._released, self._assigned
+        self._released, self._assigned = {}, set()
+        return changes
 
     def is_listed(self, address: int) -> bool:
         """Whether a Pod object has this address. Another thread may ask while changes are made."""
@@ -103,6 +118,11 @@ class PolicyCompiler:
                 direction: frozenset(sandboxes[address].veth for address in pods) - {""}
                 for direction, pods in isolated.items()
             },
+            {
+                address: sandboxes[address].pod_key.partition("/")[0]
+                for pods in isolated.values()
+                for address in pods
+            },
         )
 
     def _unknown_sandboxes(self) -> set[int]:
@@ -138,10 +158,12 @@ class PolicyCompiler:
             if difference := _ports(port, changed, self._indexed) ^ _ports(port, changed, holders):
                 self._port_names[name] = port, members ^ difference
         for address in changed:
-            if address in holders:
-                self._indexed[address] = holders[address]
-            else:
-                self._indexed.pop(address, None)
+            former, holder = self._indexed.pop(address, None), holders.get(address)
+            if former is not None and (holder is None or holder.runtime_uid != former.runtime_uid):
+                self._released[address] = former
+            if holder is not None:
+                self._indexed[address] = holder
+                self._assigned.add(address)
 
 
 def _ports(port: PortName, addresses: Iterable[int], holders: Mapping[int, Pod]) -> frozenset[int]:

@@ -5,8 +5,8 @@ still runs. For other nodes, the Pod objects decide. An address that two of them
 """
 
 from collections import defaultdict
-from collections.abc import Mapping
-from ipaddress import IPv4Address
+from collections.abc import Mapping, Sequence
+from ipaddress import IPv4Address, IPv4Network
 from typing import NamedTuple, TypeVar
 
 from tulle.mesh.peer_addresses import parse_ip_address
@@ -33,6 +33,7 @@ class PodIndex:
         self.sandboxes: Mapping[int, Sandbox] = {}
         self.listed_by: dict[int, tuple[str, ...]] = {}
         """The keys of the Pod objects with each address. Unlike sets, tuples burden no garbage collection."""
+        self._flannel_subnets: Sequence[IPv4Network] = ()
         self._pods: dict[str, Pod] = {}
         self._namespace_labels: dict[str, Mapping[str, str]] = {}
         self._in_namespace: defaultdict[str, set[int]] = defaultdict(set)
@@ -74,6 +75,13 @@ class PodIndex:
         self._resolve(affected)
         return affected
 
+    def set_flannel_subnets(self, subnets: Sequence[IPv4Network]) -> set[int]:
+        """This node's pods in these subnets have no sandbox, and are peers like the pods of other nodes."""
+        if subnets == self._flannel_subnets:
+            return set()
+        self._flannel_subnets = subnets
+        return self._resolve(set(self.listed_by))
+
     def is_selected(self, address: int, selection: Selection) -> bool:
         pod = self.holders.get(address)
         if pod is None or (selection.is_local and address not in self.sandboxes):
@@ -109,7 +117,10 @@ class PodIndex:
     def _holder_of(self, address: int) -> Pod | None:
         if (sandbox := self.sandboxes.get(address)) is None:
             pods = [self._pods[key] for key in self.listed_by.get(address, ())]
-            return pods[0] if len(pods) == 1 and pods[0].spec.node_name != self._node else None
+            if len(pods) != 1:
+                return None
+            is_on_flannel = any(IPv4Address(address) in subnet for subnet in self._flannel_subnets)
+            return pods[0] if pods[0].spec.node_name != self._node or is_on_flannel else None
         # A sandbox keeps its pod, even if that is deleted or another pod gets its name.
         known, pod = self.holders.get(address), self._pods.get(sandbox.pod_key)
         if pod is None or pod.spec.node_name != self._node:

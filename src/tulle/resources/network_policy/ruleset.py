@@ -62,7 +62,8 @@ class Ruleset(NamedTuple):
     """The policies that select pods of this node, by a name that changes with their content, and their sets.
 
     ``isolated`` has the pods that may only have the connections that a policy allows, ``isolated_veths``
-    their host-side veths. A set that has not changed is the same object in the next ruleset.
+    their host-side veths, and ``namespaces`` their namespaces. A set that has not changed is the same object
+    in the next ruleset.
     """
 
     policies: Mapping[str, CompiledPolicy] = {}
@@ -70,20 +71,25 @@ class Ruleset(NamedTuple):
     port_sets: Mapping[str, frozenset[int]] = {}
     isolated: Mapping[Direction, frozenset[int]] = dict.fromkeys(DIRECTIONS, frozenset())
     isolated_veths: Mapping[Direction, frozenset[str]] = dict.fromkeys(DIRECTIONS, frozenset())
+    namespaces: Mapping[int, str] = {}
+
+    def selecting(self, direction: Direction, subject: Address) -> list[CompiledPolicy]:
+        """The policies that isolate a pod of this node."""
+        pod = pod_number(subject)
+        return [
+            policy
+            for policy in self.policies.values()
+            if policy.direction == direction and pod in self.pod_sets[policy.subjects]
+        ]
 
     def verdict(
         self, direction: Direction, source: Address, destination: Address, protocol: str, port: int
     ) -> "Verdict":
         """What this node does with a new connection."""
         subject, peer = (destination, source) if direction == "Ingress" else (source, destination)
-        pod = _pod_number(subject)
-        if pod not in self.isolated[direction]:
+        if pod_number(subject) not in self.isolated[direction]:
             return Verdict(True, ())
-        selecting = [
-            policy
-            for policy in self.policies.values()
-            if policy.direction == direction and pod in self.pod_sets[policy.subjects]
-        ]
+        selecting = self.selecting(direction, subject)
         allowing = {
             policy.key
             for policy in selecting
@@ -95,7 +101,7 @@ class Ruleset(NamedTuple):
     def _has_peer(self, rule: AllowRule, address: Address) -> bool:
         for peer in rule.peers:
             if isinstance(peer, str):
-                if _pod_number(address) in self.pod_sets[peer]:
+                if pod_number(address) in self.pod_sets[peer]:
                     return True
             elif address in peer:
                 return True
@@ -104,7 +110,7 @@ class Ruleset(NamedTuple):
     def _has_port(self, rule: AllowRule, destination: Address, protocol: str, number: int) -> bool:
         for port in (port for port in rule.ports if port.protocol == protocol):
             if isinstance(port, NamedPort):
-                if port_member(_pod_number(destination), number) in self.port_sets[port.destinations]:
+                if port_member(pod_number(destination), number) in self.port_sets[port.destinations]:
                     return True
             elif port.first <= number <= port.last:
                 return True
@@ -122,6 +128,6 @@ def port_member(address: int, port: int) -> int:
     return address << 16 | port
 
 
-def _pod_number(address: Address) -> int:
+def pod_number(address: Address) -> int:
     """0 for an address that no pod can have."""
     return int(address if isinstance(address, IPv4Address) else without_prefix(address) or 0)

@@ -10,6 +10,7 @@ from features.kubernetes.fake_api import FakeApi
 from problem_codes import provoked_alone
 from tulle.features.kubernetes import cluster_ranges
 from tulle.features.kubernetes.cluster_ranges import ClusterRanges
+from tulle.host.firewall import pods_iptables
 from tulle.problems import Code
 from tulle.resources.kubernetes import Node, NodeSpec, ServiceCidr, ServiceCidrSpec
 
@@ -27,8 +28,9 @@ def cluster(
     api.put("/apis/networking.k8s.io/v1/servicecidrs", ServiceCidr(spec=spec))
     nodes = [Node(spec=NodeSpec((part,))) for part in parts.split()]
     with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(pods_iptables, "kube_proxy_ranges", lambda: None)
         patch.setenv("KUBERNETES_SERVICE_HOST", host)
-        return asyncio.run(cluster_ranges.read(api, nodes))
+        return asyncio.run(cluster_ranges.read(api, nodes, "n1"))
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,7 @@ MULTUS = {"name": "multus-cni-network", "type": "multus-shim"}
 
 @pytest.fixture(autouse=True)
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    for name in ("_IN_IMAGE", "_PLUGINS", "_NETWORKS", "_HOST"):
+    for name in ("_IN_IMAGE", "_PLUGINS", "NETWORKS", "_HOST"):
         (tmp_path / name).mkdir()
         monkeypatch.setattr(cni_files, name, tmp_path / name)
     (tmp_path / "_IN_IMAGE/portmap").write_text("portmap")
@@ -31,7 +31,7 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def write(node: Path, file: str, network: Any) -> None:
-    (node / "_NETWORKS" / file).write_text(json.dumps(network))
+    (node / "NETWORKS" / file).write_text(json.dumps(network))
 
 
 def pod(annotation: str = "other", **spec: Any) -> Pod:
@@ -94,7 +94,7 @@ def test_files_that_cannot_be_written_are_reported_until_they_are_installed(node
     blocker.unlink()
     plugins.install()
     assert plugins.obstacle() == ""
-    (node / "_NETWORKS/99-tulle.conflist").unlink()
+    (node / "NETWORKS/99-tulle.conflist").unlink()
     assert "99-tulle.conflist is missing" in plugins.obstacle()
 
 

@@ -15,6 +15,8 @@ from tulle.errors import UserError
 from tulle.features.kubernetes import policies as module
 from tulle.features.kubernetes.pods import MAX_WAIT, Pods
 from tulle.features.kubernetes.policies import Policies
+from tulle.host.firewall.pods_policy import KernelSupport
+from tulle.host.netlink import conntrack
 from tulle.resources.kubernetes import Metadata, NetworkPolicy, Object, Pod, PodSpec, PolicySpec
 
 PODS, POLICIES = "/api/v1/pods", "/apis/networking.k8s.io/v1/networkpolicies"
@@ -33,11 +35,11 @@ class Node:
         self._runner, self.lists, self.can_list = runner, 0, False
         self.api: Any = FakeApi()
         self.api.put("/api/v1/namespaces", Object(metadata=Metadata(name="shop")))
-        self._policies = Policies(self.api, "n1", dict)
+        self._policies = Policies(self.api, "n1", dict, "tulle", KernelSupport())
         core = Mock(records=[])
-        core.addresses.allocator.config.default_subnet = IPv4Network("10.32.0.0/24")
+        core.addresses.allocator.config.default_subnet = subnet = IPv4Network("10.32.0.0/24")
         core.addresses.allocator.first_free = lambda within: within.start
-        self._pods = Pods(core, self._policies, lambda: True, lambda: False, self._list_again)
+        self._pods = Pods(core, self._policies, lambda: True, lambda: False, self._list_again, lambda: subnet)
         self._pods.node_has_address = True
         parts = (*self._policies.watches, self._policies.check)
         self._tasks = [runner.get_loop().create_task(part.run()) for part in parts]
@@ -70,7 +72,8 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
         return function(*arguments)
 
     monkeypatch.setattr(asyncio, "to_thread", without_thread)
-    monkeypatch.setattr(module, "PolicyTables", Mock)
+    monkeypatch.setattr(module, "PolicyTables", Mock())
+    monkeypatch.setattr(conntrack, "forget_addresses", Mock())
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         yield Node(runner)
 

@@ -12,6 +12,7 @@ from virtual_clock import VirtualLoop
 from features.kubernetes.fake_api import FakeApi
 from problem_codes import provoked_alone
 from tulle.features.kubernetes import password, policies
+from tulle.host.firewall.pods_policy import KernelSupport
 from tulle.problems import Code
 from tulle.resources.kubernetes import KeyValues, VersionedMetadata
 
@@ -38,8 +39,8 @@ def test_a_secret_that_is_missing_or_has_another_password() -> None:
 
 async def test_policies_that_the_kernel_rejects(monkeypatch: pytest.MonkeyPatch) -> None:
     tables = Mock(**{"write.side_effect": OSError(errno.EOPNOTSUPP, "not supported")})
-    monkeypatch.setattr(policies, "PolicyTables", lambda: tables)
-    enforcer = policies.Policies(Mock(), "n1", dict)
+    monkeypatch.setattr(policies, "PolicyTables", lambda *_: tables)
+    enforcer = policies.Policies(Mock(), "n1", dict, "tulle", KernelSupport())
     for watch in enforcer.watches:
         watch.is_complete = True
     with pytest.raises(OSError, match="not supported"):

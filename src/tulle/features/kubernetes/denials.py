@@ -1,0 +1,69 @@
+"""Describes the flows that this node has dropped, for ``tulle policy ls``."""
+
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+
+from tulle.features.policy.schema import DeniedConnection, DeniedQuery
+from tulle.host.firewall.pods_denied import DeniedFlow
+from tulle.resources.network_policy.ruleset import Address, Ruleset, pod_number
+
+MAX_FORMER_PODS = 4096
+_WITH_PORTS = {6: "tcp", 17: "udp", 132: "sctp"}
+_ICMP = 1, 58
+
+
+class Denials:
+    """The kernel records only addresses. ``name_at`` returns the pod or node that has an address now."""
+
+    def __init__(self, node: str, name_at: Callable[[Address], str]) -> None:
+        self._node, self._name_at = node, name_at
+        self._former: dict[int, tuple[str, float]] = {}
+        """The pod that has last released each address, and when. The oldest entry comes first."""
+
+    def remember(self, released: Mapping[int, str]) -> None:
+        """A Job's pod is often gone before somebody asks why it has failed."""
+        for address, pod in released.items():
+            self._former.pop(address, None)
+            self._former[address] = pod, time.monotonic()
+        for address in list(self._former)[:-MAX_FORMER_PODS] if released else ():
+            del self._former[address]
+
+    def describe(
+        self, flows: Iterable[DeniedFlow], ruleset: Ruleset, query: DeniedQuery
+    ) -> Iterator[DeniedConnection]:
+        """The latest first. Flows that the policies allow by now are left out."""
+        for flow in sorted(flows, key=lambda flow: flow.age):
+            ends = flow.source, flow.destination
+            former = {end: self._former_pod(end, flow.age) for end in ends}
+            source, destination = (former[end] or self._name_at(end) or str(end) for end in ends)
+            if not (query.matches(source) or query.matches(destination)):
+                continue
+            if not any(former.values()):
+                protocol = _WITH_PORTS.get(flow.protocol, "")
+                if ruleset.verdict(flow.direction, *ends, protocol, flow.port).allowed:
+                    continue
+            subject = flow.destination if flow.direction == "Ingress" else flow.source
+            isolating = [] if former[subject] else ruleset.selecting(flow.direction, subject)
+            yield DeniedConnection(
+                node=self._node,
+                direction=flow.direction.lower(),
+                source=source,
+                source_address=str(flow.source),
+                destination=destination,
+                destination_address=str(flow.destination),
+                port=_port(flow),
+                packets=flow.packets,
+                seconds=round(flow.age),
+                policies=sorted(policy.key for policy in isolating),
+            )
+
+    def _former_pod(self, address: Address, age: float) -> str:
+        """The pod that had the address ``age`` seconds ago, if it has released it since."""
+        pod, released_at = self._former.get(pod_number(address), ("", 0.0))
+        return pod if time.monotonic() - age <= released_at else ""
+
+
+def _port(flow: DeniedFlow) -> str:
+    if flow.protocol in _WITH_PORTS:
+        return f"{flow.port}/{_WITH_PORTS[flow.protocol]}"
+    return "icmp" if flow.protocol in _ICMP else f"protocol {flow.protocol}"

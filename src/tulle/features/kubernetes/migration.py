@@ -1,0 +1,252 @@
+"""Runs tulle beside flannel, in the same pod range, while Nodes have the label ``tulle/migration``.
+
+Both networks exist on every node, and the node routes between them: flannel's routes to the ``podCIDRs`` are
+more specific than tulle's route to the whole range. So tulle assigns only addresses outside the ``podCIDRs``,
+and kube-proxy keeps its configuration. The label's value selects the network for the node's new pods.
+
+Without the label, the parts of other pod networks are reported as leftovers.
+"""
+
+import asyncio
+from collections.abc import Iterable, Iterator, Sequence
+from ipaddress import IPv4Address, IPv4Network, ip_network, summarize_address_range
+
+from tulle.core.core import Core
+from tulle.errors import UserError
+from tulle.features.kubernetes import cni_files, leftovers, registry
+from tulle.features.kubernetes.client import ApiError
+from tulle.features.kubernetes.leftovers import FLANNEL, Leftovers, PodNetwork
+from tulle.features.kubernetes.nodes import Nodes
+from tulle.features.kubernetes.policies import Policies
+from tulle.host.checks import Check
+from tulle.host.firewall import nft
+from tulle.host.firewall.owned_table import OwnedTable
+from tulle.host.firewall.pods import MIGRATION_TABLE, migration_table
+from tulle.host.netlink import sysctl
+from tulle.host.route_conflicts import HostRoute
+from tulle.names.short_names import some_of
+from tulle.networks.container_reference import EXPOSED_HOST
+from tulle.problems import Code, Problem
+from tulle.resources.kubernetes import KeyValues, Node
+
+LABEL = "tulle/migration"
+ON_FLANNEL, ON_TULLE, CLEANUP = _STAGES = "flannel", "tulle", "cleanup"
+GUIDE = '"Migrate from flannel" in the manual'
+_INTERVAL, _ACTIVE_INTERVAL = 300.0, 5.0
+"""Seconds between two checks, without and with a migration or leftovers."""
+_MAX_PREFIX_LENGTH = 29
+_LOOSE = "2"
+
+
+def is_migrating(nodes: Iterable[Node]) -> bool:
+    return any(LABEL in node.metadata.labels for node in nodes)
+
+
+def free_block(pod_range: IPv4Network, taken: Iterable[IPv4Network]) -> IPv4Network | None:
+    """The largest subnet without any of the ``taken`` addresses. Of equal subnets it is the last, because
+    Kubernetes assigns ``podCIDRs`` in ascending order."""
+    start, end = int(pod_range[0]), int(pod_range[-1]) + 1
+    used = sorted((int(subnet[0]), int(subnet[-1])) for subnet in taken if subnet.overlaps(pod_range))
+    blocks: list[IPv4Network] = []
+    for first, last in (*used, (end, end)):
+        if start < first:
+            blocks += summarize_address_range(IPv4Address(start), IPv4Address(first - 1))
+        start = max(start, last + 1)
+    usable = (block for block in reversed(blocks) if block.prefixlen <= _MAX_PREFIX_LENGTH)
+    return min(usable, key=lambda block: block.prefixlen, default=None)
+
+
+def _pod_cidrs(nodes: Iterable[Node]) -> list[IPv4Network]:
+    parsed = (ip_network(text, strict=False) for node in nodes for text in node.spec.pod_cidrs)
+    return [subnet for subnet in parsed if isinstance(subnet, IPv4Network)]
+
+
+class Migration:
+    """Until the Nodes are known, the kernel and the CNI files stay as the previous daemon left them.
+
+    ``check`` may run only when the node has its route to the pods: without it, proxy ARP answers for all.
+    """
+
+    def __init__(self, core: Core, nodes: Nodes, policies: Policies | None) -> None:
+        self._core, self._nodes, self._policies = core, nodes, policies
+        self._range = core.addresses.allocator.config.allocation_range
+        self._table = OwnedTable(MIGRATION_TABLE, "ip")
+        self._found: dict[PodNetwork, Leftovers] = {}
+        self._routes: list[HostRoute] = []
+        self._coexists: bool | None = None
+        """Whether the kernel is set up for flannel beside tulle; None before the first check."""
+        self._is_active = False
+        self._stage = ""
+        self.check = Check(
+            "the list of other pod networks", self._reconcile, _INTERVAL, pace=0.2, expected=(ApiError,)
+        )
+        nodes.listeners.append(self._cluster_changed)
+        core.host_routes.is_explained = lambda route: FLANNEL.routes_through(route.device)
+
+    def _cluster_changed(self) -> None:
+        if self._policies is not None:
+            is_active = is_migrating(self._nodes.all)
+            self._policies.set_flannel_subnets(
+                _pod_cidrs(filter(None, [self._nodes.own])) if is_active else []
+            )
+        if self._coexists is not False or is_migrating(self._nodes.all):
+            self.check.request()
+
+    def host_routes_read(self, routes: Sequence[HostRoute]) -> None:
+        hiding = [route for route in routes if route.hides_part_of(self._range)]
+        if hiding != self._routes:
+            self._routes = hiding
+            self.check.request()
+
+    def address_pool(self) -> IPv4Network:
+        """Where new addresses come from. Raises UserError."""
+        subnet, nodes = self._core.addresses.allocator.config.default_subnet, self._nodes.all
+        if self._nodes.own is None and FLANNEL.cni_files():
+            raise UserError("the API server has not sent the Nodes yet; kubelet tries again", 503)
+        if not is_migrating(nodes):
+            return subnet
+        if (block := free_block(subnet, _pod_cidrs(nodes))) is None:
+            raise UserError(
+                f"the podCIDRs of the Nodes fill {subnet}; delete Nodes to make room for tulle", 503
+            )
+        return block
+
+    @property
+    def keeps_flannel(self) -> bool:
+        """Whether new pods of this node are meant to use flannel."""
+        return self._is_active and self._stage not in (ON_TULLE, CLEANUP)
+
+    def unavailable(self) -> str:
+        """Why the pods of this node may not reach other nodes; "" if nothing is known against it."""
+        if self._coexists is None and self._nodes.own is not None:
+            return self.check.error or "this node has not looked for other pod networks yet"
+        for network, found in self._unexpected().items():
+            if found.routes:
+                return f"routes of {network.name} hide pods of other nodes; `tulle status` lists them"
+        return ""
+
+    async def _reconcile(self) -> float | None:
+        own = self._nodes.own
+        if own is None:
+            return None
+        self._is_active, self._stage = is_migrating(self._nodes.all), own.metadata.labels.get(LABEL, "")
+        uses_flannel = await asyncio.to_thread(self._apply, may_remove=not self._flannel_nodes())
+        await self._nodes.publish(registry.flannel_entry, "in use" if uses_flannel else None)
+        return _ACTIVE_INTERVAL if self._is_active or self._found else None
+
+    def _apply(self, may_remove: bool) -> bool:
+        """Returns whether this node still needs flannel. Blocking."""
+        bridge = self._core.options.bridge
+        found = leftovers.find(self._range, bridge)
+        has_pods = FLANNEL in found and leftovers.flannel_pods() > 0
+        if self._stage == CLEANUP and FLANNEL in found and may_remove and not has_pods:
+            leftovers.remove(found[FLANNEL])
+            found = leftovers.find(self._range, bridge)
+        self._found, flannel = found, found.get(FLANNEL)
+        self._coexist(self._is_active or flannel is not None, flannel.links if flannel else [])
+        if flannel is None or not flannel.files:
+            cni_files.take_precedence(False)
+        elif self._stage in _STAGES:  # a missing or mistyped label moves no pods
+            cni_files.take_precedence(self._stage != ON_FLANNEL)
+        gets_pods = self.keeps_flannel and flannel is not None and bool(flannel.files)
+        return self._is_active and (has_pods or gets_pods)
+
+    def _coexist(self, is_wanted: bool, flannel_links: list[str]) -> None:
+        """tulle's pods take the whole range as their subnet, so the node answers ARP for flannel's pods.
+        Requests and replies use different tunnels, which strict reverse-path filtering would drop."""
+        bridge = self._core.options.bridge
+        had_table = nft.exists(MIGRATION_TABLE, "ip")
+        if is_wanted != self._coexists or self._table.difference():
+            self._table.write(migration_table(self._range) if is_wanted else [])
+        if is_wanted:
+            settings = {f"ipv4/conf/{link}/rp_filter": _LOOSE for link in (bridge, *flannel_links)}
+            sysctl.write(
+                settings | {f"ipv4/neigh/{bridge}/proxy_delay": "0", f"ipv4/conf/{bridge}/proxy_arp": "1"}
+            )
+        elif had_table:
+            keys = "rp_filter", "proxy_arp"
+            sysctl.write(
+                {f"ipv4/conf/{bridge}/{key}": sysctl.read(f"ipv4/conf/default/{key}") or "0" for key in keys}
+            )
+        self._coexists = is_wanted
+
+    def _flannel_nodes(self) -> list[str]:
+        """The nodes that have pods on flannel, or would start them there."""
+        found = self._nodes.registry.only or KeyValues()
+        announced = registry.announced_nodes(found)
+        in_use = {node for peer, node in announced.items() if registry.flannel_entry(peer) in found.data}
+        return sorted(
+            node.key
+            for node in self._nodes.all
+            if node.key in in_use or node.metadata.labels.get(LABEL) == ON_FLANNEL
+        )
+
+    def _unexpected(self) -> dict[PodNetwork, Leftovers]:
+        return {
+            network: found
+            for network, found in self._found.items()
+            if network != FLANNEL or not self._is_active
+        }
+
+    def problems(self) -> list[Problem]:
+        problems = [self._leftover_problem(*leftover) for leftover in self._unexpected().items()]
+        if self.check.error and self._nodes.is_current:
+            reason = f"the state of other pod networks cannot be read or changed: {self.check.error}"
+            problems.append(Problem(Code.KUBE_LEFTOVERS, reason, "see the log of this pod"))
+        if is_migrating(self._nodes.all):
+            problems += [self._progress(), *self._obstacles()]
+        return problems
+
+    def _leftover_problem(self, network: PodNetwork, found: Leftovers) -> Problem:
+        text = f"{network.name} has left {found} on this node"
+        if found.routes:
+            text += ", so its pods do not reach all pods of other nodes"
+        elif found.chains and network != FLANNEL:
+            text += ", which may masquerade or drop the traffic of pods"
+        remedy = f"uninstall {network.name}, remove its CNI file, and drain and reboot the node"
+        if network == FLANNEL:
+            command = f"kubectl label nodes --all {LABEL}={CLEANUP}"
+            remedy = f"if flannel still runs, follow {GUIDE}; otherwise `{command}` removes them"
+        return Problem(Code.KUBE_LEFTOVERS, text, remedy)
+
+    def _progress(self) -> Problem:
+        if nodes := self._flannel_nodes():
+            return Problem(
+                Code.KUBE_MIGRATING,
+                f"flannel is still in use on {some_of(nodes)}, and network policies do not protect its pods",
+                f"move each of these nodes, as {GUIDE} describes",
+            )
+        if FLANNEL in self._found:
+            remedy = f"uninstall it, and run `kubectl label --overwrite nodes --all {LABEL}={CLEANUP}`"
+            return Problem(Code.KUBE_MIGRATING, "no pod uses flannel", remedy)
+        remedy = f"when it is gone from all nodes, run `kubectl label nodes --all {LABEL}-`"
+        return Problem(Code.KUBE_MIGRATING, "flannel is gone from this node", remedy)
+
+    def _obstacles(self) -> Iterator[Problem]:
+        code, nodes = Code.KUBE_MIGRATION_BLOCKED, self._nodes.all
+        if self._stage not in ("", *_STAGES):
+            yield Problem(
+                code, f"the label {LABEL}={self._stage} has no effect", f"use one of {', '.join(_STAGES)}"
+            )
+        try:
+            self.address_pool()
+        except UserError as error:
+            yield Problem(code, str(error))
+        if not self._flannel_nodes():
+            return
+        subnets = _pod_cidrs(nodes)
+        if any(":" in text for node in nodes for text in node.spec.pod_cidrs):
+            yield Problem(
+                code, "pods on flannel and on tulle do not reach each other over IPv6", f"see {GUIDE}"
+            )
+        if outside := [subnet for subnet in subnets if not subnet.subnet_of(self._range)]:
+            text = f"flannel's pods in {outside[0]} are masqueraded, because the pod range is {self._range}"
+            yield Problem(code, text, "install tulle with flannel's range")
+        own = [address.ip for endpoint in self._core.containers.endpoints for address in endpoint.addresses]
+        own += [address.ip for address in self._core.addresses.held_by(EXPOSED_HOST)]
+        for node in nodes:
+            if hidden := [
+                str(address) for subnet in _pod_cidrs([node]) for address in own if address in subnet
+            ]:
+                text = f"the podCIDR of {node.key} contains {some_of(hidden)}, which tulle uses on this node"
+                yield Problem(code, text, "delete that Node until the migration is complete")

@@ -1,0 +1,46 @@
+"""Deletes the conntrack entries of former pods.
+
+Policies check only new connections. A pod that gets the address of a former pod would otherwise continue that
+pod's connections, on its own node and on the nodes of their other ends.
+"""
+
+import asyncio
+from collections.abc import Iterable
+from ipaddress import IPv4Address
+
+from tulle.host.checks import Check
+from tulle.host.netlink import conntrack
+from tulle.networks.ipv6 import with_prefix
+
+_PACE = 1.0
+"""Seconds between two searches, because the kernel walks its whole table for each."""
+
+
+async def forget(addresses: Iterable[IPv4Address]) -> None:
+    """Also for the IPv6 addresses of these pods. Raises OSError."""
+    ipv4 = list(addresses)
+    await asyncio.to_thread(conntrack.forget_addresses, [*ipv4, *map(with_prefix, ipv4)])
+
+
+class StaleConnections:
+    """For the pods of other nodes. A node without isolated pods postpones the work, perhaps forever."""
+
+    def __init__(self) -> None:
+        self._released: set[int] = set()
+        self.check = Check("the conntrack table", self._forget, pace=_PACE)
+
+    def update(self, released: Iterable[int], assigned: Iterable[int], isolates: bool) -> None:
+        """The arguments describe one change of the ruleset."""
+        self._released.update(released)
+        if not isolates:  # these pods can open any connection anyway
+            self._released.difference_update(assigned)
+        elif self._released:
+            self.check.request()
+
+    async def _forget(self) -> None:
+        released, self._released = self._released, set()
+        try:
+            await forget(map(IPv4Address, released))
+        except OSError:
+            self._released |= released
+            raise

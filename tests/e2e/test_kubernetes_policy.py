@@ -1,0 +1,143 @@
+"""What network policies deny, on nodes with a small API server."""
+
+import contextlib
+import json
+import re
+from collections.abc import Iterator
+from functools import partial
+from ipaddress import ip_address
+from typing import Any
+
+import pytest
+
+from lab import Lab, Namespace, wait_until
+from lab.echo import UDP, ask, is_open, serve, socket_for
+from lab.small_api_server import ApiServer, SmallNode, start_nodes
+from tulle.host.firewall.pods_denied import NEW_FLOWS_BURST
+
+PORT = 5060
+Nodes = list[SmallNode]
+
+
+@pytest.fixture(scope="module")
+def nodes() -> Iterator[Nodes]:
+    with Lab() as lab, ApiServer(lab) as api:
+        yield start_nodes(lab, api, 2, "--ip-families=ipv4,ipv6")
+
+
+def isolate(node: SmallNode, name: str, direction: str, *clients: str) -> None:
+    def named(name: str) -> dict[str, Any]:
+        return {"podSelector": {"matchLabels": {"name": name}}}
+
+    rules = {"policyTypes": [direction], "ingress": [{"from": [named(client)]} for client in clients]}
+    node.api.put(("networkpolicies", "default", f"protect-{name}"), spec=named(name) | rules)
+
+
+def ipv6_of(address: str) -> str:
+    return f"fd74:756c:6c65::{address}"
+
+
+def send(client: Namespace, address: str, ports: list[int]) -> None:
+    with socket_for(client, address, UDP) as sender:
+        for port in ports:
+            sender.sendto(b"x", (address, port))
+
+
+def denied(node: SmallNode, *arguments: str) -> list[Any]:
+    return json.loads(node.tulle("policy", "ls", "--json", *arguments))["denied"]
+
+
+def test_denied_connections_are_listed_and_counted(nodes: Nodes) -> None:
+    first, second = nodes
+    isolate(second, "db", "Ingress")
+    isolate(first, "job", "Egress")
+    (web, _), (job, _), (_, db) = first.pod("web"), first.pod("job"), second.pod("db")
+
+    def is_listed(client: Namespace, address: str, row: str) -> bool:
+        assert not is_open(client, address, 5432)
+        assert re.search(row, first.tulle("policy", "ls"))
+        return True
+
+    wait_until(
+        partial(is_listed, web, db, "default/web +default/db +5432/tcp +ingress .* default/protect-db"), 60
+    )
+    wait_until(
+        partial(
+            is_listed, job, ipv6_of(db), "default/job +default/db +5432/tcp +egress .* default/protect-job"
+        ),
+        60,
+    )
+
+    def egress_total() -> int:
+        return next(row["Packets"] for row in first.report()["DeniedPackets"] if row["Direction"] == "egress")
+
+    outside = str(first.api.host.address)
+    job.run("ping", "-c1", "-W0.2", outside, check=False)
+    before = egress_total()
+    send(job, outside, [53, *range(1000, 4000), 53, 53])
+    wait_until(lambda: egress_total() == before + 3003)
+    first.pod("bystander")
+    metric = f'tulle_pod_denied_packets_total{{direction="egress",pod_namespace="default"}} {before + 3003}'
+    assert metric in first.status_page("/metrics")
+    isolate(first, "bystander", "Egress")
+    wait_until(lambda: "protect-bystander" in first.run("nft", "list", "ruleset").stdout)
+    first.delete_pod("job")
+    packets = {entry["port"]: entry["packets"] for entry in denied(second, "-n", "default", "job")}
+    assert (packets["53/udp"], packets["1000/udp"], packets["icmp"]) == (3, 1, 1)
+    assert len(packets) < 2 * NEW_FLOWS_BURST
+    assert egress_total() == before + 3003
+    assert denied(first, "-n", "kube-system") == []
+
+    first.api.put(("pods", "default", "agent"), spec={"nodeName": "n1", "hostNetwork": True})
+    isolate(second, "db", "Ingress", "web", "agent")
+    wait_until(lambda: not denied(first, "default/web"))
+    trace = " ".join(second.refuses("trace", "default/agent", "default/db:5432").stdout.split())
+    assert "uses hostNetwork" in trace
+    assert "default/protect-db blocks" in trace
+
+
+def test_other_nodes_forget_the_connections_of_a_former_pod(nodes: Nodes) -> None:
+    first, second = nodes
+    isolate(second, "server", "Ingress", "leaving", "staying")
+    server, address = second.pod("server")
+    (leaving, released), (staying, kept) = first.pod("leaving"), first.pod("staying")
+
+    def tracked_versions(source: str) -> set[int]:
+        entries = second.run("grep", "tcp", "/proc/net/nf_conntrack").stdout
+        addresses = map(ip_address, (source, ipv6_of(source)))
+        return {address.version for address in addresses if f"src={address.exploded} " in entries}
+
+    with contextlib.ExitStack() as cleanup:
+        serve(cleanup, server, PORT)
+        for client in (leaving, staying):
+            for destination in (address, ipv6_of(address)):
+                wait_until(partial(ask, client, destination, PORT))
+        assert tracked_versions(released) == {4, 6}
+        first.delete_pod("leaving")
+        wait_until(lambda: not tracked_versions(released))
+        assert tracked_versions(kept) == {4, 6}
+
+
+def test_a_pod_does_not_inherit_connections_with_its_address(lab: Lab) -> None:
+    with ApiServer(lab) as api, contextlib.ExitStack() as cleanup:
+        (node,) = start_nodes(lab, api, 1, "--ipalloc-range=10.244.8.0/29")
+        isolate(node, "server", "Ingress", "friend")
+        server, address = node.pod("server")
+        serve(cleanup, server, PORT)
+        for number in range(3):  # one address is left
+            node.pod(f"other{number}")
+
+        def is_answered(pod: Namespace) -> bool:
+            with pod.socket() as client, contextlib.suppress(TimeoutError):
+                client.settimeout(1)
+                client.bind(("", PORT))
+                client.sendto(b"x", (address, PORT))
+                return bool(client.recv(100))
+            return False
+
+        friend, former = node.pod("friend")
+        wait_until(partial(is_answered, friend))
+        node.delete_pod("friend")
+        successor, reused = node.pod("successor")
+        assert reused == former
+        assert not is_answered(successor)
