@@ -35,6 +35,7 @@ _SETUPS = {
 }
 _IDLE = {
     "Idle: bytes/s": ("idle", "bytes"),
+    "With a tenth of the hosts gone": ("tenth_gone", "bytes"),
     "Packets/s": ("idle", "packets"),
     "% of a core": ("idle", "cpu_percent"),
     "Start of all hosts until converged, s": ("converged_s",),
@@ -45,6 +46,8 @@ _FAILURES = {
     "Of a third of the hosts, s": ("third_failover", "seconds"),
     "Underlay down for 10 s: packets/s": ("outage", "packets"),
     "Recovery, s": ("outage", "recovered_s"),
+    "Down for a minute: packets/s": ("long_outage", "packets"),
+    "Recovery from that, s": ("long_outage", "recovered_s"),
 }
 
 

@@ -17,10 +17,11 @@ from typing import Any
 
 from bench.growing_cluster import GrowingCluster, MachineOverloaded, wait_for_calm
 from lab import Host, Lab
+from tulle.mesh.outages import SILENCE
 
 SIZES = 4, 20, 100
 SLOW_HOST_AMONG = 20
-SETTLE, WATCH, OUTAGE = 45, 30, 10
+SETTLE, WATCH, OUTAGE, LONG_OUTAGE = 45, 30, 10, 60
 """Seconds. Within the first, unneeded links close. In a large cluster, hosts take minutes more to prefetch
 their address ranges."""
 SLOW_HOSTS = {"stopped for 3 s of 4": (3.0, 1.0), "limited to 5 % of a core": (0.095, 0.005)}
@@ -63,8 +64,10 @@ def _figures(cluster: GrowingCluster) -> Iterator[tuple[str, Any]]:
     yield "udp_failover", _failover(cluster, hosts[2:3], "meta l4proto udp")
     if len(hosts) > SIZES[0]:
         yield "first_traffic", cluster.first_traffic()
-        yield "outage", _outage(cluster)
+        yield "outage", _outage(cluster, OUTAGE)
         yield "third_failover", _failover(cluster, hosts[1::3], "")
+        yield "tenth_gone", _idle_with_a_tenth_gone(cluster)
+        yield "long_outage", _outage(cluster, LONG_OUTAGE)
 
 
 def idle_rates(cluster: GrowingCluster) -> Figures:
@@ -96,11 +99,24 @@ def _failover(cluster: GrowingCluster, victims: Sequence[Host], match: str) -> F
     return {"seconds": round(took, 2), "cpu_s": round(cpu, 1)}
 
 
-def _outage(cluster: GrowingCluster) -> Figures:
+def _idle_with_a_tenth_gone(cluster: GrowingCluster) -> Figures:
+    """The other hosts' figures once only the endless search is left. The lost hosts still answer ARP."""
+    _recover(cluster)
+    hosts, switch = cluster.lab.hosts, cluster.lab.switch
+    gone = hosts[1::10]
+    ports = ", ".join(f'"{host.switch_port}"' for host in gone)
+    switch.rules(*(f"{direction} {{ {ports} }} ether type ip drop" for direction in ("iifname", "oifname")))
+    time.sleep(SILENCE + 15)
+    rates = cluster.rates([host for host in hosts if host not in gone], WATCH)
+    switch.rules()
+    return rates
+
+
+def _outage(cluster: GrowingCluster, seconds: float) -> Figures:
     hosts, switch = cluster.lab.hosts, cluster.lab.switch
     _recover(cluster)
     switch.rules("ether type ip drop")
-    rates = cluster.rates(hosts, OUTAGE)
+    rates = cluster.rates(hosts, seconds)
     switch.rules()
     began = time.monotonic()
     cluster.wait_for_answers(hosts, hosts, pause=0.5)

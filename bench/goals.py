@@ -202,8 +202,11 @@ def _goals_at_size(row: Any, smallest: Any, overhead: float) -> Iterator[tuple[s
     idle = row.get("idle", {})
     if "converged_s" in row:
         yield "start until converged, s", row["converged_s"], 600
+    idle_budget = overhead * (1000 if row["hosts"] <= 20 else 1500)
     if idle:
-        yield "bytes/s of an idle host", idle["bytes"], overhead * (1000 if row["hosts"] <= 20 else 1500)
+        yield "bytes/s of an idle host", idle["bytes"], idle_budget
+    if "tenth_gone" in row:
+        yield "bytes/s with a tenth of the hosts gone", row["tenth_gone"]["bytes"], idle_budget
     if "cpu_percent" in idle and row is not smallest:
         yield "idle CPU time against 4 hosts", idle["cpu_percent"] / smallest["idle"]["cpu_percent"], 2
     if "udp_failover" in row:
@@ -211,8 +214,9 @@ def _goals_at_size(row: Any, smallest: Any, overhead: float) -> Iterator[tuple[s
     if "third_failover" in row:
         yield "failover of a third, s", row["third_failover"]["seconds"], 5
     if "outage" in row:
-        yield "packets/s during an outage", row["outage"]["packets"], 60
-        yield "recovery after it, s", row["outage"]["recovered_s"], 15
+        yield "recovery after an outage of 10 s, s", row["outage"]["recovered_s"], 15
+    if "long_outage" in row:
+        yield "packets/s during an outage of a minute", row["long_outage"]["packets"], 60
     if "lost_in_restarts" in row:
         yield "pings lost while the daemons at both ends restart", row["lost_in_restarts"], 0
     for name, beside in row.get("slow_host", {}).items():
