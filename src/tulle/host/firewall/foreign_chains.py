@@ -21,11 +21,12 @@ from tulle.host.firewall.accepted_traffic import (
     PODS,
     UFW_DEFAULT_CHAINS,
     USER_CHAIN,
+    Accept,
     AcceptedTraffic,
 )
 from tulle.host.firewall.default_verdict import Bridged, Step, drops_the_rest
 from tulle.host.firewall.expressions import ACCEPT, field, match, meta, prefix
-from tulle.host.firewall.marks import BRIDGED, FOR_HOST, OTHER_BRIDGE, PACKET, PUBLISHED, ROUTED, has
+from tulle.host.firewall.marks import PACKET, has
 from tulle.host.firewall.nfnetlink import (
     APPEND,
     CHAIN_HOOK,
@@ -290,12 +291,10 @@ def blocking(bridged: Bridged) -> list[str]:
 @lru_cache(maxsize=8)
 def accepts(accepted: AcceptedTraffic, hook: str, family: int) -> dict[str, bytes]:
     """The encoded rules for a chain with this hook and family, by comment."""
-    if _FAMILIES[family] == "ip6":
-        accepted = AcceptedTraffic(accepted.bridge, routed=accepted.routed, has_pods=accepted.has_pods)
     if _FAMILIES[family] == "bridge":
         words = _on_bridge(accepted, hook)
     else:
-        words = _forward(accepted) if hook == "forward" else _by_mark(accepted, hook)
+        words = dict(map(_expressions, accepted.rules(hook, only_ipv6=_FAMILIES[family] == "ip6")))
     return {
         comment: nft.encode_accept(_FAMILIES[family], comment, expressions)
         for comment, expressions in words.items()
@@ -308,40 +307,20 @@ def _on_bridge(accepted: AcceptedTraffic, hook: str) -> dict[str, list[nft.Comma
     return {f"{MARK}on {accepted.bridge}": [match(bridge, accepted.bridge), *_END]}
 
 
-def _by_mark(accepted: AcceptedTraffic, hook: str) -> dict[str, list[nft.Command]]:
-    """Accept the bridged, incoming or outgoing packets that tulle's own table has marked."""
-    if hook == "prerouting":
-        return _marked(f"bridged by {accepted.bridge}", BRIDGED)
-    return _marked(f"let {'in' if hook == 'input' else 'out'} for {accepted.bridge}", FOR_HOST)
-
-
-def _marked(
-    purpose: str, mark: int, *conditions: nft.Command, operator: str = "=="
-) -> dict[str, list[nft.Command]]:
-    """A rule for packets with a mark. Only comments of rules are compared, so the mark is part of it."""
-    return {f"{MARK}{purpose} ({mark:#x})": [*conditions, has(PACKET, mark, operator), *_END]}
+def _expressions(rule: Accept) -> tuple[str, list[nft.Command]]:
+    """The comment and the expressions. Only comments of rules are compared, so the mark is part of it."""
+    interfaces = ("iifname", rule.incoming), ("oifname", rule.outgoing)
+    conditions = [match(meta(key), name) for key, name in interfaces if name]
+    if rule.destination is not None:
+        conditions.append(match(field("ip", "daddr"), prefix(rule.destination)))
+    if rule.mark is None:
+        return rule.comment, [*conditions, *_END]
+    conditions.append(has(PACKET, rule.mark, "!=" if rule.negated else "=="))
+    return f"{rule.comment} ({rule.mark:#x})", [*conditions, *_END]
 
 
 _END: list[nft.Command] = [{"counter": {"packets": 0, "bytes": 0}}, ACCEPT]
 """The counters are needed because iptables expects one in every rule that it lists."""
-
-
-def _forward(accepted: AcceptedTraffic) -> dict[str, list[nft.Command]]:
-    bridge = accepted.bridge
-    coming, going = (match(meta(key), bridge) for key in ("iifname", "oifname"))
-    if accepted.has_pods:
-        return {f"{PODS}out": [coming, *_END], f"{PODS}in": [going, *_END]}
-    accepts = {f"{MARK}within {bridge}": [coming, going, *_END]}
-    if accepted.exposed:
-        accepts |= _marked(f"out of {bridge}", OTHER_BRIDGE, coming, operator="!=")
-    for network in accepted.exposed:
-        into = match(field("ip", "daddr"), prefix(network))
-        accepts |= _marked(f"into {network}", PUBLISHED, going, into, operator="!=")
-    if accepted.routed:
-        accepts |= _marked(f"routed from {bridge}", ROUTED, coming)
-        accepts |= _marked(f"routed to {bridge}", ROUTED, going)
-        accepts |= _marked(f"{LAST.removeprefix(MARK)}{bridge}", PUBLISHED, going)
-    return accepts
 
 
 def _chain(kernel: NftSocket, message: Message, bridged: Bridged | None) -> Iterator[Chain]:

@@ -24,6 +24,7 @@ from tulle.host.firewall.accepted_traffic import (
     PODS,
     UFW_DEFAULT_CHAINS,
     USER_CHAIN,
+    Accept,
     AcceptedTraffic,
 )
 from tulle.host.firewall.default_verdict import (
@@ -36,7 +37,7 @@ from tulle.host.firewall.default_verdict import (
     Step,
     drops_the_rest,
 )
-from tulle.host.firewall.marks import BRIDGED, FOR_HOST, MASK, OTHER_BRIDGE, PUBLISHED, ROUTED
+from tulle.host.firewall.marks import MASK
 
 _TABLES_IN_USE = Path("/proc/thread-self/net")
 _IPV4, _IPV6 = "iptables-legacy", "ip6tables-legacy"
@@ -107,12 +108,11 @@ def is_reordered_by_docker(accepted: AcceptedTraffic) -> bool:
             listed = _run(program, "-S", timeout=_SHORT_TIMEOUT)
         except _Locked:
             return False
-        accepts = _all_accepts(accepted, program)
         for chain in _CHAINS["filter"]:
             rules = _by_chain(_words(listed))[chain]
             has_docker = any(name in rule for rule in rules for name in DOCKER_CHAINS)
-            is_complete = has_docker and set(rules) >= set(accepts[chain])
-            if not is_complete and changes(listed, accepts[chain], chain):
+            is_complete = has_docker and set(rules) >= set(accepts(accepted, chain, program))
+            if not is_complete and changes(listed, accepts(accepted, chain, program), chain):
                 return False
     return True
 
@@ -188,41 +188,20 @@ def blocking(bridged: Bridged) -> list[str]:
         return []
 
 
-def _all_accepts(accepted: AcceptedTraffic | None, program: str) -> dict[str, list[Rule]]:
-    """The rules of one program, by chain."""
-    if accepted is None:
-        return {"FORWARD": [], "INPUT": [], "OUTPUT": [], _EARLY: []}
-    if program == _IPV6:
-        accepted = AcceptedTraffic(accepted.bridge, routed=accepted.routed, has_pods=accepted.has_pods)
-    input_accept = (*_marked(FOR_HOST), *_end(f"let in for {accepted.bridge}"))
-    output_accept = (*_marked(FOR_HOST), *_end(f"let out for {accepted.bridge}"))
-    bridged = (*_marked(BRIDGED), *_end(f"bridged by {accepted.bridge}"))
-    return {
-        "FORWARD": accepts(accepted),
-        "INPUT": [input_accept],
-        "OUTPUT": [output_accept],
-        _EARLY: [bridged],
-    }
+def accepts(accepted: AcceptedTraffic | None, chain: str = "FORWARD", program: str = "") -> list[Rule]:
+    """The rules for a chain, in the format of ``iptables -S``."""
+    rules = [] if accepted is None else accepted.rules(chain.lower(), only_ipv6=program == _IPV6)
+    return [tuple(_arguments(rule)) for rule in rules]
 
 
-def accepts(accepted: AcceptedTraffic) -> list[Rule]:
-    """The rules for the FORWARD chain, in the format of ``iptables -S``."""
-    bridge, networks = accepted.bridge, accepted.exposed
-    if accepted.has_pods:
-        purpose = PODS.removeprefix(MARK)
-        return [("-i", bridge, *_end(f"{purpose}out")), ("-o", bridge, *_end(f"{purpose}in"))]
-    rules = [("-i", bridge, "-o", bridge, *_end(f"within {bridge}"))]
-    if networks:
-        rules.append(
-            ("-i", bridge, "-m", "mark", "!", "--mark", _text(OTHER_BRIDGE), *_end(f"out of {bridge}"))
-        )
-    unpublished = ("-m", "mark", "!", "--mark", _text(PUBLISHED))
-    rules += [("-d", str(subnet), "-o", bridge, *unpublished, *_end(f"into {subnet}")) for subnet in networks]
-    if accepted.routed:
-        rules.append(("-i", bridge, *_marked(ROUTED), *_end(f"routed from {bridge}")))
-        rules.append(("-o", bridge, *_marked(ROUTED), *_end(f"routed to {bridge}")))
-        rules.append(("-o", bridge, *_marked(PUBLISHED), *_end(f"{LAST.removeprefix(MARK)}{bridge}")))
-    return rules
+def _arguments(rule: Accept) -> Iterator[str]:
+    for option, value in (("-d", rule.destination), ("-i", rule.incoming), ("-o", rule.outgoing)):
+        if value:
+            yield from (option, str(value))
+    if rule.mark is not None:
+        negation = ["!"] if rule.negated else []
+        yield from ("-m", "mark", *negation, "--mark", f"{rule.mark:#x}/{MASK:#x}")
+    yield from ("-m", "comment", "--comment", rule.comment, "-j", "ACCEPT")
 
 
 def changes(listed: str, wanted: Sequence[Rule], chain: str = "FORWARD") -> list[Rule]:
@@ -347,18 +326,6 @@ def _without_comment(conditions: Rule) -> Rule:
     return conditions[: at - 2] + conditions[at + 2 :]
 
 
-def _marked(mark: int) -> Rule:
-    return ("-m", "mark", "--mark", _text(mark))
-
-
-def _text(mark: int) -> str:
-    return f"{mark:#x}/{MASK:#x}"
-
-
-def _end(what: str) -> Rule:
-    return ("-m", "comment", "--comment", MARK + what, "-j", "ACCEPT")
-
-
 def _is_ours(rule: Rule) -> bool:
     return any(word.startswith(MARK) for word in rule)
 
@@ -372,13 +339,13 @@ def _needed(accepted: AcceptedTraffic | None, timeout: int) -> list[Rule]:
     """All necessary calls, each with its program; none if legacy iptables is not in use."""
     found = []
     for program in filter(_is_used, _PROGRAMS):
-        accepts = _all_accepts(accepted, program)
         for table, chains in _CHAINS.items():
             if _in_use(program, table):
                 listed = _run(program, "-t", table, "-S", timeout=timeout)
                 for chain in chains:
                     found += [
-                        (program, "-t", table, *change) for change in changes(listed, accepts[chain], chain)
+                        (program, "-t", table, *change)
+                        for change in changes(listed, accepts(accepted, chain, program), chain)
                     ]
     return found
 
