@@ -49,7 +49,9 @@ class Revoking:
         self._store, self._key, self._owner, self._since = store, key, owner, since
         recent = store.now.wall - DAY if since is None else since
         undone, self._sets = _undo_revocations(terms, statements, seniority, before.sets)
-        removals = _removals_by(key, recent, statements, seniority)
+        suspect = _removals_by(key, recent, statements, seniority)
+        # A removed host may be a lost machine, so only a user who specifies the time brings it back.
+        removals = {place for place in suspect if since is not None or place.slot == own}
         self._answers_revoked_host = _has_expelled_us(terms, undone, removals, before.sets)
         undone_view = compute_view(self._sets, statements.without(removals), seniority)
         candidates = undone_view.present - {key} - _with_new_key(removals, key, before)
@@ -65,7 +67,8 @@ class Revoking:
         self.restored = after.present - before.present - {own}
         """Hosts that are members again, because the revoked host had revoked or removed them."""
         self.kept_out = {revocation.key for revocation in _standing(self._sets) if revocation.by == key}
-        """Hosts that the revoked host had revoked, and that stay revoked."""
+        """Hosts that the revoked host had revoked, or recently removed, and that stay outside."""
+        self.kept_out |= ({place.slot for place in suspect - removals} & after.hosts.keys()) - after.present
 
     def _outcome(self, terms: Terms, stay: Set[bytes]) -> tuple[list[Statement], View]:
         """The statements to publish, unsigned, and the view that all hosts compute from them.

@@ -205,7 +205,7 @@ def test_a_revoked_key_stays_revoked_after_later_revocations() -> None:
     assert _agreed(lab) == {2, 3, 4}
 
 
-def test_hosts_that_a_stolen_one_has_removed_come_back() -> None:
+def test_hosts_that_a_stolen_one_has_removed_come_back_with_since() -> None:
     lab = Lab(6)
     lab.introduce()
     lab.hosts[6].remove(PeerName(5))
@@ -217,7 +217,7 @@ def test_hosts_that_a_stolen_one_has_removed_come_back() -> None:
     lab.groups = [{1, 4, 6}]
     lab.settle()
     assert lab.members(1) == {1, 4, 6}
-    _revoke(lab, 1, 6)
+    lab.hosts[1].revoke(lab.hosts[6].own.public, b"new", since=lab.now.wall - 3600)
     lab.groups = [{1, 2, 3, 4, 6}]
     lab.settle(20)
     assert _agreed(lab) == {1, 2, 3, 4}, "host 5 was removed before, and does not return"

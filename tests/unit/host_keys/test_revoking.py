@@ -47,6 +47,20 @@ def test_a_host_that_came_back_does_not_expel_itself() -> None:
     assert lab.members(1) == lab.members(2) == {1, 2}
 
 
+def test_hosts_that_the_revoked_host_removed_come_back_only_on_request() -> None:
+    lab = Lab(3)
+    lab.introduce()
+    lab.groups = [{1, 2}]
+    lab.hosts[2].remove(PeerName(3))
+    lab.settle(1)
+    revoked = lab.hosts[2].own.public
+    assert numbers(lab, lab.hosts[1].revoking(revoked).kept_out) == {3}
+    lab.hosts[1].revoke(revoked, b"new")
+    assert lab.members(1) == {1}
+    lab.hosts[1].revoke(revoked, b"newer", since=0.0)
+    assert lab.members(1) == {1, 3}
+
+
 @pytest.mark.parametrize("seed", range(20))
 def test_the_listed_hosts_are_exactly_those_that_leave(seed: int) -> None:
     rng, lab = Random(seed), Lab(5, seed)
