@@ -29,10 +29,12 @@ def test_who_is_replaced_leaves_nothing_running(monkeypatch: pytest.MonkeyPatch)
         return new
 
     monkeypatch.setattr(KernelPath, "ensure", ensure)
-    old._maps.config.get.return_value = Config(bypass=0)  # type: ignore[attr-defined]
+    old._maps.config.get.return_value = Config(bypass=0, fence=123)  # type: ignore[attr-defined]
     old._maps.counters.per_cpu.return_value = [1, 2]  # type: ignore[attr-defined]
     new._maps.counters.per_cpu.return_value = [4]  # type: ignore[attr-defined]
+    new.set_fence = Mock()
     assert asyncio.run(old.recreate(6784, 1376)) is new
+    new.set_fence.assert_called_once_with(123)
     assert set(new.counters().values()) == {7}
     new.apply.assert_called_once_with(Tables())  # type: ignore[attr-defined]
     for part in (old.tap, old.bypass, old.fast_path, old._open):

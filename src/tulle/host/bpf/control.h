@@ -5,6 +5,7 @@
 #ifndef TULLE_CONTROL_H
 #define TULLE_CONTROL_H
 
+#include "fence.h"
 #include "send.h"
 
 #define HEARTBEAT_ETHERTYPE 0
@@ -67,7 +68,7 @@ static __always_inline int receive_control(struct __sk_buff *skb, const struct c
 	}
 	switch (echo_op(skb, ethertype)) {
 	case ECHO_ASK:
-		return answer_echo(skb, cfg, from);
+		return is_abandoned(cfg) ? drop(DROP_FENCED) : answer_echo(skb, cfg, from);
 	case ECHO_ANSWER:
 		return to_daemon(skb, cfg, TAP_DIRECT, from);
 	default:
