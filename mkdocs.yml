@@ -48,6 +48,7 @@ nav:
   - Operate:
       - Production checklist: production.md
       - Hosts and upgrades: operations.md
+      - Ephemeral hosts: ephemeral-hosts.md
       - The host and its firewall: host.md
       - Failover and draining: failover.md
       - Security: security.md

@@ -41,6 +41,9 @@ class DirectMembers:
     def admit(self, name: PeerName, key: bytes, invitation: bytes = b"") -> None:
         self._keys.setdefault(name, key)
 
+    def was_admitted(self) -> None:
+        return
+
     def evidence(self, key: bytes) -> bytes:
         return b""
 

@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 
+from tulle.sim.ephemeral_histories import EphemeralHistory, ephemeral_history
 from tulle.sim.histories import History, random_history
 from tulle.sim.plan import Step
 from tulle.sim.promises import Violation
@@ -28,12 +29,13 @@ def main() -> int:
     parser.add_argument(
         "--max-cost", type=float, default=math.inf, help="skip histories with more host-seconds"
     )
+    parser.add_argument("--ephemeral", action="store_true", help="most hosts are ephemeral")
     options = parser.parse_args()
     first_seed = random.SystemRandom().randrange(10**9) if options.seed is None else options.seed
     until = time.monotonic() + 60 * options.minutes
     results: Counter[str] = Counter()
     for seed in itertools.count(first_seed):
-        history = whole = random_history(seed)
+        history = whole = ephemeral_history(seed) if options.ephemeral else random_history(seed)
         if whole.settings.hosts * whole.end > options.max_cost:
             continue
         if options.steps is not None:
@@ -94,7 +96,10 @@ def explanation(history: History, steps: Sequence[Step]) -> str:
         for site in history.settings.sites
     ]
     lines += [*map(str, steps), f"{history.end:9.3f} s  all failures end"]
-    lines.append(f"replay: .venv/bin/python tests/histories.py --log --seed {history.seed} --steps {numbers}")
+    flags = "--log --ephemeral" if isinstance(history, EphemeralHistory) else "--log"
+    lines.append(
+        f"replay: .venv/bin/python tests/histories.py {flags} --seed {history.seed} --steps {numbers}"
+    )
     return "\n".join(f"    {line}" for line in lines)
 
 

@@ -4,6 +4,8 @@ import json
 import shlex
 from typing import Any
 
+import pytest
+
 from lab import Host, Lab, wait_until
 from lab.families import also_over_ipv6
 from problem_codes import provoked
@@ -99,3 +101,20 @@ def test_a_host_that_joins_with_the_password_learns_the_options(lab: Lab) -> Non
     wait_until(lambda: len(one.report()["Members"]) >= 2, what="the first host lists it")
     assert len(one.report()["Members"]) == 2, "the query has admitted nobody"
     two.tulle("daemon", "stop")
+
+
+@pytest.mark.slow
+def test_every_way_of_joining_with_a_token_learns_the_options_or_refuses(lab: Lab) -> None:
+    one, two, three = lab.make_hosts(3)
+    one.launch("--password", "correct horse", "--mtu", "1300")
+    joining = ("--invitation", one.json("host", "invite")["invitation"], one.address)
+    three.launch("--password", "another cluster", "--dns-domain", "other.internal.")
+    assert "--mtu=1300 --dns-domain=tulle.internal." in str(three.refuses("join", *joining))
+    assert "add --mtu=1300" in str(two.refuses("daemon", "run", *joining))
+    two.tulle("join", *joining)
+    assert two.report()["MTU"] == 1300
+    two.tulle("daemon", "stop")
+    two.launch(one)
+    assert "--mtu is 1300 here, but not on h2" in wait_until(
+        lambda: provoked(Code.OPTIONS_DIFFER, one.report())
+    )

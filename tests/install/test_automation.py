@@ -97,26 +97,50 @@ def test_join_admits_expelled_hosts_again(lab: Lab, debian_packages: tuple[Path,
     wait_until(lambda: by_password.sh(f"{PING} -c 1 -W 1 web"), 60, "their containers are still attached")
 
 
-def check_cloud_init(lab: Lab, member: Debian, package: Path) -> None:
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+def test_cloud_init_adds_an_ephemeral_host_and_a_shutdown_removes_it(
+    lab: Lab, debian_packages: tuple[Path, Path]
+) -> None:
+    package, member = debian_packages[0], boot(lab, {"/etc/cloud/cloud-init.disabled": ""})
+    member.sh(f"dpkg -i {member.put(package)} && tulle init --mtu 1300")
+    token = json.loads(member.sh("tulle host invite --reusable --ephemeral --json").stdout)["invitation"]
+    example = (EXAMPLES / "cloud-init-ephemeral.yaml").read_text()
+    new = boot_with(
+        lab, member, package, example.replace("TOKEN", token).replace("192.0.2.1", member.address)
+    )
+    assert new.sh("systemctl restart tulle; tulle report -f '{{.MTU}}'").stdout.strip() == "1300"
+    connect_containers(member, new, transport="sleeve|wireguard")
+    assert "ephemeral" in member.sh("tulle status members").stdout
+    new.sh("systemctl start --no-block poweroff.target", check=False)
+    wait_until(
+        lambda: len(json.loads(member.sh("tulle report").stdout)["Members"]) == 1, 120, "it is removed"
+    )
+
+
+def boot_with(lab: Lab, member: Debian, package: Path, example: str) -> Debian:
+    """A machine whose user data is this example, and which gets the package from ``member``."""
     url = f"http://{member.address}:8000/{package.name}"
     member.sh("systemd-run python3 -m http.server --directory /mnt 8000")
     wait_until(lambda: member.sh("ss -Htln sport = 8000").stdout, 60, "the web server listens")
-    join = member.sh("tulle host invite --reusable --hours 720").stdout.strip()
-    user_data = (
-        (EXAMPLES / "cloud-init.yaml")
-        .read_text()
-        .replace("PACKAGE_URL", url)
-        .replace("CHECKSUM", hashlib.sha256(package.read_bytes()).hexdigest())
-        .replace("tulle join --invitation TOKEN 192.0.2.1", join)
+    user_data = example.replace("PACKAGE_URL", url).replace(
+        "CHECKSUM", hashlib.sha256(package.read_bytes()).hexdigest()
     )
     new = boot(lab, {f"{SEED}/user-data": user_data, f"{SEED}/meta-data": "instance-id: new\n"})
     status = json.loads(new.sh("cloud-init status --wait --format json", check=False).stdout)
     log = new.sh("cat /var/log/cloud-init-output.log").stdout
     assert (status["status"], status["datasource"], status["errors"]) == ("done", "nocloud", []), log
     new.sh("cloud-init schema --system")
-    wait_until(lambda: new.sh("tulle status | grep '^3 hosts connected'"), 60, "it is in the cluster")
     assert new.sh("systemctl is-enabled tulle").stdout == "enabled\n"
     assert "tulle1" not in log + new.sh("cat /etc/default/tulle; journalctl -u tulle").stdout
+    return new
+
+
+def check_cloud_init(lab: Lab, member: Debian, package: Path) -> None:
+    join = member.sh("tulle host invite --reusable --hours 720").stdout.strip()
+    example = (EXAMPLES / "cloud-init.yaml").read_text()
+    new = boot_with(lab, member, package, example.replace("tulle join --invitation TOKEN 192.0.2.1", join))
+    wait_until(lambda: new.sh("tulle status | grep '^3 hosts connected'"), 60, "it is in the cluster")
     (token,) = json.loads(member.sh("tulle token ls --json").stdout)["tokens"]
     assert token["hosts"] == [new.host.short]
 

@@ -22,16 +22,18 @@ UNAUTHENTICATED = (
 
 def wait_for_admission(session: Session) -> str:
     """Wait until this host is connected and has stored the password, so that it needs no join token any more.
+    An ephemeral host waits for its lease instead.
 
     Returns why no host has admitted it; "" if one has.
     """
     password = Path(session.state_dir, "password")
     started = last_not_refused = time.monotonic()
     while True:
-        router = session.client.get_json("report")["Router"]
+        report = session.client.get_json("report")
+        router = report["Router"]
         connections = router["Connections"] or ()
         is_connected = any(connection["State"] in _CONNECTED for connection in connections)
-        if is_connected and password.exists():
+        if is_connected and (password.exists() or _has_lease(report)):
             return ""
         now = time.monotonic()
         if not connections or any(connection.get("Failure") not in _REFUSED for connection in connections):
@@ -39,6 +41,11 @@ def wait_for_admission(session: Session) -> str:
         if now - started > TIMEOUT or now - last_not_refused > REFUSAL_TIMEOUT:
             return "" if is_connected else _reasons(connections, router["Port"])
         time.sleep(_PAUSE)
+
+
+def _has_lease(report: Any) -> bool:
+    own = (member["State"] for member in report["Members"] if member["Name"] == report["Router"]["Name"])
+    return "ephemeral" in own and all(problem["Code"] != "host-fenced" for problem in report["Problems"])
 
 
 def _reasons(connections: Any, port: int) -> str:

@@ -1,7 +1,7 @@
 """Asks a host for the options that all hosts of its cluster need, before this host has a daemon.
 
-The query is a handshake with the password and a throwaway key. The other host sends its features, admits
-nobody, and closes the connection.
+The query is a handshake with the password or a join token, and a throwaway key. The other host sends its
+features, admits nobody, and closes the connection.
 """
 
 import os
@@ -9,19 +9,20 @@ import random
 import socket
 import time
 from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 import click
 import msgspec
 
-from tulle.cli import service
 from tulle.cli.admission import TIMEOUT, check_reachability
 from tulle.cli.service_options import current_options
 from tulle.cli.session import note
-from tulle.config.options import DEFAULT_RANGE, parse_options
+from tulle.config.options import DEFAULT_RANGE, LaunchOptions, is_same, parse_options
 from tulle.config.shared_options import LEARNED
 from tulle.errors import BadMessage, UserError
 from tulle.host_keys.channel import MembersChannel, ThisHost
 from tulle.host_keys.host_key import SEED_SIZE, HostKey
+from tulle.host_keys.invitation import parse_invitation
 from tulle.host_keys.session import HostKeySession
 from tulle.ipam.required_settings import RANGE_FEATURE
 from tulle.mesh.links.handshake import OPTIONS, QUERY
@@ -29,25 +30,63 @@ from tulle.mesh.peer_addresses import parse_target
 from tulle.mesh.peername import PeerName
 from tulle.mesh.wire_protocol import Features
 
-_PEER_TIMEOUT, _PAUSE = 5.0, 1.0
-"""Seconds for each step of a query, and between two rounds."""
+_CONNECT_TIMEOUT, _PEER_TIMEOUT, _PAUSE = 2.0, 5.0, 1.0
+"""Seconds for the TCP handshake, for each further step of a query, and between two rounds."""
 
 
-def completed(shared: Mapping[str, str | None], peers: Sequence[str], password: str) -> dict[str, str | None]:
-    """The options of the command line, and the cluster's value for each that is missing. Raises UserError."""
-    given = {field: value for field, value in shared.items() if value is not None}
-    configured = current_options(service.variables()).get("port") or os.environ.get("TULLE_PORT") or None
-    try:
-        port = parse_options({"port": configured, **given}).port
-    except UserError as error:
-        raise click.UsageError(str(error)) from None
-    return {**shared, **_ask(peers, port, password), **given}
+class Credentials(NamedTuple):
+    password: str | None
+    invitation: str | None
 
 
-def _ask(peers: Sequence[str], port: int, password: str) -> dict[str, str]:
-    """The cluster's options by field. Empty if its hosts refuse: the daemon will get and explain that too.
+def completed(
+    shared: Mapping[str, str | None],
+    peers: Sequence[str],
+    credentials: Credentials,
+    settings: Mapping[str, str],
+) -> dict[str, str | None]:
+    """The options of the command line, and the cluster's value for each that is missing.
 
     Raises UserError if no peer can be reached, because this host must not join later without the options.
+    """
+    learned = _ask(peers, _port(shared, credentials, settings), credentials, True)
+    return {**shared, **without_defaults(learned), **_given(shared)}
+
+
+def if_reachable(
+    shared: Mapping[str, str | None],
+    peers: Sequence[str],
+    credentials: Credentials,
+    settings: Mapping[str, str],
+) -> dict[str, str]:
+    """The cluster's value for each option that is missing, including defaults; none if no peer tells them."""
+    learned = _ask(peers, _port(shared, credentials, settings), credentials, False)
+    return {field: value for field, value in learned.items() if shared.get(field) is None}
+
+
+def without_defaults(options: Mapping[str, str]) -> dict[str, str]:
+    return {field: value for field, value in options.items() if not is_same(field, value, None)}
+
+
+def _given(shared: Mapping[str, str | None]) -> dict[str, str]:
+    return {field: value for field, value in shared.items() if value is not None}
+
+
+def _port(shared: Mapping[str, str | None], credentials: Credentials, settings: Mapping[str, str]) -> int:
+    """``settings``: the variables of the service. This also checks the options and the join token."""
+    configured = current_options(settings).get("port") or os.environ.get("TULLE_PORT") or None
+    try:
+        return parse_options(
+            {"port": configured, **_given(shared), "invitation": credentials.invitation}
+        ).port
+    except UserError as error:
+        raise click.UsageError(str(error)) from None
+
+
+def _ask(peers: Sequence[str], port: int, credentials: Credentials, insist: bool) -> dict[str, str]:
+    """The cluster's options by field. Empty if its hosts refuse: the daemon will get and explain that too.
+
+    ``insist``: retry for a while if no peer can be reached, and then raise UserError.
     """
     deadline = time.monotonic() + TIMEOUT
     while True:
@@ -55,12 +94,12 @@ def _ask(peers: Sequence[str], port: int, password: str) -> dict[str, str]:
         for peer in peers:
             target = parse_target(peer)
             try:
-                return _options_in(_features_of((target.host, target.port or port), password), peer)
+                return _options_in(_features_of((target.host, target.port or port), credentials), peer)
             except BadMessage:
                 continue
             except OSError as error:
                 failures.append(f"{peer}: {(error.strerror or str(error)).lower()}")
-        if len(failures) < len(peers):
+        if len(failures) < len(peers) or not insist:
             return {}
         if time.monotonic() > deadline:
             reasons = "; ".join([*failures, check_reachability(port)])
@@ -78,16 +117,19 @@ def _options_in(features: Mapping[str, str], peer: str) -> dict[str, str]:
         )
         allocation_range = features.get(RANGE_FEATURE, str(DEFAULT_RANGE))
         return {} if allocation_range == str(DEFAULT_RANGE) else {"ipalloc_range": allocation_range}
-    return {field: told[field] for field in LEARNED if field in told}
+    return {field: told.get(field, str(getattr(LaunchOptions(), field))) for field in LEARNED}
 
 
-def _features_of(address: tuple[str, int], password: str) -> Mapping[str, str]:
+def _features_of(address: tuple[str, int], credentials: Credentials) -> Mapping[str, str]:
     """Raises BadMessage if the host refuses, and OSError if it cannot be reached."""
     rng = random.SystemRandom()
     name, key = PeerName(rng.randrange(1, 1 << 48)), HostKey.from_seed(rng.randbytes(SEED_SIZE))
-    members = MembersChannel(ThisHost(key, name, "", password.encode()), rng)
+    password = credentials.password.encode() if credentials.password else None
+    invitation = parse_invitation(credentials.invitation) if credentials.invitation else None
+    members = MembersChannel(ThisHost(key, name, "", password, invitation), rng)
     session = HostKeySession(True, {QUERY: "1"}, members, rng.randbytes(32), name)
-    with socket.create_connection(address, _PEER_TIMEOUT) as connection:
+    with socket.create_connection(address, _CONNECT_TIMEOUT) as connection:
+        connection.settimeout(_PEER_TIMEOUT)
         connection.sendall(session.start())
         while data := connection.recv(1 << 16):
             for item in session.receive(data):

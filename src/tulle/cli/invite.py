@@ -4,30 +4,60 @@ import shlex
 
 import click
 
+from tulle.cli.durations import parse_duration
 from tulle.cli.program_name import TULLE
-from tulle.cli.session import Session, json_option, note, pass_session, say, say_result
+from tulle.cli.session import Session, checked, json_option, note, pass_session, say, say_result
+from tulle.host_keys.invitation import DEFAULT_LEASE, MAX_EPHEMERAL_HOURS, MAX_HOURS, MAX_LEASE, MIN_LEASE
 
 
 @click.command()
 @click.option(
     "--hours",
-    type=click.IntRange(1, 720),
+    type=click.IntRange(1, MAX_EPHEMERAL_HOURS),
     default=1,
     metavar="N",
-    help="How long it is valid, up to 720.  [default: 1]",
+    help="How long it is valid, up to 720; with --ephemeral, up to 8760.  [default: 1; 8760 with"
+    " --reusable --ephemeral]",
 )
 @click.option(
     "--reusable", is_flag=True, help="Admit any number of hosts, for autoscaling and machine images."
 )
+@click.option(
+    "--ephemeral", is_flag=True, help="Admit hosts that get no password, and are removed when they are gone."
+)
+@click.option(
+    "--lease",
+    metavar="DURATION",
+    help="How long an ephemeral host works without contact to a permanent host: 30s to 30d.  [default: 1h]",
+)
 @json_option()
 @pass_session
-def invite(session: Session, hours: int, reusable: bool, as_json: bool, starter: str = "enable") -> None:
+def invite(
+    session: Session,
+    hours: int,
+    reusable: bool,
+    ephemeral: bool,
+    lease: str | None,
+    as_json: bool,
+    starter: str = "enable",
+) -> None:
     """Print the command that joins a new host, with a join token instead of the password.
 
     Install tulle on that host, and run the command there. The token admits one host unless it is reusable,
     and works even while this host is down. Keep it secret. `token rm` cancels it.
     """
-    optional = {"reusable": True} if reusable else {}  # a daemon of version 0.7 refuses the field
+    optional: dict[str, object] = (
+        {"reusable": True} if reusable else {}
+    )  # a daemon of version 0.7 refuses the field
+    if ephemeral:
+        optional["lease_seconds"] = _lease_seconds(lease)
+        source = click.get_current_context().get_parameter_source("hours")
+        if reusable and source is click.core.ParameterSource.DEFAULT:
+            hours = MAX_EPHEMERAL_HOURS
+    elif lease is not None:
+        raise click.UsageError("only ephemeral hosts have a lease; add --ephemeral")
+    elif hours > MAX_HOURS:
+        raise click.UsageError(f"--hours is {hours}, and the limit is {MAX_HOURS} without --ephemeral")
     response = session.client.post("invite", body={"hours": hours, **optional})
     if as_json:
         say_result(True, response)
@@ -45,3 +75,10 @@ def invite(session: Session, hours: int, reusable: bool, as_json: bool, starter:
     say(shlex.join([TULLE.command, starter, *options]))
     if starter == "enable":  # the released spelling, which hosts with version 0.6 understand too
         note(f"or this, if that host does not use systemd:\n{by_hand}")
+
+
+def _lease_seconds(text: str | None) -> int:
+    seconds = DEFAULT_LEASE if text is None else checked(parse_duration, text)
+    if not MIN_LEASE <= seconds <= MAX_LEASE:
+        raise click.UsageError(f"--lease is {text}; choose 30s to 30d")
+    return seconds

@@ -52,7 +52,7 @@ def join(
     containers stay connected and keep their DNS names and networks. They also keep their addresses, unless
     one is in use there; the command lists those that change. An expelled host is admitted again.
 
-    With --password-file, the MTU, the address range and the DNS domain are taken from the cluster.
+    The MTU, the address range and the DNS domain are taken from the cluster.
 
     If no host admits this host, the command fails and changes nothing.
     """
@@ -69,8 +69,7 @@ def join(
             require_same_cluster(session, shared, encrypted=bool(password or invitation), password=password)
         elif session.client.is_running():
             if not _connected_peer(session.client, peers):
-                is_service = service.manages(session) and service.is_active()
-                _check_options(session, _completed(shared, peers, password if is_service else None))
+                _check_options(session, shared, peers, password, invitation)
             if (password or invitation) and is_refused_by_own_cluster(session, peers, invitation):
                 readmit(session, peers, password, invitation)
             else:
@@ -80,7 +79,9 @@ def join(
         else:
             _check_credentials(session, password, invitation)
             service.need_root("join")
-            shared = _completed(shared, peers, None if invitation else password or _stored_password(session))
+            shared = _completed(
+                shared, peers, None if invitation else password or _stored_password(session), invitation
+            )
             new_host.start(ctx, shared, peers=peers, password=password, invitation=invitation)
         inform(f"this host is in the cluster of {' '.join(peers)} {'already' if is_done else 'now'}")
         for line in changed:
@@ -107,16 +108,29 @@ def _stored_password(session: Session) -> str:
 
 
 def _completed(
-    shared: dict[str, str | None], peers: tuple[str, ...], password: str | None
+    shared: dict[str, str | None], peers: tuple[str, ...], password: str | None, invitation: str | None
 ) -> dict[str, str | None]:
-    """With a password, ask the cluster for the options that the command of a join token would have."""
-    from tulle.cli import cluster_options
+    """Ask the cluster for the options that the command line lacks."""
+    from tulle.cli.cluster_options import Credentials, completed
 
-    return shared if password is None else cluster_options.completed(shared, peers, password)
+    return completed(shared, peers, Credentials(password, invitation), service.variables())
 
 
-def _check_options(session: Session, shared: Mapping[str, str | None]) -> None:
+def _check_options(
+    session: Session,
+    shared: Mapping[str, str | None],
+    peers: tuple[str, ...],
+    password: str | None,
+    invitation: str | None,
+) -> None:
     """Raise UserError for options that the running daemon does not have, because a move keeps its options."""
+    from tulle.cli.cluster_options import Credentials, if_reachable
+
+    if password or invitation:
+        shared = {
+            **shared,
+            **if_reachable(shared, peers, Credentials(password, invitation), service.variables()),
+        }
     if words := differing_options(session.client.get_json("report"), shared):
         raise UserError(f"this host is not new, and a move keeps its options: {how_to_set(session, words)}")
 

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 from collections import Counter
 from collections.abc import Callable
 from typing import Any
@@ -13,7 +14,7 @@ from tulle.cli.admission import UNAUTHENTICATED
 from tulle.cli.flags import TOPICS, launch_options
 from tulle.cli.launch_password import add_password, variable_of
 from tulle.cli.program_name import WEAVE, Personality
-from tulle.cli.session import Session, inform, note, say_result, text_output
+from tulle.cli.session import Session, inform, note, option_words, say_result, text_output
 from tulle.cli.weave_flags import note_unused_variables, unsupported_options, with_current_names
 
 _VARIABLE = re.compile(r"\s*\[env var: \w+\]")
@@ -130,6 +131,8 @@ def _guarded(personality: Personality) -> Callable[..., None]:
                 f"note: anyone who can reach {options.http_addr} controls this daemon; keep others away"
                 " from it"
             )
+        if options.invitation is not None and not os.path.exists(f"{options.state_dir}/tulle.db"):
+            _require_cluster_options(flags, options.peers, options.port)
         warn = _starts_unauthenticated(ctx, session, flags)
         with text_output(as_json):
             _launch(session, flags, options.log_path, foreground, warn)
@@ -137,6 +140,15 @@ def _guarded(personality: Personality) -> Callable[..., None]:
             say_result(True, {"log": options.log_path})
 
     return callback
+
+
+def _require_cluster_options(flags: dict[str, Any], peers: tuple[str, ...], port: int) -> None:
+    """Refuse to join without the cluster's options: this command cannot store them for the next start."""
+    from tulle.cli.cluster_options import Credentials, if_reachable, without_defaults
+
+    learned = if_reachable({"port": str(port)}, peers, Credentials(None, flags["invitation"]), {})
+    if missing := {field: value for field, value in without_defaults(learned).items() if field not in flags}:
+        raise click.UsageError(f"the cluster has other options; add {shlex.join(option_words(missing))}")
 
 
 def _starts_unauthenticated(ctx: click.Context, session: Session, flags: dict[str, Any]) -> bool:

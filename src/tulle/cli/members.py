@@ -75,16 +75,22 @@ def revoke(
     and join it as a new host.
 
     An attacker may have used HOST to admit other hosts. Hosts that only HOST admitted are expelled too if
-    they joined since TIME. With --since, hosts that HOST has revoked since then are members again.
+    they joined since TIME. With --since, hosts that HOST has revoked or removed since then are members
+    again.
+
+    An ephemeral host has no password. Revoking it ends only the join token with which it came.
     """
     terms: dict[str, Any] = {}
     if owner_key is not None:
         terms["owner_key"] = read_password(owner_key)
-    if since is None and not as_json and sys.stdin.isatty() and sys.stdout.isatty():
+    may_ask = not as_json and sys.stdin.isatty() and sys.stdout.isatty()
+    if since is None and may_ask:
         since = _ask_since(session, host)
     if since is not None:
         terms["since"] = checked(_parse_time, since)
     body = {"host": host, "password": _password(password_file), "force": force, **terms}
+    if may_ask:
+        _confirm(session.client.post("revoke", body={**body, "preview": True}))
     response = session.client.post("revoke", body=body)
     _tell(response, as_json, revoked=host)
 
@@ -124,6 +130,16 @@ def _ask_since(session: Session, host: str) -> str | None:
     return None if text == "as above" else text
 
 
+def _confirm(preview: dict[str, Any]) -> None:
+    """Ask before a revocation brings hosts back, or stops new hosts from joining."""
+    effects = {"restored": "these hosts become members again", "tokens": "these join tokens end"}
+    lines = [f"{text}: {', '.join(preview[field])}" for field, text in effects.items() if preview.get(field)]
+    for line in lines:
+        note(line)
+    if lines and not click.confirm("continue?", err=True):
+        raise UserError("nothing was changed")
+
+
 def _parse_time(text: str) -> float:
     """The Unix time of a date, a time, or a duration before now. Raises UserError."""
     number, unit = text[:-1], _UNITS.get(text[-1:])
@@ -146,7 +162,9 @@ def _tell(response: dict[str, Any], as_json: bool, *, revoked: str = "") -> None
     if as_json:
         say_result(True, response)
         return
-    if response.get("overtaken"):
+    if not response["password_file"]:
+        inform(f"The ephemeral host {revoked} is expelled. It never had the password.")
+    elif response.get("overtaken"):
         inform(
             f"Another host changed the password at the same time; that one is in {response['password_file']}."
         )
@@ -172,8 +190,9 @@ def _tell(response: dict[str, Any], as_json: bool, *, revoked: str = "") -> None
             inform(f"{text}: {', '.join(response[field])}")
     if response.get("kept_out"):
         inform(
-            f"Still expelled, because {revoked} had revoked them: {', '.join(response['kept_out'])}. To bring"
-            " them back, repeat the command on this host with --since TIME, from before that."
+            f"Still expelled, because {revoked} had revoked or removed them:"
+            f" {', '.join(response['kept_out'])}. To bring them back, repeat the command on this host with"
+            " --since TIME, from before that."
         )
     if response.get("tokens"):
         inform(

@@ -1,7 +1,6 @@
 """The commands ``host connect``, ``host forget``, ``host rm`` and ``daemon wait``."""
 
 import json
-import re
 import socket
 import time
 from collections.abc import Mapping, Sequence
@@ -12,6 +11,7 @@ import click
 
 from tulle.api.client import Client, in_daemon_pod
 from tulle.api.validation import check_target
+from tulle.cli.durations import parse_duration
 from tulle.cli.program_name import WEAVE
 from tulle.cli.progress import explain_delay
 from tulle.cli.session import (
@@ -43,8 +43,6 @@ PEER = CheckedText("peer", _check_peer)
 
 CONNECT_TIMEOUT = 6.0
 """Seconds for which ``connect`` waits for the result of the first attempts."""
-
-_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
 @click.command()
@@ -199,12 +197,13 @@ def rmpeer(
     To remove a host that still works, run `cluster leave` on it instead.
 
     tulle cannot see whether an unreachable host still runs containers, whose addresses would be allocated a
-    second time. So without --force, this command only prints what is known about the host.
+    second time. So without --force, this command only prints what is known about the host. The join
+    tokens that a host has created end with it.
     """
     if unreachable_for is not None:
         if peers:
             raise click.UsageError("specify either hosts or --unreachable-for, not both")
-        _remove_unreachable(session.client, checked(_parse_duration, unreachable_for), force, as_json)
+        _remove_unreachable(session.client, checked(parse_duration, unreachable_for), force, as_json)
         return
     if not peers:
         raise click.UsageError("Missing argument 'PEER...'; or use --unreachable-for")
@@ -227,14 +226,6 @@ def rmpeer(
         say_result(bool(removed), {"removed": True, "hosts": removed, "kept": []})
 
 
-def _parse_duration(text: str) -> int:
-    """The seconds of a duration like 90s, 30m, 1h or 7d. Raises UserError."""
-    match = re.fullmatch(r"([1-9][0-9]{0,8})([smhd])", text)
-    if match is None:
-        raise UserError(f"{text[:40]!r} is not a duration; write it like 90s, 30m, 1h or 7d")
-    return int(match[1]) * _SECONDS[match[2]]
-
-
 def _remove_unreachable(client: Client, seconds: int, force: bool, as_json: bool) -> None:
     with explain_delay(client, "the other peers' view of their addresses"):
         result = client.post("remove-unreachable", body={"seconds": seconds, "force": force}, wait=True)
@@ -249,6 +240,8 @@ def _remove_unreachable(client: Client, seconds: int, force: bool, as_json: bool
             outcome = f"removed, {host['addresses']} addresses freed"
         else:
             outcome = "--force would remove it"
+        if host.get("tokens"):
+            outcome += f"; that ends its join tokens {', '.join(host['tokens'])}"
         rows.append(
             (host["nickname"], host["name"], str(timedelta(seconds=host["unreachable_seconds"])), outcome)
         )

@@ -78,6 +78,10 @@ def enable(
     /etc/default/tulle; other settings there stay. On a new host without a join token or a password, this
     starts an unauthenticated cluster.
     """
+    if invitation is not None:
+        from tulle.cli.cluster_options import Credentials, if_reachable, without_defaults
+
+        shared |= without_defaults(if_reachable(shared, peers, Credentials(None, invitation), variables()))
     install(session, peers, invitation, shared, cni)
     if invitation is not None:
         if reason := wait_for_admission(session):

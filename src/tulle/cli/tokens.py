@@ -2,6 +2,7 @@
 
 import json
 from datetime import timedelta
+from typing import Any
 
 import click
 
@@ -32,7 +33,7 @@ def list_tokens(session: Session, as_json: bool) -> None:
     rows = [
         (
             token["id"],
-            "reusable" if token["reusable"] else "one host",
+            _type(token),
             token["created_by"],
             str(timedelta(seconds=token["seconds_left"])),
             ", ".join(token["hosts"]) or "-",
@@ -42,23 +43,32 @@ def list_tokens(session: Session, as_json: bool) -> None:
     say_table([("ID", "TYPE", "CREATED BY", "EXPIRES IN", "ADMITTED"), *rows])
 
 
+def _type(token: dict[str, Any]) -> str:
+    uses, lease = "reusable" if token["reusable"] else "one host", token.get("lease_seconds")
+    return f"{uses}, ephemeral (lease {timedelta(seconds=lease)})" if lease else uses
+
+
 @click.command()
 @click.argument("token")
+@click.option("--revoke", is_flag=True, help="Also expel all ephemeral hosts that have joined with it.")
 @json_option()
 @pass_session
-def remove(session: Session, token: str, as_json: bool) -> None:
+def remove(session: Session, token: str, revoke: bool, as_json: bool) -> None:
     """Cancel a join token on all hosts. TOKEN is its ID, or the token itself.
 
-    Hosts that have joined with it stay members; `host revoke` expels them.
+    Without --revoke, hosts that have joined with it stay members; `host revoke` expels them.
     """
     if not token.strip():
         raise click.UsageError("the ID is empty; `token ls` lists all")
     if JOIN_TOKEN.search(token):
         token = token_id(checked(parse_invitation, token).proof.public)
-    response = json.loads(session.client.request("DELETE", ["join-tokens", token]).text)
+    query = {"revoke": "true"} if revoke else {}
+    response = json.loads(session.client.request("DELETE", ["join-tokens", token], query).text)
     if as_json:
         say_result(True, response)
         return
     inform(f"the join token {response['id']} is cancelled")
+    if revoke:
+        inform(f"expelled: {', '.join(response.get('revoked', ())) or 'no host'}")
     if response["unreachable"]:
         note(f"warning: these hosts accept it until they are reachable: {', '.join(response['unreachable'])}")

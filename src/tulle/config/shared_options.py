@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 SHARED = ("port", "mtu", "ipalloc_range", "dns_domain", "container_ipv6", "trusted_subnets")
 LEARNED = ("mtu", "ipalloc_range", "dns_domain", "container_ipv6")
-"""What ``join --password-file`` takes from the cluster. Only a user turns encryption off for a subnet."""
+"""What ``join`` takes from the cluster. Only a user turns encryption off for a subnet."""
 
 
 def as_settings(options: Mapping[str, str]) -> dict[str, str | None]:

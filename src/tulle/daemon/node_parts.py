@@ -56,7 +56,7 @@ def _mesh_config(
         trusted_subnets=options.trusted_subnets,
         transports=transports,
         host_key=identity.host_key.public,
-        cluster_options="" if identity.members is None else _cluster_options(options),
+        cluster_options=_cluster_options(options),
     )
 
 

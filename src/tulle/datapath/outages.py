@@ -181,8 +181,9 @@ class Outages:
         return min((host.expiry for host in self.known.values()), default=math.inf)
 
     def _give_up(self, name: PeerName) -> None:
-        if len(self._given_up) < _MAX_PEERS:
-            self._given_up.add(name)
+        if len(self._given_up) >= _MAX_PEERS:
+            self._given_up.pop()
+        self._given_up.add(name)
 
     def _remove(self, short_ids: Iterable[ShortId]) -> bool:
         removed = [self.known.pop(short_id) for short_id in short_ids]

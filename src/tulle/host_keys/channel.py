@@ -10,9 +10,10 @@ from random import Random
 
 import msgspec
 
-from tulle.errors import UserError
+from tulle.errors import BadMessage, UserError
 from tulle.host_keys.admission_chain import chain
 from tulle.host_keys.admitted_by import Origin, origins
+from tulle.host_keys.handshake import NOT_INVITED
 from tulle.host_keys.host_key import HostKey, fingerprint
 from tulle.host_keys.invitation import Invitation
 from tulle.host_keys.joining import LearnSeniority
@@ -24,7 +25,18 @@ from tulle.host_keys.password_manager import PasswordManager
 from tulle.host_keys.password_requests import decode as decode_request
 from tulle.host_keys.records import stored_revocations
 from tulle.host_keys.revoking import Revoking
-from tulle.host_keys.statement import ADMISSION, HOST, INVITATION, REMOVAL, REVOCATION, Slot, decode, encode
+from tulle.host_keys.sponsor import Sponsor
+from tulle.host_keys.statement import (
+    ADMISSION,
+    EPHEMERAL_INVITATION,
+    HOST,
+    INVITATION,
+    REMOVAL,
+    REVOCATION,
+    Slot,
+    decode,
+    encode,
+)
 from tulle.host_keys.statement_contents import (
     MAX_REMOVALS,
     MAX_TEXT,
@@ -32,6 +44,7 @@ from tulle.host_keys.statement_contents import (
     MAX_VALUES,
     Admission,
     Host,
+    Lease,
     Removal,
     mark,
     marks,
@@ -55,6 +68,7 @@ NOT_JOINED = (
     "this host has not reached the cluster that invited it: `tulle host connect HOST` connects it to a host"
     " of that cluster, and `tulle status connections` shows why"
 )
+NOT_PERMANENT = "this host is ephemeral and cannot change who is in the cluster; run this on a permanent host"
 
 
 class ThisHost(msgspec.Struct, frozen=True):
@@ -100,7 +114,13 @@ class MembersChannel:
         saved = list(records)
         self.own = me.key
         self._me = me
-        self._store = StatementStore(me.key, me.joins, rng, saved)
+        self.rng = rng
+        root = me.invitation.key if me.invitation is not None and me.invitation.is_ephemeral else b""
+        self.is_ephemeral = bool(root)
+        self.admissions = 0
+        """How often another host has taken this host for a new one, and accepted its join token."""
+        self._store = StatementStore(me.key, me.joins, rng, saved, root)
+        self.sponsor = Sponsor(self._store)
         self.outbox: list[Outgoing] = self._store.outbox
         self._passwords = PasswordManager(self._store, me.name, me.password, saved)
         self._invitations = OpenInvitations(self._store, saved)
@@ -125,6 +145,11 @@ class MembersChannel:
     def view(self) -> View:
         """The current state of all members."""
         return self._store.view
+
+    @property
+    def has_events(self) -> bool:
+        """Whether ``collect`` has records that it has not returned yet."""
+        return bool(self._store.events)
 
     # -- membership, as the handshake asks -------------------------------------------------------------------
 
@@ -169,7 +194,7 @@ class MembersChannel:
                 f"this host was revoked by {self._revoker(own)}: {_readmit(self._me)}. Until then other hosts"
                 f" refuse it{self._answer}"
             )
-        if own in self.view.present or self._left:
+        if own in self.view.present or self._left or self.is_ephemeral:
             return ""
         return (
             "the other hosts refuse this one until it is admitted again: start it with the current"
@@ -188,6 +213,10 @@ class MembersChannel:
             return (
                 f"{self._store.label(key)} was revoked, according to a damaged record: {_readmit(self._me)}"
             )
+        if (ephemeral := view.ephemeral.get(name)) is not None and view.key_of(name) != key:
+            if ephemeral.lease.ended:
+                return f"the ephemeral host {ephemeral.nickname} is being removed, or was revoked"
+            return f"the peer ID {format_name(name)} belongs to an ephemeral host with another key"
         host = view.descriptions.get(key)
         if host is not None and host.name != name and host.name in self._passwords.peers:
             return (
@@ -212,16 +241,23 @@ class MembersChannel:
 
     def is_member(self, name: PeerName, key: bytes) -> bool:
         """Whether this key was admitted, so that no password is needed."""
+        if name in self.view.ephemeral:
+            return self.view.key_of(name) == key
         return key in self.view.present and self.view.keys.get(name, key) == key
 
     def has_key(self, name: PeerName) -> bool:
         """Whether this peer ID belongs to a key. Then hosts without a key may not use it."""
-        return name in self.view.keys
+        return name in self.view.keys or name in self.view.ephemeral
 
     @property
     def invitation(self) -> Invitation | None:
-        """The join token of this host, until it was admitted with it and knows the password."""
+        """The join token of this host, until it was admitted with it and knows the password.
+
+        An ephemeral host keeps it, to join again after it was removed.
+        """
         invitation = self._me.invitation
+        if self.is_ephemeral:
+            return None if self._left else invitation
         if self.is_revoked(self.own.public):  # others would report the used token instead of the revocation
             return None
         if invitation is None or (self.changed_password and self._was_admitted_with(invitation.proof.public)):
@@ -233,14 +269,32 @@ class MembersChannel:
 
         b"" if it is unknown, has expired, was cancelled, or was used up by a host with another key.
         """
-        return self._invitations.inviter(invitation, key)
+        return b"" if self.is_ephemeral else self._invitations.terms(invitation, key)[0]
+
+    def was_admitted(self) -> None:
+        """See ``Membership``."""
+        self.admissions += 1
 
     def admit(self, name: PeerName, key: bytes, invitation: bytes = b"") -> None:
-        """Admit a host that has proved the password or this join token."""
+        """Admit a host that has proved the password or this join token. Raises BadMessage."""
+        inviter, lease = self._invitations.terms(invitation, key) if invitation else (b"", 0)
+        if self.is_ephemeral:
+            raise BadMessage("an ephemeral host admits nobody; connect to a permanent host")
+        if invitation and not inviter:  # it has ended during the handshake
+            raise BadMessage(NOT_INVITED)
+        if not lease:
+            self._admit_permanent(name, key, invitation, inviter)
+        elif reason := self.problem or self.refuses(name, key) or self.sponsor.refusal(name, key):
+            raise BadMessage(reason)
+        else:
+            self.sponsor.publish(Lease(int(name), key, lease, invitation, inviter))
+        if inviter:
+            self._invitations.end(invitation, used_by=key)
+
+    def _admit_permanent(self, name: PeerName, key: bytes, invitation: bytes, inviter: bytes) -> None:
         store, sets = self._store, self.view.sets
         removed = times_removed(store.statements, sets.members, key)
         wall = int(store.now.wall)
-        inviter = self.invited_by(invitation, key) if invitation else b""
         if self.own.public in self.view.present:
             after, knew = marks(sets.revoked), sets.knew
         # this host may accept an old password, so this admission must not take effect when it is a member
@@ -249,14 +303,14 @@ class MembersChannel:
             after, knew = b"", b""
         admission = Admission(int(name), after, invitation, knew, wall, removed, inviter)
         store.make_statement(ADMISSION, key, write(admission), version=wall)
-        if inviter:
-            self._invitations.end(invitation, used_by=key)
 
     def evidence(self, key: bytes) -> bytes:
         """See ``Membership``."""
-        if key not in self.view.sets.known - self.view.sets.revoked.keys():
+        leases = (host.lease for host in self.view.ephemeral.values() if not host.lease.ended)
+        root = next((lease.inviter for lease in leases if lease.key == key), key)
+        if root not in self.view.sets.known or self.is_revoked(key):
             return b""
-        proof = chain(self._store.of(ADMISSION), key, self.own.public)
+        proof = chain(self._store.of(ADMISSION), root, self.own.public)
         room = MAX_EVIDENCE
         for revocation in self._store.of(REVOCATION):
             room -= len(revocation.body) + MAX_SIGNED
@@ -313,6 +367,8 @@ class MembersChannel:
     def published(self, peer: PeerName, purpose: str) -> bytes | None:
         """The value that the member with this peer ID has published; None if there is none."""
         host = self.view.descriptions.get(self.view.keys.get(peer, b""))
+        if (ephemeral := self.view.ephemeral.get(peer)) is not None and not ephemeral.lease.ended:
+            host = ephemeral.description
         return None if host is None else host.values.get(purpose)
 
     # -- operators -------------------------------------------------------------------------------------------
@@ -324,6 +380,7 @@ class MembersChannel:
 
     def revoking(self, key: bytes, since: float | None = None, owner: HostKey | None = None) -> Revoking:
         """Prepare to revoke the host with this key, and what it did after ``since``. Raises UserError."""
+        self.require_permanent()
         return Revoking(self._store, key, since, owner)
 
     def revoke(
@@ -362,23 +419,28 @@ class MembersChannel:
         seniority.set_owner(public)
         self._store.learn()
 
-    def invite(self, seconds: int, now: Instant, reusable: bool = False) -> Invitation:
-        """Create a join token. Raises UserError if this host is not a member."""
+    def invite(self, seconds: int, now: Instant, reusable: bool = False, lease: int = 0) -> Invitation:
+        """Create a join token; with a ``lease``, for ephemeral hosts. Raises UserError on a former member."""
         self._must_be_member()
         if self.view.password is None:
             self._passwords.change(
                 self.password
             )  # publishes the same password, so that the new host can get it
-        return self._invitations.invite(self._me.name, seconds, now, reusable)
+        return self._invitations.invite(self._me.name, seconds, now, reusable, lease)
 
     def join_tokens(self, now: Instant) -> list[OpenToken]:
         """The join tokens that would admit a new host."""
         return self._invitations.usable(now)
 
-    def cancel_token(self, public: bytes) -> None:
-        """Cancel the join token with this public key on all hosts. Raises UserError on a former member."""
+    def cancel_token(self, public: bytes, revoke: bool = False) -> None:
+        """Cancel the join token with this public key on all hosts. Raises UserError on a former member.
+
+        ``revoke``: also expel its ephemeral hosts.
+        """
         self._must_be_member()
         self._invitations.end(public)
+        if revoke:
+            self.sponsor.revoke_token(public)
 
     def check_invitation_limit(self, now: Instant) -> None:
         """Raise UserError if ``invite`` would replace a join token that is still open."""
@@ -394,6 +456,13 @@ class MembersChannel:
         key = self.view.keys.get(name)
         if key is not None and key != self.own.public and self._store.is_member:
             self._remove(key)
+        elif name in self.view.ephemeral and self._store.is_member:
+            self.sponsor.end(name)
+
+    def require_permanent(self) -> None:
+        """Raise UserError on an ephemeral host. The other hosts would ignore its statements anyway."""
+        if self.is_ephemeral:
+            raise UserError(NOT_PERMANENT, 409)
 
     def outranks(self, key: bytes) -> bool:
         """Whether the host with this key joined before this host, and so wins if they revoke each other."""
@@ -414,8 +483,9 @@ class MembersChannel:
     def leave(self) -> None:
         """Publish that this host leaves the cluster."""
         self._left = True
-        self._publish_host()
-        self._remove(self.own.public)
+        if not self.is_ephemeral:
+            self._publish_host()
+            self._remove(self.own.public)
 
     # -- calls of the node -----------------------------------------------------------------------------------
 
@@ -470,7 +540,8 @@ class MembersChannel:
         self._store.now = now
         fresh = self._store.receive(received)
         if broadcast:
-            made = {statement.place for statement in received if statement.kind == INVITATION}
+            kinds = INVITATION, EPHEMERAL_INVITATION
+            made = {statement.place for statement in received if statement.kind in kinds}
             self._invitations.just_made |= made & fresh
         if Slot(HOST, self.own.public, b"") in fresh:
             self._interval = min(2 * self._interval, MAX_INTERVAL)
@@ -518,18 +589,20 @@ class MembersChannel:
         )
         return any(admission is not None and admission.invitation == invitation for admission in admissions)
 
-    def _host(self) -> Host:
-        """The description of this host."""
+    def description(self) -> Host:
+        """The description of this host. An ephemeral host's description is published by its sponsor."""
+        if self.is_ephemeral:
+            return Host(int(self._me.name), self._me.nickname, gone=self._left, values=self._values)
         values = dict(sorted({**self._values, **self._store.seniority.values()}.items()))
         return Host(int(self._me.name), self._me.nickname, self.view.changes, self._left, values)
 
     def _host_due(self) -> float:
         """When to publish the description; never if the published description is current."""
-        known = self.view.descriptions.get(self.own.public) == self._host()
+        known = self.is_ephemeral or self.view.descriptions.get(self.own.public) == self.description()
         return math.inf if known else self._published_at + self._interval
 
     def _publish_host(self) -> None:
-        self._store.make_statement(HOST, b"", write(self._host()))
+        self._store.make_statement(HOST, b"", write(self.description()))
 
     def _report_changes(self, view: View) -> None:
         revoked = view.sets.revoked
@@ -554,6 +627,7 @@ class MembersChannel:
                 self._store.log("info", "the password of the cluster was changed")
 
     def _must_be_member(self) -> None:
+        self.require_permanent()
         problem = self.problem or ("" if self.has_joined else NOT_JOINED)
         if problem:
             raise UserError(problem, 409)

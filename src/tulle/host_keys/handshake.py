@@ -59,7 +59,8 @@ class Introduction(msgspec.Struct, tag=1, omit_defaults=True):
     """Peer ID and host key of the sender. ``knows``: it knows the receiver as a member.
 
     ``invited`` is a signature that proves the ``invitation``. ``path_secret``: the sender derives path keys
-    from a separate secret, which it can forget; version 0.3.3 does not.
+    from a separate secret, which it can forget; version 0.3.3 does not. ``admits``: the sender knows the
+    receiver only by its join token.
     """
 
     name: bytes
@@ -70,6 +71,7 @@ class Introduction(msgspec.Struct, tag=1, omit_defaults=True):
     invitation: bytes = b""
     invited: bytes = b""
     path_secret: bool = False
+    admits: bool = False
 
 
 class Decision(msgspec.Struct, tag=2, omit_defaults=True):
@@ -78,6 +80,7 @@ class Decision(msgspec.Struct, tag=2, omit_defaults=True):
     knows: bool = False
     evidence: bytes = b""
     exchange: bytes = b""
+    admits: bool = False
 
 
 class Refusal(msgspec.Struct, tag=3, omit_defaults=True):
@@ -139,6 +142,8 @@ class Handshake:
         """The secret of the paths between both hosts. It does not follow from ``key``, unless the other end
         has one secret for both."""
         self._separate = False
+        self.is_admitted = False
+        """Whether the other end knows this host only by its join token."""
 
     def start(self) -> bytes:
         """The first message of the dialling end."""
@@ -151,6 +156,7 @@ class Handshake:
             message = _ANY.decode(body)
         except (msgspec.MsgspecError, ValueError, RecursionError):
             raise BadMessage(_MALFORMED) from None
+        self.is_admitted |= not isinstance(message, Refusal) and message.admits
         match message:
             case Introduction() if self.peer is None:
                 self._check_introduction(message)
@@ -269,6 +275,8 @@ class Handshake:
     # -- closing -----------------------------------------------------------------------------------------
 
     def _send(self, message: Introduction | Decision | Refusal) -> bytes:
+        if not isinstance(message, Refusal):
+            message.admits = bool(self._inviter)
         body = msgspec.msgpack.encode(message)
         self._transcript.update(body)
         return framed(self._sealer.seal(body))

@@ -42,7 +42,10 @@ class Membership(Protocol):
         """
 
     def admit(self, name: PeerName, key: bytes, invitation: bytes = b"") -> None:
-        """Admit a host that has proved the password, or this join token."""
+        """Admit a host that has proved the password, or this join token. Raises BadMessage."""
+
+    def was_admitted(self) -> None:
+        """A member did not know this host, and has accepted its join token."""
 
     def evidence(self, key: bytes) -> bytes:
         """Statements that prove to the host with this key that this host is a member; at most 32 KB.

@@ -17,6 +17,10 @@ if TYPE_CHECKING:
     from tulle.host_keys.host_key import HostKey
 
 SECRET_SIZE = 16
+MAX_HOURS, MAX_EPHEMERAL_HOURS = 30 * 24, 365 * 24
+"""The longest life of a join token for permanent hosts, and for ephemeral hosts."""
+MIN_LEASE, DEFAULT_LEASE, MAX_LEASE = 30, 3600, 30 * 86_400
+"""Seconds."""
 
 _PREFIX = "tulle1"
 _QUOTES = "\"'`“”‘’"
@@ -24,6 +28,8 @@ _NAME_SIZE = 6
 _CHECK_SIZE = 3
 _ID_SIZE = 6
 _KEY_SIZE = 32
+_EPHEMERAL = b"eph"
+"""Follows the secret. Versions up to 0.8, which cannot fence themselves, reject the longer token."""
 _SIZE = _NAME_SIZE + _KEY_SIZE + SECRET_SIZE + _CHECK_SIZE
 
 
@@ -35,6 +41,7 @@ class Invitation:
     inviter: PeerName
     key: bytes
     secret: bytes = field(repr=False)
+    is_ephemeral: bool = False
 
     @property
     def proof(self) -> "HostKey":
@@ -43,11 +50,15 @@ class Invitation:
             HostKey,
         )  # imported here, because `launch` only checks the text and should start quickly
 
-        return HostKey.from_seed(sha256(b"tulle invitation 1" + self.secret).digest())
+        return HostKey.from_seed(sha256(b"tulle invitation 1" + self.secret + self._suffix).digest())
+
+    @property
+    def _suffix(self) -> bytes:
+        return _EPHEMERAL if self.is_ephemeral else b""
 
     def token(self) -> str:
         """The join token as text."""
-        data = name_bytes(self.inviter) + self.key + self.secret
+        data = name_bytes(self.inviter) + self.key + self.secret + self._suffix
         return _PREFIX + urlsafe_b64encode(data + _check(data)).decode()
 
 
@@ -58,13 +69,15 @@ def parse_invitation(text: str) -> Invitation:
     except (Error, ValueError):
         data = b""
     name = PeerName(int.from_bytes(data[:_NAME_SIZE], "big"))
-    if len(data) != _SIZE or _check(data[:-_CHECK_SIZE]) != data[-_CHECK_SIZE:] or name == UNKNOWN_PEER:
+    suffix = data[_SIZE - _CHECK_SIZE : -_CHECK_SIZE]
+    is_complete = len(data) >= _SIZE and suffix in (b"", _EPHEMERAL)
+    if not is_complete or _check(data[:-_CHECK_SIZE]) != data[-_CHECK_SIZE:] or name == UNKNOWN_PEER:
         raise UserError(
             "this is not a complete join token: run the whole line that `tulle host invite` printed, or"
             " that command again"
         )
-    key, secret = data[_NAME_SIZE:][:_KEY_SIZE], data[_NAME_SIZE + _KEY_SIZE : -_CHECK_SIZE]
-    return Invitation(name, key, secret)
+    key, secret = data[_NAME_SIZE:][:_KEY_SIZE], data[_NAME_SIZE + _KEY_SIZE :][:SECRET_SIZE]
+    return Invitation(name, key, secret, bool(suffix))
 
 
 def token_id(public: bytes) -> str:

@@ -4,6 +4,7 @@ import math
 from collections.abc import Collection
 
 from tulle.host_keys import password_requests as requests
+from tulle.host_keys.ephemeral_hosts import EphemeralHost
 from tulle.host_keys.members import contents
 from tulle.host_keys.seniority import JOINED_VALUE
 from tulle.host_keys.statement import ADMISSION, MEMORY, sign
@@ -38,6 +39,8 @@ class LearnSeniority:
             for statement, admission in contents(store.statements, ADMISSION, Admission)
             if statement.signer == store.own.public and self._answers(statement.slot)
         )
+        if (ephemeral := self._ephemeral(store.own.public)) is not None:
+            met = [(0, key) for key in sorted(ephemeral.sponsors & view.present) if self._answers(key)]
         near = [key for _, key in met if view.hosts[key].name in peers]
         if near and self._ask_at < math.inf:
             self._pause = min(2 * self._pause, MAX_PAUSE)
@@ -53,8 +56,9 @@ class LearnSeniority:
         """Respond to a request, or accept the response of the host that was asked."""
         store = self._store
         seniority, own = store.seniority, store.own
-        if isinstance(message, requests.SeniorityRequest) and message.key in store.view.present:
-            if seniority.is_final(store.now.wall):
+        if isinstance(message, requests.SeniorityRequest):
+            is_known = message.key in store.view.present or self._ephemeral(message.key) is not None
+            if is_known and seniority.is_final(store.now.wall):
                 memory = sign(own, MEMORY, message.key, 1, seniority.memory(store.now.wall))
                 store.outbox.append(Unicast(src, requests.encode(requests.SeniorityReply(memory))))
         elif isinstance(message, requests.SeniorityReply) and not seniority.is_final(store.now.wall):
@@ -62,6 +66,9 @@ class LearnSeniority:
             if (said.kind, said.signer, said.slot) == (MEMORY, self._asked, own.public) and said.is_genuine():
                 seniority.adopt(said.body, store.now.wall)
                 store.changed(sets=True)
+
+    def _ephemeral(self, key: bytes) -> EphemeralHost | None:
+        return next((host for host in self._store.view.ephemeral.values() if host.lease.key == key), None)
 
     def _answers(self, key: bytes) -> bool:
         """Whether this is a member whose version supports the request."""

@@ -32,6 +32,21 @@ def find_member(view: View, text: str) -> PeerName | None:
     return matches.pop() if len(matches) == 1 else None
 
 
+def find_ephemeral(view: View, text: str) -> PeerName | None:
+    """The ephemeral host with this host name, peer ID or fingerprint, if any. Raises UserError."""
+    names = {
+        name: (host.nickname, format_name(name), fingerprint(host.lease.key))
+        for name, host in view.ephemeral.items()
+    }
+    matches = called(text, names | {name: _names(view, key) for name, key in view.keys.items()})
+    if view.ephemeral.keys().isdisjoint(matches):
+        return None
+    if len(matches) > 1:
+        ids = ", ".join(map(format_name, sorted(matches)))
+        raise UserError(f"several hosts are called {text}; use the peer ID of one: {ids}", 409)
+    return matches[0]
+
+
 def shown_name(view: View, key: bytes) -> str:
     """The host name, with the peer ID if a member with another peer ID has that name too."""
     host = view.hosts[key]

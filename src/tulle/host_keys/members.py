@@ -11,6 +11,7 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
+from tulle.host_keys.ephemeral_hosts import EphemeralHost, compute_ephemeral_hosts
 from tulle.host_keys.revocations import (
     Admitted,
     Revoked,
@@ -87,6 +88,8 @@ class View(msgspec.Struct, frozen=True):
     that have not left or been removed, ``keys`` has the key of the member with each peer ID. ``password`` is
     the current one with its generation; None if it was never changed, or if revoked hosts know every
     published password. ``changes`` is a digest of the revocations and the password; b"" if there are none.
+
+    The ``ephemeral`` hosts are in no other field, so they have none of the rights of a member.
     """
 
     sets: MemberSets
@@ -96,13 +99,25 @@ class View(msgspec.Struct, frozen=True):
     keys: Mapping[PeerName, bytes]
     password: tuple[int, Password] | None
     changes: bytes
+    ephemeral: Mapping[PeerName, EphemeralHost]
+
+    def key_of(self, name: PeerName) -> bytes | None:
+        """The key of the permanent or ephemeral host with this peer ID."""
+        host = self.ephemeral.get(name)
+        return self.keys.get(name) if host is None or host.lease.ended else host.lease.key
+
+    @property
+    def coordinator(self) -> PeerName | None:
+        """The permanent host that reclaims the addresses of ephemeral hosts."""
+        return min(self.keys, default=None)
 
     @property
     def former_members(self) -> frozenset[PeerName]:
         """The peer IDs of former members, except hosts that left voluntarily."""
         left = {key for key, host in self.descriptions.items() if host.gone}
         lost = self.hosts.keys() & (self.sets.known - self.present - left)
-        return frozenset(self.hosts[key].name for key in lost) - self.keys.keys()
+        names = {self.hosts[key].name for key in lost}.union(self.ephemeral)
+        return frozenset(name for name in names if self.key_of(name) is None)
 
     def outdated(self) -> Set[bytes]:
         """The members that have not confirmed the latest ``changes`` yet."""
@@ -181,14 +196,16 @@ def compute_view(sets: MemberSets, statements: Statements, seniority: Seniority)
     password = _password_in_force(statements, sets)
     present = sets.members - _gone(statements, sets.members, admissions, spoken)
     named = sorted(present & hosts.keys(), key=seniority.rank, reverse=True)
+    keys = {hosts[key].name: key for key in named}
     return View(
         sets=sets,
         hosts=hosts,
         descriptions=descriptions,
         present=present,
-        keys={hosts[key].name: key for key in named},
+        keys=keys,
         password=password,
         changes=_changes_digest(sets, password),
+        ephemeral=compute_ephemeral_hosts(statements, sets.members, present, keys),
     )
 
 

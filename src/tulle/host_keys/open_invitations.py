@@ -13,7 +13,7 @@ from typing import NamedTuple
 from tulle.host_keys.invitation import SECRET_SIZE, Invitation
 from tulle.host_keys.members import contents
 from tulle.host_keys.records import received_record, restored_received
-from tulle.host_keys.statement import ADMISSION, INVITATION, TOKEN_END, Slot, Statement
+from tulle.host_keys.statement import ADMISSION, EPHEMERAL_INVITATION, INVITATION, TOKEN_END, Slot, Statement
 from tulle.host_keys.statement_contents import Admission, Offer, TokenEnd, known_revocations, marks, write
 from tulle.host_keys.statement_store import StatementStore
 from tulle.instant import Instant
@@ -28,13 +28,18 @@ MAX_NUMBER = 64
 
 
 class OpenToken(NamedTuple):
-    """A join token by its public key. ``creator`` and ``users`` are host keys."""
+    """A join token by its public key. ``creator`` and ``users`` are host keys.
+
+    ``lease`` and ``lifetime`` are in seconds. The lease is 0 if the token is for permanent hosts.
+    """
 
     public: bytes
     creator: bytes
     reusable: bool
     seconds_left: float
     users: frozenset[bytes]
+    lease: int
+    lifetime: int
 
 
 class OpenInvitations:
@@ -52,18 +57,21 @@ class OpenInvitations:
         """Join tokens that arrived right after they were created. Their lifetime starts now, whatever the
         clocks say."""
 
-    def invite(self, name: PeerName, seconds: int, now: Instant, reusable: bool) -> Invitation:
+    def invite(
+        self, name: PeerName, seconds: int, now: Instant, reusable: bool, lease: int = 0
+    ) -> Invitation:
         """Create a join token. ``name`` is this host's peer ID."""
         store = self._store
-        invitation = Invitation(name, store.own.public, store.rng.randbytes(SECRET_SIZE))
+        invitation = Invitation(name, store.own.public, store.rng.randbytes(SECRET_SIZE), bool(lease))
         open_until = self._own_open(now)
-        slots = [bytes([number]) for number in range(MAX_NUMBER)]
+        kind, prefix = (EPHEMERAL_INVITATION, b"e") if lease else (INVITATION, b"")
+        slots = [prefix + bytes([number]) for number in range(MAX_NUMBER)]
         slot = min(slots, key=lambda slot: open_until.get(slot, -math.inf))
         sets, end = store.view.sets, int(now.wall) + seconds
-        offer = Offer(invitation.proof.public, seconds, marks(sets.revoked), sets.knew, end, reusable)
+        offer = Offer(invitation.proof.public, seconds, marks(sets.revoked), sets.knew, end, reusable, lease)
         # The time as the version: after a restore, a counter would lose against this host's earlier tokens.
-        store.make_statement(INVITATION, slot, write(offer), version=int(now.wall))
-        self.just_made.add(Slot(INVITATION, store.own.public, slot))
+        store.make_statement(kind, slot, write(offer), version=int(now.wall))
+        self.just_made.add(Slot(kind, store.own.public, slot))
         self.update(now)
         return invitation
 
@@ -81,15 +89,19 @@ class OpenInvitations:
                 offer.reusable,
                 self._ends[offer.public] - now.mono,
                 frozenset(users[offer.public]),
+                offer.lease,
+                offer.seconds,
             )
             for statement, offer in self._valid(now.mono)
         ]
         return sorted(tokens, key=lambda token: token.seconds_left)
 
-    def inviter(self, invitation: bytes, key: bytes) -> bytes:
-        """See ``Membership.invited_by``."""
+    def terms(self, invitation: bytes, key: bytes) -> tuple[bytes, int]:
+        """The creator and the lease of a join token; no creator if it does not admit this key."""
         valid = self._valid(self._now, key)
-        return next((statement.signer for statement, offer in valid if offer.public == invitation), b"")
+        return next(
+            ((signed.signer, offer.lease) for signed, offer in valid if offer.public == invitation), (b"", 0)
+        )
 
     def end(self, invitation: bytes, used_by: bytes = b"") -> None:
         """Cancel a join token, or publish that a host has used it up. A reusable token is never used up."""
@@ -157,7 +169,8 @@ class OpenInvitations:
         return min((end for end in self._ends.values() if end > self._now), default=math.inf)
 
     def _offers(self) -> list[tuple[Statement, Offer]]:
-        return contents(self._store.statements, INVITATION, Offer)
+        statements = self._store.statements
+        return contents(statements, EPHEMERAL_INVITATION, Offer) + contents(statements, INVITATION, Offer)
 
     def _users(self) -> defaultdict[bytes, set[bytes]]:
         """The keys of the hosts that have used each join token."""
@@ -178,4 +191,4 @@ class OpenInvitations:
         store = self._store
         for statement, offer in self._offers():
             if statement.signer == store.own.public and offer.public in tokens:
-                store.make_statement(INVITATION, statement.slot, b"")
+                store.make_statement(statement.kind, statement.slot, b"")

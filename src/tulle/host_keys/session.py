@@ -211,7 +211,11 @@ class HostKeySession:
         if text != format_name(name):
             raise BadMessage("the peer has two names")
         if name != self._name and not self._members.is_member(name, key):
+            if self._handshake.by_key and not self._handshake.invitation:
+                raise BadMessage("the peer was removed from the cluster during the handshake")
             self._members.admit(name, key, self._handshake.invitation)
+        if self._handshake.is_admitted:
+            self._members.was_admitted()
 
     def _check_old_peer(self, text: str) -> None:
         """Reject a peer with the old version if its peer ID belongs to a host with a key."""

@@ -17,6 +17,7 @@ from tulle.mesh.gossip.packed_message import pack, unpack
 
 HOST, ADMISSION, REVOCATION, PASSWORD, INVITATION, REMOVAL = 1, 2, 3, 4, 5, 6
 MEMORY, TOKEN_END = 7, 8
+EPHEMERAL_INVITATION, LEASE, OVERDUE, ADOPTION = 9, 10, 11, 12
 """Kinds of statements; see ``statement_contents``."""
 
 MAX_VERSION = (1 << 62) - 1

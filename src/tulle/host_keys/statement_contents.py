@@ -12,7 +12,8 @@ from typing import TypeVar
 import msgspec
 
 from tulle.host_keys.host_key import PUBLIC_SIZE
-from tulle.host_keys.statement import REMOVAL, Slot, Statement
+from tulle.host_keys.invitation import MAX_EPHEMERAL_HOURS, MAX_HOURS, MAX_LEASE, MIN_LEASE
+from tulle.host_keys.statement import EPHEMERAL_INVITATION, REMOVAL, Slot, Statement
 from tulle.mesh.gossip.numbers import is_time
 from tulle.mesh.peername import UNKNOWN_PEER, PeerName
 
@@ -24,7 +25,7 @@ MAX_TEXT = 255
 MAX_REMOVALS = 1 << 32
 CACHE_SIZE = 16_384
 """Number of decoded statements in the cache, because all are read whenever there is a new one."""
-MAX_INVITATION = 30 * 24 * 3600
+MAX_INVITATION = MAX_HOURS * 3600
 """Seconds."""
 
 Marks = frozenset[bytes]
@@ -69,6 +70,9 @@ class Offer(msgspec.Struct, frozen=True, array_like=True):
 
     Each host accepts it for ``seconds`` after it has received this statement, and at most until the Unix time
     ``end``. ``after`` and ``knew``: see ``Admission``.
+
+    With a ``lease`` in seconds, it is for ephemeral hosts. Its statement then has another kind, because
+    versions up to 0.8 would ignore the field and admit a permanent host.
     """
 
     public: bytes
@@ -77,6 +81,7 @@ class Offer(msgspec.Struct, frozen=True, array_like=True):
     knew: bytes = b""
     end: int = 0
     reusable: bool = False
+    lease: int = 0
 
 
 class TokenEnd(msgspec.Struct, frozen=True, array_like=True):
@@ -84,10 +89,55 @@ class TokenEnd(msgspec.Struct, frozen=True, array_like=True):
 
     The slot is the signer and the slot of the ``Offer``, so this statement lasts as long as that. An
     admission does not: it can be replaced, and is forgotten with its host.
+
+    ``revokes``: its ephemeral hosts are expelled too. The slot is then the public key.
     """
 
     public: bytes
     used_by: bytes = b""
+    revokes: bool = False
+
+
+class Lease(msgspec.Struct, frozen=True, array_like=True):
+    """The host with this peer ID and key is an ephemeral member, with a lease of ``seconds``.
+
+    ``token``: the public key of its join token, which the host ``inviter`` created. ``description``: its own
+    ``Host`` statement. ``ended``: it is being removed. The slot is a number; an empty body frees it.
+    """
+
+    name: int
+    key: bytes
+    seconds: int
+    token: bytes
+    inviter: bytes
+    description: Statement | None = None
+    ended: bool = False
+
+
+class OverdueHost(msgspec.Struct, frozen=True, array_like=True):
+    """``ended``: the signer will not renew its lease. ``blocks``: the digest of its ring entries, if any."""
+
+    ended: bool
+    blocks: bytes
+
+
+class Overdue(msgspec.Struct, frozen=True, array_like=True):
+    """The ephemeral hosts that have no valid grant from the signer, by peer ID; the slot is empty.
+
+    ``members``: a digest of the permanent hosts that the signer knows.
+    """
+
+    members: bytes = b""
+    hosts: Mapping[int, OverdueHost] = {}
+
+
+class Adoption(msgspec.Struct, frozen=True, array_like=True):
+    """The signer has copied the leases of the former member whose key is the slot, which are void now.
+
+    ``versions``: the sum of their versions, so that a lease that arrives late is adopted too.
+    """
+
+    versions: int
 
 
 class Revocation(msgspec.Struct, frozen=True, array_like=True):
@@ -196,9 +246,12 @@ def _makes_sense(found: msgspec.Struct, statement: Statement) -> bool:
             fits = len(after + knew) % MARK_SIZE == 0 and len(invitation) in (0, PUBLIC_SIZE)
             fits = fits and 0 <= removals <= MAX_REMOVALS
             return _is_name(name) and fits and len(statement.slot) == PUBLIC_SIZE
-        case Offer(public, seconds, after, knew):
+        case Offer(public, _, after, knew):
             fits = len(after + knew) % MARK_SIZE == 0 and len(public) == PUBLIC_SIZE
-            return fits and 0 < seconds <= MAX_INVITATION
+            return fits and _has_valid_times(found, statement.kind)
+        case Lease(name, key, seconds, token, inviter):
+            fits = len(key) == len(token) == len(inviter) == PUBLIC_SIZE
+            return _is_name(name) and fits and MIN_LEASE <= seconds <= MAX_LEASE
         case Revocation(name, nickname, stay, knew):
             fits = len(stay + knew) % MARK_SIZE == 0 and len(statement.slot) == PUBLIC_SIZE
             return _is_name(name) and _is_text(nickname) and fits
@@ -207,6 +260,12 @@ def _makes_sense(found: msgspec.Struct, statement: Statement) -> bool:
         case Password(ident, after):
             return len(ident) == IDENT_SIZE and len(after) % MARK_SIZE == 0 and not statement.slot
     return True
+
+
+def _has_valid_times(offer: Offer, kind: int) -> bool:
+    if kind == EPHEMERAL_INVITATION:
+        return 0 < offer.seconds <= MAX_EPHEMERAL_HOURS * 3600 and MIN_LEASE <= offer.lease <= MAX_LEASE
+    return 0 < offer.seconds <= MAX_INVITATION and not offer.lease
 
 
 def _is_name(name: int) -> bool:

@@ -40,13 +40,22 @@ MAX_EARLY = 1000
 
 
 class StatementStore:
-    """Receives and publishes statements. ``joins`` and ``records``: see ``Seniority``."""
+    """Receives and publishes statements. ``joins`` and ``records``: see ``Seniority``.
+
+    ``root``: the key from which admissions are followed, if not this host's. An ephemeral host admits nobody.
+    """
 
     def __init__(
-        self, own: HostKey, joins: bool, rng: Random, records: Iterable[tuple[str, str, bytes]]
+        self,
+        own: HostKey,
+        joins: bool,
+        rng: Random,
+        records: Iterable[tuple[str, str, bytes]],
+        root: bytes = b"",
     ) -> None:
         saved = list(records)
         self.own = own
+        self._root = root or own.public
         self.rng = rng
         self.now = Instant(0.0, 0.0)
         """The time of the last call."""
@@ -76,7 +85,7 @@ class StatementStore:
     def sets(self) -> MemberSets:
         """The members."""
         if self._sets is None:
-            self._sets = compute_members(self.own.public, self._statements, self.seniority)
+            self._sets = compute_members(self._root, self._statements, self.seniority)
             self._admitted = self._sets.known
         return self._sets
 
@@ -147,7 +156,7 @@ class StatementStore:
         together = Statements()
         for statement in (*self.of(ADMISSION), *self.of(REVOCATION), *news):
             together.put(statement)
-        return compute_members(self.own.public, together, self.seniority).members
+        return compute_members(self._root, together, self.seniority).members
 
     def _accept(self, statement: Statement) -> bool:
         if not self._statements.is_newer(statement) or self._is_old_password(statement):
@@ -246,7 +255,7 @@ class StatementStore:
         if not hosts:
             return hosts
         rest = self._statements.without(places_of(self._statements, hosts))
-        after = compute_members(self.own.public, rest, self.seniority)
+        after = compute_members(self._root, rest, self.seniority)
         if after.members - hosts == self.sets.members - hosts and after.revoked == self.sets.revoked:
             return hosts
         # After a revocation, only the admissions that knew of it are valid, and a removed host has made one.

@@ -21,6 +21,7 @@ from tulle.ipam.allocator_events import Event
 from tulle.ipam.config import IpamConfig, host_range, network_range
 from tulle.ipam.directory import Directory
 from tulle.ipam.election import Election
+from tulle.ipam.ephemeral_blocks import EphemeralPeers
 from tulle.ipam.handover import Handover
 from tulle.ipam.journal import Journal
 from tulle.ipam.owned_ranges import OwnedRanges
@@ -68,7 +69,12 @@ class Allocator:
         journal, directory = Journal(), Directory(config.peer)
         previous = restore(restored, config.peer)
         owned = OwnedRanges(
-            config.peer, config.allocation_range, previous.allocations, journal, previous.released
+            config.peer,
+            config.allocation_range,
+            previous.allocations,
+            journal,
+            previous.released,
+            config.is_ephemeral,
         )
         election = self.election(config, rng, previous.vote, may_vote=not previous.ring_unreadable)
         messages = MessageHandler(owned, election, directory, journal, rng)
@@ -160,8 +166,7 @@ class Allocator:
 
     def is_out_of_reach(self, subnet: IPv4Network) -> bool:
         """Whether only unreachable peers can have free addresses in the subnet."""
-        free = self._owned.ring.free_by_owner(host_range(subnet))
-        free.pop(self.config.peer, None)
+        free = self._space_requests.donors(host_range(subnet), self._owned.ring)
         reachable = free.keys() & self._space_requests.reachable
         return free.keys() != reachable and not any(free[peer] for peer in reachable)
 
@@ -248,6 +253,37 @@ class Allocator:
         """The host name of a peer, even of an owner that is long gone; "" if unknown."""
         return self._directory.nickname(peer)
 
+    # -- ephemeral hosts
+
+    def set_ephemeral_peers(self, peers: EphemeralPeers) -> None:
+        self._owned.ephemeral_peers, self._space_requests.ephemeral = peers, peers.known
+        if self.config.is_ephemeral:
+            self._space_requests.first_choice = peers.coordinator
+
+    def set_lease(self, until: float, now: Instant) -> None:
+        """This ephemeral host may allocate addresses until this time of the monotonic clock."""
+        if until != self._owned.valid_until:
+            self._owned.valid_until = until
+            self._pending.retry(now)
+
+    def reclaim_blocks(self, peers: Iterable[PeerName], now: Instant) -> None:
+        """Take the blocks of ephemeral hosts that are known to be fenced."""
+        owners = sorted(self._owned.ring.owners.intersection(peers))
+        if owners and not self.leaving:
+            for peer in owners:
+                self._owned.transfer(peer, self.config.peer, {})
+            self._ownership_changed(now)
+
+    @property
+    def uses_foreign_addresses(self) -> bool:
+        """Whether a container here has an address that another peer owns."""
+        return bool(self._in_use())
+
+    @property
+    def is_saved(self) -> bool:
+        """Whether the ring is on disk."""
+        return not self._journal.dirty
+
     # -- what the node knows
 
     def set_host_probe(self, host_responds: Callable[[PeerName], bool]) -> None:
@@ -320,6 +356,9 @@ class Allocator:
                 if self._messages.is_about_ring(wanted):
                     self._messages.send_in_use(src, self._in_use(), now)
                 self._messages.handle_space_request(wanted, src, now)
+            case weave.BlockRequest(wanted):
+                reserve = None if self.config.reserve is None else network_range(self.config.reserve)
+                self._messages.handle_block_request(wanted, reserve, src, now)
             case weave.SpaceDenied(wanted):
                 self._space_requests.denied(src, wanted)
                 self._pending.retry(now)
@@ -367,7 +406,7 @@ class Allocator:
         if self._space_requests.reachable and self._owned.free_counts_changed:
             due = min(due, max(self._next_tick, self._next_correction))
         if not self._handover.started:
-            due = min(due, *(prefetch.due for prefetch in self._prefetches))
+            due = min([due, *(prefetch.due for prefetch in self._prefetches)])
         due = min(due, self._takeovers.next_deadline(), self._handover.next_deadline())
         return min(due, self._owned.startup_grace.deadline)
 
@@ -453,6 +492,8 @@ def _prefetches(
     config: IpamConfig, owned: OwnedRanges, space_requests: SpaceRequests, rng: Random
 ) -> list[Prefetch]:
     """For the default subnet, and for the reserve if there is one."""
+    if config.is_ephemeral:
+        return []
     subnet, reserve = config.default_subnet, config.reserve
     if reserve is None or reserve == subnet:
         return [Prefetch(owned, space_requests, host_range(subnet), rng)]

@@ -40,6 +40,7 @@ class IpamConfig:
     """``uid`` identifies this run of the process; ``allocation_range`` is the range shared by all peers.
 
     ``reserve``: a part of the range of which each peer needs a fair share, besides the default subnet.
+    ``is_ephemeral``: this peer only borrows blocks; see ``ephemeral_blocks``.
     """
 
     peer: PeerName
@@ -48,6 +49,7 @@ class IpamConfig:
     default_subnet: IPv4Network
     bootstrap: Bootstrap = Consensus()
     reserve: IPv4Network | None = None
+    is_ephemeral: bool = False
 
     def __post_init__(self) -> None:
         network = self.allocation_range

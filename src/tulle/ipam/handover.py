@@ -112,10 +112,12 @@ class Handover:
         return self._deadline
 
     def _owns(self) -> bool:
-        return self._owned.me in self._owned.ring.owners
+        """An ephemeral host hands nothing over: its blocks are reclaimed."""
+        return self._owned.me in self._owned.ring.owners and not self._owned.is_ephemeral
 
     def _hand_over(self, now: Instant) -> None:
-        self._recipient = self._directory.handover_recipient(self._owned.ring, self._departed)
+        excluded = self._departed | self._owned.ephemeral_peers.known
+        self._recipient = self._directory.handover_recipient(self._owned.ring, excluded)
         if self._recipient is None:
             self._finish(False)
             return

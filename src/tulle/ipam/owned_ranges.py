@@ -5,12 +5,15 @@ away, a repaired conflict). They become *conflicts*: never allocated twice here,
 requested from the new owner.
 """
 
+import math
 from collections.abc import Mapping
+from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from itertools import chain
 
 from tulle.ipam.allocations import Allocations
 from tulle.ipam.config import network_range
+from tulle.ipam.ephemeral_blocks import EphemeralPeers, first_block
 from tulle.ipam.journal import Journal
 from tulle.ipam.merge import repairing_merge
 from tulle.ipam.released import ReleasedAddresses
@@ -34,8 +37,12 @@ class OwnedRanges:
         allocations: Allocations,
         journal: Journal,
         released: Mapping[int, int] = {},
+        is_ephemeral: bool = False,
     ) -> None:
-        self.me = me
+        self.me, self.is_ephemeral = me, is_ephemeral
+        self.ephemeral_peers = EphemeralPeers()
+        self.valid_until = -math.inf if is_ephemeral else math.inf
+        """The end of this peer's lease on the monotonic clock. Afterwards it allocates nothing."""
         self.allocation_range = network_range(allocation_range)
         self.ring = Ring(*self.allocation_range)
         self.space = Space()
@@ -65,8 +72,7 @@ class OwnedRanges:
         """The address to allocate in a range: the lowest address that was not released recently, or else the
         address that was released first. An isolated network's address is chosen only if the range lies inside
         that network."""
-        others = [isolated for isolated in self.isolated if isolated.clip(within) != within]
-        pieces = subtract([within], others)
+        pieces = self._without_isolated(within)
         untouched = (run.start for piece in pieces for run in self._untouched.free_runs(piece))
         released = (
             address
@@ -76,6 +82,9 @@ class OwnedRanges:
             and not self.space.is_used(address)
         )
         return next(chain(untouched, released), None)
+
+    def _without_isolated(self, within: Range) -> list[Range]:
+        return subtract([within], [isolated for isolated in self.isolated if isolated.clip(within) != within])
 
     def adopt(self, ring: Ring, save: bool = True) -> list[Range]:
         """Replace the ring. Returns the ranges that this peer lost."""
@@ -111,7 +120,7 @@ class OwnedRanges:
         """
         merged, contested = repairing_merge(self.ring, theirs)
         self.startup_grace.end()
-        if contested:
+        if contested and not self.is_ephemeral:
             merged = merged.with_entries(
                 entry.raised() if entry.token in contested and entry.peer == self.me else entry
                 for entry in merged.entries
@@ -125,13 +134,30 @@ class OwnedRanges:
     def donate(self, wanted: Range, to: PeerName) -> Range | None:
         """Give a peer some of our free addresses in this range; None if there are none."""
         clipped = wanted.clip(self.allocation_range)
-        if clipped.size <= 0 or len(self.ring.entries) >= MAX_OWN_SPLIT:
+        if clipped.size <= 0 or len(self.ring.entries) >= MAX_OWN_SPLIT or self.is_ephemeral:
             return None
         given = self.space.donation(clipped)
         if given is not None:
             self.adopt(self.ring.grant(given, to))
             self.report_free()
         return given
+
+    def lend(self, wanted: Range, to: PeerName) -> Range | None:
+        """Give an ephemeral host a block of this range, or else one address; None if nothing is free."""
+        address = self.first_free(wanted) if wanted.size > 0 else None
+        if address is None or len(self.ring.entries) >= MAX_OWN_SPLIT or self.is_ephemeral:
+            return None
+        runs = (run for piece in self._without_isolated(wanted) for run in self._untouched.free_runs(piece))
+        block = first_block(runs, wanted) or Range(address, address + 1)
+        ring = self.ring.grant(block, to)
+        # Without free addresses in its entries, no peer asks it for space.
+        self.adopt(
+            ring.with_entries(
+                replace(entry, free=0) if entry.token in block else entry for entry in ring.entries
+            )
+        )
+        self.report_free()
+        return block
 
     def free_subnet(self, subnet: IPv4Network) -> IPv4Network | None:
         """Find a subnet of the same size of which every address is ours and free."""
@@ -159,7 +185,8 @@ class OwnedRanges:
     def report_free(self) -> None:
         """Correct the free counts in our entries."""
         self.free_counts_changed = False
-        self.adopt(self.ring.report_free(self.me, self.space.free_in))
+        if not self.is_ephemeral:
+            self.adopt(self.ring.report_free(self.me, self.space.free_in))
 
     def free_count_error(self) -> float:
         """The relative error of our free counts in the ring: 0 is correct, 1 means none instead of some.

@@ -102,7 +102,8 @@ class PendingRequests:
                 return self._owned.has_ring
 
     def _ready(self, now: Instant) -> bool:
-        return self._owned.has_ring and self._owned.startup_grace.is_over(now)
+        owned = self._owned
+        return owned.has_ring and owned.startup_grace.is_over(now) and now.mono < owned.valid_until
 
     def _explain(self, ticket: int, request: Allocate | Claim, now: Instant) -> None:
         """Log why a request waits, if it needs a peer that cannot be reached, and later what to do."""
@@ -154,6 +155,9 @@ class PendingRequests:
 
     def _claim_elsewhere(self, ticket: int, request: Claim, now: Instant) -> bool:
         owner = self._owned.ring.owner(int(request.interface))
+        if request.in_use and (self._owned.is_ephemeral or owner in self._owned.ephemeral_peers.known):
+            # A refusal would leave the address in use unnoticed. As a conflict, it is requested or replaced.
+            return self._assign(ticket, request, request.interface)
         label = self._directory.label(owner)
         what, kind = f"unable to claim {request.interface} for {request.ident}", Kind.OTHER
         if self._space_requests.request(request.wanted, self._owned.ring, now):

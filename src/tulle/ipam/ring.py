@@ -107,6 +107,14 @@ class Ring:
         """Every peer that owns something."""
         return frozenset(entry.peer for entry in self.entries)
 
+    @cached_property
+    def digests_by_owner(self) -> dict[PeerName, bytes]:
+        """A hash of the tokens and versions of each owner."""
+        hashes = {owner: blake2b(digest_size=8) for owner in self.owners}
+        for entry in self.entries:
+            hashes[entry.peer].update(b"%d/%d," % (entry.token, entry.version))
+        return {owner: hashed.digest() for owner, hashed in hashes.items()}
+
     def distance(self, index: int) -> int:
         """The number of addresses in the arc of entry ``index``."""
         entry = self.entries[index]

@@ -89,7 +89,22 @@ class MessageHandler:
             return
         if not self.is_about_ring(wanted) and not self._owned.startup_grace.is_over(now):
             return
-        given = self._owned.donate(wanted, to)
+        is_permanent = to not in self._owned.ephemeral_peers.known
+        self._respond(wanted, self._owned.donate(wanted, to) if is_permanent else None, to, now)
+
+    def handle_block_request(self, wanted: Range, reserve: Range | None, to: PeerName, now: Instant) -> None:
+        """The same for an ephemeral host, once its lease is known here.
+
+        Blocks for the shared network avoid the ``reserve``, where they would use up a small isolated network.
+        """
+        owned = self._owned
+        if owned.has_ring and to in owned.ephemeral_peers.active and owned.startup_grace.is_over(now):
+            usable = wanted
+            if reserve is not None and wanted.start < reserve.start:
+                usable = Range(wanted.start, min(wanted.end, reserve.start))
+            self._respond(wanted, owned.lend(usable, to), to, now)
+
+    def _respond(self, wanted: Range, given: Range | None, to: PeerName, now: Instant) -> None:
         if given is None:
             self._owned.report_free()
             self._direct(to, weave.SpaceDenied(wanted), now)
@@ -100,7 +115,8 @@ class MessageHandler:
 
     def request_space(self, peer: PeerName, wanted: Range, now: Instant) -> None:
         """Ask a peer for free addresses of this range."""
-        self._direct(peer, weave.SpaceRequest(wanted), now)
+        request = weave.BlockRequest if self._owned.is_ephemeral else weave.SpaceRequest
+        self._direct(peer, request(wanted), now)
 
     def request_ring(self, peer: PeerName, now: Instant) -> None:
         """Ask a peer for its ring, by requesting space outside the range: the denial comes with the ring."""

@@ -35,13 +35,15 @@ class SpaceRequests:
     def __init__(self, me: PeerName, rng: Random, send: Callable[[PeerName, Range, Instant], None]) -> None:
         self.reachable: frozenset[PeerName] = frozenset()
         self.natives: frozenset[PeerName] = frozenset()
+        self.ephemeral: frozenset[PeerName] = frozenset()
+        """Owners that never give space away."""
+        self.first_choice: PeerName | None = None
         self._me, self._rng, self._send = me, rng, send
         self._queries: dict[Range, _Query] = {}
 
     def request(self, wanted: Range, ring: Ring, now: Instant) -> bool:
         """Ask a peer if it is time to. False if the request failed: every owner of a part denied it."""
-        free = ring.free_by_owner(wanted)
-        free.pop(self._me, None)
+        free = self.donors(wanted, ring)
         query = self._queries.setdefault(wanted, _Query())
         if query.asked in free and query.asked in self.reachable and now.mono < self._retry_at(query):
             return True
@@ -57,6 +59,11 @@ class SpaceRequests:
             del self._queries[wanted]
             return False
         return True
+
+    def donors(self, wanted: Range, ring: Ring) -> dict[PeerName, int]:
+        """The other permanent owners of a part of the range, with their free counts."""
+        owners = ring.free_by_owner(wanted).items()
+        return {peer: free for peer, free in owners if peer != self._me and peer not in self.ephemeral}
 
     def denied(self, peer: PeerName, wanted: Range) -> None:
         """The peer has nothing free in this range."""
@@ -80,12 +87,14 @@ class SpaceRequests:
 
     def unreachable_owners(self, wanted: Range, ring: Ring) -> list[PeerName]:
         """Owners of a part of the range that are not reachable."""
-        return sorted(set(ring.free_by_owner(wanted)) - self.reachable - {self._me})
+        return sorted(self.donors(wanted, ring).keys() - self.reachable)
 
     def _retry_at(self, query: _Query) -> float:
         return query.asked_at + (TULLE_TIMEOUT if query.asked in self.natives else TIMEOUT)
 
     def _choose(self, free: dict[PeerName, int]) -> PeerName:
         """Choose at random, weighted by free counts; peers that report none are asked last."""
+        if self.first_choice is not None and self.first_choice in free:
+            return self.first_choice
         weights = {peer: (free[peer] + 0.001) * self._rng.random() for peer in sorted(free)}
         return max(weights, key=lambda peer: weights[peer])

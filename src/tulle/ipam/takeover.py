@@ -169,11 +169,15 @@ class Takeovers:
     def _recipient(self, takeover: _PendingTakeover, unasked: Iterable[PeerName]) -> PeerName:
         """The peer that gets the ranges. It depends on few things, because peers may have different
         knowledge."""
-        owners = self._owned.ring.owners.difference(unasked, {takeover.peer})
+        ephemeral = self._owned.ephemeral_peers
+        if takeover.peer in ephemeral.known and ephemeral.coordinator is not None:
+            return ephemeral.coordinator  # it may be reclaiming them at this moment
+        owners = self._owned.ring.owners.difference(unasked, {takeover.peer}, ephemeral.known)
         return min(owners, key=lambda owner: owner ^ takeover.peer, default=self._owned.me)
 
     def _unreachable_owners(self, peer: PeerName) -> list[PeerName]:
-        return sorted(self._owned.ring.owners - self._reachable - {peer, self._owned.me})
+        permanent = self._owned.ring.owners - self._owned.ephemeral_peers.known
+        return sorted(permanent - self._reachable - {peer, self._owned.me})
 
     def _refuse_without_force(self, takeover: _PendingTakeover) -> bool:
         """Refuse the takeover of an owner without ``force``, and list the risks."""

@@ -1,7 +1,7 @@
 """Encodes and decodes address messages in Weave Net's format.
 
-Gossip and broadcasts contain a State. Unicasts begin with a byte for their kind; InUse is only sent to tulle
-peers. Functions that decode raise BadMessage and nothing else.
+Gossip and broadcasts contain a State. Unicasts begin with a byte for their kind; InUse and BlockRequest are
+only for tulle peers. Functions that decode raise BadMessage and nothing else.
 """
 
 import struct
@@ -72,6 +72,12 @@ class SpaceRequest(msgspec.Struct, frozen=True):
     wanted: Range
 
 
+class BlockRequest(msgspec.Struct, frozen=True):
+    """An ephemeral host requests a small block of this range."""
+
+    wanted: Range
+
+
 class RingUpdate(msgspec.Struct, frozen=True):
     """The sender's state, as a response."""
 
@@ -96,9 +102,9 @@ class UnknownKind(msgspec.Struct, frozen=True):
     kind: int
 
 
-Direct = SpaceRequest | RingUpdate | SpaceDenied | InUse
+Direct = SpaceRequest | RingUpdate | SpaceDenied | InUse | BlockRequest
 
-_IN_USE = 0x80
+_IN_USE, _BLOCK_REQUEST = 0x80, 0x81
 
 
 def encode_state(state: State, me: PeerName, wall: float) -> bytes:
@@ -126,6 +132,8 @@ def encode_direct(message: Direct, me: PeerName, wall: float) -> bytes:
             return b"\x01" + encode_state(state, me, wall)
         case SpaceDenied(wanted):
             return b"\x02" + encode_range(wanted)
+        case BlockRequest(wanted):
+            return bytes([_BLOCK_REQUEST]) + encode_range(wanted)
         case InUse(addresses):
             return struct.pack(f">B{len(addresses)}I", _IN_USE, *addresses)
 
@@ -143,6 +151,8 @@ def decode_direct(payload: bytes) -> Direct | UnknownKind:
         return SpaceDenied(decode_range(body))
     if kind == _IN_USE:
         return InUse(_read_addresses(body))
+    if kind == _BLOCK_REQUEST:
+        return BlockRequest(decode_range(body))
     return UnknownKind(kind)
 
 

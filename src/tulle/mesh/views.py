@@ -36,6 +36,7 @@ class LinkView(msgspec.Struct, frozen=True):
     both_trusted: bool
     opened: float
     last_heard: float
+    cluster_options: str = ""
 
 
 class TargetState(StrEnum):

@@ -19,6 +19,7 @@ from tulle.errors import BadMessage
 from tulle.host_keys.channel import MembersChannel
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
+from tulle.mesh.topology.topology import MAX_PEERS
 from tulle.node.nat_traversal.agreement import End, common_secret, public_key
 from tulle.node.nat_traversal.path_offers import KEY_SIZE
 from tulle.node.peer_values import PeerValues
@@ -76,7 +77,7 @@ class PublicKeys(PeerValues):
         self._seen, before = (self.generation, view), (self._keys, self._keyless)
         others = self._known.keys() - {self._me}
         self._keys = {name: key for name in others if (key := self._key_of(name))}
-        self._find_keyless(others - view.keys.keys() if view else others, now.mono)
+        self._find_keyless(others.difference(view.keys, view.ephemeral) if view else others, now.mono)
         if (self._keys, self._keyless) == before:
             return []
         return [EncryptEndToEnd(self._me, self._mtu, self._keys, self._common, self._keyless)]
@@ -86,6 +87,8 @@ class PublicKeys(PeerValues):
         return min(super().next_deadline(), min(self._awaited_until.values(), default=math.inf))
 
     def _find_keyless(self, non_members: set[PeerName], now: float) -> None:
+        if len(self._had_key) > MAX_PEERS:  # ephemeral hosts come and go without end
+            self._had_key &= non_members
         self._had_key |= non_members & self._records.keys()
         candidates = non_members - self._had_key
         deadlines = {

@@ -32,6 +32,11 @@ class MissedTime(msgspec.Struct):
         if len(self._without_frames) < _MAX_PEERS:
             self._without_frames.setdefault(peer, now - SILENCE)
 
+    def forget(self, peer: PeerName) -> None:
+        """This peer was removed from the cluster."""
+        self._unreachable_since.pop(peer, None)
+        self._without_frames.pop(peer, None)
+
     def last_reached(self) -> dict[PeerName, float]:
         """When each peer that cannot be reached now was reached last, as far as known."""
         return {peer: since + SILENCE for peer, since in self._unreachable_since.items()}

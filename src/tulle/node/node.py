@@ -48,6 +48,7 @@ from tulle.node.datapath import NodeDatapath
 from tulle.node.departures import Departures
 from tulle.node.direct_paths import DirectPathView
 from tulle.node.host_states import HostState
+from tulle.node.leases.channel import Leases
 from tulle.node.node_events import (
     NewPassword,
     NodeEvent,
@@ -101,7 +102,13 @@ class Node:
         self._departures = Departures()
         self._returned: frozenset[PeerName] = frozenset()
         """Former members that are connected again with the password alone, as older versions have no keys."""
-        self._timed = (self.mesh, self.rpc, self._departures, self._state, self._routing)
+        self.leases: Leases | None = None
+        if self.members is not None and self.ipam is not None:
+            self.leases = Leases(
+                self.mesh, self.members, self.ipam, self._write_ahead, self._events, self.forget_host
+            )
+        timed = (self.mesh, self.rpc, self._departures, self._state, self._routing, self.leases)
+        self._timed = [part for part in timed if part is not None]
         self._others_due = -math.inf
         """When a part other than the transports has something to do; -inf: it may have something now."""
         self._batch_at = -math.inf
@@ -112,6 +119,7 @@ class Node:
             parts.networks,
             parts.advertisements,
             parts.members,
+            self.leases,
             self._routing.outage_channel,
             self._departures,
             self.rpc,
@@ -210,7 +218,8 @@ class Node:
 
     def leave(self, now: Instant) -> None:
         """Tell all hosts that this host is leaving the cluster. Call ``mesh.leave`` when that is sent."""
-        self._departures.leave(self.mesh.self_name, self.mesh.config.uid, now)
+        if self.members is None or not self.members.is_ephemeral:  # its lease says so, and leaves no record
+            self._departures.leave(self.mesh.self_name, self.mesh.config.uid, now)
 
     def test_sleeve(self, now: Instant) -> None:
         """Test immediately whether the sleeve reaches the neighbours, even if another transport is used."""
@@ -222,6 +231,7 @@ class Node:
         self._routing.former_neighbours.drop(peer)
         self._routing.forget_outage(peer)
         self._routing.stale = True
+        self._datapath.missed_time.forget(peer)
         self.mesh.forget_peer(peer)
 
     # -- status --------------------------------------------------------------------------------------------
@@ -364,6 +374,7 @@ class Node:
         # Former members are refused before the mesh reports their links, and transports hear of closed links
         # before they are asked, because their messages need the link.
         moved = self._handle_member_events(now) + self._handle_mesh_events(now)
+        moved += self.leases is not None and self.leases.update(now)
         moved += self._monitoring.check_suspects(now) + self._handle_transport_events(now)
         return moved + self._datapath.update_direct_paths(now) + self._routing.learn_outages(now)
 
@@ -436,6 +447,8 @@ class Node:
     def _topology_changed(self, now: Instant) -> None:
         self._hosts_state = self.mesh.hosts_state
         self._departures.changed |= bool(self._departures.left)
+        if self.leases is not None:
+            self.leases.topology_changed()
         self._state.topology_changed(now)
         self._datapath.topology_changed(now)
 
@@ -446,7 +459,9 @@ class Node:
         new, self._routing.former_members = names - self._routing.former_members, names
         self._direct_paths.refuse(names, now)
         found = (self.mesh.link_address_of(peer) for peer in new)
-        if addresses := frozenset(address[0] for address in found if address is not None):
+        # A new machine may have the address of a removed one by now.
+        in_use = {link.remote[0] for link in self.mesh.links() if link.peer and link.peer not in names}
+        if addresses := frozenset(address[0] for address in found if address is not None) - in_use:
             self._events.append(RefuseSenders(addresses))
         self.mesh.refuse(new, now)
         for peer in new:

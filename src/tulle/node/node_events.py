@@ -1,5 +1,6 @@
 """The node's own events, in addition to the events of its parts."""
 
+import math
 from collections.abc import Mapping
 
 import msgspec
@@ -80,6 +81,16 @@ class AddressesGiven(msgspec.Struct, frozen=True):
     blocks: Mapping[int, AddressBlock]
 
 
+class Fence(msgspec.Struct, frozen=True):
+    """Cut the containers of this ephemeral host off from other hosts at this time of the monotonic clock."""
+
+    deadline: float
+
+    @property
+    def is_closed(self) -> bool:
+        return self.deadline == -math.inf
+
+
 NodeEvent = (
     Dial
     | Resolve
@@ -87,6 +98,7 @@ NodeEvent = (
     | Writable
     | Done
     | Failed
+    | Fence
     | Frame
     | AddressesGiven
     | NetworksChanged

@@ -5,8 +5,9 @@ changes to the daemon as events. Changes of IPAM, new DNS names and settings are
 on disk. Networks are gossiped immediately: after a crash, the other hosts send them again.
 """
 
-from collections.abc import Set
+from collections.abc import Mapping, Set
 
+from tulle.host_keys.ephemeral_hosts import EphemeralHost
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 from tulle.names.nameserver import Nameserver
@@ -51,6 +52,8 @@ class SharedState:
         self._networks_seen = () if parts.networks else self._networks.generation
         self._services_seen = -1, -1, -1
         self._ipv6_seen = 0
+        self._members = parts.members
+        self._ephemeral: Mapping[PeerName, EphemeralHost] | None = None
         self._owners = parts.ipam.ring.owners if parts.ipam else frozenset()
         self._members = parts.members
         self._member_keys = parts.members.view.keys if parts.members else {}
@@ -91,8 +94,11 @@ class SharedState:
             self._events.append(NetworksChanged())
             if self._ipam is not None:
                 self._ipam.set_isolated(self._networks.subnets)
-        if self._settings.generation != self._services_seen[0]:
+        ephemeral = self._members.view.ephemeral if self._members is not None else None
+        if self._settings.generation != self._services_seen[0] or ephemeral is not self._ephemeral:
+            self._ephemeral = ephemeral
             drained = frozenset(PeerName(drain.host) for drain in self._settings.of_kind(Drain))
+            drained |= {name for name, host in (ephemeral or {}).items() if host.is_shutting_down}
             self.names.directory.set_drained(drained)
         services = (
             self._settings.generation,

@@ -46,7 +46,8 @@ class WireguardKeys:
         if view is self._seen:
             return False
         self._seen = view
-        others = [self._members.published(name, PUBLISHED) for name in view.keys if name != self._me]
+        hosts = (*view.keys, *view.ephemeral)
+        others = [self._members.published(name, PUBLISHED) for name in hosts if name != self._me]
         self._owners = Counter(inside_address(key) for key in (self.public, *others) if key)
         self.addresses = frozenset(self._owners)
         return True

@@ -11,7 +11,7 @@ from tulle.datapath.wireguard import WireguardTransport
 from tulle.host_keys.channel import MembersChannel
 from tulle.host_keys.session import host_key_sessions
 from tulle.ipam.allocator import Allocator
-from tulle.ipam.config import IpamConfig
+from tulle.ipam.config import IpamConfig, Observer
 from tulle.ipam.stored_addresses import RecordTuple
 from tulle.mesh.mesh import Mesh, MeshConfig
 from tulle.mesh.wire_protocol.weave.session import WeaveSession
@@ -79,9 +79,12 @@ def create_parts(
     if mesh_config.discovery and sleeve.name in mesh_config.transports:
         encrypted = WireguardDirectPaths(wireguard, rng) if wireguard and wireguard_keys else None
         direct_paths = DirectPaths(mesh, sleeve, subnet, rng, members, encrypted=encrypted)
+    ipam = config.ipam
+    if ipam is not None and members is not None and members.is_ephemeral:
+        ipam = replace(ipam, bootstrap=Observer(), is_ephemeral=True)
     return Parts(
         mesh=mesh,
-        ipam=None if config.ipam is None else new_allocator(config.ipam, rng, records),
+        ipam=None if ipam is None else new_allocator(ipam, rng, records),
         names=None if config.dns_domain is None else Nameserver(name, config.dns_domain, records),
         vxlan=VxlanTransport(None, config.mtu, port + 1, rng.getrandbits(64), sleeve.schedule),
         sleeve=sleeve,

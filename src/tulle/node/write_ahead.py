@@ -79,6 +79,10 @@ class WriteAhead:
         """The number of the current write; None if there is none."""
         return self._writes if self._is_writing else None
 
+    def is_saved(self, kind: str, key: str | None = None) -> bool:
+        """Whether the record with this key that was passed to ``keep`` is on disk; None: all of the kind."""
+        return not any(its_kind == kind and key in (None, its_key) for its_kind, its_key in self._unsaved)
+
     def keep(self, record: Save) -> None:
         """Save this record at the next opportunity."""
         self._unsaved[record.kind, record.key] = record

@@ -184,6 +184,26 @@ class Code(Enum):
         "The cluster's password looks like a comment from a settings file, so it may be guessable.",
         "Run `tulle cluster rotate`.",
     )
+    HOST_FENCED = (
+        Severity.ERROR,
+        "This ephemeral host has no lease, or has lost its addresses, so its containers reach no other host.",
+        "Restore its connection to a permanent host. If its join token has ended, replace the machine.",
+    )
+    REMOVAL_BLOCKED = (
+        Severity.WARNING,
+        "Ephemeral hosts that are gone keep their addresses, because a permanent host cannot confirm it.",
+        "Start or upgrade the permanent host. If it is gone for good, run `tulle host rm --force HOST`.",
+    )
+    TOKEN_EXPIRING = (
+        Severity.WARNING,
+        "A reusable join token that is in use expires within a week.",
+        "Put a new token into the launch template, and cancel the old token with `tulle token rm`.",
+    )
+    OPTIONS_DIFFER = (
+        Severity.WARNING,
+        "A connected host has another value for an option that must be equal in the cluster.",
+        "Give all hosts the same value with `tulle set`.",
+    )
     MEMBER_OUTDATED = (
         Severity.WARNING,
         "The latest password and revocations have not reached a host.",

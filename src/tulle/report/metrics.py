@@ -10,6 +10,7 @@ from prometheus_client.registry import Collector
 
 from tulle.names.short_names import container_name
 from tulle.networks.container_reference import EXPOSED_HOST
+from tulle.report.ephemeral import ephemeral_hosts
 from tulle.report.schema import (
     CONNECTION_STATES,
     DIRECT_PATH_STATES,
@@ -275,7 +276,8 @@ def _ipam(report: Report, ipam: IpamReport) -> Iterator[Metric]:
     yield used
     yield _gauge("weave_max_ips", "Size of IP address space used by allocator.", ipam.range_num_ips)
     owners = shares(report)
-    lost = [share for share in owners if not share.reachable]
+    ephemeral = ephemeral_hosts(report)
+    lost = [share for share in owners if not share.reachable and share.peer not in ephemeral]
     percent = sum(share.addresses for share in lost) * 100 / max(ipam.range_num_ips, 1)
     yield _gauge("weave_ipam_unreachable_count", "Number of unreachable peers.", len(lost))
     yield _gauge(

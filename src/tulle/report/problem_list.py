@@ -4,6 +4,7 @@ from msgspec import structs
 
 from tulle.problems import Problem
 from tulle.problems.causes import CAUSES
+from tulle.report.ephemeral import without_ephemeral_hosts
 from tulle.report.problems import find_problems
 from tulle.report.schema import ProblemReport, Report
 
@@ -23,7 +24,7 @@ def problem_report(problem: Problem) -> ProblemReport:
 
 def with_all_problems(report: Report) -> Report:
     """Add the derived problems to a report that has only those of the daemon's components."""
-    problems = [*report.problems, *map(problem_report, find_problems(report))]
+    problems = [*report.problems, *map(problem_report, find_problems(without_ephemeral_hosts(report)))]
     folded = [structs.replace(problem, cause=_cause(problem, problems)) for problem in problems]
     return structs.replace(report, problems=folded, warnings=[problem.text for problem in report.problems])
 

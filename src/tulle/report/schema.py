@@ -391,7 +391,8 @@ class MemberReport(_Shape, frozen=True, kw_only=True):
     """New: a host with a key. ``key`` is its fingerprint, ``state`` is "member", "revoked" or one of these:
 
     "outdated": it has not received the latest password or revocation. "excluded": it was admitted elsewhere
-    while a host was revoked, and has to be admitted again.
+    while a host was revoked, and has to be admitted again. "ephemeral": it has a lease. "removing": an
+    ephemeral host that has left, or whose lease has ended.
 
     ``admitted_by`` is the host name or peer ID of the host that admitted it; "" for the first host.
     ``admitted_at`` (RFC 3339): when, if that is known. ``invited``: with a join token, not the password.

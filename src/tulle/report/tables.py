@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from tulle.names.short_names import short_id
 from tulle.networks.container_reference import EXPOSED_HOST
+from tulle.report.ephemeral import ephemeral_hosts, missing_line
 from tulle.report.openness import openness
 from tulle.report.problems import ipam_status
 from tulle.report.schema import (
@@ -40,7 +41,9 @@ def status(report: Report) -> str:
 def summary(report: Report) -> str:
     """One line about hosts and containers, and the problems."""
     problems = attention(report)
-    first = "\n".join(filter(None, [_overview(report, bool(problems)), openness(report)]))
+    first = "\n".join(
+        filter(None, [_overview(report, bool(problems)), openness(report), missing_line(report)])
+    )
     return f"{first}\n{problems}"
 
 
@@ -63,7 +66,7 @@ def _overview(report: Report, has_problems: bool) -> str:
     """How many hosts and containers there are, in one line."""
     connected = {report.router.name, *(peer.name for peer in report.router.peers)}
     revoked = {member.name for member in report.members if member.state == "revoked"}
-    known = connected | {share.peer for share in shares(report)} - revoked
+    known = connected | {share.peer for share in shares(report)} - revoked - ephemeral_hosts(report).keys()
     hosts = f"{len(connected)} of {len(known)} hosts" if known > connected else f"{len(connected)} hosts"
     attached = len({container.container for container in report.containers} - {EXPOSED_HOST})
     words = [

@@ -20,6 +20,7 @@ from tulle.datapath.wireguard import inside_address
 from tulle.events import Log
 from tulle.host_keys.channel import MembersChannel, ThisHost
 from tulle.host_keys.host_key import HostKey
+from tulle.host_keys.invitation import Invitation
 from tulle.instant import Instant
 from tulle.ipam.allocator_events import Done, Failed
 from tulle.ipam.config import Consensus, IpamConfig
@@ -36,7 +37,7 @@ from tulle.names.resolver import Resolver
 from tulle.networks.address_choice import reserve_of
 from tulle.networks.channel import NetworkChannel
 from tulle.node.node import Node
-from tulle.node.node_events import Frame, RunSleeveCommand, UseTables, UseWireguard
+from tulle.node.node_events import Fence, Frame, RunSleeveCommand, UseTables, UseWireguard
 from tulle.node.reach import outside
 from tulle.node.wireguard_keys import private_key
 from tulle.node.wiring import NodeConfig, create_parts
@@ -70,6 +71,8 @@ class Computer(Protocol):
     addresses: tuple[str, ...]
     targets: list[str]
     password: bytes | None
+    invitation: Invitation | None
+    fence: float
     clock_offset: float
     cpu_delay: float
     disk: Disk
@@ -120,6 +123,8 @@ class Daemon:
             [UdpAddress(ip, PORT) for ip in self.addresses], network.internet, self._arrived
         )
         self.node = self._make_node(number, settings, rng, adopted)
+        if self.node.leases is not None and self.node.leases.holder is not None:
+            self.node.leases.holder.expires_at = machine.fence
         self.resolver = Resolver(self.names, 1, Random(f"{number}/resolver"))
         self.answers = NetworkAnswers(self.names, 1, Random(f"{number}/answers"))
         self._orders: dict[type, Callable[[Any], None]] = {
@@ -133,6 +138,7 @@ class Daemon:
             RunSleeveCommand: lambda order: self.sleeve.execute(order.order),
             UseTables: lambda order: machine.use_tables(order.tables),
             UseWireguard: lambda order: machine.kernel.wireguard.use(order.peers),
+            Fence: lambda order: setattr(machine, "fence", order.deadline),
             Done: lambda answer: machine.answered(answer.ticket, answer),
             Failed: lambda answer: machine.answered(answer.ticket, answer),
             Log: lambda note: machine.watcher.logged(machine, note.level, note.text),
@@ -319,7 +325,9 @@ class Daemon:
         if password is None or number in (*settings.keyless, *settings.weave_net):
             return None
         key = HostKey.from_seed(self._machine.host_key())
-        return MembersChannel(ThisHost(key, self.name, f"h{number}", password), rng, records)
+        token = self._machine.invitation
+        me = ThisHost(key, self.name, f"h{number}", None if token else password, token)
+        return MembersChannel(me, rng, records)
 
     def _close_link(self, order: CloseLink) -> None:
         self._machine.watcher.closed_link(self._machine, order.reason)

@@ -14,6 +14,7 @@ from tulle.datapath.tables import Tables
 from tulle.errors import UserError
 from tulle.host_keys.channel import MembersChannel
 from tulle.host_keys.host_key import HostKey
+from tulle.host_keys.invitation import Invitation
 from tulle.ipam.allocator_events import Done, Failed
 from tulle.ipam.handover import HandoverResult
 from tulle.mesh.peername import PeerName
@@ -56,6 +57,9 @@ class Machine:
         """Mean seconds for which a daemon waits for a CPU whenever it wakes up."""
         self.password = settings.password
         """What a daemon is launched with."""
+        self.invitation: Invitation | None = None
+        self.fence = -math.inf
+        """The kernel's deadline on an ephemeral host."""
         self.reset_unconfirmed = False
         """A reset handed over the addresses, but no peer confirmed it: it must be repeated."""
         self._settings, self._network, self._rng, self.watcher = settings, network, rng, watcher
@@ -94,6 +98,7 @@ class Machine:
         self._cancelled.clear()
         if power:
             self.kernel.alive = False
+            self.fence = -math.inf
             self.kernel.clear()
             for ident in list(self.containers):
                 self._remove_container(ident)

@@ -4,6 +4,8 @@ The time is measured on this daemon's monotonic clock, so no two hosts' clocks a
 the daemon starts the count again. That can only make the command remove fewer hosts.
 """
 
+import asyncio
+
 from tulle.core.ipam.addresses import Addresses
 from tulle.core.node.peer_probe import PortState, probe
 from tulle.core.node.runner import now
@@ -13,31 +15,39 @@ from tulle.node.node import Node
 
 
 async def remove_lost_hosts(node: Node, addresses: Addresses, seconds: float, force: bool) -> LostHosts:
-    """Remove them one after the other; without ``force``, only list them. Raises UserError."""
-    found: list[LostHost] = []
-    kept: list[LostHost] = []
-    for peer in sorted(_unreachable_for(node)):
-        unreachable = _unreachable_for(node).get(peer)
-        if unreachable is None:  # it has returned while others were removed
-            continue
+    """Probe and remove them concurrently; without ``force``, only list them. Raises UserError."""
+    if node.members is not None:
+        node.members.require_permanent()
+
+    async def examine(peer: PeerName, unreachable: float) -> LostHost:
         host = LostHost(format_name(peer), _nickname(node, peer), int(unreachable))
-        if unreachable < seconds:
+        if node.members is not None and peer in node.members.view.ephemeral:
+            host.reason = "it is ephemeral, and removed automatically"
+        elif unreachable < seconds:
             host.reason = "not unreachable for long enough"
-        elif node.mesh.host_responds(peer) or peer in node.without_daemon(now().mono):
-            host.reason = "its machine still responds"
-        elif node.mesh.is_partial and (doubt := await _may_be_running(node, peer)):
+        elif doubt := await _may_be_running(node, peer):
             host.reason = doubt
-        elif force:
-            host.addresses = (await addresses.takeover(host.name, force=True)).addresses
-        (kept if host.reason else found).append(host)
+        elif _unreachable_for(node).get(peer, 0.0) < unreachable:
+            host.reason = "it has returned, or was removed, during the check"
+        else:
+            host.tokens = addresses.tokens_of(peer)
+            if force:
+                host.addresses = (await addresses.takeover(host.name, force=True)).addresses
+        return host
+
+    hosts = await asyncio.gather(*(examine(*lost) for lost in sorted(_unreachable_for(node).items())))
     if force:
         await addresses.saved()
-    return LostHosts(removed=force, hosts=found, kept=kept)
+    return LostHosts(
+        force, [host for host in hosts if not host.reason], [host for host in hosts if host.reason]
+    )
 
 
 async def _may_be_running(node: Node, peer: PeerName) -> str:
-    """Why its containers may still run, or "". In a partial mesh, only its neighbours keep probing it."""
+    """Why its containers may still run, or "". The mesh may not be dialling the host, so it is probed."""
     mesh = node.mesh
+    if mesh.host_responds(peer) or peer in node.without_daemon(now().mono):
+        return "its machine still responds"
     address = mesh.address_of(peer)
     if address is None:
         return "its address is not known here; check that it is off, and remove it by name"

@@ -48,7 +48,7 @@ class NetworkAddresses:
         """A free address of a network; ``ident`` holds it until it releases all that it has."""
         await self._addresses.prime()
         window, had = self._window(network), self._addresses.held_by(ident)
-        if not self._addresses.allocator.has_free(window.ring):
+        if not self._addresses.allocator.has_free(window.ring) and self._has_shares:
             share = await self._allocate_share(network, ident)
             if share is None and self._addresses.allocator.is_out_of_reach(window.ring):
                 share = await self._obtain_share(network, ident)
@@ -74,7 +74,7 @@ class NetworkAddresses:
         if network.isolated:
             window = self._window(network)
             if not window.deals(wanted.ip):
-                return await self._allocate_share(network, ident, wanted.ip) is not None
+                return self._has_shares and await self._allocate_share(network, ident, wanted.ip) is not None
             held = window.in_ring(wanted.ip)
         is_ours = allocator.ring.owner(int(held.ip)) == allocator.config.peer
         if not is_ours or allocator.holder(held.ip) or allocator.holder(wanted.ip):
@@ -82,6 +82,11 @@ class NetworkAddresses:
         await self._addresses.claim(ident, held)
         await self._note(ident, held, wanted, had=())
         return True
+
+    @property
+    def _has_shares(self) -> bool:
+        """Not on an ephemeral host: after a removal, it could not tell whether a share is still free."""
+        return not self._addresses.allocator.config.is_ephemeral
 
     async def _obtain_share(self, network: Network, ident: str) -> IPv4Interface | None:
         """Get another share from a reachable host, and return its address; None if there is none to get."""

@@ -32,6 +32,7 @@ from tulle.mesh.views import DialFailure
 from tulle.node.node import Node
 from tulle.node.node_events import (
     AddressesGiven,
+    Fence,
     ForgetPathMtus,
     Frame,
     HostsBack,
@@ -49,7 +50,9 @@ from tulle.node.reach import Interface, Reach
 from tulle.node.rpc_channel import RpcRequest
 
 log = logging.getLogger("tulle")
-Announced = TypeVar("Announced", AddressesGiven, NetworksChanged, NewPassword, ServicesChanged, RpcRequest)
+Announced = TypeVar(
+    "Announced", AddressesGiven, Fence, NetworksChanged, NewPassword, ServicesChanged, RpcRequest
+)
 """The events to which other parts of the daemon can subscribe."""
 LEVELS = {name: getattr(logging, name.upper()) for name in ("debug", "info", "warning", "error")}
 PAUSE_AFTER_ERROR = 1.0
@@ -101,6 +104,7 @@ class NodeRunner:
             ForgetPathMtus: lambda _: kernel.forget_path_mtus(),
             HostsBack: lambda event: kernel.reannouncer.hosts_are_back(event.since),
             NetworksChanged: self._notify,
+            Fence: self._notify,
             NewPassword: self._notify,
             ServicesChanged: self._notify,
             AddressesGiven: self._notify,

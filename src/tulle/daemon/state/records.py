@@ -14,6 +14,7 @@ from tulle.daemon.state.identity import saved_name
 from tulle.daemon.state.password_mark import saved_salt
 from tulle.errors import StorageError
 from tulle.events import Save
+from tulle.features.membership.ephemeral.stored_token import TOKEN_RECORD
 from tulle.features.membership.joining import MEMBERSHIP_KINDS, is_stranded, return_to_former
 from tulle.features.policy.store import StoredPolicy
 from tulle.host.store import Record, Store
@@ -34,6 +35,7 @@ def _deny_all(record: Record) -> bytes:
 KINDS = (
     *CORE_KINDS,
     *MEMBERSHIP_KINDS,
+    TOKEN_RECORD,
     RecordKind(
         "daemon",
         lambda record: saved_name([record]),

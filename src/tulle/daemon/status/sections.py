@@ -24,6 +24,7 @@ from tulle.mesh.wire_protocol.weave import session as weave
 from tulle.names.nameserver import Nameserver
 from tulle.node.node import Node
 from tulle.node.versions import PeerVersions
+from tulle.report.ephemeral import EPHEMERAL, REMOVING
 from tulle.report.schema import (
     AddressConflict,
     BroadcastRoute,
@@ -190,11 +191,21 @@ def member_reports(members: MembersChannel | None) -> list[MemberReport]:
         for key in keys
         if key in view.hosts
     ]
+    hosts += [
+        MemberReport(
+            name=format_name(name),
+            nick_name=host.nickname,
+            key=fingerprint(host.lease.key),
+            state=EPHEMERAL if host.is_active else REMOVING,
+            **_origin(view.hosts, Origin(host.lease.inviter, 0, invited=True)),
+        )
+        for name, host in view.ephemeral.items()
+    ]
     return sorted(hosts, key=lambda host: (host.nick_name, host.name, host.key))
 
 
 def _origin(hosts: Mapping[bytes, KnownHost], origin: Origin | None) -> dict[str, Any]:
-    if origin is None:
+    if origin is None or origin.by not in hosts:
         return {}
     by = hosts[origin.by]
     when = datetime.fromtimestamp(origin.at).astimezone().isoformat() if origin.at else ""

@@ -15,6 +15,7 @@ import msgspec
 from tulle.core.node.rpc import Rpc
 from tulle.core.node.runner import NodeRunner
 from tulle.errors import Kind, UserError
+from tulle.host_keys.ephemeral_hosts import SHUTTING_DOWN
 from tulle.mesh.peername import PeerName, format_name
 from tulle.problems import Code, Problem
 from tulle.resources.channel import ID_SIZE, Drain
@@ -62,7 +63,12 @@ class Drains:
             raise UserError("only a host itself can announce its shutdown")
         self._is_shutting_down |= for_shutdown
         nickname = "".join(filter(str.isprintable, self._name(host)))[:_MAX_NICKNAME]
-        self._node.settings.add(secrets.token_bytes(ID_SIZE), Drain(host, nickname, for_shutdown))
+        members = self._node.members
+        if for_shutdown and members is not None and members.is_ephemeral:
+            members.publish(SHUTTING_DOWN, b"1")
+            self._runner.pump()
+        else:
+            self._node.settings.add(secrets.token_bytes(ID_SIZE), Drain(host, nickname, for_shutdown))
         await self._runner.saved()
         return DrainResult(nickname, True, await self._unconfirmed(host, drained=True))
 
@@ -70,6 +76,9 @@ class Drains:
         """End the drain of a host, if it has one. Raises UserError and StorageError."""
         host = self._find(name)
         nickname = self._name(host)
+        if host == self._node.mesh.self_name and self._node.members is not None:
+            self._node.members.publish(SHUTTING_DOWN, b"")
+            self._runner.pump()
         await self._remove([drain for drain in self._all() if drain.host == host])
         return DrainResult(nickname, False, await self._unconfirmed(host, drained=False))
 
@@ -80,7 +89,10 @@ class Drains:
     def _has_ended(self, drain: Drain) -> bool:
         if drain.host == self._node.mesh.self_name:
             return drain.for_shutdown and not self._is_shutting_down
-        return drain.host in self._node.departed or (drain.for_shutdown and drain.host in self._node.failed)
+        members = self._node.members
+        is_ephemeral = members is not None and drain.host in members.view.ephemeral
+        ends_with_host = drain.for_shutdown or is_ephemeral
+        return drain.host in self._node.departed or (ends_with_host and drain.host in self._node.failed)
 
     async def _remove(self, drains: list[Drain]) -> None:
         for drain in drains:

@@ -130,8 +130,8 @@ class VpnServers:
         return f"{self._hosts.name(host)} cannot be a gateway for clients: {reason}. {advice}"
 
     async def _able(self, members: MembersChannel, without: PeerName) -> list[tuple[PeerName, VpnServer]]:
-        """Other hosts that can be gateways, first those with public addresses."""
-        reachable = {self._hosts.me, *self._node.mesh.routes.unicast_all} - {without}
+        """Other permanent hosts that can be gateways, first those with public addresses."""
+        reachable = {self._hosts.me, *self._node.mesh.routes.unicast_all} - {without, *members.view.ephemeral}
         with_key = [host for host in reachable if members.published(host, PUBLISHED)]
         asked = sorted(
             with_key, key=lambda host: (not self._is_known_as_public(host), self._hosts.name(host))

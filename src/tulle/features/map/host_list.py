@@ -11,6 +11,7 @@ from tulle.names.catalog import resolvable
 from tulle.names.readiness import Readiness
 from tulle.names.short_names import container_name
 from tulle.report.dns_records import records_of
+from tulle.report.ephemeral import ephemeral_hosts
 from tulle.report.schema import Report
 
 Avoided = Mapping[tuple[str, str], Readiness]
@@ -34,7 +35,8 @@ class HostRow(msgspec.Struct, frozen=True, kw_only=True):
 
     ``state`` is "here", "connected", "no daemon" or "unreachable". ``via``: the host that relays its traffic.
     ``idle``: it gets a connection from this host when there is traffic.
-    ``containers`` and ``problems`` are None if the host did not respond.
+    ``containers`` and ``problems`` are None if the host did not respond. An ephemeral host is "missing"
+    instead of "unreachable".
     """
 
     id: str
@@ -65,6 +67,13 @@ def host_rows(report: Report, responses: network_map.Views) -> list[HostRow]:
     rows = [
         _row(host, paths.get(host.id) or PathView(peer=host.id), views.get(host.id), avoided, host.id in idle)
         for host in network_map.hosts(report, views, {})
+    ]
+    ephemeral = ephemeral_hosts(report)
+    rows = [
+        msgspec.structs.replace(row, state="missing")
+        if row.id in ephemeral and row.state == "unreachable"
+        else row
+        for row in rows
     ]
     return sorted(rows, key=lambda row: (row.id != report.router.name, row.name))
 

@@ -17,13 +17,13 @@ from msgspec import structs
 from tulle.core.node.runner import NodeRunner, now
 from tulle.core.requests import PasswordChange, RevokeTerms
 from tulle.errors import UserError
-from tulle.features.membership.invitations import Cancelled, JoinToken
+from tulle.features.membership.invitations import Cancelled, JoinToken, expiring_tokens
 from tulle.host.atomic_files import write_private
 from tulle.host.waiting import wait_until
 from tulle.host_keys.channel import NOT_JOINED, MembersChannel
 from tulle.host_keys.host_key import PUBLIC_SIZE
 from tulle.host_keys.invitation import token_id
-from tulle.host_keys.lookup import find_host, shown_name
+from tulle.host_keys.lookup import find_ephemeral, find_host, shown_name
 from tulle.host_keys.owner_key import parse_owner_key
 from tulle.host_keys.password_manager import new_password
 from tulle.host_keys.weak_password import COMMENT_AS_PASSWORD, is_comment
@@ -75,15 +75,24 @@ class Members:
     ) -> PasswordChange:
         """Revoke a host, and change the password of all others to this one, or to a random one."""
         members = self.channel
+        if (ephemeral := find_ephemeral(members.view, host)) is not None:
+            if password is not None:
+                raise UserError(f"{host} is ephemeral and has no password; `tulle cluster rotate` changes it")
+            return await self._revoke_ephemeral(ephemeral, terms.preview)
         key = find_host(members.view, host)
         owner = None if terms.owner_key is None else parse_owner_key(terms.owner_key)
         revoking = members.revoking(key, terms.since, owner)
+        sponsored = [
+            guest.nickname
+            for guest in members.view.ephemeral.values()
+            if guest.is_active and guest.sponsors <= {key, *revoking.excluded}
+        ]
         change = PasswordChange(
             password_file=str(self._file),
             outdated=[],
             disconnected=[],
             guests=self._names(revoking.guests),
-            excluded=self._names(revoking.excluded),
+            excluded=self._names(revoking.excluded) + sorted(sponsored),
             restored=self._names(revoking.restored),
             kept_out=self._names(revoking.kept_out - {key}),
             senior=owner is None and members.outranks(key),
@@ -102,6 +111,25 @@ class Members:
             change, outdated=sent.outdated, disconnected=disconnected, restored=restored, tokens=tokens
         )
 
+    async def _revoke_ephemeral(self, name: PeerName, preview: bool) -> PasswordChange:
+        """Its join token ends too, because the host would join again with it."""
+        members = self.channel
+        members.require_permanent()
+        public = members.view.ephemeral[name].lease.token
+        tokens = [token.id for token in self.join_tokens() if token.id == token_id(public)]
+        if not preview:
+            members.cancel_token(public)
+            members.remove(name)
+            self._runner.pump()
+            await self._runner.saved()
+        return PasswordChange(password_file="", outdated=[], disconnected=[], tokens=tokens)
+
+    def _ephemeral_users(self, ident: str) -> list[str]:
+        hosts = self.channel.view.ephemeral.values()
+        return sorted(
+            host.nickname for host in hosts if host.is_active and token_id(host.lease.token) == ident
+        )
+
     def join_tokens(self) -> list[JoinToken]:
         """The join tokens that can still be used."""
         members = self.channel
@@ -111,24 +139,36 @@ class Members:
                 reusable=token.reusable,
                 created_by=self._names([token.creator])[0],
                 seconds_left=int(token.seconds_left),
-                hosts=self._names(token.users & members.view.present),
+                hosts=self._names(token.users & members.view.present)
+                + self._ephemeral_users(token_id(token.public)),
+                lease_seconds=token.lease,
             )
             for token in members.join_tokens(now())
         ]
 
-    async def cancel_token(self, ident: str) -> Cancelled:
-        """Cancel a join token on all hosts. Raises UserError and StorageError."""
+    async def cancel_token(self, ident: str, revoke: bool = False) -> Cancelled:
+        """Cancel a join token on all hosts. Raises UserError and StorageError.
+
+        ``revoke``: also expel its ephemeral hosts, even if the token has ended already.
+        """
         members, mesh, ident = self.channel, self._runner.node.mesh, ident.strip().lower()
-        matching = [token for token in members.join_tokens(now()) if token_id(token.public) == ident]
-        if not matching:
+        leases = {token.public: token.lease for token in members.join_tokens(now())}
+        if revoke:
+            leases |= {host.lease.token: host.lease.seconds for host in members.view.ephemeral.values()}
+        public = next((public for public in leases if token_id(public) == ident), None)
+        if public is None:
             raise UserError("no usable join token has this ID; `tulle token ls` lists them", 404)
-        for token in matching:
-            members.cancel_token(token.public)
+        if revoke and not leases[public]:
+            raise UserError("this token is for permanent hosts; expel each with `tulle host revoke`", 409)
+        revoked = self._ephemeral_users(ident) if revoke else []
+        members.cancel_token(public, revoke)
         self._runner.pump()
         await self._runner.saved()
         reachable = {mesh.self_name, *mesh.routes.unicast_all}
         return Cancelled(
-            ident, self._names(key for name, key in members.view.keys.items() if name not in reachable)
+            ident,
+            self._names(key for name, key in members.view.keys.items() if name not in reachable),
+            revoked,
         )
 
     async def set_owner_key(self, public: str) -> None:
@@ -146,6 +186,7 @@ class Members:
     async def forget_key(self, host: str) -> None:
         """Forget the key of a host, so that it can connect with the password alone or with a new key."""
         members = self.channel
+        members.require_permanent()
         key = find_host(members.view, host)
         if key == members.own.public:
             raise UserError("this is the key of this host: run the command on another one")
@@ -185,7 +226,7 @@ class Members:
             problems.append(Problem(Code.NOT_JOINED, NOT_JOINED))
         if is_comment(password.decode(errors="replace")):
             problems.append(Problem(Code.PASSWORD_IS_COMMENT, COMMENT_AS_PASSWORD))
-        return problems
+        return problems + expiring_tokens(members.join_tokens(now()))
 
     def _without_key(self, force: bool, except_for: PeerName | None) -> list[str]:
         """The hosts without a key, which a new password disconnects. Raises UserError without ``force``.
@@ -194,7 +235,7 @@ class Members:
         """
         mesh, view = self._runner.node.mesh, self.channel.view
         out = {view.hosts[key].name for key in (view.sets.known - view.sets.members) & view.hosts.keys()}
-        old = sorted(mesh.peers() - view.keys.keys() - out - {mesh.self_name, except_for})
+        old = sorted(mesh.peers().keys() - {*view.keys, *view.ephemeral} - out - {mesh.self_name, except_for})
         names = [mesh.label(name) for name in old]
         if names and not force:
             raise UserError(

@@ -10,11 +10,13 @@ from ipaddress import IPv4Address, IPv4Interface
 from tulle.core.containers import Containers
 from tulle.core.containers.expose import Exposures
 from tulle.core.containers.renumbering import renumber
+from tulle.core.core import Core
 from tulle.errors import StorageError, UserError
 from tulle.names.short_names import container_name
 from tulle.networks.container_reference import EXPOSED_HOST
 from tulle.networks.endpoints import CNI, Endpoint
 from tulle.networks.network import Network
+from tulle.runtimes.docker.runtime import Docker
 
 log = logging.getLogger(__name__)
 
@@ -125,3 +127,17 @@ class Readdressing:
             found = await self._addresses.allocate(other, former.network)
         self._addresses.release(other, None)
         return found
+
+
+def readdressing_of(core: Core, docker: Docker | None) -> Readdressing:
+    if docker is None:
+        return Readdressing(core.containers, core.exposures, _no_engine, _nothing_stored)
+    return Readdressing(core.containers, core.exposures, docker.readdress, docker.reconciler.readdressed)
+
+
+async def _nothing_stored(container_id: str, former: IPv4Interface, new: IPv4Interface) -> None:
+    """Without Docker, nothing else knows the addresses of containers."""
+
+
+async def _no_engine(endpoint: Endpoint) -> str:
+    raise UserError("Docker is turned off for this daemon")

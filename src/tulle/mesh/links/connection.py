@@ -212,4 +212,5 @@ class Link:
             both_trusted=self.both_trusted,
             opened=self.opened,
             last_heard=self.last_heard,
+            cluster_options=self.hello.cluster_options if self.hello else "",
         )

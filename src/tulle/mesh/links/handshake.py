@@ -81,6 +81,7 @@ class PeerHello(msgspec.Struct, frozen=True):
     seen_ip: str = ""
     port: int | None = None
     ipv6: bool = False
+    cluster_options: str = ""
     preference: int | None = None
     channels: frozenset[str] = frozenset()
     partial_mesh: bool = False
@@ -149,6 +150,7 @@ def read_features(values: Mapping[str, str]) -> PeerHello:
         records=_FORWARDS_TOPOLOGY in values and values.get(_RECORDS) == "1",
         seeks=_name(values[SEEKS]) if SEEKS in values else None,
         own_ip=values.get(FROM, ""),
+        cluster_options=values.get(OPTIONS, ""),
         seen_ip=values.get(SEES, ""),
         port=_number(values[_PORT], _PORT) if _PORT in values else None,
         ipv6=values.get(_IPV6) == "1",

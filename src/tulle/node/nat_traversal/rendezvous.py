@@ -347,7 +347,7 @@ class Rendezvous(OnlyUnicasts):
         """The secret shared with this peer. With older versions and Weave Net it is the password."""
         if self._members is None:
             return self._password
-        key = self._members.view.keys.get(peer)
+        key = self._members.view.key_of(peer)
         return (key and self._members.own.common_secret(key)) or self._members.password
 
     def _start_attempt(self, encounter: Encounter, mono: float) -> None:

@@ -76,8 +76,9 @@ async def test_force_does_not_knock(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_who_can_be_reached_is_the_allocators_to_judge(monkeypatch: pytest.MonkeyPatch) -> None:
     stage = Stage(monkeypatch, PortState.OPEN)
     stage.reachable.add(LOST)
-    await stage.addresses.takeover("h3", force=False)
-    assert (stage.taken, stage.knocked) == ([False], [])
+    with pytest.raises(UserError, match=r"^h3 may run$"):
+        await stage.addresses.takeover("h3", force=False)
+    assert (stage.taken, stage.knocked) == ([], [])
 
 
 async def test_a_peer_that_was_never_met(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -96,8 +97,14 @@ async def test_a_member_without_addresses_stays_one_without_force(
     stage.risks = ""
     stage.reachable |= {LOST} if reachable else set()
     removed: list[PeerName] = []
-    view = SimpleNamespace(keys={LOST: b"key"}, hosts={b"key": SimpleNamespace(nickname="h3")})
-    stage.node.members = SimpleNamespace(view=view, remove=removed.append)
+    view = SimpleNamespace(keys={LOST: b"key"}, hosts={b"key": SimpleNamespace(nickname="h3")}, ephemeral={})
+    stage.node.members = SimpleNamespace(
+        view=view,
+        remove=removed.append,
+        require_permanent=lambda: None,
+        has_key=view.keys.__contains__,
+        join_tokens=lambda now: [],
+    )
     with pytest.raises(UserError, match="is a member of the cluster"):
         await stage.addresses.takeover("h3", force=False)
     assert (stage.taken, removed) == ([], [])

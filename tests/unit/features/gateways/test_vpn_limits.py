@@ -18,7 +18,7 @@ SHOP = Network(name="shop", subnet="10.65.0.0/24")
 
 
 async def test_a_gateway_cannot_write_lines_into_the_configuration() -> None:
-    node, members = Mock(), Mock(**{"published.return_value": bytes(32)})
+    node, members = Mock(), Mock(**{"published.return_value": bytes(32), "view.ephemeral": {}})
     node.mesh.routes.unicast_all, node.mesh.address_of.return_value = {}, None
     ask = AsyncMock(return_value="192.0.2.1:6783")
     gateways = VpnServers(node, Mock(), Mock(me=PeerName(1)), ask, 6783)

@@ -1,0 +1,35 @@
+"""Reports neighbours whose cluster-wide options differ from this host's."""
+
+from collections import defaultdict
+
+import msgspec
+
+from tulle.config.options import LaunchOptions, is_same, shared_values
+from tulle.config.shared_options import LEARNED
+from tulle.mesh.mesh import Mesh
+from tulle.names.short_names import some_of
+from tulle.problems import Code, Problem
+
+_COMPARED = [field for field in LEARNED if field != "ipalloc_range"]
+"""Hosts with different ranges refuse each other, and a host may turn address allocation off."""
+
+
+def differing_options(mesh: Mesh, options: LaunchOptions) -> list[Problem]:
+    ours, hosts = shared_values(options), defaultdict[str, set[str]](set)
+    for link in mesh.links():
+        try:
+            theirs = msgspec.json.decode(link.cluster_options, type=dict[str, str])
+        except msgspec.MsgspecError:  # Weave Net and older versions send none
+            continue
+        for field in _COMPARED:
+            if not is_same(field, ours.get(field), theirs.get(field)):
+                hosts[field].add(link.nickname)
+    return [
+        Problem(
+            Code.OPTIONS_DIFFER,
+            f"--{field.replace('_', '-')} is {getattr(options, field)} here, but not on"
+            f" {some_of(sorted(names))}",
+            "give all hosts the same value with `tulle set`",
+        )
+        for field, names in hosts.items()
+    ]

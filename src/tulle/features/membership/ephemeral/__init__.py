@@ -1,0 +1,4 @@
+"""Ephemeral hosts in the daemon: the kernel's fence, the stored join token, and the status.
+
+The protocol is in ``node.leases``.
+"""

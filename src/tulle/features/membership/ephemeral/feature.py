@@ -1,0 +1,60 @@
+"""Plugs ephemeral hosts into the daemon."""
+
+import logging
+
+from tulle.core.core import Core
+from tulle.core.feature import Feature
+from tulle.features.membership.ephemeral.fence import KernelFence, remove_fence
+from tulle.features.membership.ephemeral.problems import lease_problems
+from tulle.features.membership.readdressing import readdressing_of
+from tulle.host.checks import Check
+from tulle.host.waiting import wait_until
+from tulle.host_keys.ephemeral_hosts import SHUTTING_DOWN
+from tulle.problems import Problem
+from tulle.runtimes.docker.runtime import Docker
+
+log = logging.getLogger(__name__)
+
+CHECK_INTERVAL = 2.0
+LEAVE_TIMEOUT, _PAUSE = 5.0, 0.05
+"""Seconds for a permanent host to confirm that this host leaves, and between two checks."""
+
+
+class Ephemeral(Feature):
+    """It must exist before the node runs, so that no frame passes without a lease."""
+
+    def __init__(self, core: Core, docker: Docker | None) -> None:
+        self._core, self._docker, self._node = core, docker, core.runner.node
+        self._holder = self._node.leases.holder if self._node.leases is not None else None
+        self._fence = None if self._holder is None else KernelFence(core.kernel, core.runner, self._holder)
+        if self._fence is None:
+            remove_fence(core.kernel)
+
+    def runtimes_started(self) -> None:
+        if self._holder is not None:
+            self._core.runner.spawn(Check("the lease of this host", self._check, CHECK_INTERVAL).run())
+
+    async def _check(self) -> None:
+        """After a removal, the fence opens when all containers have addresses of this host again."""
+        assert self._holder is not None
+        assert self._fence is not None
+        self._fence.check_clock()
+        self._fence.start()
+        if self._holder.has_lease and self._core.addresses.allocator.uses_foreign_addresses:
+            await readdressing_of(self._core, self._docker).reconcile()
+
+    async def stopping(self) -> None:
+        """Leave the cluster if the machine shuts down, but not if only the daemon stops."""
+        holder, members = self._holder, self._node.members
+        if holder is None or members is None:
+            return
+        description = members.description()
+        if description.gone or SHUTTING_DOWN in description.values:
+            members.leave()
+            self._core.runner.pump()
+            await wait_until(lambda: holder.has_left, LEAVE_TIMEOUT, _PAUSE)
+            if not holder.has_left:
+                log.warning("no permanent host responds, so this host is removed only after twice its lease")
+
+    def problems(self) -> list[Problem]:
+        return lease_problems(self._node)

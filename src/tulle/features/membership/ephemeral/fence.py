@@ -1,0 +1,76 @@
+"""Writes the end of this host's lease into the kernel (``host/bpf/fence.h``).
+
+The node counts monotonic time, which stands still while the machine is suspended. The kernel counts boot
+time, which does not.
+"""
+
+import time
+
+from tulle.core.kernel import Kernel
+from tulle.core.node.runner import NodeRunner
+from tulle.errors import UserError
+from tulle.host.bpf.layout import FENCE_CLOSED, NO_FENCE
+from tulle.host.vxlan.device import KernelPath
+from tulle.node.leases.holder import Holder
+from tulle.node.node_events import Fence
+
+_NANOSECONDS = 1e9
+_MIN_SUSPEND = 1.0
+"""Seconds. A smaller difference between the clocks may be a delay between reading them."""
+
+
+def suspended_seconds() -> float:
+    """For how long this machine was suspended since its boot; never too much."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()
+
+
+def remove_fence(kernel: Kernel) -> None:
+    """For a permanent host whose machine was ephemeral, and has lost its state."""
+    if isinstance(kernel.path, KernelPath) and kernel.path.fence != NO_FENCE:
+        kernel.path.set_fence(NO_FENCE)
+
+
+class KernelFence:
+    """Continues the lease of the previous daemon. Raises UserError without eBPF."""
+
+    def __init__(self, kernel: Kernel, runner: NodeRunner, holder: Holder) -> None:
+        self._kernel, self._runner, self._holder = kernel, runner, holder
+        self._suspended = suspended_seconds()
+        if self._path.fence > FENCE_CLOSED:
+            holder.expires_at = self._path.fence / _NANOSECONDS - self._suspended
+        else:
+            self._path.set_fence(FENCE_CLOSED)
+        self._has_started = False
+        runner.subscribe(Fence, self._write)
+
+    def start(self) -> None:
+        """A closed fence stays closed until this call, when the addresses of all containers are known."""
+        if not self._has_started and self._holder.fence is not None:
+            self._has_started = True
+            self._write(self._holder.fence)
+
+    def check_clock(self) -> None:
+        """After a suspend, deadlines are written too early until this is called, which is safe."""
+        slept = suspended_seconds() - self._suspended
+        if slept >= _MIN_SUSPEND:
+            self._suspended += slept
+            self._holder.shorten(slept)
+            self._runner.pump()
+
+    def _write(self, fence: Fence) -> None:
+        was_closed = self._path.fence == FENCE_CLOSED
+        if was_closed and not self._has_started:
+            return
+        self._path.set_fence(int(max((fence.deadline + self._suspended) * _NANOSECONDS, FENCE_CLOSED)))
+        if was_closed and not fence.is_closed:  # other hosts may know other MAC addresses by now
+            self._kernel.reannouncer.hosts_are_back(0.0)
+
+    @property
+    def _path(self) -> KernelPath:
+        path = self._kernel.path
+        if not isinstance(path, KernelPath):
+            raise UserError(
+                f"an ephemeral host needs eBPF to enforce its lease ({path.reason}); join this host with a"
+                " token for permanent hosts"
+            )
+        return path

@@ -1,0 +1,26 @@
+"""What needs attention about leases. A missing ephemeral host does not."""
+
+from tulle.mesh.peername import format_name
+from tulle.names.short_names import some_of
+from tulle.node.node import Node
+from tulle.problems import Code, Problem
+
+_FENCED = "the containers of this ephemeral host are cut off from other hosts"
+
+
+def lease_problems(node: Node) -> list[Problem]:
+    if node.leases is None or node.members is None:
+        return []
+    holder, view = node.leases.holder, node.members.view
+    if holder is not None and not holder.has_lease:
+        remedy = "it needs a connection to a permanent host, see `tulle status connections`"
+        return [Problem(Code.HOST_FENCED, f"{_FENCED}, because it has no lease", remedy)]
+    if holder is not None and holder.fence is not None and holder.fence.is_closed:
+        facts = f"{_FENCED} until none has an address of another host"
+        return [Problem(Code.HOST_FENCED, facts, "if `tulle logs` lists one that keeps it, restart that one")]
+    if missing := node.leases.expiry.waits_for():
+        names = some_of(view.hosts[view.keys[peer]].nickname or format_name(peer) for peer in missing)
+        facts = f"ephemeral hosts that are gone cannot be removed without {names}"
+        remedy = "every permanent host must be reachable, support ephemeral hosts and allocate addresses"
+        return [Problem(Code.REMOVAL_BLOCKED, facts, remedy)]
+    return []

@@ -1,0 +1,7 @@
+"""The leases of ephemeral hosts.
+
+An ephemeral host (``holder``) renews its lease with any permanent host (``grantor``), and is fenced when the
+lease runs out. It counts from its request, and the grantor counts twice as long from its response, so no two
+clocks are compared. Its addresses are reclaimed only when every permanent host has promised to grant nothing
+more, and its last grant has run out (``expiry``). ``channel.Leases`` is the entry point.
+"""

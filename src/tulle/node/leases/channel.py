@@ -1,0 +1,118 @@
+"""Connects the leases of ephemeral hosts with the other parts of a node."""
+
+from collections.abc import Callable, Mapping
+
+from tulle.events import Log
+from tulle.host_keys.channel import MembersChannel
+from tulle.host_keys.ephemeral_hosts import GRANTS_LEASES, EphemeralHost
+from tulle.host_keys.members import View
+from tulle.host_keys.records import STATEMENT, statement_record
+from tulle.host_keys.statement import Slot
+from tulle.instant import Instant
+from tulle.ipam.allocator import Allocator
+from tulle.ipam.ephemeral_blocks import EphemeralPeers
+from tulle.ipam.ring import Ring
+from tulle.mesh.channel import OnlyUnicasts
+from tulle.mesh.mesh import Mesh
+from tulle.mesh.peername import PeerName
+from tulle.node.leases.expiry import Expiry
+from tulle.node.leases.grantor import Grantor
+from tulle.node.leases.holder import Holder
+from tulle.node.leases.messages import Grant, Renewal, decode
+from tulle.node.node_events import NodeEvent
+from tulle.node.write_ahead import WriteAhead
+
+
+class Leases(OnlyUnicasts):
+    """The channel "tulle-leases". It appends to the node's ``events``, and calls ``forget`` for a removed
+    host."""
+
+    name = "tulle-leases"
+
+    def __init__(
+        self,
+        mesh: Mesh,
+        members: MembersChannel,
+        ipam: Allocator,
+        write_ahead: WriteAhead,
+        events: list[NodeEvent],
+        forget: Callable[[PeerName], None],
+    ) -> None:
+        super().__init__()
+        self._mesh, self._members, self._ipam = mesh, members, ipam
+        self._write_ahead, self._events, self._forget = write_ahead, events, forget
+        self.holder = Holder(members, ipam, self.outbox) if members.is_ephemeral else None
+        """None on a permanent host."""
+        self.expiry = Expiry(members, ipam)
+        self._grantor = Grantor(members, ipam, self.expiry, self.outbox, self._is_saved)
+        self._reachable: frozenset[PeerName] = frozenset()
+        self._hosts: Mapping[PeerName, EphemeralHost] = members.view.ephemeral
+        self._removed: set[PeerName] = set()
+        """Removed hosts that are still in the topology, and would seem lost when they drop out of it."""
+        self._observed: View | None = None
+        self._advanced: Ring | None = None
+        members.sponsor.owns_addresses = lambda name: name in ipam.ring.owners
+        if self.holder is None:
+            members.publish(GRANTS_LEASES, b"1")
+
+    def receive(self, dialect: str, payload: bytes, src: PeerName, now: Instant) -> None:
+        """Raises BadMessage."""
+        message = decode(payload)
+        if isinstance(message, Grant) and self.holder is not None:
+            self.holder.receive(message)
+        elif isinstance(message, Renewal) and self.holder is None:
+            self._grantor.receive(message, src)
+
+    def topology_changed(self) -> None:
+        self._reachable, self._observed = frozenset(self._mesh.routes.unicast_all), None
+
+    def tick(self, now: Instant) -> None:
+        """Nothing: ``update`` follows every tick."""
+
+    def next_deadline(self) -> float:
+        return self.expiry.due if self.holder is None else self.holder.next_deadline()
+
+    def update(self, now: Instant) -> bool:
+        """Returns whether other parts have something new to do."""
+        view, ring, events = self._members.view, self._ipam.ring, len(self._events)
+        if view is not self._observed or now.mono >= self.expiry.due:
+            self._observe(view, now)
+        if self.holder is not None:
+            self._events += self.holder.update(self._reachable, now)
+        else:
+            if ring is not self._advanced and self._ipam.is_saved and self._is_saved():
+                self._advanced = ring
+                self.expiry.advance(now)
+            self._grantor.update(now)
+        has_changed = self._members.view is not view or self._ipam.ring is not ring
+        return has_changed or bool(self.outbox) or len(self._events) > events
+
+    def _observe(self, view: View, now: Instant) -> None:
+        self._observed, self._advanced = view, None
+        active = frozenset(name for name, host in view.ephemeral.items() if host.is_active)
+        self._ipam.set_ephemeral_peers(EphemeralPeers(frozenset(view.ephemeral), active, view.coordinator))
+        self._forget_removed(view, now)
+        if self.holder is None:
+            self.expiry.observe(self._reachable, now)
+        else:
+            self.holder.peers_changed()
+
+    def _forget_removed(self, view: View, now: Instant) -> None:
+        before, self._hosts = self._hosts, view.ephemeral
+        for name in sorted(before.keys() - view.ephemeral.keys() - {self._mesh.self_name}):
+            if name not in view.keys:
+                self._events.append(Log("info", f"the ephemeral host {before[name].nickname} was removed"))
+                self._mesh.refuse({name}, now)
+                self._removed.add(name)
+        for name in sorted(self._removed):
+            is_back = view.key_of(name) is not None
+            if not is_back:
+                self._forget(name)
+                self._ipam.peers_gone([name], now)
+            if is_back or name not in self._mesh.peers():
+                self._removed.remove(name)
+
+    def _is_saved(self, place: Slot | None = None) -> bool:
+        """Whether this statement is on disk; None: all statements."""
+        key = None if place is None else statement_record(place, None).key
+        return not self._members.has_events and self._write_ahead.is_saved(STATEMENT, key)

@@ -1,0 +1,110 @@
+"""Removes ephemeral hosts that have left or vanished. It runs on every permanent host.
+
+Each host reports which ephemeral hosts are *overdue* there: without contact for two leases of its own running
+time. Each step needs the same report from all permanent hosts:
+
+1. Overdue: the sponsors end the lease. A host that has stored this never renews the lease again.
+2. Ended, and still overdue: no grant is valid any more, so the coordinator takes the addresses.
+3. Ended, and without addresses: the sponsors withdraw the lease. The host can now join again.
+
+A report names the permanent hosts and the ring entries that its author knew. So a new permanent host, a late
+donation or a change of the coordinator cannot be overlooked.
+"""
+
+import math
+from collections.abc import Set
+from hashlib import blake2b
+
+from tulle.host_keys.channel import MembersChannel
+from tulle.host_keys.ephemeral_hosts import GRANTS_LEASES
+from tulle.host_keys.statement_contents import Overdue, OverdueHost, marks
+from tulle.instant import Instant
+from tulle.ipam.allocator import Allocator
+from tulle.mesh.peername import PeerName
+
+LEASES_UNTIL_REMOVAL = 2
+MAX_REPORTED = 500
+"""Hosts that fit into one report. The others follow when these are removed."""
+
+
+class Expiry:
+    def __init__(self, members: MembersChannel, ipam: Allocator) -> None:
+        self._members, self._sponsor, self._ipam = members, members.sponsor, ipam
+        self._me = ipam.config.peer
+        self._reachable: Set[PeerName] = frozenset()
+        self._permanent = members.view.present
+        self._last_contact: dict[PeerName, float] = {}
+        """By the monotonic clock; inf while the host is reachable."""
+        self._overdue: list[PeerName] = []
+        self.due = math.inf
+        """When the next host becomes overdue."""
+
+    def granted(self, name: PeerName, now: Instant) -> None:
+        self._last_contact[name] = max(self._last_contact.get(name, now.mono), now.mono)
+        if name in self._overdue:
+            self.due = now.mono
+
+    def observe(self, reachable: Set[PeerName], now: Instant) -> None:
+        """Find the overdue hosts. Call this after every change of the members or the topology."""
+        view, self._reachable = self._members.view, reachable
+        if self._permanent - view.present:  # a former member may have granted leases until now
+            self._last_contact.clear()
+        self._permanent = view.present
+        before, self._last_contact = self._last_contact, {}
+        self._overdue, self.due = [], math.inf
+        for name, host in view.ephemeral.items():
+            is_here = host.is_active and name in reachable
+            contact = math.inf if is_here else min(before.get(name, now.mono), now.mono)
+            self._last_contact[name] = contact
+            overdue_at = contact + LEASES_UNTIL_REMOVAL * host.lease.seconds
+            if host.has_left or now.mono >= overdue_at:
+                self._overdue.append(name)
+            else:
+                self.due = min(self.due, overdue_at)
+
+    def waits_for(self) -> list[PeerName]:
+        """The permanent hosts that hold up the removal of an overdue host."""
+        others = self._members.view.keys.keys() - {self._me} if self._overdue else ()
+        return sorted(
+            name
+            for name in others
+            if name not in self._reachable or not self._members.published(name, GRANTS_LEASES)
+        )
+
+    def advance(self, now: Instant) -> None:
+        """Report, and take the steps that all agree on. The statements and the ring must be on disk."""
+        view = self._members.view
+        if self._members.own.public not in view.present:
+            return
+        agreed = self._agreed(self._report())
+        for name, place in self._sponsor.places().items():
+            host, state = view.ephemeral.get(name), agreed.get(name)
+            if host is None or (state is not None and state.ended and not state.blocks):
+                self._sponsor.withdraw(place)
+            elif state is not None or host.lease.ended:
+                self._sponsor.end(name)
+        if self._me == view.coordinator:
+            self._ipam.reclaim_blocks([name for name, state in agreed.items() if state.ended], now)
+            self._sponsor.adopt()
+
+    def _report(self) -> Overdue:
+        view = self._members.view
+        hosts = {
+            int(name): OverdueHost(
+                view.ephemeral[name].is_final, self._ipam.ring.digests_by_owner.get(name, b"")
+            )
+            for name in self._overdue[:MAX_REPORTED]
+        }
+        report = Overdue(blake2b(marks(view.present), digest_size=8).digest(), hosts) if hosts else Overdue()
+        self._sponsor.report(report)
+        return report
+
+    def _agreed(self, own: Overdue) -> dict[PeerName, OverdueHost]:
+        if not own.hosts or self.waits_for():
+            return {}
+        reports = [self._sponsor.report_of(key) for key in self._members.view.keys.values()]
+        return {
+            PeerName(name): state
+            for name, state in own.hosts.items()
+            if all(report.members == own.members and report.hosts.get(name) == state for report in reports)
+        }

@@ -1,0 +1,147 @@
+"""Renews the lease of this ephemeral host, and decides until when its containers may use the overlay."""
+
+import math
+from collections import deque
+from collections.abc import Set
+from typing import NamedTuple
+
+from tulle.events import Log
+from tulle.host_keys.channel import MembersChannel
+from tulle.host_keys.ephemeral_hosts import GRANTS_LEASES, EphemeralHost, order_of
+from tulle.host_keys.host_key import verify
+from tulle.host_keys.statement import HOST, MAX_VERSION, Statement, sign
+from tulle.host_keys.statement_contents import write
+from tulle.instant import Instant
+from tulle.ipam.allocator import Allocator
+from tulle.mesh.channel import Outgoing, Unicast
+from tulle.mesh.peername import PeerName
+from tulle.node.leases.messages import GRANT_CONTEXT, NONCE_SIZE, Grant, Renewal, encode
+from tulle.node.node_events import Fence
+
+RENEWALS, MAX_INTERVAL = 6, 60.0
+"""Renewals in the time of one lease, and the maximum seconds between two."""
+RETRY = 2.0
+"""Seconds until the next permanent host is asked."""
+_MAX_OPEN = 16
+
+
+class _Request(NamedTuple):
+    renewal: Renewal
+    grantor: bytes
+    sent_at: float
+
+
+class Holder:
+    def __init__(self, members: MembersChannel, ipam: Allocator, outbox: list[Outgoing]) -> None:
+        self._members, self._ipam, self._outbox = members, ipam, outbox
+        self._me = ipam.config.peer
+        self.expires_at = -math.inf
+        """The end of the lease on the monotonic clock; -inf: there is none."""
+        self.fence: Fence | None = None
+        self._was_cut_off = False
+        self.has_left = False
+        """Whether a permanent host has confirmed that this host leaves."""
+        self._renew_at = -math.inf
+        self._open: deque[_Request] = deque(maxlen=_MAX_OPEN)
+        self._attempts = 0
+        self._description: Statement | None = None
+        self._admissions = members.admissions
+
+    @property
+    def has_lease(self) -> bool:
+        return self.expires_at > -math.inf
+
+    def shorten(self, seconds: float) -> None:
+        """The machine was suspended for this long, which the monotonic clock has not counted."""
+        self.expires_at -= seconds
+        self._start_again()
+
+    def receive(self, grant: Grant) -> None:
+        request = next((sent for sent in self._open if sent.renewal.nonce == grant.nonce), None)
+        host = self._own_entry()
+        if request is None or host is None:
+            return
+        if not verify(request.grantor, GRANT_CONTEXT, encode(request.renewal), grant.signature):
+            return
+        self._open.clear()
+        self._attempts -= 1  # stay with the host that responds
+        self._renew_at = request.sent_at + min(host.lease.seconds / RENEWALS, MAX_INTERVAL)
+        self.expires_at = request.sent_at + host.lease.seconds
+
+    def peers_changed(self) -> None:
+        if self._renew_at == math.inf:
+            self._renew_at = -math.inf
+
+    def update(self, reachable: Set[PeerName], now: Instant) -> list[Fence | Log]:
+        host, description = self._own_entry(), self._members.description()
+        if self._admissions != self._members.admissions:
+            # It may have been removed while its clock stood still, as in a paused virtual machine.
+            self._admissions, self.expires_at = self._members.admissions, -math.inf
+            self._start_again()
+        if host is None or description.gone or now.mono >= self.expires_at:
+            self.expires_at = -math.inf
+        self.has_left = description.gone and (host is None or host.has_left)
+        if host is None:
+            self._renew_at, self._description = math.inf, None
+        else:
+            signed = self._signed(write(description), host.lease.description, now)
+            if now.mono >= self._renew_at:
+                self._ask(signed, host, reachable, now)
+        self._ipam.set_lease(self.expires_at, now)
+        return self._fence_events(description.gone)
+
+    def next_deadline(self) -> float:
+        return min(self._renew_at, self.expires_at if self.has_lease else math.inf)
+
+    def _own_entry(self) -> EphemeralHost | None:
+        host = self._members.view.ephemeral.get(self._me)
+        is_valid = host is not None and not host.lease.ended and host.lease.key == self._members.own.public
+        return host if is_valid else None
+
+    def _start_again(self) -> None:
+        self._open.clear()
+        self._renew_at = -math.inf
+
+    def _signed(self, body: bytes, published: Statement | None, now: Instant) -> Statement:
+        """The description to send. Its version exceeds those of earlier runs, even if they were not saved."""
+        current = self._description
+        if current is None or current.body != body or current.order < order_of(published):
+            version = max(int(now.wall * 1000), order_of(current)[0] + 1, order_of(published)[0] + 1)
+            current = self._description = sign(self._members.own, HOST, b"", min(version, MAX_VERSION), body)
+            self._start_again()
+        return current
+
+    def _ask(
+        self, description: Statement, host: EphemeralHost, reachable: Set[PeerName], now: Instant
+    ) -> None:
+        """Sponsors are asked first: any other host needs a second statement for a new description."""
+        members, keys = self._members, self._members.view.keys
+        grantors = sorted(
+            (name for name in keys if name in reachable and members.published(name, GRANTS_LEASES)),
+            key=lambda name: (keys[name] not in host.sponsors, name ^ self._me),
+        )
+        self._renew_at = now.mono + RETRY if grantors else math.inf
+        if grantors:
+            grantor = grantors[self._attempts % len(grantors)]
+            self._attempts += 1
+            blocks = self._ipam.ring.digests_by_owner.get(self._me, b"")
+            renewal = Renewal(members.rng.randbytes(NONCE_SIZE), blocks, description)
+            self._open.append(_Request(renewal, keys[grantor], now.mono))
+            self._outbox.append(Unicast(grantor, encode(renewal)))
+
+    def _fence_events(self, is_leaving: bool) -> list[Fence | Log]:
+        """The host also stays fenced while a container has an address that may be in use elsewhere."""
+        fence = Fence(-math.inf if self._ipam.uses_foreign_addresses else self.expires_at)
+        before, self.fence = self.fence, fence
+        if fence == before:
+            return []
+        if fence.is_closed and before is not None and not is_leaving:
+            self._was_cut_off = True
+            return [fence, Log("warning", "this ephemeral host has lost its lease, and is fenced")]
+        if not fence.is_closed and (before is None or before.is_closed):
+            again = " again" if self._was_cut_off else ""
+            return [
+                fence,
+                Log("info", f"this ephemeral host has a lease{again}; its containers are connected"),
+            ]
+        return [fence]

@@ -1,0 +1,141 @@
+"""Ephemeral hosts with real daemons. ``sim/members/test_ephemeral.py`` has the cases that take hours."""
+
+from contextlib import ExitStack
+
+import pytest
+
+from e2e.test_egress import routed
+from e2e.test_failover import stop_service
+from e2e.test_published_ports import Answering, ask
+from e2e.test_released_version import VERSION_0_7, released_host
+from lab import Host, Lab, wait_until
+from lab.host import tulle_program
+from problem_codes import provoked
+from tulle.problems import Code
+
+pytestmark = pytest.mark.slow
+
+PASSWORD = ("--password", "a long enough password")
+IN_KERNEL = ("--trusted-subnets", "10.99.0.0/16")
+"""Frames then pass without a daemon, even in a kernel without WireGuard."""
+
+
+def invite(host: Host, *words: str) -> str:
+    command = ("host", "invite", "--reusable", "--ephemeral", *words)
+    return str(wait_until(lambda: host.json(*command), 60, "all hosts support leases")["invitation"])
+
+
+def states(host: Host) -> dict[str, str]:
+    return {member["NickName"]: member["State"] for member in host.report()["Members"]}
+
+
+def problems(host: Host) -> list[str]:
+    """Without the overload that other tests cause."""
+    return [problem["Text"] for problem in host.report()["Problems"] if problem["Code"] != "host-overloaded"]
+
+
+@pytest.mark.timeout(600)
+def test_the_life_of_ephemeral_hosts(lab: Lab) -> None:
+    permanent, abandoned, worker = lab.make_hosts(3)
+    permanent.launch(*PASSWORD, *IN_KERNEL)
+    client, forgotten, job = (
+        permanent.container("client"),
+        abandoned.container("old"),
+        worker.container("job"),
+    )
+    client_address = permanent.attach(client).ip
+    abandoned.launch("--invitation", invite(permanent, "--lease", "30s"), *IN_KERNEL, permanent)
+    forgotten_address = abandoned.attach(forgotten).ip
+    wait_until(lambda: abandoned.kernel_transports() and client.pings(forgotten_address), 60)
+    abandoned.kill()
+    assert client.pings(forgotten_address), "the lease outlasts the daemon"
+    wait_until(lambda: "Missing ephemeral hosts" in permanent.view("status") and not problems(permanent), 60)
+
+    token = invite(permanent)
+    environment = worker.environment() | {"TULLE_INVITATION": token, "TULLE_NICKNAME": worker.short}
+    worker.run(*tulle_program(), "join", str(permanent.address), env=environment)
+    address = worker.attach(job)
+    wait_until(lambda: client.pings(address.ip), 60)
+    permanent.tulle("cluster", "rotate")
+    for command in (("invite",), ("rm", "--force", "h1"), ("revoke", "h1")):
+        assert "this host is ephemeral" in str(worker.refuses("host", *command))
+    assert not (worker.state / "password").exists()
+
+    worker.tulle("daemon", "stop")
+    assert states(permanent)["h3"] == "ephemeral"
+    worker.launch(permanent)
+    wait_until(lambda: client.pings(address.ip), 60, "a restart needs no token, and keeps the address")
+
+    stop_service(worker, "stopping")
+    wait_until(lambda: "h3" not in {*states(permanent), *permanent.owners()}, 60, "a shutdown removes it")
+    permanent.attach(permanent.container("heir"), address)
+    worker.launch(permanent)
+    wait_until(lambda: job.addresses() != [address] and job.pings(client_address), 60, "it has a new address")
+
+    assert permanent.json("token", "rm", "--revoke", token)["revoked"] == ["h3"]
+    wait_until(lambda: not job.pings(client_address, wait=1), 60)
+
+    # The other host would drop the frames too, so only the underlay shows what the fenced kernel sends.
+    abandoned.nft("table inet seen { chain out { type filter hook output priority 0; }; }")
+    abandoned.nft("add rule inet seen out udp dport 6784 counter")
+
+    def is_silent() -> bool:
+        before = abandoned.run("nft", "list", "table", "inet", "seen").stdout
+        forgotten.ip("neigh flush all")
+        has_failed = not forgotten.pings(client_address, wait=1)
+        return has_failed and abandoned.run("nft", "list", "table", "inet", "seen").stdout == before
+
+    wait_until(is_silent, 90, "the kernel fences the host")
+    lab.cut(permanent, abandoned)
+    abandoned.launch(*IN_KERNEL, permanent)
+    provoked(Code.HOST_FENCED, abandoned.report())
+    lab.heal()
+    wait_until(lambda: forgotten.pings(client_address), 120, "it has a lease again")
+
+
+def test_an_older_version_is_named(lab: Lab) -> None:
+    current, old = lab.host(), released_host(lab, VERSION_0_7)
+    current.launch(*PASSWORD)
+    token = invite(current)
+    old.launch(*PASSWORD, current)
+    wait_until(lambda: old.short in states(current), 60)
+    assert f"not supported by {old.short}" in str(current.refuses("host", "invite", "--ephemeral"))
+    worker = lab.host()
+    worker.launch("--invitation", token, old)
+    wait_until(lambda: "join token is not known here" in worker.view("connections"), 60)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+def test_thirty_hosts_come_and_go_without_a_command_or_an_alarm(lab: Lab) -> None:
+    first, second = permanent = lab.cluster(2, *PASSWORD, *IN_KERNEL)
+    outside, token = lab.host(), invite(first, "--lease", "30s")
+    alarms: set[str] = set()
+
+    def watched(result: bool) -> bool:
+        alarms.update(problem for host in permanent for problem in problems(host))
+        return result
+
+    def serves(host: Host) -> bool:
+        return watched(any(ask(outside, second.address, 80).split(" ")[0] == host.short for _ in range(30)))
+
+    with ExitStack() as stack:
+        stack.callback(Answering(routed(first, "web"), first.short, 80).close)
+        first.tulle("publish", "80", "web")
+        for _ in range(3):
+            workers = [lab.host() for _ in range(10)]
+            for host in workers:
+                host.launch("--invitation", token, *IN_KERNEL, first, second)
+                stack.callback(Answering(routed(host, "web"), host.short, 80).close)
+                wait_until(lambda host=host: serves(host), 120, f"{host.short} serves the port")
+            for host in workers[::2]:
+                stop_service(host, "stopping")
+                wait_until(lambda host=host: watched(host.short not in states(second)), 50, "its removal")
+            for host in workers[1::2]:
+                lab.switch.unplug(host.switch_port)
+                host.kill()
+                watched(True)
+        for host in permanent:
+            wait_until(lambda host=host: watched(len(states(host)) == 2), 300, "all are removed")
+            assert host.owners() == {row["name"] for row in host.json("host", "ls")["hosts"]} == {"h1", "h2"}
+    assert not alarms

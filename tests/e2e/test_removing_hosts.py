@@ -1,0 +1,59 @@
+"""Removing a host gives away no address in use, and a revocation brings no removed host back."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from lab import Lab, wait_until
+
+pytestmark = pytest.mark.slow
+
+PASSWORD = ("--password", "a long enough password")
+
+
+def test_a_machine_that_responds_is_kept_and_tokens_are_named(lab: Lab) -> None:
+    one, two = lab.cluster(2, *PASSWORD, "--no-fastdp")
+    two.attach(two.container("db"))
+    token = two.json("host", "invite", "--reusable")["id"]
+    wait_until(lambda: token in one.tulle("token", "ls") and "h2" in one.owners(), 60)
+    two.stop()
+
+    def reasons() -> list[str]:
+        result = one.json("host", "rm", "--force", "--unreachable-for", "1s")
+        return [host["reason"] for host in (*result["hosts"], *result["kept"])]
+
+    wait_until(lambda: reasons() == ["its machine still responds"], 60)
+    assert token in str(one.refuses("host", "rm", "h2"))
+    assert token in one.tulle("host", "rm", "--force", "h2")
+
+
+def test_restoring_a_backup_as_the_manual_says(lab: Lab) -> None:
+    first, lost, restored, new = (lab.host(name) for name in ("first", "lost", "restored", "new"))
+    first.launch(*PASSWORD)
+    lost.launch(*first.tulle("host", "invite").split()[2:])
+    lost.attach(lost.container("web"))
+    wait_until(lambda: "lost" in first.owners() and (lost.state / "password").exists(), 60)
+    first.tulle("network", "create", "shop")
+    restored.state.mkdir(mode=0o700)
+    with (
+        closing(sqlite3.connect(first.state / "tulle.db")) as source,
+        closing(sqlite3.connect(restored.state / "tulle.db")) as copy,
+    ):
+        source.backup(copy)
+    for host in first, lost:
+        host.kill()
+
+    restored.launch()
+    restored.tulle("host", "rm", "--force", "lost")
+    restored.tulle("cluster", "rotate")
+    new.launch(*restored.tulle("host", "invite").split()[2:])
+    wait_until(lambda: (new.state / "password").exists() and "shop" in new.tulle("network", "ls"), 60)
+    restored.kill()
+    new.tulle("host", "rm", "--force", "restored")
+    result = new.json("host", "revoke", "restored")
+    assert (result.get("restored"), result["kept_out"]) == (None, ["lost"])
+
+    lost.launch(new)
+    wait_until(lambda: "another password" in lost.view("connections"), 60, "the lost host is refused")
+    assert (lost.state / "password").read_text() != (new.state / "password").read_text()

@@ -1,0 +1,192 @@
+"""Ephemeral hosts come and go. ``Fleet`` checks after every event that no address has two owners."""
+
+from collections import Counter
+from ipaddress import IPv4Network
+
+import pytest
+
+from problem_codes import provoked
+from tulle.features.membership.ephemeral.problems import lease_problems
+from tulle.node.leases import expiry
+from tulle.node.node import Node
+from tulle.problems import Code
+from tulle.sim.ephemeral import LEASE, Fleet
+from tulle.sim.ephemeral_histories import ephemeral_history
+from tulle.sim.operations import Heal, Partition
+from tulle.sim.promises import Violation
+from tulle.sim.settings import Settings, name_of
+from tulle.sim.world import World
+
+UNIVERSE = IPv4Network("10.32.0.0/16")
+WINDOW = IPv4Network("10.32.200.0/25")
+"""The part of the reserve that stands for an isolated /24 network."""
+
+
+def new_fleet(ephemeral: int = 1) -> Fleet:
+    """Hosts 1 and 2 are permanent. Each other host has a container."""
+    settings = Settings(hosts=2 + ephemeral, universe=UNIVERSE, targets=2, seeds=(1, 2), password=b"secret")
+    fleet = Fleet(World(settings, "ephemeral"), range(3, 3 + ephemeral))
+    for number in fleet.ephemeral:
+        fleet.world.start(number)
+        fleet.world.machines[number].launch("job", "job")
+    fleet.run(5)
+    assert all(fleet.world.machines[number].containers for number in fleet.ephemeral)
+    return fleet
+
+
+def node(fleet: Fleet, number: int) -> Node:
+    return fleet.world.machines[number].daemon.node
+
+
+def test_it_owns_only_a_small_block() -> None:
+    fleet = new_fleet()
+    fleet.run(2 * LEASE)
+    assert [piece.size for piece in node(fleet, 2).ipam.ring.owned_ranges(name_of(3))] == [8]
+
+
+@pytest.mark.parametrize("is_taken", [False, True])
+def test_it_is_fenced_and_removed_and_joins_again(is_taken: bool) -> None:
+    fleet = new_fleet()
+    machines = fleet.world.machines
+    (address,) = machines[3].containers["job"].addresses
+    Partition(((3,),)).apply(fleet.world)
+    fleet.run(LEASE)
+    assert fleet.is_fenced(3)
+    provoked(Code.HOST_FENCED, lease_problems(node(fleet, 3)))
+    fleet.run(LEASE - 1)
+    assert fleet.known_by(1) == {3}
+    fleet.run(LEASE)
+    assert fleet.known_by(1) == fleet.known_by(2) == set()
+    assert all(target.peer != name_of(3) for target in node(fleet, 1).mesh.target_views())
+    if is_taken:
+        machines[2].launch("heir", "heir", address)
+    fleet.run(1)
+    Heal().apply(fleet.world)
+    fleet.run(90)
+    assert not fleet.is_fenced(3)
+    assert (machines[3].containers["job"].addresses != {address}) == is_taken
+
+
+def test_after_the_loss_of_its_state_its_containers_get_new_addresses() -> None:
+    fleet = new_fleet()
+    containers = fleet.world.machines[3].containers
+    before = set(containers["job"].addresses)
+    fleet.world.crash(3, power=False)
+    fleet.world.start(3, disk="lost")
+    fleet.run(3 * LEASE)
+    assert not fleet.is_fenced(3)
+    assert containers["job"].addresses.isdisjoint(before)
+
+
+def test_the_invariant_notices_a_removal_before_the_fence(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(expiry, "LEASES_UNTIL_REMOVAL", 0.1)
+    fleet = new_fleet()
+    fleet.world.crash(3, power=False)
+    with pytest.raises(Violation, match="unique-addresses"):
+        fleet.run(LEASE)
+
+
+@pytest.mark.slow
+def test_it_keeps_its_lease_with_any_permanent_host() -> None:
+    fleet = new_fleet()
+    for alone in (1, 2):
+        Partition(((alone,),)).apply(fleet.world)
+        for _ in range(4 * LEASE):
+            fleet.run(1)
+            assert not fleet.is_fenced(3)
+        assert f"h{3 - alone}" in provoked(Code.REMOVAL_BLOCKED, lease_problems(node(fleet, alone)))
+        Heal().apply(fleet.world)
+        fleet.run(70)
+        assert fleet.known_by(alone) == {3}
+
+
+def test_a_restarted_permanent_host_counts_from_its_start() -> None:
+    fleet = new_fleet()
+    for number in (2, 3):
+        fleet.world.crash(number, power=False)
+    fleet.run(3 * LEASE)
+    fleet.world.start(2)
+    fleet.run(2 * LEASE - 1)
+    assert fleet.known_by(1) == {3}
+    fleet.run(5)
+    assert fleet.known_by(1) == set()
+
+
+def test_it_outlives_its_sponsor() -> None:
+    fleet = new_fleet()
+    view = node(fleet, 1).members.view
+    sponsor = 1 if view.keys[name_of(1)] in view.ephemeral[name_of(3)].sponsors else 2
+    other = 3 - sponsor
+    fleet.world.crash(sponsor, power=True)
+    fleet.world.machines[other].call(lambda: node(fleet, other).members.remove(name_of(sponsor)))
+    fleet.run(3 * LEASE)
+    assert not fleet.is_fenced(3)
+    fleet.shut_down(3)
+    fleet.run(1)
+    assert fleet.known_by(other) == set()
+
+
+def test_a_host_whose_clock_stood_still_trusts_its_lease_no_longer_than_the_handshake() -> None:
+    fleet = new_fleet()
+    Partition(((3,),)).apply(fleet.world)
+    fleet.run(3 * LEASE)
+    paused, clock = node(fleet, 3), fleet.world.clock
+    fleet.world.invariants.after_event = lambda _: None
+    paused.leases.holder.expires_at = clock.mono + 1000
+    fleet.world.machines[3].call(lambda: None)
+    assert not fleet.is_fenced(3)
+    fenced_with_link = []
+    fleet.world.invariants.after_event = lambda _: (
+        fenced_with_link.append(fleet.is_fenced(3)) if paused.mesh.neighbours else None
+    )
+    Heal().apply(fleet.world)
+    fleet.run(90)
+    assert (fenced_with_link[0], fenced_with_link[-1]) == (True, False)
+
+
+def sizes(fleet: Fleet) -> Counter[str]:
+    """Of both permanent hosts together."""
+    total = Counter[str]()
+    for number in fleet.permanent:
+        machine = fleet.world.machines[number]
+        daemon = machine.daemon
+        total["stored bytes"] += sum(len(key) + len(value) for _, key, value in machine.disk.load())
+        total["ring entries"] += len(daemon.ipam.ring.entries)
+        for channel in (daemon.ipam, daemon.node.members, daemon.names, daemon.networks.hosts):
+            total["bytes for a join"] += sum(map(len, channel.encode_all("weave", daemon.now)))
+        total["addresses"] += sum(piece.size for piece in daemon.ipam.ring.owned_ranges(machine.name))
+    return total
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(7200)
+@pytest.mark.parametrize(
+    ("together", "baseline", "hosts"), [(4, 12, 32), pytest.param(10, 100, 10_000, marks=pytest.mark.long)]
+)
+def test_nothing_grows(together: int, baseline: int, hosts: int) -> None:
+    fleet = new_fleet(together)
+    machines, first = [fleet.world.machines[number] for number in fleet.ephemeral], Counter[str]()
+    for count in range(together, hosts + 1, together):
+        for machine in machines:
+            fleet.world.start(machine.number, disk="lost")
+            machine.launch("job", "job")
+            machine.launch("isolated", "", subnet=WINDOW)
+        fleet.run(8)
+        assert all(len(machine.containers) == 2 for machine in machines), count
+        for machine in machines[::2]:
+            fleet.shut_down(machine.number)
+        for machine in machines[1::2]:
+            fleet.world.crash(machine.number, power=True)
+        fleet.run(3 * LEASE)
+        if count == baseline:
+            first = sizes(fleet)
+    last = sizes(fleet)
+    assert last["addresses"] == UNIVERSE.num_addresses
+    assert all(last[what] <= 1.25 * first[what] for what in last), (first, last)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [12, 16, 47])
+def test_random_histories(seed: int) -> None:
+    history = ephemeral_history(seed)
+    history.play(history.new_world())

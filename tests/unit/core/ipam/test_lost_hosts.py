@@ -1,0 +1,31 @@
+"""``host rm --unreachable-for`` probes every host, and all of them together."""
+
+import asyncio
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from tulle.core.ipam.lost_hosts import remove_lost_hosts
+from tulle.core.node.peer_probe import PortState
+from tulle.core.node.runner import now
+from tulle.mesh.mesh_events import Address
+from tulle.mesh.peername import PeerName, format_name
+
+
+async def test_only_silent_machines_are_removed(monkeypatch: pytest.MonkeyPatch) -> None:
+    states = {1: PortState.SILENT, 2: PortState.CLOSED, 3: PortState.OPEN}
+    all_probes = asyncio.Barrier(len(states))
+
+    async def probe(address: Address) -> PortState:
+        await asyncio.wait_for(all_probes.wait(), 30)
+        return states[address[1]]
+
+    monkeypatch.setattr("tulle.core.ipam.lost_hosts.probe", probe)
+    node = Mock(members=None, last_reached=dict, without_daemon=lambda _: ())
+    node.mesh = Mock(is_partial=False, host_responds=lambda _: False, routes=Mock(unicast_all={}))
+    node.mesh.address_of = {peer: ("192.0.2.1", peer) for peer in states}.get
+    node.ipam.unreachable_owners.return_value = dict.fromkeys((*states, 4), now().mono - 100)
+    addresses = AsyncMock(tokens_of=lambda _: ())
+    result = await remove_lost_hosts(node, addresses, 10, force=True)
+    addresses.takeover.assert_awaited_once_with(format_name(PeerName(1)), force=True)
+    assert len(result.kept) == 3
