@@ -55,8 +55,10 @@ class History:
             world.log.add(None, str(step.do))
             step.do.apply(world)
         monitor.run(min(self.end, until) - world.clock.mono)
-        if until < self.end:
-            return
+        if until >= self.end:
+            self.recover(world, monitor)
+
+    def recover(self, world: World, monitor: Monitor) -> None:
         world.log.add(None, "all failures end")
         Heal().apply(world)
         for host in sorted(world.machines.keys() - self.gone):
