@@ -105,10 +105,10 @@ test-kernels: ## the data path under the kernels 5.10, 6.1, 6.12 and the newest,
 	@$(if $(KERNELS),,$(VENV_PYTHON) scripts/test-kernels --fast-path trixie sid)
 
 # An hour unless MINUTES says otherwise; PASSWORD= is without one, and left out it is half of the time with one.
-test-faults: ## random faults on six daemons for an hour, MINUTES=60 SEED=1 PASSWORD= (as root)
+test-faults: ## random faults on a partial mesh of seven daemons for an hour, MINUTES=60 SEED=1 PASSWORD= MESH=full (as root)
 	@scripts/setup test
 	@cd tests && PYTHONPATH=. ../$(VENV_PYTHON) -m faults --minutes $(if $(filter file,$(origin MINUTES)),60,$(MINUTES)) \
-	  $(if $(SEED),--seed $(SEED)) $(if $(filter undefined,$(origin PASSWORD)),,--password '$(PASSWORD)')
+	  $(if $(MESH),--mesh $(MESH)) $(if $(SEED),--seed $(SEED)) $(if $(filter undefined,$(origin PASSWORD)),,--password '$(PASSWORD)')
 
 test-histories: ## the manual's promises in random histories of 3 to 50 simulated hosts, MINUTES=60 SEED=1
 	@scripts/setup test

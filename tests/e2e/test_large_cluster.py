@@ -10,6 +10,7 @@ import pytest
 from e2e.test_released_version import PASSWORD, VERSION_0_7, ReleasedHost, released_host
 from lab import Container, Host, Lab, wait_until
 from lab.container import PingStream
+from lab.partial_mesh import idle_peers
 from tulle.mesh.config import FULL_MESH_LIMIT
 from tulle.mesh.topology.rings import RINGS
 
@@ -38,11 +39,6 @@ class Cluster:
             if other.short in idle_peers(one) and one.short in idle_peers(other):
                 return one, other
         raise AssertionError("no two hosts are idle")
-
-
-def idle_peers(host: Host) -> set[str]:
-    router = host.report()["Router"]
-    return {peer["NickName"] for peer in router["Peers"] if peer["Name"] in router["IdlePeers"]}
 
 
 def transport_between(here: Host, there: Host) -> str | None:

@@ -1,4 +1,4 @@
-"""``make test-faults``: six daemons, a seed, and minutes of faults, each followed by a whole check."""
+"""``make test-faults``: seven daemons, a seed, and minutes of faults, each followed by a whole check."""
 
 import argparse
 import random
@@ -9,9 +9,12 @@ from contextlib import ExitStack
 from faults.checker import Checker
 from faults.cluster import Cluster
 from faults.faults import FAULTS, SEPARATING, Fault, LostState
+from faults.site_outage import cut_off_site
 from lab import Lab
 
-DAEMONS = 6
+DAEMONS = 7
+SITE_OUTAGE_EVERY = 4
+"""Rounds."""
 MAX_AT_ONCE = 3
 ROUND = (3.0, 9.0)
 """Seconds that faults last."""
@@ -23,21 +26,24 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=None)
     parser.add_argument("--minutes", type=float, default=60)
     parser.add_argument("--password", default=None, help="empty: none; left out: half of the time with one")
+    parser.add_argument("--mesh", choices=("partial", "full"), default="partial")
     options = parser.parse_args()
     seed = options.seed if options.seed is not None else random.SystemRandom().randrange(10**6)
     passwords = ["", "between-us"] if options.password is None else [options.password]
-    return max([campaign(seed, options.minutes / len(passwords), password) for password in passwords])
+    return max(
+        [campaign(seed, options.minutes / len(passwords), password, options.mesh) for password in passwords]
+    )
 
 
-def campaign(seed: int, minutes: float, password: str) -> int:
+def campaign(seed: int, minutes: float, password: str, mesh: str) -> int:
     """One cluster, from its start to its end."""
     rng = random.Random(seed)
     print(
-        f"faults: seed {seed}, {minutes:g} minutes, {'with' if password else 'without'} a password",
+        f"faults: seed {seed}, {minutes:g} minutes, {mesh} mesh, {'a' if password else 'no'} password",
         flush=True,
     )
     with Lab() as lab, ExitStack() as cleanup:
-        cluster = Cluster(lab, rng, DAEMONS, password)
+        cluster = Cluster(lab, rng, DAEMONS, password, is_partial_mesh=mesh == "partial")
         rounds = 0
         try:
             cluster.start()
@@ -46,6 +52,9 @@ def campaign(seed: int, minutes: float, password: str) -> int:
             until = time.monotonic() + minutes * 60
             while time.monotonic() < until:
                 rounds += 1
+                if rounds % SITE_OUTAGE_EVERY == 1:
+                    cut_off_site(cluster, checker, rng)
+                    continue
                 began = time.monotonic()
                 played = play(cluster, rng)
                 checker.check(began if any(isinstance(fault, SEPARATING) for fault in played) else None)

@@ -3,24 +3,20 @@
 import contextlib
 import itertools
 import json
-import os
 import select
 import socket
 import time
 from collections import Counter
+from collections.abc import Sequence
 from ipaddress import IPv4Address
 
 from faults.cluster import DATAGRAMS, Box, Cluster
 from faults.new_connections import NewConnections
 from faults.open_connections import OpenConnections
+from lab import Host
+from lab.partial_mesh import under_load
 from lab.wait import wait_until
-
-REACHABLE_WITHIN = 5.0
-"""Seconds after the heal in which every pair of containers must reach each other."""
-
-OWN_LOAD = 2
-"""Processes for each processor that the test keeps busy itself. On a machine that has more to do everything
-takes longer, and may."""
+from tulle.sim.promises import REPAIR
 
 SETTLED_WITHIN = 40.0
 """Seconds in which names, connections and status are right everywhere."""
@@ -37,13 +33,13 @@ class Checker:
         self._open = OpenConnections(cluster, self._new.client, self._new.sites[-1], cleanup)
         self.slowest = 0.0
 
-    def check(self, apart_since: float | None = None) -> None:
-        """``apart_since``: when a fault began that separates hosts, if one did. Raises AssertionError."""
-        began = time.monotonic()
+    def check(self, apart_since: float | None = None, limit: float = REPAIR) -> None:
+        """``apart_since``: when a fault began that separates hosts, if one did. ``limit``: seconds until all
+        containers must reach each other. Raises AssertionError."""
+        self.check_pairs([self._cluster.hosts], limit)
         self._check_addresses()
-        self._check_pairs(began)
         self._cluster.wait_for_daemons()
-        self._cluster.lab.wait_connected(self._cluster.hosts, SETTLED_WITHIN)
+        self._cluster.wait_connected(SETTLED_WITHIN)
         wait_until(self._names_are_right, SETTLED_WITHIN, "names", interval=0.5)
         apart = 0.0 if apart_since is None else time.monotonic() - apart_since
         wait_until(self._status_is_right, SETTLED_WITHIN, "status", interval=0.5)
@@ -63,25 +59,32 @@ class Checker:
         twice = [one for one, times in Counter(itertools.chain(*found.values())).items() if times > 1]
         assert not twice, f"more than one container has {twice}"
 
-    def _check_pairs(self, began: float) -> None:
-        """Datagrams from each container to each other one of its network, until one of each has arrived.
+    def check_pairs(self, sides: Sequence[Sequence[Host]], limit: float) -> None:
+        """Datagrams from each container to each other one of its network and side, until one has arrived.
 
         Its broadcasts reach these, too, but no container of another network.
         """
+        began = time.monotonic()
+        pairs = {
+            (one.name, other.name)
+            for side in sides
+            for one, other in itertools.permutations(self._cluster.boxes, 2)
+            if one.network == other.network and one.host in side and other.host in side
+        }
         with contextlib.ExitStack() as open_ears:  # an open socket would keep a container from ending
             ears = {box.name: open_ears.enter_context(_ear(box)) for box in self._cluster.boxes}
-            missing = self._unheard(ears, began)
+            missing = self._unheard(ears, pairs, began + under_load(limit))
         self.slowest = max(self.slowest, time.monotonic() - began)
         assert not missing, (
             f"{len(missing)} pairs do not reach each other in time: {self._described(missing)}"
         )
 
-    def _unheard(self, ears: dict[str, socket.socket], began: float) -> set[tuple[str, str]]:
+    def _unheard(
+        self, ears: dict[str, socket.socket], missing: set[tuple[str, str]], deadline: float
+    ) -> set[tuple[str, str]]:
         """The pairs that have not reached each other when the time is over."""
         by_descriptor = {ear.fileno(): name for name, ear in ears.items()}
         network = {box.name: box.network for box in self._cluster.boxes}
-        missing = {pair for pair in itertools.permutations(ears, 2) if network[pair[0]] == network[pair[1]]}
-        limit = REACHABLE_WITHIN * max(1.0, os.getloadavg()[0] / OWN_LOAD / (os.cpu_count() or 1))
         address = {box.name: str(box.address) for box in self._cluster.boxes}
         while missing:
             for here in ears:
@@ -100,7 +103,7 @@ class Checker:
                         )
                         if there == listener:
                             missing.discard((here, there))
-            if time.monotonic() - began > limit:
+            if time.monotonic() > deadline:
                 break
         return missing
 

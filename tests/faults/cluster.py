@@ -9,8 +9,11 @@ from ipaddress import IPv4Address
 
 from lab import Container, Host, Lab
 from lab.namespace import CommandFailed
+from lab.partial_mesh import PartialMeshHost, idle_peers, scattered_peer_ids
 from lab.wait import wait_until
 
+SITE = (2, 3, 4)
+"""The indexes of the hosts that share an uplink. Their addresses do not reveal that."""
 METRICS = 6799
 NETWORKS = ("", "shop", "blog")
 """The shared network, and two isolated ones."""
@@ -76,6 +79,10 @@ class FaultyHost(Host):
         (self.directory / what).write_text(str(value))
 
 
+class FaultyPartialMeshHost(FaultyHost, PartialMeshHost):
+    pass
+
+
 @dataclass
 class Cluster:
     """``boxes`` is what users were told; nothing in it comes from asking a daemon."""
@@ -84,22 +91,28 @@ class Cluster:
     rng: random.Random
     size: int
     password: str
+    is_partial_mesh: bool
     hosts: list[FaultyHost] = field(default_factory=list)
     boxes: list[Box] = field(default_factory=list)
     removed: list[str] = field(default_factory=list)
     _numbers: "itertools.count[int]" = field(default_factory=lambda: itertools.count(1))
 
+    @property
+    def site(self) -> list[FaultyHost]:
+        return [self.hosts[index] for index in SITE]
+
     def start(self) -> None:
         """Launch all daemons, and give each host two containers."""
-        self.hosts = [self.lab.host(kind=FaultyHost) for _ in range(self.size)]
+        kind = FaultyPartialMeshHost if self.is_partial_mesh else FaultyHost
+        self.hosts = [self.lab.host(kind=kind) for _ in range(self.size)]
         secret = ["--password", self.password] if self.password else []
-        for host in self.hosts:
+        for host, peer_id in zip(self.hosts, scattered_peer_ids(self.size, SITE), strict=True):
             (host.directory / "sitecustomize.py").write_text(FAULTY.format(directory=host.directory))
             first = [self.hosts[0]] if host is not self.hosts[0] else []
-            host.begin_launch("--metrics-addr", f"0.0.0.0:{METRICS}", *secret, *first)
+            host.begin_launch("--metrics-addr", f"0.0.0.0:{METRICS}", "--name", peer_id, *secret, *first)
         for host in self.hosts:
             host.wait_ready()
-        self.lab.wait_connected(self.hosts)
+        self.wait_connected()
         for network in filter(None, NETWORKS):
             self.hosts[0].tulle("network", "create", network)
         wait_until(
@@ -142,8 +155,8 @@ class Cluster:
             raise
         self.boxes.append(Box(host, container, IPv4Address(words[0].partition("/")[0]), name, network, role))
 
-    def add_permanent(self, host: FaultyHost) -> Box:
-        """A container on the shared network, without rules, that no user stops."""
+    def add_plain(self, host: FaultyHost) -> Box:
+        """A container on the shared network, without rules, that ``use`` does not stop."""
         name = f"box{next(self._numbers)}"
         container = host.container(name)
         address = host.attach(container, "--hostname", name).ip
@@ -166,6 +179,15 @@ class Cluster:
         self.boxes.remove(box)
         self.removed.append(box.full_name)
         box.container.delete()
+
+    def wait_connected(self, timeout: float = 40) -> None:
+        """Until each host has a working link to every host for which it needs one."""
+        for host in self.hosts:
+            wait_until(lambda host=host: self._has_its_links(host), timeout, f"the links of {host.short}")
+
+    def _has_its_links(self, host: Host) -> bool:
+        idle = idle_peers(host)
+        return self.lab.sees_all(host, [other for other in self.hosts if other.short not in idle])
 
     def wait_for_daemons(self) -> None:
         """Every daemon answers, and is the one that was launched."""

@@ -53,7 +53,7 @@ class OpenConnections:
 
     def __init__(self, cluster: Cluster, outside: Namespace, site: Namespace, cleanup: ExitStack) -> None:
         first, second, entry = cluster.hosts[:3]
-        client, backend = cluster.add_permanent(first), cluster.add_permanent(second)
+        client, backend = cluster.add_plain(first), cluster.add_plain(second)
         site.ip(f"address add {SERVER}/24 dev eth0")
         for place in (backend.container, site):
             cleanup.enter_context(Echo(place, PORT))

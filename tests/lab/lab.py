@@ -130,11 +130,11 @@ class Lab:
         """Until every one of these hosts has an established connection to every other one."""
         for host in hosts:
             wait_until(
-                lambda host=host: self._sees_all(host, hosts), timeout, f"{host.short} is connected to all"
+                lambda host=host: self.sees_all(host, hosts), timeout, f"{host.short} is connected to all"
             )
 
     @staticmethod
-    def _sees_all(host: Host, hosts: Sequence[Host]) -> bool:
+    def sees_all(host: Host, hosts: Sequence[Host]) -> bool:
         lines = host.view("connections").splitlines()
         established = [line for line in lines if " established " in f" {line} "]
         missing = [

@@ -1,7 +1,9 @@
 """Creates the parts of this host's node from the options and the saved state."""
 
 import json
+import os
 from collections.abc import Sequence
+from dataclasses import replace
 from random import Random
 
 from tulle import __version__
@@ -21,14 +23,20 @@ from tulle.networks.address_choice import reserve_of
 from tulle.node.node import Parts
 from tulle.node.wiring import NodeConfig, create_parts
 
+PARTIAL_MESH_VARIABLE = "TULLE_TEST_PARTIAL_MESH"
+"""For tests: the cluster is a partial mesh at any size, and closes unused links within seconds."""
+
 
 def create_node_parts(
     options: LaunchOptions, identity: Identity, records: Sequence[Record], rng: Random, kernel: Kernel
 ) -> Parts:
     """All parts of the node. ``kernel`` decides which transports it can use."""
     uid = new_uid(rng)
+    mesh = _mesh_config(options, identity, uid, _transports(options, kernel))
+    if os.environ.get(PARTIAL_MESH_VARIABLE):
+        mesh = replace(mesh, full_mesh_limit=1, max_link_timer=4.0)
     config = NodeConfig(
-        mesh=_mesh_config(options, identity, uid, _transports(options, kernel)),
+        mesh=mesh,
         version=__version__,
         mtu=options.mtu,
         ipam=_ipam_config(options, identity.name, uid),

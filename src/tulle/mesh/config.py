@@ -1,5 +1,6 @@
 """The settings of the mesh."""
 
+import math
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from ipaddress import IPv4Network, IPv6Network, ip_address
@@ -21,6 +22,7 @@ class MeshConfig:
     - ``conn_limit``: the maximum number of links.
     - ``discovery``: also connect to peers that are known only from gossip.
     - ``full_mesh_limit``: the number of hosts up to which discovery connects to all (``dialing.link_plan``).
+    - ``max_link_timer``: seconds. Tests shorten the timers that close the unused links of a partial mesh.
     - ``trusted_subnets``: where frames are not encrypted if the other end agrees.
     - ``known_peers``: the addresses of the previous run's links, which are restored.
     - ``address_book``: the addresses of all hosts from the previous run.
@@ -43,6 +45,7 @@ class MeshConfig:
     cluster_options: str = ""
     full_mesh_limit: int = FULL_MESH_LIMIT
     address_book: Mapping[PeerName, HostAddresses] = field(default_factory=dict)
+    max_link_timer: float = math.inf
 
     def trusts(self, ip: str) -> bool:
         """Whether this address is in a trusted subnet."""

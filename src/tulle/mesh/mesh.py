@@ -477,7 +477,7 @@ class Mesh:
                 self._lifecycle.close(link, reason, now)
 
     def _close_idle_links(self, now: Instant) -> None:
-        self._review_at = now.mono + REVIEW_SECONDS
+        self._review_at = now.mono + min(REVIEW_SECONDS, self.config.max_link_timer)
         if self._plan.review(now.mono):
             self._connector.refresh_soon(now)
         self._close_all(self._plan.surplus_links(self.links_in_use, now.mono), IDLE, now)

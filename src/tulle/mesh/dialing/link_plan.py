@@ -167,7 +167,8 @@ class LinkPlan:
         return self._expire(now) or has_changed
 
     def _expire(self, now: float) -> bool:
-        idle = [host for host, at in self._traffic_at.items() if now >= at + KEEP_AFTER_TRAFFIC]
+        keep = min(KEEP_AFTER_TRAFFIC, self._config.max_link_timer)
+        idle = [host for host, at in self._traffic_at.items() if now >= at + keep]
         for host in idle:
             del self._traffic_at[host]
         return bool(idle) or now >= min(self._lost_at.values(), default=math.inf) + SEARCH
@@ -216,7 +217,8 @@ class LinkPlan:
             for host, link in self._links.up.items()
             if link.outbound and link.hello and link.hello.partial_mesh and self.need(host) is Need.NONE
         }
-        due = {host for host, since in self._unneeded_since.items() if now >= since + KEEP_UNNEEDED} - in_use
+        keep = min(KEEP_UNNEEDED, self._config.max_link_timer)
+        due = {host for host, since in self._unneeded_since.items() if now >= since + keep} - in_use
         if not due or not self._has_enough_ring_links(self._config.name):
             return []
         replaceable = filter(self._has_enough_ring_links, due - self.off_rings)
