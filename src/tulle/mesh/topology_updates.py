@@ -85,6 +85,8 @@ class TopologyUpdates:
         if new or restarted or self._was_cut_off:
             self._initial_sync.plan(link, now)
             self._send_initial_state(now)
+        else:
+            self._gossip.neighbour_up(link, now)
         if met and not hello.forwards_topology:
             self._topology_gossip.changed((name,), now)
         self._self_changed(now)
@@ -106,6 +108,8 @@ class TopologyUpdates:
             self._self_changed(now)
             self._was_cut_off |= not any(link.established for link in self._topology.me.connections)
             self._topology_gossip.expedite_failure(before, self._topology.me, now)
+            if not established:  # broadcasts may be stuck on this link
+                self._gossip.topology_changed(now)
 
     def receive(self, link: Link, payload: bytes, native_format: bool, now: Instant) -> None:
         """Process descriptions from a neighbour, in the ``native_format`` or Weave Net's format. Raises

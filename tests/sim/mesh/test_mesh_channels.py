@@ -9,6 +9,7 @@ from sim.mesh.cluster import Cluster, ForeignSession
 from sim.mesh.set_channel import SetChannel
 from tulle.errors import Incompatible
 from tulle.mesh.channel import Merged
+from tulle.mesh.gossip import backup_copies
 from tulle.mesh.gossip.router import COMPARE_DELAY_SECONDS, PERIOD_SECONDS
 from tulle.mesh.link_lifecycle import SessionFactory
 from tulle.mesh.mesh_events import LinkDown
@@ -36,14 +37,15 @@ def _add(
     cluster.hosts[number].run(lambda: channels[number].add(word, broadcast))
 
 
-def test_a_broadcast_reaches_everybody_once() -> None:
+def test_a_broadcast_reaches_everybody_once_and_backup_copies_follow() -> None:
     cluster, channels = _network({number: [1] * (number != 1) for number in range(1, 9)})
     cluster.run(2 + COMPARE_DELAY_SECONDS)
     _add(cluster, channels, 5, "hello")
-    cluster.run(1)
-    assert {number: channel.arrivals["hello"] for number, channel in channels.items()} == {
-        number: int(number != 5) for number in channels
-    }
+    for seconds, copies in ((0.9 * backup_copies.DELAY_SECONDS, 1), (1, 1 + backup_copies.COPIES)):
+        cluster.run(seconds)
+        assert {number: channel.arrivals["hello"] for number, channel in channels.items()} == {
+            number: copies * (number != 5) for number in channels
+        }
 
 
 def test_a_broadcast_goes_over_many_hops() -> None:

@@ -1,11 +1,14 @@
-"""Repeats broadcasts in a partial mesh, where one slow or failed daemon would hide them from its subtree.
+"""Repeats changes that a failed link or a slow daemon may have kept from a neighbour.
 
-A moment after a broadcast has changed our state, the change goes as gossip to the neighbours that have no
-link to its source. Changes are combined, so a neighbour gets at most one message per channel and interval.
+A broadcast follows one tree, and the failure of an idle link stays unnoticed for many seconds. So a moment
+after a broadcast has changed our state, the change also goes as gossip to a few neighbours. A new link may
+replace a failed link, so it gets the recent changes. Digests repair the rest, but later.
+
+Changes are combined, so a neighbour gets at most one message per channel and interval.
 """
 
 import math
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Hashable, Iterable, Set
 
 from tulle.mesh.channel import Keys
 from tulle.mesh.links.connection import Link
@@ -13,6 +16,19 @@ from tulle.mesh.links.table import LinkTable
 from tulle.mesh.peername import PeerName
 
 DELAY_SECONDS = 0.5
+RECENT_SECONDS = 5.0
+"""A change is recent for at least so long, in which failed links are replaced."""
+MAX_RECENT_KEYS = 32
+"""For each channel."""
+COPIES = 2
+
+
+def backup_recipients(
+    me: PeerName, neighbours: Set[PeerName], linked_to_source: Set[PeerName]
+) -> set[PeerName]:
+    """Of the source's own neighbours, only the next by peer ID: in a full mesh, all hosts do this."""
+    in_turn = sorted(neighbours & linked_to_source, key=lambda peer: (peer < me, peer))
+    return {*(neighbours - linked_to_source), *in_turn[:COPIES]}
 
 
 class BackupCopies:
@@ -23,13 +39,27 @@ class BackupCopies:
         self._wake = wake
         self._waiting: dict[tuple[PeerName, str], set[Hashable]] = {}
         self.due = math.inf
+        self._recent: dict[str, Keys] = {}
+        self._earlier: dict[str, Keys] = {}
+        self._aged_at = -math.inf
 
     def add(self, channel: str, keys: Keys, neighbours: Iterable[PeerName], now: float) -> None:
         for neighbour in neighbours:
             self._waiting.setdefault((neighbour, channel), set()).update(keys)
             self.due = min(self.due, now + DELAY_SECONDS)
 
+    def note_change(self, channel: str, keys: Keys) -> None:
+        recent = self._recent.get(channel, frozenset())
+        if keys and len(recent) + len(keys) <= MAX_RECENT_KEYS:
+            self._recent[channel] = recent | keys
+
+    def repeat_recent(self, neighbour: PeerName, now: float) -> None:
+        for channel, keys in (*self._earlier.items(), *self._recent.items()):
+            self.add(channel, keys, (neighbour,), now)
+
     def tick(self, now: float) -> None:
+        if now >= self._aged_at + RECENT_SECONDS:
+            self._earlier, self._recent, self._aged_at = self._recent, {}, now
         if now < self.due:
             return
         waiting, self._waiting, self.due = self._waiting, {}, math.inf

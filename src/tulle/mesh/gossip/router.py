@@ -9,7 +9,7 @@ messages.
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from itertools import islice
 from random import Random
 
@@ -18,7 +18,7 @@ from tulle.instant import Instant
 from tulle.mesh.channel import NO_KEYS, Broadcast, Channel, Gossip, Keys, Merged, Outgoing
 from tulle.mesh.gossip import anti_entropy
 from tulle.mesh.gossip.anti_entropy import AntiEntropy
-from tulle.mesh.gossip.backup_copies import BackupCopies
+from tulle.mesh.gossip.backup_copies import BackupCopies, backup_recipients
 from tulle.mesh.gossip.coalescing import Coalescing
 from tulle.mesh.gossip.duplicates import DuplicateFilter
 from tulle.mesh.gossip.unknown_channels import UnknownChannel
@@ -132,9 +132,10 @@ class GossipRouter:
         self._after_merge(link, message, merged, now)
         if self._duplicates.accept(message.src, link.peer, self._links.up, now.mono):
             self._broadcast(channel.name, message.src, merged.received, skip=link.peer)
-            if merged.fresh and self._is_partial_mesh() and not self._coalescing.is_bulky(channel.name):
+            if merged.fresh and not self._coalescing.is_bulky(channel.name):
                 served = {message.src, link.peer, *self._routes.broadcast_all(message.src)}
-                others = self._links.natives() - served - self._routes.neighbours_of(message.src)
+                neighbours = (self._links.natives() & self._live_neighbours()) - served
+                others = backup_recipients(self._me, neighbours, self._routes.neighbours_of(message.src))
                 self._backup_copies.add(channel.name, merged.fresh, others, now.mono)
         elif merged.fresh:
             self._coalescing.add(channel.name, merged.fresh, link.peer, now)
@@ -153,6 +154,11 @@ class GossipRouter:
             self._drop_bad(link, message, error, now)
 
     # -- sending -----------------------------------------------------------------------------------------
+
+    def neighbour_up(self, link: Link, now: Instant) -> None:
+        """There is a new link to a peer that gossip seemed to reach already, perhaps over failed links."""
+        if link.peer is not None and link.peer in self._links.natives() and self._is_partial_mesh():
+            self._backup_copies.repeat_recent(link.peer, now.mono)
 
     def drain(self) -> None:
         """Queue the messages in the channels' outboxes."""
@@ -230,7 +236,9 @@ class GossipRouter:
     def _digest_partners(self) -> list[PeerName]:
         """Random neighbours. Only their number among tulle peers is limited: Weave Net expects its gossip."""
         natives = self._links.natives()
-        chosen = random_neighbours(self._routes, self._rng, natives, limit=DIGEST_NEIGHBOURS)
+        chosen = random_neighbours(
+            self._routes, self._rng, natives & self._live_neighbours(), limit=DIGEST_NEIGHBOURS
+        )
         chosen += random_neighbours(self._routes, self._rng, self._links.up.keys() - natives)
         self._rng.shuffle(chosen)
         return chosen
@@ -249,6 +257,14 @@ class GossipRouter:
 
     # -- internals ---------------------------------------------------------------------------------------
 
+    def _live_neighbours(self) -> Set[PeerName]:
+        """A failed link stays open for many seconds, and must not take the turn of a working link."""
+        return self._links.not_stale or self._links.up.keys()
+
+    def _note_change(self, channel: str, keys: Keys) -> None:
+        if not self._coalescing.is_bulky(channel):
+            self._backup_copies.note_change(channel, keys)
+
     def _channel(self, name: str) -> Channel | None:
         channel = self._channels.get(name) or self._unknown_channels.get(name)
         if (
@@ -261,6 +277,7 @@ class GossipRouter:
 
     def _send(self, channel: str, item: Outgoing) -> None:
         if isinstance(item, Broadcast):
+            self._note_change(channel, item.keys)
             self._broadcast(channel, self._me, item.keys, skip=None)
         elif isinstance(item, Gossip) and self._coalescing.is_bulky(channel):
             self._coalescing.defer(channel, item.keys, None)
@@ -270,7 +287,7 @@ class GossipRouter:
             self._forward(UnicastMessage(channel, self._me, item.dst, item.payload), came_from=None)
 
     def _gossip_some(self, channel: str, keys: Keys, skip: PeerName | None) -> None:
-        for neighbour in random_neighbours(self._routes, self._rng, self._links.up.keys(), skip):
+        for neighbour in random_neighbours(self._routes, self._rng, self._live_neighbours(), skip):
             link = self._links.up[neighbour]
             link.queue.add_gossip(channel, keys)
             self._wake(link)
@@ -307,6 +324,7 @@ class GossipRouter:
             self._coalescing.note_message(message.channel, len(message.payload), merged.received)
         if merged.fresh:
             self._anti_entropy.changed(message.channel, now)
+            self._note_change(message.channel, merged.fresh)
         if merged.outdated:
             link.queue.add_gossip(message.channel, merged.outdated)
             self._wake(link)
