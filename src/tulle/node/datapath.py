@@ -53,7 +53,13 @@ from tulle.node.node_events import (
 from tulle.node.parts import Parts
 from tulle.node.reach import Interface, Reach
 from tulle.node.routing import Routing
-from tulle.node.transports import NoTransportYet, PathMtuIncreased, TransportChanged, Transports
+from tulle.node.transports import (
+    NoTransportYet,
+    PathMtuIncreased,
+    RelayPathChanged,
+    TransportChanged,
+    Transports,
+)
 
 
 class NodeDatapath:
@@ -178,6 +184,8 @@ class NodeDatapath:
                 case NoTransportYet(link):
                     self._try_announced_addresses(link, now)
                     self._mesh.set_established(link, False, now)
+                case RelayPathChanged():
+                    self._relay_path_changed(event, now)
                 case Silent(link):
                     self.monitoring.probe_missed(self.transports.choices[link].neighbour.peer)
                 case PathMtuIncreased():
@@ -232,6 +240,13 @@ class NodeDatapath:
         self._let_sleeve_stand_by(chosen.link, transport, now)
         self._mesh.set_established(chosen.link, transport is not None, now)
         self.routing.stale = True
+
+    def _relay_path_changed(self, change: RelayPathChanged, now: Instant) -> None:
+        """A hung daemon relays nothing, although its kernel replies. So routes must avoid this link."""
+        routes = self._mesh.routes.unicast
+        if change.works or any(next_hop != host for host, next_hop in routes.items()):
+            self._mesh.set_established(change.link, change.works, now)
+            self.routing.stale |= not change.works
 
     def _let_sleeve_stand_by(self, link: LinkId, transport: str | None, now: Instant) -> None:
         """Set whether the sleeve is only on standby, because another transport is used or likely to work."""

@@ -62,12 +62,20 @@ class NoTransportYet(msgspec.Struct, frozen=True):
     link: LinkId
 
 
+class RelayPathChanged(msgspec.Struct, frozen=True):
+    """The sleeve has failed or recovered on a link that uses WireGuard. Relayed frames need the sleeve."""
+
+    link: LinkId
+    works: bool
+
+
 MTU_CHECK_INTERVAL = 5.0
 """Seconds between checks for increased path MTUs."""
 
 TransportsEvent = (
     TransportChanged
     | NoTransportYet
+    | RelayPathChanged
     | PathMtuIncreased
     | Established
     | Lost
@@ -91,7 +99,7 @@ class Transports:
         self._turned_off = turned_off or {}
         self.choices: dict[LinkId, TransportChoice] = {}
         self._reviews = DueTimes[LinkId]()
-        self._chosen: list[tuple[str, TransportChanged | NoTransportYet]] = []
+        self._chosen: list[tuple[str, TransportChanged | NoTransportYet | RelayPathChanged]] = []
         self._next_mtu_check = 0.0
         self._activity = Activity()
 
@@ -251,6 +259,8 @@ class Transports:
         else:
             choice.fails(name, now.mono)
             self._choose(event.link, event.reason, now)
+        if choice.chosen == WireguardTransport.name and self._transports[name].kind is TransportKind.SLEEVE:
+            self._chosen.append((name, RelayPathChanged(event.link, isinstance(event, Established))))
 
     def _increased_path_mtus(self, now: float) -> list[tuple[str, PathMtuIncreased]]:
         """Links where one transport fails because of the packet size, but another measures a sufficient

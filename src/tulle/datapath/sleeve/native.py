@@ -30,7 +30,8 @@ from tulle.instant import Instant
 from tulle.mesh.token_bucket import TokenBucket
 
 FIRST_DELAY = 1.0
-"""Seconds before the first probe of a new path on standby, so that the better transport is tested first."""
+"""Seconds before the first probe of a new path on standby, so that the better transport is tested first. An
+encrypted path does not wait: even on standby, it carries the frames that its peer relays."""
 _RECENT = 5.0
 """Seconds since the peer's last message for which it counts as reachable from its side."""
 BUSY_FOR = 5.0
@@ -147,7 +148,7 @@ class NativePathMonitor:
             self._echoes.next_probe = min(self._echoes.next_probe, now.mono)
         self._standing_by = standing_by
         self._set_probe_interval(now.mono)
-        if standing_by and not self._number:
+        if standing_by and not self._number and not self._setup.encrypted:
             self._echoes.begin(now.mono + FIRST_DELAY)
         self.tick(now)
 
