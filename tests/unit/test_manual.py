@@ -11,6 +11,8 @@ from tulle.cli.flags import FLAGS
 from tulle.host.firewall import marks
 from tulle.networks import options
 from tulle.resources import ingress, labels, policy
+from tulle.sim import promises
+from tulle.sim.promises import Promise
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
@@ -57,6 +59,17 @@ def test_all_variables_labels_and_network_options_are_listed() -> None:
     page = (ROOT / "docs" / "configuration.md").read_text()
     variables = {f"TULLE_{flag.field.upper()}" for flag in FLAGS}
     assert {*variables, *LABELS, *options.ALL} - set(re.findall(r"`([\w.-]+)[`=]", page)) == set()
+
+
+def test_the_promises_are_the_invariants_of_the_simulator() -> None:
+    section = (ROOT / "docs" / "limits.md").read_text().partition("## Promises")[2].partition("\n## ")[0]
+    rows = dict(re.findall(r"^\| `([a-z-]+)` \| (.+) \|$", section, re.MULTILINE))
+    assert rows == {promise.label: promise.value for promise in Promise}
+    assert f"become {promises.OVERLOADED:g} s" in section
+    readme = " ".join((ROOT / "README.md").read_text().split())
+    assert f"fail over within {promises.FAILOVER:g} seconds" in readme
+    assert f"reach each other within {promises.REPAIR:g} seconds" in readme
+    assert Promise.NO_PLAINTEXT.value in " ".join((ROOT / "docs" / "security.md").read_text().split())
 
 
 def test_source_files_in_the_developer_pages_exist() -> None:

@@ -1,0 +1,221 @@
+"""The promises hold in chosen histories and in some random histories, and their checks notice bugs."""
+
+import os
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tulle.datapath.tables import Tables
+from tulle.mesh.gossip.router import GossipRouter
+from tulle.node.node import Node
+from tulle.sim import promises
+from tulle.sim.forwarding_walk import Walk
+from tulle.sim.histories import form_cluster
+from tulle.sim.monitor import Monitor
+from tulle.sim.nat import Kind
+from tulle.sim.operations import (
+    CpuDelay,
+    Crash,
+    CutLinks,
+    Heal,
+    Launch,
+    Operation,
+    Partition,
+    Stall,
+    Start,
+    Traffic,
+)
+from tulle.sim.promises import Promise, Violation
+from tulle.sim.settings import Settings, Site, name_of
+from tulle.sim.sleeve import SimulatedSleeve
+from tulle.sim.world import World
+
+pytestmark = pytest.mark.slow
+
+RUNNER = Path(__file__).parents[2] / "histories.py"
+WIREGUARD = {"password": b"password", "wireguard": True}
+
+
+class Cluster:
+    def __init__(self, hosts: int, **settings: Any) -> None:
+        seeds = tuple(range(1, hosts + 1))
+        self.world = World(
+            Settings(hosts, targets=1, seeds=seeds, frames=True, sleeve=True, **settings), "promises"
+        )
+        self.monitor: Monitor = form_cluster(self.world)
+
+    def play(self, *steps: Operation | float) -> None:
+        """A number is a pause in seconds."""
+        for step in steps:
+            if isinstance(step, Operation):
+                step.apply(self.world)
+            else:
+                self.monitor.run(step)
+
+    def node(self, host: int) -> Node:
+        return self.world.machines[host].daemon.node
+
+    def path(self, source: int, target: int) -> list[int]:
+        machines = self.world.machines
+        return [
+            machine.number for machine in Walk(self.world.running()).path(machines[source], machines[target])
+        ]
+
+
+def behind_symmetric_nat(*hosts: int) -> tuple[Site, ...]:
+    """They have the same private address, and need a relay to reach each other."""
+    return tuple(Site((host,), Kind.SYMMETRIC, subnet="192.168.0.0/24") for host in hosts)
+
+
+@pytest.mark.parametrize("seed", [1, 2, 8, 11, 12, 15])
+def test_random_history(seed: int) -> None:
+    """A fixed hash seed makes the result depend on the code alone."""
+    command = [sys.executable, RUNNER, "--seed", str(seed), "--shrink", "0"]
+    done = subprocess.run(
+        command, env=os.environ | {"PYTHONHASHSEED": "0"}, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("hosts", [17, *(pytest.param(size, marks=pytest.mark.long) for size in (50, 100))])
+def test_sites_work_without_their_uplinks_even_after_a_boot(hosts: int) -> None:
+    sites = (
+        Site((5, 13, 15), None, subnet="198.18.1.0/24"),
+        Site((2, 7, 11), Kind.PORT_RESTRICTED, subnet="192.168.0.0/24"),
+        Site((3, 9, 16), Kind.PORT_RESTRICTED, subnet="192.168.0.0/24"),
+    )
+    cluster = Cluster(hosts, sites=sites)
+    remote = [host for site in sites for host in site.hosts]
+    cluster.play(Traffic(5, 13), Traffic(2, 7), 7, Partition(tuple(site.hosts for site in sites)), 12)
+    cluster.play(*(Crash(host, power=True) for host in remote), 3, *map(Start, remote))
+    cluster.play(*(Launch(host, "db", "db") for host in remote), 8, Crash(1, power=True), Heal())
+    cluster.monitor.await_agreement()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+def test_a_partition_of_a_day_heals_without_the_first_host() -> None:
+    cluster = Cluster(3)
+    cluster.play(Crash(1, power=True), Partition(((2,),)), 24 * 3600, Heal())
+    cluster.monitor.await_agreement()
+
+
+def test_routes_avoid_a_hung_wireguard_relay_whose_own_traffic_continues() -> None:
+    cluster = Cluster(4, sites=behind_symmetric_nat(3, 4), **WIREGUARD)
+    _, relay, _ = cluster.path(3, 4)
+    cluster.play(Traffic(3, 4), Traffic(3, relay), 6, Stall(relay, 30), 25)
+    assert not cluster.node(3).failed
+    cluster.play(12)
+
+
+def test_a_new_wireguard_link_relays_immediately() -> None:
+    cluster = Cluster(3, sites=behind_symmetric_nat(2, 3), **WIREGUARD)
+    cluster.play(Crash(2), 3, Start(2), 1)
+    assert cluster.path(2, 3) == [2, 1, 3]
+
+
+def test_names_get_past_the_unnoticed_failure_of_an_idle_link() -> None:
+    cluster = Cluster(8)
+    for host in range(2, 9):
+        cluster.play(CutLinks((1,), (host,)), Launch(1, f"db{host}", f"db{host}"), 1)
+        assert cluster.node(host).names.lookup(f"db{host}")
+        cluster.play(Heal(), 2)
+
+
+def test_names_follow_a_link_that_replaces_failed_links() -> None:
+    cluster = Cluster(10, full_mesh_limit=5)
+    idle = next(host for host in range(3, 11) if cluster.node(2).is_idle(name_of(host)))
+    cluster.play(Partition(((2, idle),)), Launch(2, "db", "db"), 7)
+
+
+def test_slow_daemons_notice_their_overload_and_fail_nobody_over() -> None:
+    cluster = Cluster(5, **WIREGUARD)
+    cluster.play(*(CpuDelay(host, 0.3) for host in (1, 2, 3)), Launch(1, "db", "db"), 35)
+    assert [cluster.node(host).load.is_overloaded for host in (1, 4)] == [True, False]
+
+
+def _lose_routes(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
+    machine = cluster.world.machines[2]
+    tables = machine.kernel.tables
+    machine.kernel.tables = Tables(tables.self_id, tables.direct)
+
+
+def _lose_routes_in_use(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
+    cluster.play(Traffic(1, 2), 6)
+    _lose_routes(cluster, patch)
+
+
+def _lose_trees(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
+    kernel = cluster.world.machines[2].kernel
+    patch.setattr(kernel, "accepts", lambda *_: False)
+    cluster.monitor.await_agreement()
+
+
+def _ignore_gossip(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
+    for method in ("gossip", "broadcast"):
+        patch.setattr(GossipRouter, method, lambda *_: None)
+    cluster.play(Launch(1, "db", "db"))
+
+
+def _fail_over(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Node, "failed", frozenset({name_of(2)}))
+
+
+def _never_fail_over(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Node, "reachable", frozenset({name_of(2)}))
+    cluster.play(6, Crash(2, power=True))
+
+
+def _ignore_requests(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(cluster.node(1).ipam, "allocate", lambda *_: None)
+    cluster.play(Launch(1, "db", "db"))
+
+
+def _relay_plaintext_without_key(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(SimulatedSleeve, "relays_plaintext", lambda sleeve, host: sleeve.secret_for(host) is None)
+    cluster.play(Crash(3))
+
+
+def _exceed_idle_budget(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(promises, "IDLE_BYTES", 100)
+    patch.setattr("tulle.sim.monitor.MAX_COOLING", 20)
+    cluster.monitor.await_idle_cost()
+
+
+def _exceed_outage_budget(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(promises, "OUTAGE_PACKETS", 0.1)
+
+
+BUGS: dict[Promise, Callable[[Cluster, pytest.MonkeyPatch], None]] = {
+    Promise.REACHABILITY: _lose_routes,
+    Promise.NAMES: _ignore_gossip,
+    Promise.NO_FALSE_FAILOVER: _fail_over,
+    Promise.UNINTERRUPTED_TRAFFIC: _lose_routes_in_use,
+    Promise.FAILOVER: _never_fail_over,
+    Promise.CONTAINERS_START: _ignore_requests,
+    Promise.NO_PLAINTEXT: _relay_plaintext_without_key,
+    Promise.AGREEMENT: _lose_trees,
+    Promise.IDLE_COST: _exceed_idle_budget,
+    Promise.OUTAGE_COST: _exceed_outage_budget,
+}
+IN_TEST_INTENTIONAL_FAULTS = (Promise.UNIQUE_ADDRESSES, Promise.ISOLATED_NAMES)
+
+
+@pytest.mark.parametrize(
+    "promise",
+    [promise for promise in Promise if promise not in IN_TEST_INTENTIONAL_FAULTS],
+    ids=lambda promise: promise.label,
+)
+def test_each_check_notices_a_bug(promise: Promise, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Cluster(3, password=b"password")
+
+    def run_with_bug() -> None:
+        BUGS[promise](cluster, monkeypatch)
+        cluster.play(7)
+
+    with pytest.raises(Violation, match=f"^{promise.label}:"):
+        run_with_bug()
