@@ -111,7 +111,7 @@ def test_data_is_exchanged_after_a_partition() -> None:
 
 
 def test_an_incompatible_message_closes_the_connection_with_a_reason() -> None:
-    cluster, channels = _network({1: [], 2: [1]})
+    cluster, channels = _network({1: [], 2: [1]}, discovery=False)  # so that only host 2 dials
 
     def refuse(*message: object) -> Merged:
         raise Incompatible("other settings")
