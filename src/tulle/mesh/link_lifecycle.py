@@ -142,10 +142,15 @@ class LinkLifecycle:
             dial_target.peer = theirs.name
         check_identity(self._config, theirs)
         check_family(theirs, link.remote[0])
-        self._check_terms(link, said, now)
+        try:
+            self._check_known(link, theirs)  # first: the settings of an unrelated cluster are no problem
+            self._check_terms(link, said, now)
+        except Unacceptable as refusal:
+            if dial_target is not None:
+                dial_target.handshake_error = str(refusal)
+            raise
         link.transports = common_transports(self._config, theirs)
         link.both_trusted = theirs.trusted and self._config.trusts(link.remote[0])
-        self._check_known(link, theirs)
         self._check_expected(link, theirs)
         self._register(link, theirs.name, now)
 
@@ -262,9 +267,6 @@ class LinkLifecycle:
             check_settings(self.required_settings(), said.values)
         except Disagreement as disagreement:
             self._problems.note(ProblemKind.TERMS, f"{_host(link)}: {disagreement}", now.mono)
-            dial_target = self._connector.dial_target(link.remote) if link.outbound else None
-            if dial_target is not None:
-                dial_target.handshake_error = str(disagreement)
             raise
 
     def _check_known(self, link: Link, theirs: PeerHello) -> None:

@@ -10,6 +10,7 @@ import msgspec
 
 from tulle.events import Log
 from tulle.mesh.peername import PeerName
+from tulle.mesh.topology.topology import MAX_PEERS
 
 
 class HostState(StrEnum):
@@ -51,6 +52,8 @@ class HostStates:
         self._label = label
         self._labels: dict[PeerName, str] = {}
         """Kept because the topology forgets the host name of a lost host."""
+        self._logged_as_failed: dict[PeerName, None] = {}
+        """Oldest first. A long outage outlasts all evidence of a host, but its end must be logged."""
         self._evidence = Evidence()
         self.states: dict[PeerName, HostState] = {}
         self.reachable: frozenset[PeerName] = frozenset()
@@ -70,15 +73,24 @@ class HostStates:
                     continue
                 if host in evidence.connected or before is None:
                     self._labels[host] = self._label(host)
-                if before not in (None, HostState.CONNECTING):
-                    transitions.append(
-                        Log("info", f"host {self._labels[host]}: {before} -> {state}: {reason}")
-                    )
+                transitions += self._log(host, before, state, reason)
         self.states = {host: state for host, state in states.items() if host in evidence.known}
         self._labels = {host: self._labels[host] for host in self.states}
         self.reachable = frozenset(host for host, state in self.states.items() if state in _REACHABLE)
         self.failed = frozenset(self.states.keys() - self.reachable)
         return transitions
+
+    def _log(self, host: PeerName, before: HostState | None, state: HostState, reason: str) -> list[Log]:
+        if host in self._logged_as_failed:
+            before = HostState.FAILED
+        if before in (None, HostState.CONNECTING, state) or state is HostState.CONNECTING:
+            return []
+        self._logged_as_failed.pop(host, None)
+        if state is HostState.FAILED:
+            self._logged_as_failed[host] = None
+        if len(self._logged_as_failed) > MAX_PEERS:
+            del self._logged_as_failed[next(iter(self._logged_as_failed))]
+        return [Log("info", f"host {self._labels[host]}: {before} -> {state}: {reason}")]
 
     def _rules(self, evidence: Evidence) -> list[tuple[Set[PeerName], HostState, str]]:
         """The first rule that has a host applies."""

@@ -14,6 +14,10 @@ def test_the_life_of_a_host() -> None:
         ("known probed answered silent", "hung -> failed", True),
         ("known connected", None, True),
         ("known connected routed", "failed -> up", False),
+        ("known probed silent", "up -> failed", True),
+        ("", None, False),
+        ("known connected", None, True),
+        ("known connected routed", "failed -> up", False),
         ("removed", "up -> left", False),
     ):
         logged = hosts.update(Evidence(**{fact: {2} for fact in facts.split()}))

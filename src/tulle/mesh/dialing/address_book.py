@@ -139,7 +139,13 @@ class AddressBook:
         return frozenset(ip for peer in self.hosts() for ip, _ in self.addresses(peer))
 
     def hosts_at(self, addresses: Collection[Address]) -> list[PeerName]:
-        return [peer for peer in self.hosts() if any(at in addresses for at in self.addresses(peer))]
+        """The hosts that a user means by these addresses, which other hosts may have or have had, too.
+
+        Hosts that were last seen there take precedence, and among them lost hosts over their replacements.
+        """
+        hosts = [peer for peer in self.hosts() if any(at in addresses for at in self.addresses(peer))]
+        hosts = [peer for peer in hosts if self.address_of(peer) in addresses] or hosts
+        return [peer for peer in hosts if peer not in self._topology.peers] or hosts
 
     def owners(self, peers: Iterable[PeerName]) -> dict[Address, PeerName]:
         """All addresses of these peers. An address of several belongs to the peer with the best source."""

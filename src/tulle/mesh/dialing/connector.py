@@ -97,7 +97,7 @@ class Connector:
         """The hosts that the topology lacked at the last refresh."""
         self._dial_targets: dict[Address, DialTarget] = {}
         self._left: set[PeerName] = set()
-        """Former neighbours that have left the cluster."""
+        """Former neighbours that have left the cluster, while a target or the topology refers to them."""
         self._last_errors: dict[PeerName, tuple[str, DialFailure]] = {}
         """Why the last inbound connection of each known peer ended, shown as the reason of the dials that
         follow.
@@ -359,6 +359,7 @@ class Connector:
         self._reconcile_targets(wanted, now)
         if self.plan.is_partial:
             self._identify_configured_targets()
+        self._left &= {target.peer for target in self._dial_targets.values()} | self._topology.peers.keys()
         needs_fallbacks = Need.FALLBACK in map(self._need, self._dial_targets.values())
         self._search.update(self.plan.lost, self.plan.reached, needs_fallbacks, now.mono)
         self._tick_at = now.mono

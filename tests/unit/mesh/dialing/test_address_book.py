@@ -184,3 +184,21 @@ def test_a_removed_peer_is_not_remembered() -> None:
     _met(stage)
     stage.mesh.forget_peer(TWO)
     assert _met(stage) == [KnownPeersChanged({})]
+
+
+def test_forgetting_a_lost_host_spares_other_hosts_with_its_address() -> None:
+    replacement, other_site = PeerName(3), PeerName(4)
+    behind_nat = HostAddresses(announced=(THERE,), guessed=(("192.0.2.1", 6783),))
+    stage = Stage(known_peers={TWO: THERE}, address_book={other_site: behind_nat})
+    stage.receive_hello(stage.accept((THERE[0], 40000)), replacement)
+    stage.mesh.forget([THERE[0]], stage.now)
+    (saved,) = [event for event in stage.pass_time(1) if isinstance(event, AddressBookChanged)]
+    assert saved.entries.keys() == {replacement, other_site}
+
+
+def test_hosts_that_have_left_do_not_accumulate() -> None:
+    stage = Stage()
+    for peer in LOST:
+        stage.mesh.peer_left(peer)
+    stage.pass_time(1)
+    assert not stage.mesh._connector._left

@@ -4,10 +4,11 @@ import pytest
 
 from mesh.builders import config
 from mesh.stage import Stage
-from tulle.mesh.links.handshake import features
+from tulle.mesh.links.handshake import SEEKS, features
 from tulle.mesh.links.problems import ProblemKind
 from tulle.mesh.links.required_settings import Disagreement, RequiredSetting, as_features, check_settings
 from tulle.mesh.mesh_events import CloseLink
+from tulle.mesh.peername import PeerName, format_name
 from tulle.mesh.wire_protocol import Features
 
 COLOUR = RequiredSetting("Colour", "red", "its colour is {theirs}, ours is red: paint one of the two")
@@ -40,3 +41,19 @@ def test_terms_are_part_of_the_handshake() -> None:
     stage.mesh.set_required_settings(lambda: ())
     assert stage.accept() is not None
     assert as_features(()) == {}
+
+
+@pytest.mark.parametrize("outbound", [True, False])
+def test_a_search_that_finds_another_cluster_reports_no_disagreement(outbound: bool) -> None:
+    lost, address = PeerName(2), ("10.0.0.2", 6783)
+    stage = Stage(known_peers={lost: address} if outbound else {})
+    stage.mesh.set_required_settings(lambda: (COLOUR,))
+    stage.mesh.connect([], True, stage.now)
+    stage.pass_time(0.2)
+    link = stage.dialled(address) if outbound else stage.accept()
+    assert link is not None
+    hello = features(config(8), 8, 0, "10.0.0.1") | {"Colour": "blue", SEEKS: format_name(lost)}
+    stage.give(link, Features(hello))
+    assert not stage.mesh.links()
+    assert not stage.mesh.expects(address[0])
+    assert not stage.mesh.problems(ProblemKind.TERMS, stage.now.mono)
