@@ -417,7 +417,12 @@ def _missing(report: Report, ipam: IpamReport, share: Share, unique: bool) -> Pr
     if unique and any(
         unreachable.name == share.peer and unreachable.forwarding for unreachable in report.router.unreachable
     ):
-        if any(connection.failure != DialFailure.CLOSED for connection in failed):
+        # Hosts with only a direct path lose their gossip with their last relay, although both daemons run.
+        has_direct_path = any(
+            path.peer == share.peer and path.state == "direct" and path.attrs.name == "sleeve"
+            for path in report.router.direct_paths
+        )
+        if has_direct_path or any(connection.failure != DialFailure.CLOSED for connection in failed):
             return Problem(
                 Code.DAEMON_UNREACHABLE,
                 f"the daemon of {who} cannot be reached{reason}, but its containers can.",

@@ -16,6 +16,7 @@ from tulle.report.schema import (
     ConnectionAttrs,
     ConnectionReport,
     ContainerReport,
+    DirectPathReport,
     DnsEntry,
     DockerReport,
     IpamEntry,
@@ -131,6 +132,16 @@ def test_a_daemon_behind_a_firewall_may_run(failure: str, told: str) -> None:
     down = lost(gone, failure, "it says so")
     router = msgspec.structs.replace(report.router, unreachable=[silent], connections=[down])
     assert told in provoked(
+        Code.DAEMON_UNREACHABLE, find_problems(msgspec.structs.replace(report, router=router))
+    )
+
+
+def test_a_daemon_at_the_end_of_a_direct_path_is_not_reported_as_stopped() -> None:
+    report, peer = recorded("peer-dead"), "02:00:00:00:00:03"
+    silent = UnreachableReport(name=peer, last_reached="2026-12-01T10:00:00Z", forwarding=True)
+    path = DirectPathReport(peer=peer, nick_name="h3", state="direct", attrs=ConnectionAttrs(name="sleeve"))
+    router = msgspec.structs.replace(report.router, unreachable=[silent], direct_paths=[path])
+    assert "(h3) cannot be reached, but its containers can" in provoked(
         Code.DAEMON_UNREACHABLE, find_problems(msgspec.structs.replace(report, router=router))
     )
 
