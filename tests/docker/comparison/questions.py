@@ -60,6 +60,25 @@ def plain_network(site: Site) -> Iterator[Question]:
     yield "The host has the subnet's first address", ask(_succeeds(f"ping -c1 -W2 {first}"))
     yield "Search domain", ask("grep -c '^search.* corp.example' /etc/resolv.conf")
     yield "External name", ask(_pings(EXTERNAL_NAME))
+    forwarder = site.name("forwarder")
+    lookups = f"for n in 1 2; do nslookup -type=a {peer}. {site.outside}; done >/tmp/log 2>&1; sleep 999"
+    site.here(
+        "run",
+        "--detach",
+        "--name",
+        forwarder,
+        "--network",
+        network,
+        "--dns",
+        "192.0.2.53",
+        IMAGE,
+        "sh",
+        "-c",
+        lookups,
+    )
+    ask_forwarder = _asker(site, forwarder)
+    yield "The first queries to another server", ask_forwarder("grep -c NXDOMAIN /tmp/log | grep 2")
+    yield "Names resolve beside another server", ask_forwarder(_pings(peer))
     yield "Own container name", ask(_pings(client))
     yield "Peer by name", ask(f"timeout 5 wget -qO- {peer}")
     yield "Peer by alias", ask(_pings(f"{peer}-alias"))

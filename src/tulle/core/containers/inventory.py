@@ -62,7 +62,7 @@ class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     network namespace it uses. ``volumes``: the names of the volumes, and the host paths of the bind mounts,
     that it may write to. ``has_service_name``: it has the name of its Compose service as an alias.
     ``disables_ipv6``: by a sysctl of its user. ``links``: the aliases that only it has for other containers,
-    each with that container's name.
+    each with that container's name. ``has_chosen_dns``: it has Docker's ``--dns``.
     """
 
     id: str
@@ -80,6 +80,7 @@ class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     volumes: tuple[str, ...] = ()
     has_service_name: bool = False
     disables_ipv6: bool = False
+    has_chosen_dns: bool = False
     links: tuple[tuple[str, str], ...] = ()
 
     @property

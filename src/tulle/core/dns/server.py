@@ -107,14 +107,16 @@ async def redirect_dns(
     redirects: Redirects | None,
     cleanup: AsyncExitStack,
 ) -> None:
-    """Redirect the DNS queries of containers to this daemon, whichever server they are sent to."""
+    """Redirect the queries that containers send to their resolvers to this daemon."""
     address = own_resolver(options)
     if address is None or redirects is None or server is None or node.names is None:
         return
     rng = Random(secrets.randbits(64))
     answers = views.answering(NetworkAnswers(node.names, options.dns_ttl, rng, first=True))
     for resolver in (address, RESOLVER_6) if has_ipv6(options.mtu) else (address,):
-        queries = RedirectedQueries(resolver, answers, server.upstream, redirects.locate, options.plugin_v2)
+        queries = RedirectedQueries(
+            resolver, answers, server.upstream, redirects, options.plugin_v2, views.has_chosen_dns
+        )
         await queries.start()
         cleanup.push_async_callback(queries.stop)
     kernel.veths.prepare_with(redirects.prepare)

@@ -33,6 +33,9 @@ class Described(Protocol):
     def ready(self) -> bool: ...
 
     @property
+    def has_chosen_dns(self) -> bool: ...
+
+    @property
     def links(self) -> tuple[tuple[str, str], ...]: ...
 
 
@@ -107,6 +110,11 @@ class DnsViews:
             return None
         view = self._view(self._endpoints.beside(own[0].container) or own)
         return VisibleNames(names.directory, wire_form(names.domain), view, networks.subnets)
+
+    def has_chosen_dns(self, endpoint: Endpoint) -> bool:
+        """Whether a Docker container has ``--dns``."""
+        container = self._describe(endpoint)
+        return container is not None and container.has_chosen_dns
 
     def balanced(self) -> set[bytes]:
         """See ``NetworkAnswers.balanced``."""

@@ -41,6 +41,7 @@ _OUTSIDE = {4: "192.0.2.1", 6: "2001:db8::1"}
 _GET = 1 << 8 | 1
 _GENERIC = struct.Struct("!BBH")
 _FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
+_PROTOCOLS = {socket.SOCK_STREAM: socket.IPPROTO_TCP, socket.SOCK_DGRAM: socket.IPPROTO_UDP}
 _ORIGINAL, _REPLY = 1, 2
 _ADDRESSES, _PROTOCOL = 1, 2
 _SOURCE, _DESTINATION = {4: 1, 6: 3}, {4: 2, 6: 4}
@@ -100,8 +101,7 @@ class OriginalServers:
         inside = await self._enter((container, kind))
         made = inside.spare.pop()
         try:
-            protocol = socket.IPPROTO_TCP if kind is socket.SOCK_STREAM else socket.IPPROTO_UDP
-            server = _original(inside.kernel, self._resolver, client, protocol)
+            server = _original(inside.kernel, self._resolver, client, _PROTOCOLS[kind])
             if server[0] == str(self._resolver):
                 made.close()
                 return None
@@ -116,6 +116,17 @@ class OriginalServers:
                 raise ConnectionRefusedError(errno.ECONNREFUSED, error.strerror) from error
             raise
         return made
+
+    async def address(
+        self, container: Container, client: Address, kind: socket.SocketKind
+    ) -> IPv4Address | IPv6Address | None:
+        """The server to which ``client`` had sent its query; None if that is ours, or cannot be found."""
+        try:
+            inside = await self._enter((container, kind))
+            server = ip_address(_original(inside.kernel, self._resolver, client, _PROTOCOLS[kind])[0])
+        except (OSError, UserError):  # the container has exited, or does not track the flow
+            return None
+        return None if server == self._resolver else server
 
     async def is_only_network(self, endpoint: Endpoint, locate: Locate) -> bool:
         """Whether a container is on no other networks, and could send a query to our server by itself.

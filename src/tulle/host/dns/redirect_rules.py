@@ -1,8 +1,8 @@
 """The nftables rules that redirect the DNS queries of a container to the host's DNS server.
 
 Docker configures a resolver of its own in containers (127.0.0.11); others have any server in their
-resolv.conf. Queries to all of them are redirected to the host's end of the container's interface. The host
-answers them, or forwards them to the original server from inside the container (``redirected_queries``).
+resolv.conf. Queries to these (``redirect_scope``) are redirected to the host. The host answers them,
+or forwards them to the original server from inside the container (``redirected_queries``).
 
 The redirection is a lease, which the daemon renews with a packet to each container (``lease``). A grace
 period follows when the daemon stops, or when the host's kernel refuses a query because the daemon has died.
@@ -10,14 +10,16 @@ Queries get no reply then, so clients repeat them until the next daemon answers:
 deny the names of other hosts. After the grace period, queries go to the original server.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address
 
 from tulle.host.containers.bridge import RESOLVER_6
-from tulle.host.firewall import nft
+from tulle.host.firewall import nfnetlink, nft
+from tulle.host.firewall.encoder import text
 from tulle.host.firewall.expressions import (
+    ACCEPT,
     DROP,
     LOOPBACK,
     MASQUERADE,
@@ -53,9 +55,11 @@ _LOOPBACK_IFINDEX = 1
 _DNS = 53
 _ELEMENT = "ip"
 """The only element of a timer. Its value has no meaning."""
+_SCOPE = "scope"
 _CHAINS = (
     Chain("lease", "prerouting", "filter", -301),  # before connection tracking
     Chain("refused"),
+    Chain(_SCOPE),
     Chain("redirect", "output", "nat", -101),  # Docker's own redirection has -100
     Chain("source", "postrouting", "nat", 99),
 )
@@ -136,6 +140,19 @@ def rules(resolver: IPv4Address, link_local: IPv6Address | None = None) -> list[
     return [*common, last._replace(body=last.body.replace(_OWN_ADDRESS.packed, link_local.packed))]
 
 
+def scope(servers: Collection[IPv4Address | IPv6Address] | None) -> list[Message]:
+    """The change that exempts queries to all other servers from the redirection; None exempts none."""
+    found: list[Rule] = [
+        (_SCOPE, "", [match(field("ip6" if ":" in server else "ip", "daddr"), server), RETURN])
+        for server in sorted(map(str, servers or ()))
+    ]
+    if servers is not None:
+        found.append((_SCOPE, "", [ACCEPT]))
+    chain = text(nfnetlink.TABLE, TABLE) + text(nfnetlink.RULE_CHAIN, _SCOPE)
+    flush = Message(nfnetlink.DELRULE, nfnetlink.FAMILIES["inet"], chain, 0)
+    return [flush, *nft.encode(nft.contents(TABLE, (), found))]
+
+
 @lru_cache(maxsize=4)
 def _encoded(resolver: IPv4Address, ipv6: bool) -> Sequence[Message]:
     """The same for all containers: with ``ipv6``, the last rule has ``_OWN_ADDRESS``."""
@@ -177,6 +194,7 @@ def _redirection(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
     """Resolvers that query authoritative servers ask for no recursion, and are not redirected."""
     recursion_desired = match(transport(80, 8), 1)
     yield "redirect", "", [match(meta("mark"), MARK), RETURN]
+    yield "redirect", "", [{"jump": {"target": _SCOPE}}]
     for protocol in protocols:
         yield "redirect", "", [protocol.is_("daddr"), RETURN]
         to_server = {"family": protocol.name, "addr": str(protocol.server), "port": REDIRECTED_DNS}

@@ -10,6 +10,7 @@ import logging
 import os
 import socket
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from pathlib import Path
@@ -18,6 +19,7 @@ import msgspec
 
 from tulle.host.containers.bridge import RESOLVER_6
 from tulle.host.dns import redirect_rules
+from tulle.host.dns.container_resolvers import Servers
 from tulle.host.dns.redirect_rules import MARK, TABLE
 from tulle.host.dns.resolv_conf import read
 from tulle.host.firewall import nft
@@ -64,8 +66,8 @@ class Interface(msgspec.Struct, frozen=True):
     resolv_conf: Path | None = None
 
 
-def install(resolver: IPv4Address, interface: Interface | None) -> bool:
-    """Redirect DNS queries to ``resolver``; False after ``refuse``.
+def install(resolver: IPv4Address, interface: Interface | None, servers: Servers | None = None) -> bool:
+    """Redirect DNS queries for ``servers`` (None: for any) to ``resolver``; False after ``refuse``.
 
     Queries without a route leave by ``interface``. It is None for Docker's networks: there, all queries are
     for a resolver inside the container.
@@ -80,6 +82,8 @@ def install(resolver: IPv4Address, interface: Interface | None) -> bool:
         except OSError as error:  # for example while the interface is down
             log.info("DNS queries of a container over IPv6 are not redirected: %s", error.strerror)
     rules = redirect_rules.rules(resolver, link_local)
+    if servers is not None:
+        rules += redirect_rules.scope(servers)
     if TABLE in tables:  # replacing it takes longer
         nft.send([*_REPLACE, *rules])
     else:
@@ -90,6 +94,12 @@ def install(resolver: IPv4Address, interface: Interface | None) -> bool:
     if interface is not None:
         _add_last_routes(interface.name, [socket.AF_INET, *([socket.AF_INET6] if link_local else [])])
     return True
+
+
+def set_servers(servers: Servers | None) -> None:
+    """Change the ``servers`` of ``install``, if the container has the rules."""
+    with suppress(FileNotFoundError):
+        nft.send(redirect_rules.scope(servers))
 
 
 def fingerprint(resolver: IPv4Address) -> str:

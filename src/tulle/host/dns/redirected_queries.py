@@ -7,7 +7,7 @@ or one in the container's resolv.conf.
 import asyncio
 import logging
 import socket
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Container, Sequence
 from contextlib import aclosing, closing
 from functools import partial
 from ipaddress import IPv4Address, IPv6Address
@@ -18,8 +18,9 @@ import dns.rcode
 
 from tulle.errors import UserError
 from tulle.host.dns import service_names
+from tulle.host.dns.container_resolvers import DOCKER_RESOLVER
 from tulle.host.dns.original_destination import OriginalServers
-from tulle.host.dns.redirects import Locate
+from tulle.host.dns.redirects import Locate, Redirects
 from tulle.host.dns.search_domains import SearchDomains
 from tulle.host.dns.server import ASK_AGAIN, bind, serve, when_known
 from tulle.host.dns.tcp import TcpPort, framed, receive
@@ -28,6 +29,7 @@ from tulle.host.dns.upstream import Upstream
 from tulle.host.firewall.ruleset import REDIRECTED_DNS
 from tulle.names.question import A, Refused, answer_to, bare_error, is_single_label, question_type
 from tulle.names.resolver import AnswersBeforeOthers, Searched, Verdict
+from tulle.networks.endpoints import Endpoint
 
 log = logging.getLogger(__name__)
 
@@ -48,8 +50,8 @@ class RedirectedQueries:
     """Serves ``answers`` at ``resolver``, an address of the bridge, on a port of its own.
 
     ``upstream`` are the host's servers, for containers that ask ours, or whose own server does not exist: see
-    ``_replace_server``. ``locate`` finds the container behind a source address. ``swarm``: names of services
-    are answered with their replicas.
+    ``_replace_server``. ``swarm``: names of services are answered with their replicas. ``has_chosen_dns``:
+    whether a user has given Docker's resolver the servers for a container (``--dns``).
     """
 
     def __init__(
@@ -57,9 +59,12 @@ class RedirectedQueries:
         resolver: IPv4Address | IPv6Address,
         answers: AnswersBeforeOthers,
         upstream: Upstream,
-        locate: Locate,
+        redirects: Redirects,
         swarm: bool = False,
+        has_chosen_dns: Callable[[Endpoint], bool] = lambda endpoint: False,
     ) -> None:
+        locate, self._scope = redirects.locate, redirects.scope
+        self._has_chosen_dns = has_chosen_dns
         self._swarm = swarm
         self._search = SearchDomains(locate)
         self._resolver = resolver
@@ -73,7 +78,8 @@ class RedirectedQueries:
     async def start(self) -> None:
         """Open the port. Raises UserError if that fails."""
         bound = bind(str(self._resolver), REDIRECTED_DNS)
-        self._udp, self._tcp = await serve(bound, self._answers, self._forward, self._forward_over_tcp)
+        verified = _VerifiedAnswers(self._answers, self._scope.unverified)
+        self._udp, self._tcp = await serve(bound, verified, self._forward, self._forward_over_tcp)
 
     async def stop(self) -> None:
         """Finish pending queries and close the port; the kernel refuses queries from then on."""
@@ -91,6 +97,9 @@ class RedirectedQueries:
         )
 
     async def _forward_over_udp(self, query: bytes, send: Send, client: Address) -> None:
+        if await self._is_foreign(client, socket.SOCK_DGRAM):
+            await self._relay_over_udp(query, send, client)
+            return
         reply = await when_known(self._answers.answer_udp, query, client)
         if not isinstance(reply, bytes):
             try:
@@ -99,6 +108,28 @@ class RedirectedQueries:
                 return
         if self._udp is not None:
             send(reply)
+
+    async def _is_foreign(self, client: Address, kind: socket.SocketKind) -> bool:
+        """Whether a query was redirected only because its container's resolvers were not known yet."""
+        source = address_of(client)
+        member = self._locate(source)
+        if member is None or source.packed not in self._scope.unverified:
+            return False
+        server = None
+        if await self._scope.learn(member) is not None:
+            server = await self._servers.address(member.container, client, kind)
+        return self._scope.is_foreign(member, source.packed, server)
+
+    async def _relay_over_udp(self, query: bytes, send: Send, client: Address) -> None:
+        """Pass on the reply of the original server, or nothing."""
+        try:
+            if (server := await self._connect(client, socket.SOCK_DGRAM)) is not None:
+                with closing(server):
+                    reply = await _exchange(server, query)
+                if self._udp is not None:
+                    send(reply)
+        except (OSError, UserError) as problem:
+            log.debug("a query of %s got no reply: %r", client[0], problem)
 
     async def _ask_others_first(self, query: bytes, client: Address) -> bytes:
         """The reply of another server, or ours if that is better. Raises TimeoutError."""
@@ -138,7 +169,7 @@ class RedirectedQueries:
 
     async def _ask_server(self, query: bytes, client: Address) -> bytes:
         """The reply of the original server, or of the host's instead of it. Raises TimeoutError."""
-        if await self._is_closed(query, client):
+        if await self._is_closed(query, client, socket.SOCK_DGRAM):
             return bare_error(query, dns.rcode.SERVFAIL)
         try:
             server = await self._connect(client, socket.SOCK_DGRAM)
@@ -156,6 +187,10 @@ class RedirectedQueries:
 
     async def _forward_over_tcp(self, query: bytes, client: Address) -> AsyncIterator[bytes]:
         """The messages of the answer: one, or many for a zone transfer."""
+        if await self._is_foreign(client, socket.SOCK_STREAM):
+            async for message in self._ask_others_over_tcp(query, client, is_foreign=True):
+                yield message
+            return
         known = await when_known(self._answers.answer_tcp, query, client)
         if isinstance(known, bytes):
             yield known
@@ -181,9 +216,11 @@ class RedirectedQueries:
         async with aclosing(self._ask_others_over_tcp(query, client)) as replies:
             return await anext(replies)
 
-    async def _ask_others_over_tcp(self, query: bytes, client: Address) -> AsyncGenerator[bytes]:
-        """Like ``_ask_others``. Raises OSError and EOFError."""
-        if await self._is_closed(query, client):
+    async def _ask_others_over_tcp(
+        self, query: bytes, client: Address, is_foreign: bool = False
+    ) -> AsyncGenerator[bytes]:
+        """Like ``_ask_others``. ``is_foreign``: see ``_is_foreign``. Raises OSError and EOFError."""
+        if await self._is_closed(query, client, socket.SOCK_STREAM):
             yield bare_error(query, dns.rcode.SERVFAIL)
             return
         try:
@@ -191,6 +228,8 @@ class RedirectedQueries:
         except UserError as problem:
             raise ConnectionError(str(problem)) from problem
         except ConnectionRefusedError:
+            if is_foreign:
+                raise
             yield await self._replace_server(query, client, tcp=True)
             return
         if server is None:
@@ -200,7 +239,7 @@ class RedirectedQueries:
         try:
             writer.write(framed(query))
             reply = answer_to(query, await receive(reader))
-            if self._swarm and (tasks := service_names.tasks_query(query, reply)):
+            if self._swarm and not is_foreign and (tasks := service_names.tasks_query(query, reply)):
                 writer.write(framed(tasks))
                 reply = service_names.with_replicas(query, await receive(reader)) or reply
             yield reply
@@ -209,16 +248,22 @@ class RedirectedQueries:
         finally:
             writer.close()
 
-    async def _is_closed(self, query: bytes, client: Address) -> bool:
+    async def _is_closed(self, query: bytes, client: Address, kind: socket.SocketKind) -> bool:
         """Whether no server may get this query, as the container is only on internal networks.
 
         Docker's resolver runs on the host, and some versions ask the host's servers for such containers. It
-        gets only names without dots, which can be the names of neighbouring containers.
+        gets only names without dots, which can be the names of neighbouring containers. All other servers,
+        also those of ``--dns``, are asked from inside the container, so its routes apply.
         """
         if not self._answers.stays_inside(address_of(client).packed) or is_single_label(query):
             return False
         member = self._locate(address_of(client))
-        return member is None or await self._servers.is_only_here(member, self._locate)
+        if member is None:
+            return True
+        server = await self._servers.address(member.container, client, kind)
+        if server not in (None, DOCKER_RESOLVER) or self._has_chosen_dns(member):
+            return False
+        return await self._servers.is_only_here(member, self._locate)
 
     def _or_ours(self, reply: bytes, ours: bytes | None) -> bytes:
         """The reply of another server, or ``ours`` for a name such as ``web.1`` if we know more.
@@ -268,6 +313,27 @@ class RedirectedQueries:
         if member is None:
             raise ConnectionAbortedError("the container is not connected yet, or no longer")
         return await self._servers.connect(member.container, client, kind)
+
+
+class _VerifiedAnswers:
+    """Answers no ``unverified`` client immediately: its query may be for another server."""
+
+    def __init__(self, answers: AnswersBeforeOthers, unverified: Container[bytes]) -> None:
+        self._answers, self._unverified = answers, unverified
+
+    def answer_udp(self, query: bytes, client: bytes) -> bytes | Verdict:
+        reply = self._answers.answer_udp(query, client)
+        return Verdict.WAIT if client in self._unverified and reply is not Verdict.DROP else reply
+
+    def answer_tcp(self, query: bytes, client: bytes) -> bytes | Verdict:
+        reply = self._answers.answer_tcp(query, client)
+        return Verdict.WAIT if client in self._unverified and reply is not Verdict.DROP else reply
+
+    def answer_searched(self, query: bytes, client: bytes, tcp: bool) -> Sequence[Searched]:
+        return self._answers.answer_searched(query, client, tcp)
+
+    def stays_inside(self, client: bytes) -> bool:
+        return self._answers.stays_inside(client)
 
 
 class _AnswersOverIpv6:

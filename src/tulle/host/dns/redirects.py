@@ -19,9 +19,11 @@ from tulle.host.containers.applied_settings import DNS, AppliedSettings
 from tulle.host.containers.bridge import mac_of_bridge
 from tulle.host.containers.existing_veths import list_endpoints
 from tulle.host.dns import redirect_setup
+from tulle.host.dns.container_resolvers import Servers
 from tulle.host.dns.lease import Lease
 from tulle.host.dns.missing_rules import MissingRules
-from tulle.host.dns.redirect_rules import LEASE
+from tulle.host.dns.redirect_rules import LEASE, TABLE
+from tulle.host.dns.redirect_scope import RedirectScope
 from tulle.host.dns.redirect_setup import Interface
 from tulle.host.firewall import nft
 from tulle.host.keyed_lock import KeyedLock
@@ -71,6 +73,7 @@ class Redirects:
         """The veths of containers whose users want no redirection."""
         self._installing = KeyedLock()
         """By namespace: all endpoints of a container share one table."""
+        self.scope = RedirectScope(self._set_servers)
         self._tasks = Tasks()
         self._lease: Lease | None = None
         self._missing_rules: MissingRules | None = None
@@ -88,6 +91,10 @@ class Redirects:
         lease.renew()
         renewal = Check("the redirection of DNS in containers", partial(self._renew, lease), RENEWAL_INTERVAL)
         self._tasks.spawn(renewal.run(immediately=False))
+        files = Check(
+            "the DNS servers of containers", partial(self.scope.refresh, self._refused), RENEWAL_INTERVAL
+        )
+        self._tasks.spawn(files.run(immediately=False))
         # Listed now: the rules must go even if the container is detached before they were looked at.
         found = [endpoint for endpoint in await list_endpoints(self._bridge) if endpoint.container.reference]
         for endpoint in found:
@@ -110,6 +117,7 @@ class Redirects:
 
     async def _install_all(self) -> None:
         """One container at a time: more threads are hardly faster, and hold up the event loop."""
+        await self.scope.refresh()
         for veth in list(self._members):
             if (endpoint := self._members.get(veth)) is not None:
                 await self._add(endpoint)
@@ -135,7 +143,7 @@ class Redirects:
         self._ready[endpoint.veth] = endpoint.container.reference
         try:
             if wanted:
-                self._redirect(self._interface(endpoint))
+                self._redirect(endpoint)
             else:
                 redirect_setup.refuse()
         except OSError as error:
@@ -159,11 +167,10 @@ class Redirects:
         self._forget(endpoint.veth)
         self._members[endpoint.veth] = endpoint
         self._by_address.update(dict.fromkeys(_sources(endpoint), endpoint))
+        self.scope.put(endpoint, _sources(endpoint))
 
     async def _add(self, endpoint: Endpoint) -> None:
-        await self._install(
-            endpoint.veth, endpoint.container, partial(self._redirect, self._interface(endpoint))
-        )
+        await self._install(endpoint.veth, endpoint.container, partial(self._redirect, endpoint))
 
     async def _install(self, veth: str, container: Container, install: Callable[[], object]) -> None:
         """Install the rules, and remove them again if the container was detached meanwhile."""
@@ -182,16 +189,30 @@ class Redirects:
         shown = self.name_of(str(address))
 
         def install() -> None:
-            if self._redirect(self._interface(endpoint)):
+            if self._redirect(endpoint):
                 log.warning("restored the DNS rules in %s, which had been removed", shown)
             else:
                 self._refused.add(veth)
 
         self._tasks.spawn(self._install(veth, container, install))
 
-    def _redirect(self, interface: Interface | None) -> bool:
+    def _redirect(self, endpoint: Endpoint) -> bool:
         """Install the rules in the calling thread's container."""
-        return redirect_setup.install(self._resolver, interface)
+        return redirect_setup.install(self._resolver, self._interface(endpoint), self._servers_here(endpoint))
+
+    def _servers_here(self, endpoint: Endpoint) -> Servers | None:
+        """The known resolvers of the calling thread's container, which all its interfaces share."""
+        servers = self.scope.servers_of(endpoint.veth)
+        if servers is not None or TABLE not in nft.table_names():
+            return servers
+        with Rtnl() as rtnl:
+            addresses = [netlink.address_of(found).ip for found in rtnl.dump(netlink.list_addresses(0))]
+        siblings = filter(None, map(self._by_address.get, addresses))
+        return next(filter(None, (self.scope.servers_of(sibling.veth) for sibling in siblings)), None)
+
+    async def _set_servers(self, container: Container, servers: Servers | None) -> None:
+        async with self._installing.of(container.namespace):
+            await _inside(container, partial(redirect_setup.set_servers, servers))
 
     def _interface(self, endpoint: Endpoint) -> Interface | None:
         """None where an engine chooses the name."""
@@ -216,6 +237,7 @@ class Redirects:
         self._refused.discard(veth)
         self._probed.discard(veth)
         if endpoint is not None:
+            self.scope.remove(veth, set(_sources(endpoint)).difference(self._by_address))
             self._tasks.spawn(_inside(endpoint.container, self._use_other_interface))
 
     def _use_other_interface(self) -> None:
@@ -228,7 +250,7 @@ class Redirects:
                 member = self._by_address.get(netlink.address_of(found).ip)
                 if member is not None:
                     self._route_to_resolver(rtnl, found["index"])
-                    self._redirect(self._interface(member))
+                    self._redirect(member)
                     return
         redirect_setup.remove()
         redirect_setup.allow()

@@ -111,6 +111,7 @@ class HostConfig(msgspec.Struct, frozen=True, rename="pascal"):
     network_mode: str = ""
     restart_policy: RestartPolicy = RestartPolicy()
     sysctls: dict[str, str] | None = None
+    dns: list[str] | None = None
 
     @property
     def disables_ipv6(self) -> bool:

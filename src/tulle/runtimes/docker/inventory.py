@@ -184,6 +184,7 @@ def describe(found: Inspected, labels: Labels) -> ContainerInfo:
         hostname="" if is_short_id(config.hostname) else config.hostname,
         domainname=config.domainname,
         disables_ipv6=found.host_config.disables_ipv6,
+        has_chosen_dns=bool(found.host_config.dns),
         network_of=_network_of(found.host_config.network_mode),
         volumes=tuple(sorted(mount.name or mount.source for mount in mounts if mount.writable)),
         has_service_name=any(labels.service in interface.aliases for interface in interfaces),
