@@ -4,8 +4,10 @@ The parts of a label are the keys in that configuration, and Traefik converts te
 itself. Only lists, and the servers of each service, have to be made here.
 """
 
+import json
 import re
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -49,16 +51,17 @@ class Labelled(msgspec.Struct, frozen=True):
 def configuration(
     containers: Iterable[Labelled], serving: Callable[[Collection[str]], Container[str]] = set
 ) -> Options:
-    """The configuration for these containers. If they differ about a router, service or middleware with one
-    name, the first container in the alphabet decides.
+    """The configuration for these containers. Different sites that use one name for a router, service or
+    middleware are kept apart: see ``_Names``. Within a site, the first container in the alphabet decides.
 
     ``serving`` chooses, among the addresses of one service, those that get new connections.
     A container with a wrong label is left out completely: without that label, a site might be open to all.
     """
     config: Options = {}
+    names = _Names()
     servers: dict[tuple[str, str, str], dict[str, Options]] = {}
     for container in sorted(containers, key=lambda replica: (replica.name, replica.address)):
-        for protocol, kind, name, options in _parts(container):
+        for protocol, kind, name, options in _parts(container, names):
             config.setdefault(protocol, {}).setdefault(kind, {}).setdefault(name, options)
             if "loadbalancer" in options:
                 server = _server(protocol, container.address, options["loadbalancer"].pop("server", {}))
@@ -70,29 +73,78 @@ def configuration(
             server for address, server in by_address.items() if address in chosen
         )
     for kinds in config.values():
-        _resolve_references(kinds)
+        _change_references(kinds, partial(_own_name, kinds))
     return config
 
 
-def _resolve_references(kinds: Options) -> None:
-    """Labels say ``auth@docker`` for what Traefik now gets as ``auth@http``.
+class _Names:
+    """The names of routers, services and middlewares. Projects copy their labels, so names often clash.
 
-    Names that no label here defines stay, because Traefik may have its Docker provider as well.
+    Replicas share a name, and so do containers that mean the same by it, as in a blue-green deployment.
+    Others get their own name appended.
     """
+
+    def __init__(self) -> None:
+        self._meanings: dict[tuple[str, str, str], dict[str, set[str]]] = {}
+        """By protocol, kind and name in labels: what each resulting name stands for."""
+        self._chosen: dict[tuple[tuple[str, str, str], str], str] = {}
+
+    def keep_apart(self, protocol: str, owner: str, kinds: Options) -> None:
+        """Rename the clashing objects of the container ``owner``, and its references to them."""
+        _change_references(kinds, partial(_own_name, kinds))
+        chosen = {
+            (kind, name): self._choose((protocol, kind, name), owner, _meaning(kinds, kind, name))
+            for kind in kinds
+            for name in kinds[kind]
+        }
+        renamed = {key: name for key, name in chosen.items() if name != key[1]}
+        _change_references(kinds, lambda kind, name: renamed.get((kind, name.removesuffix("@http")), name))
+        for kind, objects in kinds.items():
+            kinds[kind] = {chosen[kind, name]: options for name, options in objects.items()}
+
+    def _choose(self, key: tuple[str, str, str], owner: str, meaning: set[str]) -> str:
+        if (key, owner) not in self._chosen:
+            variants = self._meanings.setdefault(key, {})
+            same = (name for name, known in variants.items() if known <= meaning or meaning <= known)
+            name = self._chosen[key, owner] = next(same, f"{key[2]}--{owner}" if variants else key[2])
+            variants.setdefault(name, set()).update(meaning)
+        return self._chosen[key, owner]
+
+
+def _meaning(kinds: Options, kind: str, name: str) -> set[str]:
+    """A router stands for its requests, a service for its routers, and a middleware for its options."""
+    if kind == "routers":
+        router = kinds[kind][name]
+        return {repr((router.get("rule"), sorted(router.get("entrypoints", ()))))}
+    if kind == "services":
+        routers = (
+            router for router, options in kinds.get("routers", {}).items() if options.get("service") == name
+        )
+        return {meaning for router in routers for meaning in _meaning(kinds, "routers", router)}
+    if kind == "middlewares":
+        return {json.dumps(kinds[kind][name], sort_keys=True)}
+    return set()
+
+
+def _change_references(kinds: Options, change: Callable[[str, str], str]) -> None:
+    """``change`` gets the kind and the name of each object that an option refers to."""
     for kind, references in _REFERENCES.items():
         for options in kinds.get(kind, {}).values():
             for (*sections, option), target in references.items():
                 section = options.get(sections[0], {}) if sections else options
-                defined = kinds.get(target, {})
                 if isinstance(names := section.get(option), list):
-                    section[option] = [_own_name(name, defined) for name in names]
+                    section[option] = [change(target, name) for name in names]
                 elif names is not None:
-                    section[option] = _own_name(names, defined)
+                    section[option] = change(target, names)
 
 
-def _own_name(name: str, defined: Container[str]) -> str:
+def _own_name(kinds: Options, kind: str, name: str) -> str:
+    """Labels say ``auth@docker`` for what Traefik now gets as ``auth@http``.
+
+    Names that no label here defines stay, because Traefik may have its Docker provider as well.
+    """
     plain, _, provider = name.rpartition("@")
-    return plain if provider in ("docker", "swarm") and plain in defined else name
+    return plain if provider in ("docker", "swarm") and plain in kinds.get(kind, ()) else name
 
 
 def parse_labels(labels: Mapping[str, str]) -> Options:
@@ -143,7 +195,7 @@ def _nested(options: Mapping[Path, object]) -> Any:
     return {key: _nested(inner) for key, inner in below.items()} or options.get((), {})
 
 
-def _parts(container: Labelled) -> Iterator[tuple[str, str, str, Options]]:
+def _parts(container: Labelled, names: _Names) -> Iterator[tuple[str, str, str, Options]]:
     """Each router, service and middleware, with what Traefik adds for Docker's containers."""
     try:
         protocols = parse_labels(container.labels)
@@ -154,6 +206,7 @@ def _parts(container: Labelled) -> Iterator[tuple[str, str, str, Options]]:
         for router in kinds.get("routers", {}).values():
             if not router.get("service") and len(kinds.get("services", ())) <= 1:
                 (router["service"],) = kinds.setdefault("services", {own: {"loadbalancer": {}}})
+        names.keep_apart(protocol, own, kinds)
         yield from ((protocol, kind, *part) for kind in kinds for part in kinds[kind].items())
 
 

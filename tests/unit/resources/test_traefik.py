@@ -50,9 +50,39 @@ def test_lists_and_options_in_any_case() -> None:
     }
 
 
-def test_the_first_container_decides_about_a_name() -> None:
-    both = [container(name=name, http_routers_shop_rule=name) for name in ("b", "a")]
-    assert configuration(both)["http"]["routers"] == {"shop": {"rule": "a", "service": "a"}}
+def copied(number: int, name: str, rule: str, router: str = "web", user: str = "a:b") -> Labelled:
+    labels = {
+        f"http.routers.{router}.rule": rule,
+        f"http.routers.{router}.middlewares": "auth@docker",
+        "http.middlewares.auth.basicauth.users": user,
+        "http.services.web.loadbalancer.server.port": "80",
+    }
+    return container(f"10.32.0.{number}", name, **labels)
+
+
+def sites(*containers: Labelled) -> dict[str, tuple[list[str], list[str]]]:
+    """For each rule, the last digits of its servers' addresses, and its users."""
+    http = configuration(containers)["http"]
+    return {
+        router["rule"]: (
+            [server["url"][-4] for server in http["services"][router["service"]]["loadbalancer"]["servers"]],
+            http["middlewares"][router["middlewares"][0]]["basicauth"]["users"],
+        )
+        for router in http["routers"].values()
+    }
+
+
+@pytest.mark.parametrize("router", ["web", "shop"])
+def test_sites_with_copied_labels_stay_apart(router: str) -> None:
+    shops = [copied(number, f"shop-{number}", "shop", router, "c:d") for number in (2, 3)]
+    assert sites(copied(1, "blog", "blog"), *shops) == {
+        "blog": (["1"], ["a:b"]),
+        "shop": (["2", "3"], ["c:d"]),
+    }
+
+
+def test_the_first_replica_decides_during_a_rolling_update() -> None:
+    assert sites(copied(2, "app", "new"), copied(1, "app", "old")) == {"old": (["1", "2"], ["a:b"])}
 
 
 def test_a_container_that_is_turned_off() -> None:
