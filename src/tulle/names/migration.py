@@ -1,5 +1,7 @@
 """Renames stored records when the DNS domain has changed."""
 
+from collections.abc import Iterable
+
 from tulle.events import Save
 from tulle.names import stored_names
 from tulle.names.entry import Key
@@ -11,7 +13,7 @@ class Migration:
     def __init__(self, domain: str) -> None:
         self._domain = domain
         self._stored_domain: str | None = None
-        self._former_names: list[Key] = []
+        self._former_names: list[tuple[Key, str | None]] = []
 
     def __bool__(self) -> bool:
         return bool(self._former_names)
@@ -20,15 +22,17 @@ class Migration:
         """Read the record of the domain that the stored names are under."""
         self._stored_domain = stored_names.restore_domain(value)
 
-    def check(self, key: Key) -> None:
-        """Check a stored name."""
-        if not key.hostname.lower().endswith(f".{self._domain}"):
-            self._former_names.append(key)
+    def check(self, keys: Iterable[Key]) -> None:
+        """Check the stored names, after ``read_domain``. One domain can be a parent of the other."""
+        for key in keys:
+            new_name = self._new_name(key.hostname) if self._stored_domain != self._domain else None
+            if new_name is not None or not key.hostname.lower().endswith(f".{self._domain}"):
+                self._former_names.append((key, new_name))
 
     def take(self) -> list[tuple[Key, str | None]]:
         """Each name under another domain with its new name; None if that is unknown."""
         former, self._former_names = self._former_names, []
-        return [(key, self._new_name(key.hostname)) for key in former]
+        return former
 
     def domain_record(self) -> list[Save]:
         """The record of the domain, to be saved along with a name."""

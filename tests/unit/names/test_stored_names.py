@@ -1,11 +1,16 @@
+from ipaddress import IPv4Address
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from names.builders import ME, entry
+from tulle.events import Save
+from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 from tulle.names import stored_names
 from tulle.names.entry import Entry, Key
+from tulle.names.nameserver import Nameserver
 
 entries = st.builds(
     lambda host, container, address, version, tombstone: Entry(
@@ -50,3 +55,18 @@ def test_forgetting_deletes_the_record_that_saving_wrote() -> None:
 def test_damage_is_a_value_error(key: str, value: bytes) -> None:
     with pytest.raises(ValueError):
         stored_names.restore(key, value, ME)
+
+
+@pytest.mark.parametrize(("old", "new"), [("a.example", "example"), ("example", "a.example")])
+def test_names_move_between_a_domain_and_its_parent(old: str, new: str) -> None:
+    before, now, address = Nameserver(PeerName(1), old), Instant(0, 1), IPv4Address("10.32.0.1")
+    for name in ("web", "web.a"):
+        before.add("container", f"{name}.{old}", address, now)
+    saved = [
+        (event.kind, event.key, event.value)
+        for event in before.collect()
+        if isinstance(event, Save) and event.value
+    ]
+    after = Nameserver(PeerName(1), new, saved[::-1])
+    after.tick(now)
+    assert {key.hostname for key in after.directory.at(int(address))} == {f"web.{new}.", f"web.a.{new}."}
