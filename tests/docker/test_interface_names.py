@@ -6,7 +6,7 @@ import pytest
 from test_upgrade import use_released
 
 from lab import Lab, wait_until
-from lab.engines import IMAGE, Engine, engines
+from lab.engines import IMAGE, Engine, engines, joined_engines
 
 VERSION_0_7 = "28c36038"
 
@@ -57,3 +57,22 @@ def test_existing_networks_keep_tulle0(lab: Lab, monkeypatch: pytest.MonkeyPatch
     engine.docker("network", "create", "-d", "tulle", "shop")
     engine.docker("network", "connect", "shop", "web")
     assert interfaces(engine, "web").keys() == {"tulle0", "eth0"}
+
+
+def test_a_container_that_is_disconnected_without_a_daemon_loses_the_interface(lab: Lab) -> None:
+    """The stopped container's interface is on the host, and has the altname of the disconnected one."""
+    (engine,) = joined_engines(lab, 1)
+    engine.docker("network", "create", "-d", "tulle", "front")
+    for name in ("job", "app"):
+        engine.run(name, options=["--network", "front"])
+        wait_until(
+            lambda name=name: engine.host.run(
+                "nsenter", "-t", engine.pid(name), "-n", "ip", "link", "show", "tulle0"
+            )
+        )
+    engine.host.stop()
+    engine.docker("stop", "--time=0", "job")
+    engine.docker("network", "disconnect", "front", "app")
+    engine.host.relaunch()
+    wait_until(lambda: engine.inside("app", "ls", "/sys/class/net").split() == ["lo"])
+    engine.docker("network", "connect", "front", "app")

@@ -5,11 +5,13 @@ import re
 import socket
 import struct
 from dataclasses import replace
+from typing import Any
 
 import msgspec
 
 from tulle.host.containers import alias
 from tulle.host.containers.alias import FindNetwork
+from tulle.host.containers.veth import waiting_name
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.links import Link, list_links
 from tulle.host.netlink.notifications import attributes, messages
@@ -68,7 +70,7 @@ def take_over(bridge: str, find_network: FindNetwork, repair: bool = True) -> Fo
                 continue
             if not alias.is_complete(endpoint) or not link.master:
                 endpoint = _completed(rtnl, link, endpoint, find_network)
-            if endpoint is None:
+            if endpoint is None or _is_abandoned(rtnl, link):
                 leftovers.append(link.index)
             elif link.master:
                 connected.append(endpoint)
@@ -85,6 +87,27 @@ def take_over(bridge: str, find_network: FindNetwork, repair: bool = True) -> Fo
     return Found(tuple(connected), tuple(unbridged))
 
 
+def _is_abandoned(rtnl: Rtnl, link: Link) -> bool:
+    """Whether Docker has disconnected a container while no daemon ran, but left the interface in it.
+
+    Docker restores the interface's first name, and moves it to the host. That fails if its altname is taken.
+    """
+    if link.has_carrier or link.peer_namespace is None or link.peer_namespace < 0:
+        return False
+    try:
+        return bool(_inner_link(rtnl, link).get_attr("IFLA_IFNAME") == waiting_name(link.name))
+    except KernelRefused as error:
+        if error.errno not in GONE:
+            raise
+        return False
+
+
+def _inner_link(rtnl: Rtnl, link: Link) -> Any:
+    return rtnl.get(
+        Request(netlink.GETLINK, 0, {"index": link.peer}, [("IFLA_IF_NETNSID", link.peer_namespace)])
+    )
+
+
 def _completed(rtnl: Rtnl, link: Link, endpoint: Endpoint, find_network: FindNetwork) -> Endpoint | None:
     """The endpoint with the properties of the container's end; None if it has no address."""
     if endpoint.engine.moves_interface:
@@ -92,9 +115,7 @@ def _completed(rtnl: Rtnl, link: Link, endpoint: Endpoint, find_network: FindNet
     if link.peer_namespace is None or link.peer_namespace < 0:
         return None
     try:
-        inner = rtnl.get(
-            Request(netlink.GETLINK, 0, {"index": link.peer}, [("IFLA_IF_NETNSID", link.peer_namespace)])
-        )
+        inner = _inner_link(rtnl, link)
         there = rtnl.dump(netlink.list_addresses(link.peer, link.peer_namespace))
     except KernelRefused as error:
         if error.errno not in GONE:

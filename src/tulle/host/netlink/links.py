@@ -7,6 +7,8 @@ import msgspec
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Rtnl
 
+_LOWER_UP = 0x10000
+
 
 class Link(msgspec.Struct, frozen=True):
     """A link. ``master`` is its bridge, 0 without one. ``peer`` is the index of the other end of a veth pair,
@@ -20,6 +22,7 @@ class Link(msgspec.Struct, frozen=True):
     peer: int
     peer_namespace: int | None
     kind: str = ""
+    has_carrier: bool = True
 
 
 def list_links(rtnl: Rtnl, kind: str = "") -> list[Link]:
@@ -49,4 +52,5 @@ def _link(found: Any) -> Link:
         value("IFLA_LINK") or 0,
         value("IFLA_LINK_NETNSID"),
         (info.get_attr("IFLA_INFO_KIND") or "") if info is not None else "",
+        bool(found["flags"] & _LOWER_UP),
     )
