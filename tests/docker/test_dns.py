@@ -115,6 +115,9 @@ def test_an_attached_container_with_a_file_of_its_own(
     one.host.tulle("attach", "own")
     try:
         assert finds(one, "own", "far") == [str(far)]
+        if ":" not in server:
+            file.write_text("nameserver 192.0.2.10\n")
+            wait_until(lambda: finds(one, "own", "far") == [str(far)], 90, "tulle follows the file")
     finally:
         one.docker("rm", "--force", "own")
 
@@ -140,8 +143,14 @@ def test_a_project_resolves_its_own_services_and_each_replica_has_a_name(joined:
     start(one, "wiki", "sql", "common")
     starting = start(two, "store", "sql", "store_default", "--health-cmd=false")
     start(two, "store", "ui", "common")
-    mixed = "sql on the network common resolves to containers of the projects store, wiki for store-ui-1"
-    wait_until(lambda: mixed in two.host.view("status"), what="the mixed name is reported")
+    on_common = one.inspect("store-sql-1")["NetworkSettings"]["Networks"]["common"]["IPAddress"]
+    wait_until(lambda: len(finds(two, "store-ui-1", "sql.common.")) == 2, what="both projects have the name")
+    wait_until(lambda: finds(two, "store-ui-1", "sql.") == [on_common], what="only the project's own")
+    mixed = "sql on the network common resolves to containers of the projects store, wiki for a client"
+    wait_until(
+        lambda: finds(two, "store-ui-1", "sql.common.") and mixed in two.host.view("status"),
+        what="the mixed name is reported",
+    )
     two.docker("network", "connect", "store_default", "store-ui-1")
     wait_until(lambda: finds(two, "store-ui-1", "sql.") == [ready], what="the project's own service")
     for client, name in (("store-ui-1", "tasks.sql."), ("store-sql-1", "sql.")):
@@ -149,8 +158,22 @@ def test_a_project_resolves_its_own_services_and_each_replica_has_a_name(joined:
     short_id = one.inspect("store-sql-1")["Id"][:12]
     wait_until(lambda: finds(two, "store-ui-1", f"{short_id}.") == [ready], what="the replica's own name")
     wait_until(lambda: short_id in two.inside("store-ui-1", "nslookup", ready, check=False), what="its PTR")
-    one.docker("rm", "--force", "store-sql-1", "wiki-sql-1")
-    two.docker("rm", "--force", "store-sql-1", "store-ui-1")
+
+    two.docker("rm", "--force", "store-sql-1")
+    start(two, "wiki", "sql", "common")  # Docker's resolver knows this one
+    one.docker("kill", "store-sql-1")
+    wait_until(lambda: not two.host.knows("store-sql-1.common.tulle.internal"), what="it has stopped")
+    for name in ("sql.", "tasks.sql."):
+        wait_until(
+            lambda name=name: (
+                "NXDOMAIN" in two.inside("store-ui-1", "nslookup", "-type=a", name, check=False)
+            ),
+            what=f"{name} stays the project's",
+        )
+    one.docker("rm", "--force", "store-sql-1")
+    wait_until(lambda: len(finds(two, "store-ui-1", "sql.")) == 2, what="the project has given up the name")
+    one.docker("rm", "--force", "wiki-sql-1")
+    two.docker("rm", "--force", "wiki-sql-1", "store-ui-1")
 
 
 def test_links_and_own_services_on_a_bridge_come_before_other_containers(
@@ -175,6 +198,7 @@ def test_links_and_own_services_on_a_bridge_come_before_other_containers(
     one.run("notes-far", options=["--network", "plain", "--network-alias", "far", *project])
     own = address(one, "notes-far", "plain")
     wait_until(lambda: finds(one, "notes-ui", "far") == own, what="the project's own service")
+    assert not finds(one, "notes-ui", "tasks.far.")
     assert finds(one, "notes-ui", "far.tulle.internal") == [str(far)]
     one.docker("rm", "--force", "notes-far")
     wait_until(lambda: finds(one, "notes-ui", "far") == [str(far)], what="the other container")

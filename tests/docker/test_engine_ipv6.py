@@ -102,3 +102,11 @@ def test_an_isolated_network_can_have_ipv6_in_the_engine(engine_and_far: tuple[E
     for target in (with_prefix(ipv4), shown):
         wait_until(lambda at=target: engine.inside("app", "ping", "-c1", "-w5", str(at)), what=str(target))  # type: ignore[misc]
     assert far.resolve_ipv6("db.shop.tulle.internal") == []
+
+
+def test_ipv6_stays_off_at_one_interface(engine_and_far: tuple[Engine, Container]) -> None:
+    engine, _ = engine_and_far
+    engine.docker("network", "create", "-d", "tulle", "later")
+    engine.run("half", options=["--network", "tulle", "--sysctl", "net.ipv6.conf.eth0.disable_ipv6=1"])
+    engine.docker("network", "connect", "later", "half")
+    wait_until(lambda: addresses(engine, "half") == {with_prefix(place(engine, "half", "later")[0])})

@@ -10,6 +10,10 @@ from pathlib import Path
 BUSYBOX = Path("/usr/bin/busybox")
 _DIRECTORIES = ("bin", "etc", "root", "tmp", "var")
 
+HOST_LIBRARIES = [f"{place}:{place}:ro" for place in ("/usr", "/lib", "/lib64") if Path(place).exists()]
+"""The volumes with which a container runs executables of this machine."""
+DNSMASQ = "/usr/sbin/dnsmasq", "--no-daemon", "--user=root", "--group=root", "--no-resolv"
+
 
 @functools.cache
 def image_archive() -> Path:

@@ -94,6 +94,7 @@ class NetworkAnswers:
             for resolver in self._resolvers.values()
             if resolver.names is not None
             for name in resolver.balanced
+            if not resolver.names.is_reserved(name)
         }
 
     def _resolver(self, view: View) -> Resolver:

@@ -238,6 +238,9 @@ class Resolver:
         full = name[:-1] + self._domain
         if self.names is not None and full in self._bridged:
             return Verdict.WAIT if self.names.view.undecided else Verdict.FORWARD
+        if self.names is not None and self.names.is_reserved(full) and not self.names.addresses(full):
+            # Docker's resolver would answer with the other project's container.
+            return Verdict.WAIT if self._nameserver.is_learning else self._replies.nxdomain(question, False)
         if len(name) == name[0] + 2:
             return self._find_own(question, full, limit) or self._find_unknown_label(question)
         if question.rtype in (A, AAAA, MX) and self.names is not None and self.names.precedes_others(full):

@@ -12,7 +12,7 @@ network.
 
 import re
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence, Set
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network
 from typing import NamedTuple
@@ -23,6 +23,7 @@ from tulle.mesh.peername import PeerName
 from tulle.names.directory import Directory
 from tulle.names.entry import Key
 from tulle.names.hostname import UNHEALTHY, is_hostname, is_inside, is_internal, is_short_id, wire_form
+from tulle.names.projects import Project
 
 
 class Zone(msgspec.Struct, frozen=True):
@@ -47,6 +48,7 @@ class View(msgspec.Struct, frozen=True):
     ``undecided``: its project is not known yet. ``bridged``: the names that Docker's resolver answers for it;
     if ``undecided``, they wait. ``links``: its own aliases for containers, each with the container's name.
     ``starting``: its links will be known in a moment, so all names without the domain wait.
+    ``project``: its Compose project, if it shares a network with others.
     """
 
     zones: frozenset[Zone] = frozenset()
@@ -58,6 +60,7 @@ class View(msgspec.Struct, frozen=True):
     starting: bool = False
     bridged: frozenset[str] = frozenset()
     links: tuple[tuple[str, str], ...] = ()
+    project: Project = Project()
 
 
 class Found(NamedTuple):
@@ -90,13 +93,18 @@ class VisibleNames:
         self._zone_domains = [wire_form(zone.label) + domain for zone in self._zones]
         self._other_domains = dict(self._spellings())
         """The domain of each network, by other spellings of it."""
-        self.bridged = frozenset(filter(None, map(self._in_domain, view.bridged)))
+        self.bridged = self._with_tasks(view.bridged)
+        self._reserved = self._with_tasks(view.project.names) - self.bridged
         self._links: dict[bytes, list[bytes]] = {}
         for alias, target in (map(self._in_domain, link) for link in view.links):
             if alias and target:
                 self._links.setdefault(alias, []).append(target)
         self._has_foreign_hosts = any(zone.foreign_hosts for zone in self._zones)
         self._starts, self._ends = _bounds(frozenset(isolated))
+
+    def _with_tasks(self, names: Iterable[str]) -> frozenset[bytes]:
+        in_domain = filter(None, map(self._in_domain, names))
+        return frozenset(prefix + name for name in in_domain for prefix in (b"", _TASKS))
 
     def _in_domain(self, name: str) -> bytes:
         """Empty if no query can have this name."""
@@ -138,13 +146,32 @@ class VisibleNames:
         return _NOTHING
 
     def _find_registered(self, name: bytes) -> Found:
+        excluded = self._outside_project(name)
         for registered, subnet in self._candidates(name):
-            if addresses := self._serving(registered, subnet):
+            if addresses := self._serving(registered, subnet, excluded):
                 return Found(registered, addresses)
         for registered, subnet in self._candidates(name[len(_TASKS) :]) if is_tasks(name) else ():
-            if members := {key.ip for key in self._members(registered, subnet)}:
+            if members := {key.ip for key in self._members(registered, subnet)} - excluded:
                 return Found(_TASKS + registered, tuple(sorted(members)))
         return _NOTHING
+
+    def is_reserved(self, name: bytes) -> bool:
+        """Whether the client's project has defined this name, and so hides other containers that have it."""
+        return bool(self._outside_project(name))
+
+    def _outside_project(self, name: bytes) -> Set[IPv4Address]:
+        """The addresses that ``is_reserved`` hides; none on the project's own networks."""
+        if name not in self._reserved:
+            return frozenset()
+        own = [zone.subnet for zone in self._zones if zone.own_project]
+        service = name if self._has_one_label(name) else name.removeprefix(_TASKS)
+        return {
+            key.ip
+            for registered, subnet in self._candidates(service)
+            if subnet not in own
+            for key in self._members(registered, subnet)
+            if self.view.project.excludes(record.hostname for record in self._all.at(key.address))
+        }
 
     def _candidates(self, name: bytes) -> Iterator[tuple[bytes, IPv4Network | None]]:
         """The registered names that a query may mean, by precedence, each with the subnet of its network."""
@@ -156,22 +183,26 @@ class VisibleNames:
             if name != spelling and is_inside(name, spelling):
                 yield name[: -len(spelling)] + domain, None
 
-    def _serving(self, name: bytes, subnet: IPv4Network | None) -> tuple[IPv4Address, ...]:
+    def _serving(
+        self, name: bytes, subnet: IPv4Network | None, excluded: Set[IPv4Address] = frozenset()
+    ) -> tuple[IPv4Address, ...]:
         """The ready containers with this registered name, or else the others; and the client itself."""
         if not self._all.exists(name) and not self._all.exists(_UNHEALTHY + name):
             return ()
-        not_ready = self._reached(_UNHEALTHY + name, subnet)
-        serving = self._reached(name, subnet) - not_ready or not_ready
+        not_ready = self._reached(_UNHEALTHY + name, subnet, excluded)
+        serving = self._reached(name, subnet, excluded) - not_ready or not_ready
         if self.view.hidden:
             serving |= self.view.hidden & {key.ip for key in self._members(name, subnet)}
         return tuple(sorted(serving))
 
-    def _reached(self, name: bytes, subnet: IPv4Network | None) -> set[IPv4Address]:
+    def _reached(
+        self, name: bytes, subnet: IPv4Network | None, excluded: Set[IPv4Address]
+    ) -> set[IPv4Address]:
         """The reachable addresses that are registered for exactly this name, on the preferred hosts."""
-        if not self._has_foreign_hosts:
+        if not self._has_foreign_hosts and not excluded:
             return {address for address in self._all.addresses(name) if self._is_on(subnet, address)}
         reached = [key for key in self._all.named(name) if self._is_on(subnet, key.ip, key.origin)]
-        return {key.ip for key in self._all.preferred(reached)}
+        return {key.ip for key in self._all.preferred([key for key in reached if key.ip not in excluded])}
 
     def _members(self, name: bytes, subnet: IPv4Network | None) -> list[Key]:
         """The reachable containers with this registered name, ready or not."""

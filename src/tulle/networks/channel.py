@@ -164,10 +164,10 @@ class NetworkChannel:
     def generation(self) -> tuple[int, ...]:
         """Changes with the networks, the routes of other hosts, the results of ``foreign_hosts``, the results
         of ``held_elsewhere`` for networks whose addresses an engine here allocates, and the users of networks
-        with one name."""
+        with one name, and with ``name_changes``."""
         hosts, watched = self.hosts, bool(self._overlapping) or self._namesakes
         users = hosts.network_changes if watched else 0
-        return self._changes, hosts.route_changes, hosts.address_changes, users
+        return self._changes, hosts.route_changes, hosts.address_changes, hosts.name_changes, users
 
     # -- all networks --------------------------------------------------------------------------------------
 

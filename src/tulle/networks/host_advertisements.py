@@ -13,6 +13,7 @@ from hashlib import blake2b
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from operator import or_
 from typing import NamedTuple
+from zlib import crc32
 
 import msgspec
 
@@ -42,6 +43,9 @@ FORMAT = 1
 _ROUTES, _NETWORKS, _WITH_IPV6, _ADDRESSES, _ISOLATED = 0, 1, 1 << 16, 1 << 24, 1 << 32
 """The first note for routes, networks, addresses of containers that also have IPv6, addresses on the shared
 network, and addresses on isolated networks."""
+
+_LEGACY_NAMES, _PROJECTS = 257, range(512, 768)
+"""The note for networks whose interfaces are named as in version 0.7, and the notes for Compose projects."""
 
 _BLOCK = 256
 """Number of addresses in one note."""
@@ -133,6 +137,16 @@ def has_route(subnet: IPv4Network) -> Fact:
     return Fact(_ROUTES, str(subnet))
 
 
+def has_legacy_names(network_id: str) -> Fact:
+    """Docker containers on this isolated network have ``tulle0`` instead of ``eth0``."""
+    return Fact(_LEGACY_NAMES, network_id)
+
+
+def project_has(project: str, word: str) -> Fact:
+    """A Compose project has a container here, running or not: see ``names.projects``."""
+    return Fact(_part_of_project(project), f"{project} {word}")
+
+
 class HostAdvertisements:
     """The channel "tulle-host-notes"."""
 
@@ -149,6 +163,8 @@ class HostAdvertisements:
         ``set_engine_networks``."""
         self.ipv6_changes = 0
         """Increases whenever the results of ``has_ipv6`` may have changed."""
+        self.name_changes = 0
+        """Increases whenever another host changes ``legacy_networks``, or a project that is also here."""
         self._engine_networks: frozenset[int] = frozenset()
         self._me = me
         self._notes: dict[PeerName, dict[int, Advertisement]] = {}
@@ -234,7 +250,9 @@ class HostAdvertisements:
         if not note.is_empty and note.part not in notes and len(notes) >= MAX_PARTS:
             return False
         self._put(note)
-        self.network_changes += note.part < _WITH_IPV6
+        self.network_changes += note.part < _LEGACY_NAMES
+        is_project_here = note.part in _PROJECTS and note.part in self._contents
+        self.name_changes += note.part == _LEGACY_NAMES or is_project_here
         self.route_changes += note.part == _ROUTES and note.words != old.words
         self.address_changes += note.part >> 8 in self._engine_networks
         return True
@@ -324,6 +342,25 @@ class HostAdvertisements:
         """The private subnets to which any host has routes."""
         notes = (notes[_ROUTES] for notes in self._notes.values() if _ROUTES in notes)
         return {IPv4Network(word) for note in notes for word in note.words}
+
+    def legacy_networks(self) -> set[str]:
+        """The ids of the networks with ``has_legacy_names`` on other hosts."""
+        return {ident for words in self._words_of_others(_LEGACY_NAMES).values() for ident in words}
+
+    def project_words(self, project: str) -> dict[PeerName, set[str]]:
+        """What each of the other known hosts says with ``project_has``."""
+        prefix = f"{project} "
+        return {
+            name: {word.removeprefix(prefix) for word in words if word.startswith(prefix)}
+            for name, words in self._words_of_others(_part_of_project(project)).items()
+        }
+
+    def _words_of_others(self, part: int) -> dict[PeerName, tuple[str, ...]]:
+        return {
+            name: notes[part].words if part in notes else ()
+            for name, notes in self._notes.items()
+            if name != self._me
+        }
 
     def has_ipv6(self, address: IPv4Address) -> bool:
         """Whether a container with this address also has the IPv6 address that follows from it."""
@@ -447,6 +484,10 @@ def _is_shared(part: int) -> bool:
 
 def _part_of_network(ident: str) -> int:
     return _NETWORKS + int(ident[:2], 16)
+
+
+def _part_of_project(project: str) -> int:
+    return _PROJECTS[crc32(project.encode()) % len(_PROJECTS)]
 
 
 def _part_of_address(interface: IPv4Interface) -> int:

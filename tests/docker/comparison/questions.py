@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 
 from comparison.sites import Site, outcome
+from lab.engine_image import DNSMASQ, HOST_LIBRARIES
 from lab.engines import IMAGE
 
 Question = tuple[str, Callable[[], str]]
@@ -193,6 +194,24 @@ def internal_network(site: Site) -> Iterator[Question]:
     ask = _asker(site, client, NAME=peer)
     yield "`internal`: peers", ask(f"timeout 5 wget -qO- {peer}")
     yield "`internal`: no egress", ask(f"ping -c1 -W1 {site.outside} >/dev/null || echo yes")
+    server, asker = site.name("dnsmasq"), site.name("resolving")
+    site.there(
+        "run",
+        "--detach",
+        "--name",
+        server,
+        "--network",
+        network,
+        *(f"--volume={mount}" for mount in HOST_LIBRARIES),
+        IMAGE,
+        *DNSMASQ,
+        "--address=/nas.lan/192.0.2.9",
+    )
+    address = site.there.endpoint(server, network)["IPAddress"]
+    yield "`internal`: a DNS server", ask(f"nslookup -type=a nas.lan. {address} | grep -o 192.0.2.9")
+    if site.is_current_docker:  # older engines and Podman forward nothing on their internal networks
+        site.here.start(asker, "--network", network, "--dns", address)
+        yield "`internal`: `dns`", _asker(site, asker)("nslookup -type=a nas.lan. | grep -o 192.0.2.9")
     outer = site.network("outer")
     site.here("network", "connect", outer, client)
     yield "Interfaces after connect", ask("ls /sys/class/net")
@@ -249,6 +268,19 @@ def endpoint_settings(site: Site) -> Iterator[Question]:
     if site.is_docker:
         yield "`gw_priority`", ask(f"ip route get {site.outside} | grep -o 'dev [a-z0-9]*'")
         yield "Sysctls of an endpoint", ask("cat /proc/sys/net/ipv4/conf/eth0/log_martians")
+        yield from _beside_a_bridge(site, second)
+
+
+def _beside_a_bridge(site: Site, network: str) -> Iterator[Question]:
+    """A running container on a bridge is connected to a network with a higher priority, without IPv6."""
+    client = site.name("late")
+    site.here.start(client)
+    without_ipv6 = "com.docker.network.endpoint.sysctls=net.ipv6.conf.IFNAME.disable_ipv6=1"
+    site.here("network", "connect", "--gw-priority=5", f"--driver-opt={without_ipv6}", network, client)
+    ask = _asker(site, client)
+    yield "`gw_priority` beside a bridge", ask(f"ip route get {site.outside} | grep -o 'dev eth1'")
+    yield "Egress beside a bridge", ask(_pings(site.outside))
+    yield "`disable_ipv6` of an endpoint", ask("cat /proc/sys/net/ipv6/conf/eth1/disable_ipv6")
 
 
 ALL = (

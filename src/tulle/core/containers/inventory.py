@@ -4,7 +4,7 @@ Each runtime has one writer (``runtimes/docker/inventory.py``, ``runtimes/podman
 published ports, DNS names and Traefik only read, and hear of each write through
 ``Feature.container_changed``. A container that is missing here is not known yet, or has no such runtime.
 
-On disk (kind ``container``) are the containers with labels or with an endpoint, and running Compose
+On disk (kind ``container``) are the containers with labels or with an endpoint, and Compose
 services, without their run state. So which labels are a container's own is decided only once, although its
 image may be deleted later, and policy and DNS work while the runtime is unreachable.
 """
@@ -51,6 +51,8 @@ class Interface(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     aliases: tuple[str, ...] = ()
     driver_options: tuple[str, ...] = ()
     """The names of its ``--driver-opt`` values."""
+    disables_ipv6: bool = False
+    gw_priority: int = 0
 
 
 class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -62,7 +64,9 @@ class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     network namespace it uses. ``volumes``: the names of the volumes, and the host paths of the bind mounts,
     that it may write to. ``has_service_name``: it has the name of its Compose service as an alias.
     ``disables_ipv6``: by a sysctl of its user. ``links``: the aliases that only it has for other containers,
-    each with that container's name. ``has_chosen_dns``: it has Docker's ``--dns``.
+    each with that container's name. ``has_chosen_dns``: it has Docker's ``--dns``. ``networks``: the
+    names of its Docker networks, and ``aliases``: its further names there, even while it is stopped.
+    ``has_port_bindings``: it has Docker's ``ports``. ``interfaces_without_ipv6``: by named sysctls.
     """
 
     id: str
@@ -81,6 +85,10 @@ class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     has_service_name: bool = False
     disables_ipv6: bool = False
     has_chosen_dns: bool = False
+    networks: tuple[str, ...] = ()
+    aliases: tuple[str, ...] = ()
+    has_port_bindings: bool = False
+    interfaces_without_ipv6: tuple[str, ...] = ()
     links: tuple[tuple[str, str], ...] = ()
 
     @property
@@ -220,7 +228,11 @@ class Inventory:
         self._index(container)
         labels = container.labels
         has_labels = labels.own or labels.inherited or labels.undecided
-        if has_labels or self.endpoints_of(container) or (labels.project and container.interfaces):
+        if (
+            has_labels
+            or self.endpoints_of(container)
+            or (labels.project and (container.interfaces or container.networks))
+        ):
             self._store(container.id, msgspec.structs.replace(container, state=RunState.UNKNOWN))
         else:
             self._store(container.id, None)

@@ -11,6 +11,7 @@ from typing import Protocol
 
 from tulle.names.hostname import wire_form
 from tulle.names.network_answers import NetworkAnswers
+from tulle.names.projects import Project
 from tulle.names.visible import View, VisibleNames, Zone
 from tulle.networks.endpoints import Change, Endpoint, Endpoints
 from tulle.networks.network import Network
@@ -48,6 +49,7 @@ class DnsViews:
         endpoints: Endpoints,
         describe: Callable[[Endpoint], Described | None],
         bridged: Callable[[Endpoint], frozenset[str]],
+        project_of: Callable[[Endpoint], Project] = lambda endpoint: Project(),
     ) -> None:
         """``bridged``: see ``View``; only for endpoints on Docker networks."""
         self._node = node
@@ -55,7 +57,7 @@ class DnsViews:
         self._answers: list[NetworkAnswers] = []
         self._clients: Mapping[IPv4Address, Network] = {}
         self._started = False
-        self._describe, self._bridged = describe, bridged
+        self._describe, self._bridged, self._project_of = describe, bridged, project_of
         self._is_drained = False
         self._starting: set[str] = set()
         """The host-side veths of Docker endpoints whose ``DESCRIPTION_TIMEOUT`` is running."""
@@ -160,6 +162,9 @@ class DnsViews:
         of_docker = [endpoint for endpoint in endpoints if endpoint.engine.moves_interface]
         is_unknown = labels.pending or (container is None and bool(of_docker))
         bridged = self._bridged((described or of_docker)[0]) if of_docker else frozenset()
+        meets_others = bool(labels.project) and not all(
+            _belongs_to(network, labels.project) for network in networks
+        )
         return View(
             zones=frozenset(self._zone(network, project) for network in networks if network.isolated),
             shared=any(not network.isolated for network in networks),
@@ -169,6 +174,7 @@ class DnsViews:
             undecided=is_unknown and (len(networks) > 1 or bool(bridged)),
             starting=is_unknown and any(endpoint.veth in self._starting for endpoint in of_docker),
             bridged=bridged,
+            project=self._project_of(described[0]) if meets_others else Project(),
             links=container.links if container is not None else (),
         )
 

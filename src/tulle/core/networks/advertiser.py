@@ -56,6 +56,10 @@ class Advertiser:
         """This host has routes to other private subnets than before."""
         self._tell("routes", None, map(has_route, routes))
 
+    def project_changed(self, container_id: str, facts: Iterable[Fact]) -> None:
+        """The names that a container gives its Compose project may have changed."""
+        self._tell(f"project of {container_id}", None, facts)
+
     def _tell(self, source: str, used: Network | None, facts: Iterable[Fact]) -> None:
         if self._runner.node.networks is not None:
             self._runner.node.networks.tell(source, used, facts)

@@ -5,7 +5,7 @@ Their definitions are gossiped (``networks.channel``), so a network that is crea
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 
 from tulle.core.ipam.addresses import Addresses
@@ -21,6 +21,7 @@ from tulle.host.vxlan.device import KernelPath
 from tulle.mesh.peername import format_name
 from tulle.networks.channel import NetworkChannel
 from tulle.networks.endpoints import Change, Endpoint, Endpoints
+from tulle.networks.host_advertisements import has_legacy_names
 from tulle.networks.mac_address import SHARED as SHARED_NUMBER
 from tulle.networks.mac_address import isolated_mac, mac_bytes, network_of
 from tulle.networks.network import SHARED, Network, check_size
@@ -122,6 +123,11 @@ class IsolatedNetworks:
     def restore(self, ident: str) -> None:
         """Create a network again that another host has pruned, but is needed here."""
         self.channel.restore(ident)
+        self._runner.pump()
+
+    def advertise_legacy_names(self, idents: Iterable[str]) -> None:
+        """Tell other hosts on which networks Docker containers here have ``tulle0`` instead of ``eth0``."""
+        self.channel.tell("legacy names", None, map(has_legacy_names, idents))
         self._runner.pump()
 
     def allow_reuse(self, subnet: IPv4Network) -> None:

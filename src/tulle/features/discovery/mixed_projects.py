@@ -68,6 +68,7 @@ def mixed_projects(
             if container.labels.project in projects
             and container.labels.service.lower() != service
             and (names := names_for(container)) is not None
+            and not names.is_reserved(wire_form(f"{service}.{domain}"))
             and names.find(wire_form(f"{service}.{domain}")).registered == registered
         ]
         if affected or registered in looked_up:

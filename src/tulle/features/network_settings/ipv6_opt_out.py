@@ -5,10 +5,13 @@ the container's configuration tells whether the user wants it off. Such a contai
 tulle, and so its names have no AAAA records.
 """
 
+from collections.abc import Collection
+
 from tulle.core.containers.inventory import ContainerInfo
 from tulle.core.core import Core
 from tulle.core.feature import Feature
-from tulle.networks.endpoints import Change
+from tulle.host.containers import interface_names
+from tulle.networks.endpoints import Change, Endpoint
 
 
 class Ipv6OptOut(Feature):
@@ -18,9 +21,18 @@ class Ipv6OptOut(Feature):
         self._core = core
 
     def container_changed(self, before: ContainerInfo | None, after: ContainerInfo | None) -> None:
-        if after is not None and after.disables_ipv6:
-            for endpoint in self._core.inventory.endpoints_of(after):
+        if after is None:
+            return
+        by_option = {interface.veth for interface in after.interfaces if interface.disables_ipv6}
+        for endpoint in self._core.inventory.endpoints_of(after):
+            if after.disables_ipv6 or endpoint.veth in by_option:
                 self._core.runner.spawn(self._core.kernel.veths.turn_off_ipv6(endpoint.veth))
+            elif after.interfaces_without_ipv6:
+                self._core.runner.spawn(self._turn_off_if_named(endpoint, after.interfaces_without_ipv6))
+
+    async def _turn_off_if_named(self, endpoint: Endpoint, names: Collection[str]) -> None:
+        if await interface_names.has_name(endpoint, names):
+            await self._core.kernel.veths.turn_off_ipv6(endpoint.veth)
 
     def endpoint_changed(self, change: Change) -> None:
         if change.after is not None and change.after.ipv6:

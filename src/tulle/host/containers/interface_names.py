@@ -7,7 +7,7 @@ move. Docker finds an interface by the name that it chose, so that name stays as
 import errno
 import logging
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any
 
 from tulle.errors import UserError
@@ -85,6 +85,15 @@ async def remove_altname(endpoint: Endpoint) -> None:
         return True
 
     await _change(endpoint, remove)
+
+
+async def has_name(endpoint: Endpoint, names: Collection[str]) -> bool:
+    """Whether an interface is in a running container, and has one of these names."""
+    try:
+        return await _change(endpoint, lambda _, link: link.get_attr("IFLA_IFNAME") in names)
+    except (OSError, UserError) as error:
+        log.debug("the interface of the container at %s is gone: %s", endpoint.veth, error)
+        return False
 
 
 async def _change(endpoint: Endpoint, change: Callable[[Rtnl, Any], bool]) -> bool:

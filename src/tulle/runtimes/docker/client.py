@@ -6,7 +6,8 @@ versions.
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+import re
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import TypeVar
 from urllib.parse import quote
@@ -26,6 +27,8 @@ TIMEOUT = 10.0
 LIST_TIMEOUT = 1.0
 """Seconds for a list of containers while a user waits for it."""
 
+_DISABLES_IPV6 = re.compile(r"\s*net[./]ipv6[./]conf[./](.+)[./]disable_ipv6\s*=\s*[1-9]")
+_ENDPOINT_SYSCTLS = "com.docker.network.endpoint.sysctls"
 _MAX_EVENT_SIZE = 1 << 20
 """Bytes; an event contains all labels of its container."""
 
@@ -112,12 +115,21 @@ class HostConfig(msgspec.Struct, frozen=True, rename="pascal"):
     restart_policy: RestartPolicy = RestartPolicy()
     sysctls: dict[str, str] | None = None
     dns: list[str] | None = None
+    port_bindings: dict[str, object] | None = None
 
     @property
     def disables_ipv6(self) -> bool:
         """Whether the user has turned IPv6 off for all interfaces, or for new ones."""
-        names = (f"net.ipv6.conf.{interfaces}.disable_ipv6" for interfaces in ("all", "default"))
-        return any((self.sysctls or {}).get(name, "0").strip() != "0" for name in names)
+        return not {"all", "default"}.isdisjoint(self.interfaces_without_ipv6)
+
+    @property
+    def interfaces_without_ipv6(self) -> list[str]:
+        return _without_ipv6(f"{name}={value}" for name, value in (self.sysctls or {}).items())
+
+
+def _without_ipv6(sysctls: Iterable[str]) -> list[str]:
+    """The interfaces at which these ``NAME=VALUE`` settings turn IPv6 off."""
+    return sorted(found[1] for found in map(_DISABLES_IPV6.match, sysctls) if found)
 
 
 class EndpointIpamConfig(msgspec.Struct, frozen=True, rename="pascal"):
@@ -137,6 +149,12 @@ class EndpointSettings(msgspec.Struct, frozen=True, rename="pascal"):
     links: list[str] | None = None
     driver_opts: dict[str, str] | None = None
     ipam_config: EndpointIpamConfig | None = msgspec.field(name="IPAMConfig", default=None)
+    gw_priority: int = 0
+
+    @property
+    def disables_ipv6(self) -> bool:
+        """Whether the user has turned IPv6 off for this interface."""
+        return bool(_without_ipv6((self.driver_opts or {}).get(_ENDPOINT_SYSCTLS, "").split(",")))
 
     @property
     def fixed_address(self) -> str:

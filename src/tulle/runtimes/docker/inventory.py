@@ -170,12 +170,16 @@ class DockerInventory:
 def describe(found: Inspected, labels: Labels) -> ContainerInfo:
     """The inventory's value for a container that is not stopping."""
     config = found.config
-    interfaces = _interfaces(found.network_settings.networks or {}, found.host_config.network_mode)
+    name, networks = found.name.lstrip("/"), found.network_settings.networks or {}
+    aliases = {
+        alias for settings in networks.values() for alias in settings.aliases or () if not is_short_id(alias)
+    }
+    interfaces = _interfaces(networks, found.host_config.network_mode)
     mounts = [mount for mount in found.mounts or () if mount.type in ("volume", "bind")]
     return ContainerInfo(
         id=found.id,
         runtime=Runtime.DOCKER,
-        name=found.name.lstrip("/"),
+        name=name,
         image=config.image,
         labels=labels,
         state=_run_state(found.state),
@@ -188,7 +192,11 @@ def describe(found: Inspected, labels: Labels) -> ContainerInfo:
         network_of=_network_of(found.host_config.network_mode),
         volumes=tuple(sorted(mount.name or mount.source for mount in mounts if mount.writable)),
         has_service_name=any(labels.service in interface.aliases for interface in interfaces),
-        links=_links(found.network_settings.networks or {}),
+        links=_links(networks),
+        networks=tuple(sorted(networks)),
+        aliases=tuple(sorted(aliases - {name, labels.service})),
+        has_port_bindings=bool(found.host_config.port_bindings),
+        interfaces_without_ipv6=tuple(found.host_config.interfaces_without_ipv6),
     )
 
 
@@ -240,6 +248,8 @@ def _interfaces(networks: Mapping[str, EndpointSettings], created_with: str) -> 
             mac=settings.mac,
             aliases=tuple(alias for alias in settings.aliases or () if not is_short_id(alias)),
             driver_options=tuple(settings.driver_opts or ()),
+            disables_ipv6=settings.disables_ipv6,
+            gw_priority=settings.gw_priority,
         )
         for settings in (networks[name] for name in names)
         if settings.endpoint or settings.address

@@ -84,6 +84,8 @@ class IsolatedNetworkSync:
         """The networks of the engine when it was last synchronized."""
         self._unused_since: dict[str, float] = {}
         """Earlier definitions of changed networks that no host uses, by id."""
+        self._legacy: set[str] = set()
+        """The ids of the networks whose interfaces are named as in version 0.7."""
         self._synchronizing = asyncio.Lock()
 
     async def of(self, record: NetworkRecord) -> Network:
@@ -119,8 +121,23 @@ class IsolatedNetworkSync:
         """
         making = self._ipam.creating
         if record.own_ipam and making is not None and making.range == record.subnet:
-            return msgspec.structs.replace(record, isolated=making.id)
+            return self._linked(record, making.id)
         return record
+
+    def _linked(self, record: NetworkRecord, ident: str) -> NetworkRecord:
+        """A network of version 0.7 keeps its interface names when the engine gets it again."""
+        is_legacy = ident in self._legacy or ident in self.networks.channel.hosts.legacy_networks()
+        return msgspec.structs.replace(record, isolated=ident, eth_names=record.eth_names and not is_legacy)
+
+    def _share_interface_names(self) -> None:
+        """Only the engines that had a network in version 0.7 know its age, so they tell the others."""
+        records, channel = self._known.all(), self.networks.channel
+        self._legacy |= {record.isolated for record in records if record.isolated and not record.eth_names}
+        self._legacy = (self._legacy | channel.hosts.legacy_networks()) & channel.live.keys()
+        for record in records:
+            if record.eth_names and record.isolated in self._legacy:
+                self._known.add(msgspec.structs.replace(record, eth_names=False))
+        self.networks.advertise_legacy_names(self._legacy)
 
     def link_listed(self, listed: ListedNetwork, record: NetworkRecord) -> NetworkRecord:
         """The same for an existing network of the engine, after our state was lost."""
@@ -195,7 +212,9 @@ class IsolatedNetworkSync:
         else:
             network = self._join_or_change(wanted, listed, existing)
         self._known.set_removed_here(network.id, removed=False)
-        self._known.add(msgspec.structs.replace(record, isolated=network.id, gateway=wanted.gateway or None))
+        self._known.add(
+            msgspec.structs.replace(self._linked(record, network.id), gateway=wanted.gateway or None)
+        )
         self.networks.end_reuse(record.subnet)
         return network
 
@@ -316,6 +335,7 @@ class IsolatedNetworkSync:
     async def _synchronize(self) -> bool:
         self._listed = there = {network.id: network for network in await list_networks(self._engine)}
         await self._link(there)
+        self._share_interface_names()
         linked = {
             network_record.ident: network_record
             for network_record in self._known.all()

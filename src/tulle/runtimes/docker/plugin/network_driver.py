@@ -291,7 +291,7 @@ class Driver:
         to_host = self._route_to_host(record, sandbox, others)
         routes = [MULTICAST] if record.multicast and not others else []
         routes += [to_host] if to_host is not None else []
-        gateway = self._gateway(record, sandbox, request) if to_host is not None else ""
+        gateway = self._gateway(record, request) if to_host is not None else ""
         removed = None
         if len(others) < len(there):  # `tulle attach` has connected it, too
             subnet = endpoint.addresses[0].network
@@ -311,20 +311,17 @@ class Driver:
             "StaticRoutes": [_route(str(subnet)) for subnet in routes],
         }
 
-    def _gateway(
-        self, network: NetworkRecord, sandbox: docker_routes.Sandbox, request: EndpointReference
-    ) -> str:
+    def _gateway(self, network: NetworkRecord, request: EndpointReference) -> str:
         """The host's address, if it is the default gateway; empty if Docker is to connect the container to
         its own bridge, which bypasses egress gateways.
 
-        Docker needs its bridge to publish ports. A default route through another gateway stays, because
-        connections may use it. Each routed network returns the host, because any of them may be the last one.
+        Docker needs its bridge to publish ports. Each routed network offers the host, and Docker chooses
+        among the container's networks by ``gw_priority``.
         """
-        resolver = str(self._wire.resolver)
         published = (request.options or {}).get(plugin_messages.PORTS)
         if not self._is_gateway or not network.routed or published != []:
             return ""
-        return "" if sandbox.default_gateways - {resolver} else resolver
+        return str(self._wire.resolver)
 
     def _interface_moved(self, endpoint: Endpoint) -> None:
         self._correct_hosts_file(endpoint)

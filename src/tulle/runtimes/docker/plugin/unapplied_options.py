@@ -49,7 +49,14 @@ def of_containers(inventory: Inventory) -> Iterator[Unapplied]:
     """The ``--driver-opt`` values of running containers on tulle networks. The driver has no such option."""
     for container in inventory.active():
         ports = {endpoint.veth for endpoint in inventory.endpoints_of(container)}
-        ours = (interface for interface in container.interfaces if interface.veth in ports)
+        ours = [interface for interface in container.interfaces if interface.veth in ports]
+        others = (interface.gw_priority for interface in container.interfaces if interface not in ours)
+        to_beat = max(others, default=0)
+        if container.has_port_bindings and any(interface.gw_priority > to_beat for interface in ours):
+            reason = "has no effect, because Docker publishes `ports` only through a bridge's default route"
+            yield Unapplied(
+                f"the gw_priority of {container.shown}", reason, "use the label tulle.publish instead"
+            )
         for name in sorted({name for interface in ours for name in interface.driver_options}):
             if not name.startswith(_DOCKER_PREFIX):
                 subject = _subject("driver option", name, container.shown)

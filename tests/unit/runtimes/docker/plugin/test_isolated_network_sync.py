@@ -14,6 +14,7 @@ from tulle.errors import UserError
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 from tulle.networks.channel import NetworkChannel
+from tulle.networks.host_advertisements import has_legacy_names
 from tulle.networks.network import HOST_ADDRESS, Network
 from tulle.problems import Code
 from tulle.runtimes.docker.client import DockerClient, EngineRefused
@@ -45,6 +46,9 @@ class Here:
 
     def remove(self, network: Network, pruned: bool = False) -> None:
         self.channel.remove(network, NOW, pruned)
+
+    def advertise_legacy_names(self, idents: set[str]) -> None:
+        self.channel.tell("legacy names", None, map(has_legacy_names, idents))
 
     def restore(self, ident: str) -> None:
         self.channel.restore(ident)
@@ -85,6 +89,7 @@ class FakeEngine(DockerClient):
             subnet,
             internal=more.get("Internal", False),
             own_ipam=own_ipam,
+            eth_names=True,
             isolated=None if own_ipam else "",
         )
         self.known.add(self.ours.link_created(record))
@@ -461,3 +466,36 @@ async def test_only_the_same_network_keeps_the_subnet_of_a_removed_one(engine: F
     assert network.range.overlaps(shop.range) == (name == "shop")
     assert engine.ours.is_being_replaced(engine.known.get(ident)) == (name == "blog")
     assert not engine.ours.networks.reusable
+
+
+async def test_a_network_keeps_the_ipv6_default_of_its_creation(engine: FakeEngine) -> None:
+    here = engine.ours.networks
+    old = here.create(Network(name="old", subnet="10.1.0.0/24", labels=PROJECT))
+    here.ipv6_by_default = False
+    assert await engine.ours.publish(engine.make("old", old.subnet, Labels=PROJECT)) == old
+    cases: list[dict[str, Any]] = [{}, {"EnableIPv6": True}, {"Options": {"tulle.ipv6": "true"}}]
+    for number, settings in enumerate(cases):
+        network = await engine.ours.publish(engine.make(f"new{number}", f"10.2.{number}.0/24", **settings))
+        assert network.ipv6 == bool(settings)
+
+
+async def test_a_network_of_version_0_7_has_the_same_interface_names_on_all_hosts(engine: FakeEngine) -> None:
+    here = engine.ours.networks
+    old = here.create(Network(name="old", subnet="10.1.0.0/24"))
+    new = here.create(Network(name="new", subnet="10.2.0.0/24"))
+    await engine.ours.synchronize()
+    here.channel.hosts.known_peers({TWO})
+    other = NetworkChannel(TWO)
+    other.tell("legacy names", None, [has_legacy_names(old.id)])
+    for payload in other.hosts.encode_all("weave", NOW):
+        here.channel.hosts.merge("weave", payload, TWO, False, NOW)
+    for _ in range(2):  # the second time, the engine gets both networks again while the other host is down
+        await engine.ours.synchronize()
+        assert {record.isolated: record.eth_names for record in engine.known.all()} == {
+            old.id: False,
+            new.id: True,
+        }
+        here.channel.hosts.peers_gone([TWO])
+        engine.there.clear()
+        for record in engine.known.all():
+            engine.known.remove(record.ident)

@@ -131,14 +131,14 @@ async def test_docker_provides_the_way_out_where_it_publishes_ports(docker: Dock
         assert joined["Gateway"] == ""
 
 
-async def test_a_way_out_that_a_container_has_stays(docker: Docker) -> None:
+async def test_docker_chooses_between_the_host_and_another_gateway(docker: Docker) -> None:
     docker.default_routes.add(BOX)
     await docker.network("n1")
     await docker.network("n2", "10.40.0.0/24")
     joined = await docker.endpoint("n1", ONE, "10.32.0.1/16", BOX, **UNPUBLISHED)
-    assert joined["Gateway"] == ""
+    assert joined["Gateway"] == "169.254.53.53"
     joined = await docker.endpoint("n2", TWO, "10.40.0.1/24", BOX, **UNPUBLISHED)
-    assert joined["Gateway"] == ""
+    assert joined["Gateway"] == "169.254.53.53"
 
 
 async def test_where_the_host_cannot_be_a_gateway_docker_is(docker: Docker) -> None:

@@ -1,0 +1,47 @@
+"""The names that a Compose project has defined. For its containers, they never resolve to other containers.
+
+DNS records do not have the project of a container. So hosts gossip words for each project: its service names
+and aliases, and after ``@`` a name by which the records of its containers are recognized.
+"""
+
+import re
+from collections.abc import Collection, Iterable
+
+import msgspec
+
+from tulle.names.hostname import UNHEALTHY, is_short_id
+from tulle.names.short_names import short_id
+
+_MEMBER = "@"
+_REPLICA = re.compile(r"[-_](run[-_][0-9a-f]+|\d+)\Z")
+
+
+class Project(msgspec.Struct, frozen=True):
+    """``names`` are without a domain. ``members``: short IDs, and container names without replica number."""
+
+    names: frozenset[str] = frozenset()
+    members: frozenset[str] = frozenset()
+
+    @classmethod
+    def of(cls, words: Collection[str]) -> "Project":
+        members = {word for word in words if word.startswith(_MEMBER)}
+        return cls(frozenset(words) - members, frozenset(word.removeprefix(_MEMBER) for word in members))
+
+    def excludes(self, hostnames: Iterable[str]) -> bool:
+        """Whether these are the records of a container outside the project.
+
+        Attached containers and manual records have no short ID, and their project is unknown.
+        """
+        names = [hostname.lower().removeprefix(f"{UNHEALTHY}.") for hostname in hostnames]
+        stems = (_REPLICA.sub("", name.partition(".")[0]) for name in names)
+        return any(map(is_short_id, names)) and self.members.isdisjoint(stems)
+
+
+def words_for(
+    project: str, service: str, aliases: Iterable[str], name: str, container_id: str
+) -> frozenset[str]:
+    """The words for one container. They are the same for all replicas, unless a user has named it."""
+    stem = _REPLICA.sub("", name)
+    is_replica = stem in (f"{project}-{service}", f"{project}_{service}") and "." not in stem
+    member = stem if is_replica else short_id(container_id)
+    return frozenset(word.lower() for word in (service, *aliases, _MEMBER + member))
