@@ -1,7 +1,7 @@
 """The processes in a network namespace, and those with a socket."""
 
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -18,6 +18,21 @@ def _is_in(process: Path, namespace: os.stat_result) -> bool:
         return os.path.samestat(os.stat(process / "ns/net"), namespace)
     except OSError:  # it has exited
         return False
+
+
+def command_line(process: Path) -> list[str]:
+    """Raises OSError."""
+    return os.fsdecode((process / "cmdline").read_bytes()).split("\0")
+
+
+def flag_value(arguments: Sequence[str], flag: str) -> str:
+    """The value of a flag in a command line; empty without it."""
+    for argument, following in zip(arguments, [*arguments[1:], ""], strict=False):
+        if argument == flag:
+            return following
+        if argument.startswith(f"{flag}="):
+            return argument.partition("=")[2]
+    return ""
 
 
 def socket_owners(sockets: Iterable[int]) -> dict[int, str]:

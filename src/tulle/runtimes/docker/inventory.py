@@ -27,6 +27,7 @@ from tulle.runtimes.docker.client import (
     State,
     Summary,
 )
+from tulle.runtimes.docker.engine_settings import STOP_TIMEOUT, default_stop_timeout
 from tulle.runtimes.docker.plugin.network_driver import veth_of
 from tulle.runtimes.docker.rechecks import Rechecks
 from tulle.runtimes.docker.stopping import SIGNAL, hides_signals, stop_deadline
@@ -54,6 +55,7 @@ class DockerInventory:
         self._signals: dict[str, dict[str, float]] = {}
         """When each container got each signal in its present run. Only events tell that."""
         self._hiding_signals: set[str] = set()
+        self._stop_timeout = STOP_TIMEOUT
         inventory.unlisted.add(Runtime.DOCKER)
 
     async def start(self) -> None:
@@ -88,6 +90,7 @@ class DockerInventory:
             number = attributes.get(SIGNAL, "")
             if number == str(signal.SIGKILL.value) and container_id not in self._hiding_signals:
                 return  # it has no time to drain
+            self._rechecks.request(self._read_stop_timeout)  # the engine can reload it at any time
             self._signals.setdefault(container_id, {})[number] = time.monotonic()
         elif event.action in ("start", "die", "destroy"):
             self._signals.pop(container_id, None)
@@ -137,7 +140,7 @@ class DockerInventory:
         container = describe(found, labels)
         if hides_signals(found.config):
             self._hiding_signals.add(container_id)
-        deadline = stop_deadline(found.config, self._signals.get(container_id, {}))
+        deadline = stop_deadline(found.config, self._signals.get(container_id, {}), self._stop_timeout)
         if deadline is None or not container.runs:
             self._inventory.put(container)
             return None
@@ -152,6 +155,9 @@ class DockerInventory:
             container = structs.replace(container, state=RunState.STOPPING)
         self._inventory.put(container)
         return QUICK_PROBE_INTERVAL if remaining > 0 else PROBE_INTERVAL
+
+    async def _read_stop_timeout(self) -> None:
+        self._stop_timeout = await asyncio.to_thread(default_stop_timeout)
 
     async def _read_labels(self, found: Inspected) -> Labels:
         merged = found.config.labels or {}

@@ -20,8 +20,6 @@ from tulle.runtimes.docker.client import Config
 
 log = logging.getLogger(__name__)
 
-STOP_TIMEOUT = 10
-"""Docker's default for the seconds between the stop signal and SIGKILL."""
 SURVIVAL_MARGIN = 3.0
 """Seconds after its stop timeout at which a container that still runs may have survived its stop signal."""
 SIGNAL = "signal"
@@ -37,7 +35,7 @@ def hides_signals(config: Config) -> bool:
     return SIGNAL in (config.labels or {})
 
 
-def stop_deadline(config: Config, received: Mapping[str, float]) -> float | None:
+def stop_deadline(config: Config, received: Mapping[str, float], default_timeout: int) -> float | None:
     """When a container should have exited; None if it got no stop signal. ``received``: when it got each
     signal. Other signals, such as SIGHUP, only reload a server."""
     stop_signals = {str(signal.SIGTERM.value), str(signal_number(config.stop_signal))}
@@ -46,7 +44,7 @@ def stop_deadline(config: Config, received: Mapping[str, float]) -> float | None
         return None
     timeout = config.stop_timeout
     if timeout is None:
-        timeout = STOP_TIMEOUT
+        timeout = default_timeout
     elif timeout < 0:
         timeout = _NO_TIMEOUT
     return max(times) + timeout + SURVIVAL_MARGIN

@@ -14,12 +14,14 @@ from typing import Any
 
 import msgspec
 
+from tulle.host.probes.processes import command_line, flag_value
+
 log = logging.getLogger(__name__)
 
 _STORAGE_FILES = ("etc/containers/storage.conf", "usr/share/containers/storage.conf")
-"""Podman reads the first one that exists."""
+"""Podman reads the first one that exists. Podman 6 then reads drop-in files."""
 _ENGINE_FILES = ("usr/share/containers/containers.conf", "etc/containers/containers.conf")
-_ENGINE_DIRECTORY = "etc/containers/containers.conf.d"
+_VARIABLES = ("CONTAINERS_", "XDG_CONFIG_HOME", "HOME")
 _GRAPH_ROOT, _RUN_ROOT = "/var/lib/containers/storage", "/run/containers/storage"
 _PROGRAMS = ("podman", "conmon")
 
@@ -43,15 +45,24 @@ def configured(
 
     files = map(below_root, filter(None, [environment.get("CONTAINERS_STORAGE_CONF"), *_STORAGE_FILES]))
     storage = next((_section(file, "storage") for file in files if file.exists()), {})
+    overrides = [] if environment.get("CONTAINERS_STORAGE_CONF") else _drop_ins(root, "storage", environment)
+    overrides += map(below_root, filter(None, [environment.get("CONTAINERS_STORAGE_CONF_OVERRIDE")]))
+    sections = [storage, *(_section(file, "storage") for file in overrides if file.exists())]
+    storage = {name: value for section in sections for name, value in section.items()}
     named = filter(None, map(environment.get, ("CONTAINERS_CONF", "CONTAINERS_CONF_OVERRIDE")))
-    drop_ins = sorted(below_root(_ENGINE_DIRECTORY).glob("*.conf"))
+    drop_ins = _drop_ins(root, "containers", environment)
     engine_files = [*map(below_root, _ENGINE_FILES), *drop_ins, *map(below_root, named)]
     static = [_section(file, "engine").get("static_dir") for file in engine_files if file.exists()]
 
-    graph_root = below_root(_flag(arguments, "--root") or storage.get("graphroot") or _GRAPH_ROOT)
-    run_root = below_root(_flag(arguments, "--runroot") or storage.get("runroot") or _RUN_ROOT)
-    images = [_flag(arguments, "--imagestore"), storage.get("imagestore")]
-    images += storage.get("options", {}).get("additionalimagestores", [])
+    graph_root = below_root(flag_value(arguments, "--root") or storage.get("graphroot") or _GRAPH_ROOT)
+    run_root = below_root(flag_value(arguments, "--runroot") or storage.get("runroot") or _RUN_ROOT)
+    images = [flag_value(arguments, "--imagestore"), storage.get("imagestore")]
+    for section in sections:  # a list can have the item {append = true}
+        images += [
+            store
+            for store in section.get("options", {}).get("additionalimagestores", [])
+            if isinstance(store, str)
+        ]
     return Storage(
         graph_root,
         databases=(*map(below_root, filter(None, static)), graph_root, graph_root / "libpod", run_root),
@@ -72,9 +83,11 @@ def in_use() -> Iterator[Storage]:
             user_ids = (process / "status").read_text().partition("\nUid:")[2].split()
             if user_ids[:1] != ["0"] or os.readlink(process / "ns/pid") != own_namespace:
                 continue
-            arguments = [word for word in _words(process / "cmdline") if word != "--exit-command-arg"]
-            variables = (word.partition("=") for word in _words(process / "environ"))
-            environment = {name: value for name, _, value in variables if name.startswith("CONTAINERS_")}
+            arguments = [word for word in command_line(process) if word != "--exit-command-arg"]
+            variables = (
+                word.partition("=") for word in os.fsdecode((process / "environ").read_bytes()).split("\0")
+            )
+            environment = {name: value for name, _, value in variables if name.startswith(_VARIABLES)}
             storage = configured(Path("/"), arguments, environment)
         except (OSError, ValueError) as error:  # mostly because it has exited
             log.debug("the storage of process %s is not known: %s", process.name, error)
@@ -84,17 +97,21 @@ def in_use() -> Iterator[Storage]:
             yield storage
 
 
-def _words(file: Path) -> list[str]:
-    return os.fsdecode(file.read_bytes()).split("\0")
+def _drop_ins(root: Path, name: str, environment: Mapping[str, str]) -> list[Path]:
+    """In the order of their names. A file replaces those with its name in earlier directories."""
+    directories = [
+        f"{place}/containers/{name}{kind}.conf.d"
+        for place in ("usr/share", "etc")
+        for kind in ("", ".rootful")
+    ]
+    directories.append(f"{_user_directory(environment)}/{name}.conf.d")
+    by_name = {file.name: file for directory in directories for file in (root / directory).glob("*.conf")}
+    return [by_name[file_name] for file_name in sorted(by_name)]
 
 
-def _flag(arguments: Sequence[str], flag: str) -> str:
-    for argument, following in zip(arguments, [*arguments[1:], ""], strict=False):
-        if argument == flag:
-            return following
-        if argument.startswith(f"{flag}="):
-            return argument.partition("=")[2]
-    return ""
+def _user_directory(environment: Mapping[str, str]) -> str:
+    base = environment.get("XDG_CONFIG_HOME") or f"{environment.get('HOME', '/root')}/.config"
+    return f"{base}/containers".lstrip("/")
 
 
 def _section(file: Path, name: str) -> dict[str, Any]:

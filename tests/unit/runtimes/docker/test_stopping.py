@@ -3,6 +3,7 @@
 import asyncio
 import json
 from ipaddress import IPv4Interface
+from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
@@ -14,6 +15,7 @@ from tulle.networks.endpoints import DOCKER, Change, Container, Endpoint, Endpoi
 from tulle.networks.network import SHARED
 from tulle.runtimes.docker import inventory as writing
 from tulle.runtimes.docker.client import Actor, DockerClient, Event
+from tulle.runtimes.docker.engine_settings import stop_timeout_of
 from tulle.runtimes.docker.stopping import signal_number
 
 ADDRESSES = (IPv4Interface("10.32.0.1/12"),)
@@ -93,3 +95,20 @@ async def test_a_lost_network_is_reported_only_if_the_container_still_runs(
     scene.pid = 0 if exits else 7
     await scene.state_at(1, listens=True)
     assert ("is on no tulle network" in str(labels.unapplied())) != exits
+
+
+@pytest.mark.parametrize(
+    ("flags", "timeout"), [("", 10), ("--config-file /own.json", 60), ("--default-stop-timeout=90", 90)]
+)
+async def test_the_engine_has_a_default_timeout(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, flags: str, timeout: int
+) -> None:
+    (tmp_path / "cmdline").write_text("\0".join(["dockerd", *flags.split()]))
+    (tmp_path / "root").mkdir()
+    (tmp_path / "root/own.json").write_text('{"default-stop-timeout": 60}')
+    monkeypatch.setattr(writing, "default_stop_timeout", lambda: stop_timeout_of(tmp_path))
+    scene = Scene(monkeypatch)
+    scene.signal("15")
+    await scene.writer._read_stop_timeout()
+    assert await scene.state_at(timeout, listens=True) is RunState.STOPPING
+    assert await scene.state_at(timeout + 4, listens=True) is RunState.RUNNING

@@ -97,3 +97,16 @@ async def test_a_database_that_stays_unreadable_is_a_problem(tmp_path: Path) -> 
         with pytest.raises(sqlite3.DatabaseError):
             await inventory._poll()
     assert "podman system check" in provoked(Code.PODMAN_UNREADABLE, inventory.problems())
+
+
+def test_drop_in_files_change_the_storage(tmp_path: Path) -> None:
+    for file, graph_root, expected in (
+        ("etc/containers/storage.conf", "main", "main"),
+        ("usr/share/containers/storage.conf.d/50.conf", "vendor", "vendor"),
+        ("etc/containers/storage.conf.d/10.conf", "earlier", "vendor"),
+        ("etc/containers/storage.rootless.conf.d/90.conf", "rootless", "vendor"),
+        ("etc/containers/storage.rootful.conf.d/50.conf", "rootful", "rootful"),
+    ):
+        (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / file).write_text(f'[storage]\ngraphroot = "/{graph_root}"')
+        assert storage.configured(tmp_path).graph_root == tmp_path / expected
