@@ -1,6 +1,7 @@
 """The kernel gets the same rules from tulle's encoder as from the program `nft`."""
 
 import json
+import socket
 from collections.abc import Callable
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
@@ -20,8 +21,9 @@ from tulle.host.firewall.ingress import ANY, Forward, cluster_table, rules_of
 from tulle.host.firewall.nfnetlink import NftSocket
 from tulle.host.firewall.owned_table import OwnedTable
 from tulle.host.firewall.ruleset import Exposed, FirewallConfig, OtherHosts, Wanted, whole_table
-from tulle.resources.ingress import Backend, Port
+from tulle.resources.ingress import MAX_BACKENDS, Backend, Port
 
+IP_PKTINFO = 8
 PLAIN = FirewallConfig("tulle", closed_ports=(8080,), resolver=DEFAULT_RESOLVER)
 GATEWAY = replace(PLAIN, gateway=Gateway("tulle", MAC, DEFAULT_RESOLVER, IPv4Network("10.32.0.0/12")))
 ALL_NETWORKS = [IPv4Network(text) for text in ("0.0.0.0/8", "10.40.1.0/24", "10.40.2.0/24", "240.0.0.0/4")]
@@ -104,3 +106,27 @@ def test_sets_are_read_again_only_after_changes_of_others(
     host.run("nft", "flush", "set", "inet", "tulle", sets[6])
     host.inside(lambda: own.change_addresses(sets, [IPv4Address("10.0.0.3")], []))
     assert host.inside(own.difference) == f"had other elements in the set {sets[6]}"
+
+
+def test_the_kernel_balances_over_the_largest_number_of_backends(host: Namespace) -> None:
+    """The backends are loopback addresses, so one socket receives for all."""
+    backends = frozenset(Backend(IPv4Address("127.1.0.1") + number, 8080) for number in range(MAX_BACKENDS))
+    commands = cluster_table(rules_of(Forward(Port("udp", 80), backends, ANY[4])), (), spares_listeners=False)
+    host.ip("link set lo up")
+    host.inside(lambda: OwnedTable("tulle-published").write(commands))
+
+    def destinations() -> set[bytes]:
+        reached = set()
+        with socket.socket(type=socket.SOCK_DGRAM) as server:
+            server.setsockopt(socket.SOL_IP, IP_PKTINFO, 1)
+            server.bind(("0.0.0.0", 8080))
+            server.settimeout(30)
+            for port in range(20_000, 24_000):
+                with socket.socket(type=socket.SOCK_DGRAM) as client:
+                    client.bind(("127.0.0.1", port))
+                    client.sendto(b"x", ("127.0.0.1", 80))
+                ((_, _, packet_info),) = server.recvmsg(1, 64)[1]
+                reached.add(packet_info[-4:])
+        return reached
+
+    assert len(host.inside(destinations)) > 950, "4,000 flows miss 2 % of the backends by chance"

@@ -1,10 +1,12 @@
 """What `tulle trace` reads from the kernel: who listens on a port, and which firewall rules drop packets."""
 
+import errno
 import shutil
 import socket
 from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -12,7 +14,7 @@ from lab import wait_until
 from lab.namespace import Namespace
 from lab.wait import freeze
 from tulle.host.firewall.drops import find_drops
-from tulle.host.probes.listeners import Listener, find_listeners
+from tulle.host.probes.listeners import Listener, find_listeners, taken_ports
 from tulle.host.probes.packets import connect
 from tulle.host.probes.paused import is_paused
 
@@ -101,3 +103,18 @@ def test_programs_that_stand_still(box: Namespace, tmp_path: Path) -> None:
     wait_until(lambda: box.inside(is_paused), what="it stands still")
     box.start("sleep", "100")
     wait_until(lambda: not box.inside(is_paused), what="another process runs")
+
+
+@pytest.mark.parametrize("address", ["0.0.0.0", "127.0.0.1", "::", "::1", "::ffff:127.0.0.1"])
+@pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM])
+def test_a_kernel_without_sock_diag_has_the_same_listeners(
+    box: Namespace, monkeypatch: pytest.MonkeyPatch, address: str, kind: int
+) -> None:
+    udp = kind == socket.SOCK_DGRAM
+    with listen(box, address, kind, 0) as server:
+        port = server.getsockname()[1]
+        expected = box.inside(lambda: (find_listeners(port, udp), taken_ports(udp)))
+        missing = Mock(side_effect=OSError(errno.ENOENT, "no such module"))
+        monkeypatch.setattr("tulle.host.probes.listeners.NetlinkSocket", missing)
+        assert box.inside(lambda: (find_listeners(port, udp), taken_ports(udp))) == expected
+        assert port in expected[1]

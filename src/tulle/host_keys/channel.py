@@ -173,6 +173,10 @@ class MembersChannel:
         return len(self._store)
 
     @property
+    def revocation_count(self) -> int:
+        return len(self._store.of(REVOCATION))
+
+    @property
     def changed_password(self) -> bytes | None:
         """The current password, if it was changed since the hosts were launched; else None."""
         return self._passwords.changed if self._store.is_member else None

@@ -395,6 +395,11 @@ class HostAdvertisements:
         """The number of all notes."""
         return sum(map(len, self._notes.values())) + len(self._empty)
 
+    @property
+    def own_count(self) -> int:
+        """The number of notes of this host."""
+        return len(self._notes.get(self._me, ()))
+
     def __contains__(self, key: AdvertisementKey) -> bool:
         return self._latest(key).version >= 0
 

@@ -85,6 +85,11 @@ class Code(Enum):
         "This host is exposed, but firewalld forwards nothing from other machines to the containers.",
         "Add the firewalld policy in the message. If only this host needs access, give it the target REJECT.",
     )
+    LIMIT_REACHED = (
+        Severity.WARNING,
+        "The cluster or this host has reached a numeric limit, so further objects are refused or left out.",
+        "Remove what is not needed. The message has the limit and its effect.",
+    )
     KERNEL_TABLE_FULL = (
         Severity.ERROR,
         "The neighbour table, conntrack or tulle's connection table was full within the last minute.",

@@ -1,18 +1,20 @@
 """Which containers serve the ports that all hosts publish."""
 
+from collections import Counter
 from ipaddress import IPv4Address
 
 import pytest
 
 from tulle.errors import UserError
 from tulle.host.firewall import nft
-from tulle.host.firewall.ingress import ANY, SHARES, Forward, cluster_table, hash_buckets, rules_of
+from tulle.host.firewall.ingress import ANY, Forward, cluster_table, rules_of
 from tulle.mesh.peername import PeerName
 from tulle.names.catalog import Kind, encode_name
 from tulle.names.directory import Directory
 from tulle.names.entry import Entry, Key
 from tulle.names.hostname import wire_form
 from tulle.names.visible import View, VisibleNames
+from tulle.resources.balancing import SHARES, hash_buckets, share_count
 from tulle.resources.channel import PublishedPort
 from tulle.resources.ingress import (
     MAX_BACKENDS,
@@ -183,7 +185,7 @@ def test_only_the_share_of_a_container_that_ended_moves() -> None:
 
 
 def test_only_the_containers_that_get_connections_are_listed() -> None:
-    places = [(f"10.32.0.{number}", 80) for number in range(1, 100)]
+    places = [(str(IPv4Address("10.32.0.1") + number), 80) for number in range(MAX_BACKENDS + 9)]
     there = containers(*(("web", address) for address, _ in places))
     assert behind(there, PublishedPort("tcp", 443, "web", 80))[HTTPS].targets == targets(
         *places[:MAX_BACKENDS]
@@ -197,7 +199,24 @@ def test_more_containers_need_no_more_rules_or_sets() -> None:
             nft.encode(cluster_table(rules_of(Forward(HTTPS, replicas, ANY[4])), (), spares_listeners=True))
         )
 
-    assert requests(MAX_BACKENDS) == requests(2)
+    assert requests(64) == requests(2)
+
+
+@pytest.mark.parametrize("count", [33, 64, 65, MAX_BACKENDS])
+def test_many_backends_have_equal_shares_and_most_clients_stay(count: int) -> None:
+    def owners(backends: int) -> list[Backend]:
+        buckets = hash_buckets(frozenset(Backend(IPv4Address(number), 80) for number in range(backends)))
+        by_share = {number: backend for backend, numbers in buckets.items() for number in numbers}
+        return [
+            by_share[number * share_count(backends) // share_count(count)]
+            for number in range(share_count(count))
+        ]
+
+    before, after = owners(count - 1), owners(count)
+    shares = Counter(after).values()
+    assert len(shares) == count
+    assert max(shares) - min(shares) <= 1
+    assert sum(old == new for old, new in zip(before, after, strict=True)) > 0.7 * len(after)
 
 
 def test_new_forms_pass_through_names_and_wait_in_their_queue() -> None:

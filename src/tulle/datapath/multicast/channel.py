@@ -21,12 +21,15 @@ class GroupChannel(PeerRecords[Interest]):
 
     def __init__(self, me: PeerName) -> None:
         super().__init__(me)
+        self.group_count = 0
+        """The number of groups with listeners on this host."""
         self._everything_reason = ""
         self._notes: list[str] = []
 
     def want(self, groups: Iterable[Group], everything: str, now: Instant) -> None:
         """Set the groups of this host's listeners. ``everything``: why it needs all groups, or ""."""
         named = prunable_groups(groups)
+        self.group_count = len(named)
         if len(named) > MAX_GROUPS:
             everything = everything or f"its containers listen to more than {MAX_GROUPS} multicast groups"
         if everything:

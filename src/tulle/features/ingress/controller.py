@@ -3,11 +3,10 @@
 ``update`` reconciles the nftables table with what should be published. It runs after changes of names and
 settings, and every few seconds, because a local process may have taken a port meanwhile. It plans only
 the ports whose backends have changed, and keeps the plans of the others. The kernel picks the backend of each
-connection: see ``hash_buckets`` in ``host/firewall/ingress.py``.
+connection: see ``resources/balancing.py``.
 """
 
 import asyncio
-import errno
 import secrets
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -38,6 +37,7 @@ from tulle.resources.backend_index import BackendIndex
 from tulle.resources.channel import ID_SIZE, PublishedPort, check
 from tulle.resources.ingress import (
     LABEL,
+    MAX_BACKENDS,
     Backend,
     Port,
     Service,
@@ -352,6 +352,16 @@ class IngressController:
             for port_status in self.status
             if (projects := port_status.service.projects)
         ]
+        problems += [
+            Problem(
+                Code.LIMIT_REACHED,
+                f"port {port_status.port} has too many backends ({MAX_BACKENDS + left_out}, limit"
+                f" {MAX_BACKENDS}), so those with the highest addresses get no connections",
+                "run fewer replicas, or divide them among several ports",
+            )
+            for port_status in self.status
+            if (left_out := port_status.service.left_out)
+        ]
         problems[:0] = self._hosts_left_out() if self.status else []
         return limited(problems, _MAX_SHOWN, "published ports have problems", "`tulle port ls` lists all")
 
@@ -559,25 +569,18 @@ class IngressController:
         return "no healthy container" if self._shares_gateways() else "no healthy container here, and no eBPF"
 
     def _taken(self, ports: Collection[Port]) -> dict[Port, str]:
-        """The numbers among these ports that local processes use, or may use, as ports at all addresses with
+        """The numbers among these ports that local processes use, as ports at all addresses with
         the problem. Blocking.
         """
         found: dict[Port, str] = {}
         inodes: dict[Port, int] = {}
         for protocol in {port.protocol for port in ports}:
             these = [port for port in ports if port.protocol == protocol]
-            try:
-                sockets = taken_ports(protocol == "udp")
-            except OSError as error:
-                if error.errno != errno.ENOENT:
-                    raise
-                problem = f"the kernel lacks {protocol}_diag to tell whether a process has it"
-                found |= {Port(protocol, port.number, port.size): problem for port in these}
-            else:
-                numbers = sockets.keys() & {port.number for port in these}
-                for port in (port for port in these if port.size > 1):
-                    numbers.update(filter(port.numbers.__contains__, sockets))
-                inodes |= {Port(protocol, number): sockets[number] for number in numbers}
+            sockets = taken_ports(protocol == "udp")
+            numbers = sockets.keys() & {port.number for port in these}
+            for port in (port for port in these if port.size > 1):
+                numbers.update(filter(port.numbers.__contains__, sockets))
+            inodes |= {Port(protocol, number): sockets[number] for number in numbers}
         if self._socket_owners.keys() != set(inodes.values()):  # the search takes long
             self._socket_owners = socket_owners(inodes.values())
         for port, inode in inodes.items():

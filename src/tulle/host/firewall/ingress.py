@@ -20,7 +20,7 @@ import logging
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import partial
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 from typing import NamedTuple, TypeVar
 
@@ -53,6 +53,7 @@ from tulle.host.netlink.requests import LOCAL_TABLE, Rtnl
 from tulle.host.reconcile.objects import KernelObject, Route, Sysctl, restore
 from tulle.host.reconcile.reconciler import Difference
 from tulle.networks.ipv6 import with_prefix
+from tulle.resources.balancing import hash_buckets, share_count
 from tulle.resources.ingress import Backend, Port
 
 log = logging.getLogger(__name__)
@@ -60,8 +61,6 @@ log = logging.getLogger(__name__)
 K = TypeVar("K")
 
 TABLE = "tulle-published"
-SHARES = 256
-"""Connections are divided into so many equal shares, and each belongs to one container."""
 MIN_GROUP = 16
 """So many ports with the same backends share their rules. Then a new backend changes two rules, not all."""
 _GROUP = "ports from "
@@ -95,24 +94,6 @@ class Forward(NamedTuple):
     group: tuple[tuple[int, int], ...] = ()
 
 
-@lru_cache(4096)
-def hash_buckets(targets: frozenset[Backend], by_address: bool = False) -> Mapping[Backend, Sequence[int]]:
-    """The share of each container. If one exits, only its own share moves to others.
-
-    ``by_address``: a container has the same share of all its ports. Version 0.6 divides each port anew.
-    """
-    chosen = sorted(targets)
-    if len(chosen) == 1:  # as for thousands of ports of one container
-        return {chosen[0]: list(range(SHARES))}
-    seeds = {target: f"{target.address}:{0 if by_address else target.port}" for target in chosen}
-    weights = {target: hashlib.shake_128(seed.encode()).digest(4 * SHARES) for target, seed in seeds.items()}
-    found: dict[Backend, list[int]] = {target: [] for target in chosen}
-    for number in range(SHARES if chosen else 0):
-        place = slice(4 * number, 4 * number + 4)
-        found[max(chosen, key=lambda target: (weights[target][place], target))].append(number)
-    return {target: numbers for target, numbers in found.items() if numbers}
-
-
 class IngressTable:
     """The table with these ports. It works while no daemon runs, and the next one leaves it as it is until it
     knows the containers of all hosts. A ``reconciler.Part``."""
@@ -139,6 +120,11 @@ class IngressTable:
         self.adopted = False
         """Whether a previous daemon published ports."""
         self._adopted_rules: set[str] = set()
+
+    @property
+    def source_routed(self) -> int:
+        """The number of host addresses whose replies follow a routing rule for their source."""
+        return self._source_routing.address_count
 
     @property
     def is_changing(self) -> bool:
@@ -455,7 +441,8 @@ def _rules(forward: Forward, is_inet: bool = True) -> Iterable[nft.Rule]:
     elif forward.at.version == 6:
         arriving += [match(field(family, "daddr"), prefix(subnet), "!=") for subnet in _UNREACHABLE]
     client = hashed(
-        [field(family, "saddr"), *([] if published.affinity else [field(protocol, "sport")])], SHARES
+        [field(family, "saddr"), *([] if published.affinity else [field(protocol, "sport")])],
+        share_count(len(forward.targets)),
     )
     by_port: dict[int, dict[int, str]] = {}
     for target, numbers in hash_buckets(

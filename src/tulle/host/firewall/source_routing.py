@@ -85,6 +85,10 @@ class SourceRouting:
         self._is_wanted = False
         self._lock = asyncio.Lock()
 
+    @property
+    def address_count(self) -> int:
+        return len(self._marks or ())
+
     async def set_wanted(self, is_wanted: bool) -> None:
         """Raises OSError."""
         if is_wanted != self._is_wanted or self._marks is None:

@@ -1,6 +1,5 @@
 """Reads the state of a container's interface, its route to another address, and the use of its ports."""
 
-import errno
 import socket
 from ipaddress import IPv4Address
 
@@ -29,7 +28,7 @@ def describe(index: int, mac: str, other: IPv4Address, port: int | None, udp: bo
             for neighbour in rtnl.dump(netlink.list_neighbours(index))
         }
     own = [address.ip for address in addresses]
-    listeners = None if port is None else _listeners(port, udp)
+    listeners = None if port is None else find_listeners(port, udp)
     return Interface(
         name=link.get_attr("IFLA_IFNAME"),
         up=netlink.is_up(link),
@@ -46,16 +45,6 @@ def describe(index: int, mac: str, other: IPv4Address, port: int | None, udp: bo
         listens_on=sorted({str(listener.address) for listener in listeners or ()}),
         paused=is_paused(),
     )
-
-
-def _listeners(port: int, udp: bool) -> list[Listener] | None:
-    """None if this kernel cannot tell."""
-    try:
-        return find_listeners(port, udp)
-    except OSError as error:
-        if error.errno != errno.ENOENT:
-            raise
-        return None
 
 
 def _use(listeners: list[Listener], own: list[IPv4Address]) -> PortUse:

@@ -1,10 +1,14 @@
-"""Finds the listening sockets in this network namespace, with netlink ``sock_diag``."""
+"""Finds the listening sockets in this network namespace, with netlink ``sock_diag``.
+
+Kernels without it, such as Raspberry Pi OS for UDP, list them in /proc, which is slower.
+"""
 
 import errno
 import socket
 import struct
 from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv6Address, ip_address
+from pathlib import Path
 from typing import NamedTuple
 
 from tulle.host.netlink.netlink_socket import DUMP, NetlinkSocket
@@ -30,64 +34,74 @@ class Listener(NamedTuple):
     accepts_ipv6: bool = False
 
 
+class _Socket(NamedTuple):
+    port: int
+    inode: int
+    listener: Listener
+
+
 def find_listeners(port: int, udp: bool) -> list[Listener]:
-    """Raises OSError, with ENOENT if the kernel cannot tell."""
-    protocol, state = (socket.IPPROTO_UDP, _CLOSE) if udp else (socket.IPPROTO_TCP, _LISTEN)
-    with NetlinkSocket(_SOCK_DIAG) as kernel:
-        return [
-            found
-            for family in (socket.AF_INET, socket.AF_INET6)
-            for _, body in _sockets(kernel, _REQUEST.pack(family, protocol, 0, 1 << state))
-            for found in _listener(body, port, udp)
-        ]
+    """Raises OSError."""
+    return [found.listener for found in _sockets(udp) if found.port == port]
 
 
 def taken_ports(udp: bool) -> dict[int, int]:
     """The ports on which local processes accept packets from any source, each with the inode of a socket.
     Blocking. Raises OSError."""
-    protocol, state = (socket.IPPROTO_UDP, _CLOSE) if udp else (socket.IPPROTO_TCP, _LISTEN)
-    with NetlinkSocket(_SOCK_DIAG) as kernel:
-        return {
-            socket.ntohs(_SOCKET.unpack_from(body)[1]): _INODE.unpack_from(body)[0]
-            for family in (socket.AF_INET, socket.AF_INET6)
-            for _, body in _sockets(kernel, _REQUEST.pack(family, protocol, 0, 1 << state))
-        }
+    return {found.port: found.inode for found in _sockets(udp)}
 
 
 def reachable_ports() -> set[tuple[str, int]]:
     """The ports on which processes listen at other addresses than loopback, each with "tcp" or "udp".
     Blocking. Raises OSError."""
-    found = set()
+    return {
+        (protocol, found.port)
+        for protocol in ("tcp", "udp")
+        for found in _sockets(protocol == "udp")
+        if not found.listener.address.is_loopback
+    }
+
+
+def _sockets(udp: bool) -> Iterator[_Socket]:
+    for family in (socket.AF_INET, socket.AF_INET6):
+        try:
+            yield from _from_netlink(family, udp)
+        except OSError as error:
+            if error.errno not in (errno.ENOENT, errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT):
+                raise
+            yield from _from_proc(family, udp)
+
+
+def _from_netlink(family: int, udp: bool) -> Iterator[_Socket]:
+    protocol, state = (socket.IPPROTO_UDP, _CLOSE) if udp else (socket.IPPROTO_TCP, _LISTEN)
     with NetlinkSocket(_SOCK_DIAG) as kernel:
-        for name, protocol, state in (
-            ("tcp", socket.IPPROTO_TCP, _LISTEN),
-            ("udp", socket.IPPROTO_UDP, _CLOSE),
-        ):
-            for family in (socket.AF_INET, socket.AF_INET6):
-                for _, body in _sockets(kernel, _REQUEST.pack(family, protocol, 0, 1 << state)):
-                    port = socket.ntohs(_SOCKET.unpack_from(body)[1])
-                    if not next(_listener(body, port, name == "udp")).address.is_loopback:
-                        found.add((name, port))
-    return found
-
-
-def _sockets(kernel: NetlinkSocket, request: bytes) -> list[tuple[int, bytes]]:
-    try:
-        return kernel.request(_BY_FAMILY, DUMP, request)
-    except OSError as error:
-        if error.errno == errno.EAFNOSUPPORT:  # a kernel without IPv6
-            return []
-        raise
-
-
-def _listener(body: bytes, port: int, udp: bool) -> Iterator[Listener]:
-    family, own_port, source, waiting, backlog = _SOCKET.unpack_from(body)
-    if socket.ntohs(own_port) != port:
-        return
-    address = ip_address(source[:4] if family == socket.AF_INET else source)
-    if isinstance(address, IPv6Address):
+        responses = kernel.request(_BY_FAMILY, DUMP, _REQUEST.pack(family, protocol, 0, 1 << state))
+    for _, body in responses:
+        _, port, source, waiting, backlog = _SOCKET.unpack_from(body)
         only_ipv6 = any(dict(attributes(body[_SOCKET.size :])).get(_ONLY_IPV6, b""))
-        address = address.ipv4_mapped or (
-            IPv4Address(0) if address.is_unspecified and not only_ipv6 else address
-        )
-    yield Listener(address, not udp and waiting > backlog, family == socket.AF_INET6 and not any(source))
+        packed = source[:4] if family == socket.AF_INET else source
+        listener = _listener(packed, only_ipv6, is_full=not udp and waiting > backlog)
+        yield _Socket(socket.ntohs(port), _INODE.unpack_from(body)[0], listener)
+
+
+def _from_proc(family: int, udp: bool) -> Iterator[_Socket]:
+    """The files have neither the backlog nor IPV6_V6ONLY."""
+    name, state = ("udp", _CLOSE) if udp else ("tcp", _LISTEN)
+    file = Path("/proc/thread-self/net", name if family == socket.AF_INET else f"{name}6")
+    if family == socket.AF_INET6 and not file.exists():  # a kernel without IPv6
+        return
+    for columns in map(str.split, file.read_text().splitlines()[1:]):
+        if int(columns[3], 16) == state:
+            address, _, port = columns[1].partition(":")
+            words = struct.iter_unpack("!I", bytes.fromhex(address))  # printed in the CPU's byte order
+            packed = b"".join(struct.pack("=I", word) for (word,) in words)
+            yield _Socket(int(port, 16), int(columns[9]), _listener(packed, only_ipv6=False, is_full=False))
+
+
+def _listener(packed: bytes, only_ipv6: bool, is_full: bool) -> Listener:
+    address = ip_address(packed)
+    if isinstance(address, IPv4Address):
+        return Listener(address, is_full)
+    if address.is_unspecified:
+        return Listener(address if only_ipv6 else IPv4Address(0), is_full, accepts_ipv6=True)
+    return Listener(address.ipv4_mapped or address, is_full)

@@ -1,6 +1,5 @@
 """What a host makes of the ports that all hosts publish."""
 
-import errno
 from collections.abc import Mapping
 from ipaddress import IPv4Address, IPv4Network
 from types import SimpleNamespace
@@ -8,15 +7,16 @@ from typing import Any
 
 import pytest
 
+from problem_codes import provoked
 from tulle.features.ingress import controller as publishing
 from tulle.features.ingress.controller import MAX_PORTS, IngressController, OpenPorts
 from tulle.host.firewall.ingress import BackendsByPort
-from tulle.host.netlink.netlink_socket import KernelRefused
 from tulle.mesh.peername import PeerName
 from tulle.names.directory import Directory
 from tulle.names.entry import Entry, Key
+from tulle.problems import Code
 from tulle.resources.channel import SettingsChannel
-from tulle.resources.ingress import Backend, Port
+from tulle.resources.ingress import MAX_BACKENDS, Backend, Port
 
 HERE, ADDRESS, DOMAIN = PeerName(1), IPv4Address("10.5.0.1"), "tulle.internal."
 
@@ -101,14 +101,11 @@ async def test_a_network_gets_another_number() -> None:
     assert host.neighbours == {ADDRESS: "second"}
 
 
-async def test_a_kernel_that_does_not_list_sockets_of_udp(monkeypatch: pytest.MonkeyPatch) -> None:
-    def taken_ports(udp: bool) -> dict[int, int]:
-        if udp:
-            raise KernelRefused(errno.ENOENT, "no such module")
-        return {}
-
-    monkeypatch.setattr(publishing, "taken_ports", taken_ports)
-    host = Host("_8080-80._tcp.web", "_8080-80._udp.web")
+async def test_backends_beyond_the_limit_are_reported() -> None:
+    host = Host()
+    host.node.mesh.routes = SimpleNamespace(unicast_all={})
+    for number in range(MAX_BACKENDS + 1):
+        key = Key(f"_8080-80._tcp.web.{DOMAIN}", HERE, f"web{number}", int(ADDRESS) + number)
+        host.node.names.directory.add(Entry(key, 0, 0))
     await host.publishing.update()
-    assert list(host.ports) == [Port("tcp", 8080)]
-    assert "udp_diag" in host.publishing.status[1].problem
+    assert "(1001, limit 1000)" in provoked(Code.LIMIT_REACHED, host.publishing.problems())
