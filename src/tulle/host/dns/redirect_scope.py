@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 from ipaddress import IPv4Address, IPv6Address
 
 from tulle.host.dns.container_resolvers import ALWAYS, Servers, read_servers
+from tulle.host.tasks import uncancelled
 from tulle.networks.endpoints import Container, Endpoint
 
 log = logging.getLogger(__name__)
@@ -28,11 +29,13 @@ class RedirectScope:
     def __init__(self, apply: Apply) -> None:
         self._apply = apply
         self._servers: dict[str, Servers | None] = {}
-        """What the kernel has. Missing: the file was not read yet. None: it cannot be known."""
+        """Missing: the file was not read yet. None: it cannot be known."""
         self._endpoints: dict[str, Endpoint] = {}
         self._foreign_until: dict[str, float] = {}
         self._reading = asyncio.Lock()
         self._asking: set[str] = set()
+        self._unapplied: set[str] = set()
+        """The veths whose rules do not have their ``_servers`` yet."""
         self.unverified: set[bytes] = set()
         """The packed addresses of clients whose redirected queries may be for other servers."""
 
@@ -60,7 +63,7 @@ class RedirectScope:
             self._foreign_until[endpoint.veth] = now + FLOW_TIMEOUT
             self.unverified.add(client)
             return True
-        if now >= self._foreign_until.get(endpoint.veth, 0.0):
+        if now >= self._foreign_until.get(endpoint.veth, 0.0) and endpoint.veth not in self._unapplied:
             self.unverified.discard(client)
         return False
 
@@ -70,25 +73,43 @@ class RedirectScope:
             self._asking.add(endpoint.veth)
             async with self._reading:
                 asking, self._asking = {*self._asking, endpoint.veth}, set()
-                await self._read([veth for veth in asking if veth not in self._servers], have_started=True)
+                changed = await self._read(asking.difference(self._servers), have_started=True)
+            await self._apply_to(changed)
         return self._servers.get(endpoint.veth)
 
-    async def refresh(self, skipped: Collection[str] = ()) -> None:
-        """Follow the files of all containers, except at the ``skipped`` veths."""
+    async def read_all(self, skipped: Collection[str] = ()) -> list[Endpoint]:
+        """Read the files of all containers, except at the ``skipped`` veths. Returns those with a change."""
         async with self._reading:
-            await self._read([veth for veth in self._endpoints if veth not in skipped], have_started=False)
+            return await self._read(set(self._endpoints).difference(skipped), have_started=False)
 
-    async def _read(self, veths: Iterable[str], have_started: bool) -> None:
-        endpoints = list(filter(None, map(self._endpoints.get, veths)))
+    async def refresh(self, skipped: Collection[str] = ()) -> None:
+        """``read_all``, and change the rules."""
+        await self._apply_to(await self.read_all(skipped))
+
+    async def _apply_to(self, endpoints: Collection[Endpoint]) -> None:
+        """Without the lock, so that the first query of a container does not wait for all others."""
+        self._unapplied.update(endpoint.veth for endpoint in endpoints)
+
+        async def apply() -> None:
+            for endpoint in endpoints:
+                if endpoint.veth in self._servers:
+                    await self._apply(endpoint.container, self._servers[endpoint.veth])
+                self._unapplied.discard(endpoint.veth)
+
+        if endpoints:
+            await uncancelled(apply())  # a query is cancelled if its client has too many
+
+    async def _read(self, veths: Iterable[str], have_started: bool) -> list[Endpoint]:
+        endpoints, changed = list(filter(None, map(self._endpoints.get, veths))), []
         if not endpoints:
-            return
+            return []
         try:
             found = await asyncio.to_thread(
                 read_servers, {endpoint.container.reference for endpoint in endpoints}
             )
         except OSError as error:
             log.info("the DNS servers of containers are not known: %s", error)
-            return
+            return []
         for endpoint in endpoints:
             veth, servers = endpoint.veth, found.get(endpoint.container.reference)
             is_known = veth in self._servers
@@ -98,4 +119,5 @@ class RedirectScope:
                 servers = ALWAYS
             before, self._servers[veth] = self._servers.get(veth), servers
             if before != servers:
-                await self._apply(endpoint.container, servers)
+                changed.append(endpoint)
+        return changed

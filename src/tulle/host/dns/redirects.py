@@ -117,7 +117,7 @@ class Redirects:
 
     async def _install_all(self) -> None:
         """One container at a time: more threads are hardly faster, and hold up the event loop."""
-        await self.scope.refresh()
+        await self.scope.read_all()
         for veth in list(self._members):
             if (endpoint := self._members.get(veth)) is not None:
                 await self._add(endpoint)
