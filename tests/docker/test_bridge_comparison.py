@@ -48,8 +48,9 @@ def add_outside(lab: Lab, hosts: Sequence[Host]) -> None:
     """The hosts' router, which is a DNS server too."""
     router = lab.container("outside")
     lab.switch.plug(router, "eth0", "poutside")
-    router.ip(f"address add {OUTSIDE}/24 dev eth0", "link set lo up")
-    router.start(sys.executable, dns_server.__file__, questions.EXTERNAL_NAME, OUTSIDE)
+    for address in (OUTSIDE, questions.OTHER_SERVER):
+        router.ip(f"address add {address}/24 dev eth0", "link set lo up")
+        router.start(sys.executable, dns_server.__file__, questions.EXTERNAL_NAME, address)
     for host in hosts:
         host.ip(f"route add default via {OUTSIDE}")
 

@@ -13,6 +13,8 @@ from lab.engines import IMAGE
 Question = tuple[str, Callable[[], str]]
 
 EXTERNAL_NAME = "outside.example"
+OTHER_SERVER = "10.99.0.54"
+"""A DNS server that is in no container's resolv.conf."""
 _GATEWAY = "$(ip route | awk '/default/ {print $3; exit}')"
 _MAC = "02:00:00:00:00:07"
 
@@ -62,7 +64,7 @@ def plain_network(site: Site) -> Iterator[Question]:
     yield "Search domain", ask("grep -c '^search.* corp.example' /etc/resolv.conf")
     yield "External name", ask(_pings(EXTERNAL_NAME))
     forwarder = site.name("forwarder")
-    lookups = f"for n in 1 2; do nslookup -type=a {peer}. {site.outside}; done >/tmp/log 2>&1; sleep 999"
+    lookups = f"for n in 1 2; do nslookup -type=a {peer}. {OTHER_SERVER}; done >/tmp/log 2>&1; sleep 999"
     site.here(
         "run",
         "--detach",
@@ -71,7 +73,7 @@ def plain_network(site: Site) -> Iterator[Question]:
         "--network",
         network,
         "--dns",
-        "192.0.2.53",
+        site.outside,
         IMAGE,
         "sh",
         "-c",
@@ -79,7 +81,7 @@ def plain_network(site: Site) -> Iterator[Question]:
     )
     ask_forwarder = _asker(site, forwarder)
     yield "The first queries to another server", ask_forwarder("grep -c NXDOMAIN /tmp/log | grep 2")
-    yield "Names resolve beside another server", ask_forwarder(_pings(peer))
+    yield "Names resolve beside another server", ask_forwarder(_succeeds(f"timeout 5 wget -qO- {peer}"))
     yield "Own container name", ask(_pings(client))
     yield "Peer by name", ask(f"timeout 5 wget -qO- {peer}")
     yield "Peer by alias", ask(_pings(f"{peer}-alias"))
