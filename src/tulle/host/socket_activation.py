@@ -15,6 +15,7 @@ from pathlib import Path
 log = logging.getLogger(__name__)
 
 _SYSTEMD_RUNS = "/run/systemd/system"
+_PROCESSES = Path("/proc")
 _LISTENING = "00010000"
 """The flags of a listening socket in /proc/net/unix."""
 _MAX_DESCRIPTORS = 256
@@ -47,10 +48,11 @@ class SocketActivation:
 
     def _lacks_server(self, file: tuple[int, int]) -> bool:
         listeners = _listeners(self._path)
-        if _find_descriptor("1", listeners, None) is None:
+        # A server that was started by hand replaces the file, but systemd's socket still lists that path.
+        if not listeners or not all(_find_descriptor("1", {listener}, None) for listener in listeners):
             self._plain_file = file if listeners else None
             return False
-        for pid in Path("/proc/1/task/1/children").read_text().split():
+        for pid in (_PROCESSES / "1/task/1/children").read_text().split():
             with suppress(FileNotFoundError, ProcessLookupError):  # it has exited
                 if _is_service(pid) and (server := _find_descriptor(pid, listeners, _MAX_DESCRIPTORS)):
                     self._server = server
@@ -72,12 +74,12 @@ def _listeners(path: str) -> set[str]:
 
 def _is_service(pid: str) -> bool:
     """Between fork and exec, a child has all of systemd's sockets, and its name or a name in parentheses."""
-    name = Path(f"/proc/{pid}/comm").read_bytes().strip()
+    name = (_PROCESSES / pid / "comm").read_bytes().strip()
     return name != b"systemd" and not name.startswith(b"(")
 
 
 def _find_descriptor(pid: str, targets: set[str], limit: int | None) -> tuple[str, str] | None:
-    with os.scandir(f"/proc/{pid}/fd") as descriptors:
+    with os.scandir(_PROCESSES / pid / "fd") as descriptors:
         for descriptor in islice(descriptors, limit):
             with suppress(FileNotFoundError):  # it was closed
                 if (target := os.readlink(descriptor.path)) in targets:
