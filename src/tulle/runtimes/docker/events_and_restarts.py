@@ -119,7 +119,9 @@ class Watch:
             )
         except (EngineUnreachable, EngineRefused) as error:
             if self._silence is None:
-                log.warning("%s", error)
+                # A stopping engine closes its socket first, and sends events until its containers exit.
+                is_stopping = isinstance(error, EngineUnreachable) and error.kind is not Kind.SILENT
+                log.log(logging.INFO if is_stopping else logging.WARNING, "%s", error)
             self._silence = error
         else:
             self._silence = None
@@ -136,7 +138,7 @@ class Watch:
         async with self._engine.events(wanted, self._newest) as events:
             containers = await self._engine.containers()
             log.info("connected to Docker, which has %d containers", len(containers))
-            self.connected = True
+            self.connected, self._silence = True, None
             for listener in self._listeners:
                 listener.on_resync(containers)
             async for event in events:

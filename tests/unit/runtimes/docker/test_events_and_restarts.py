@@ -32,7 +32,8 @@ class FakeEngine:
         app.add_routes([web.get("/events", self.events), web.get("/containers/json", self.list)])
         self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
         await self._runner.setup()
-        await web.UnixSite(self._runner, self.path).start()
+        self.site = web.UnixSite(self._runner, self.path)
+        await self.site.start()
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -50,7 +51,8 @@ class FakeEngine:
 
     async def list(self, request: web.Request) -> web.Response:
         await self.answers.wait()
-        return web.json_response([{"Id": ID, "Names": ["/web"], "State": "running"}], status=self.list_status)
+        containers = [{"Id": ID, "Names": ["/web"], "State": "running"}]
+        return web.json_response(containers, status=self.list_status, headers={"Connection": "close"})
 
 
 async def until(done: Callable[[], bool]) -> None:
@@ -166,3 +168,22 @@ async def test_an_engine_that_hangs_is_noticed_and_comes_back(
         assert len(fake.asked) == 1, "its events were followed all the time"
         await watch.stop()
         await engine.close()
+
+
+async def test_a_restart_logs_no_warning_and_leaves_no_problem(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with FakeEngine(tmp_path) as stopping:
+        engine = DockerClient(stopping.path)
+        watch = Watch(engine)
+        await watch.start()
+        await until(lambda: watch.connected)
+        await stopping.site.stop()
+        await watch._check_responds()
+        assert watch.problem
+    async with FakeEngine(tmp_path) as started:
+        await until(lambda: bool(started.asked) and watch.connected)
+        assert not watch.problem
+        await watch.stop()
+        await engine.close()
+    assert "WARNING" not in [record.levelname for record in caplog.records if record.name.startswith("tulle")]
