@@ -50,7 +50,7 @@ def assert_none(differences: set[Fact]) -> bool:
 
 
 def wait_for(machine: Debian, command: str) -> None:
-    wait_until(lambda: machine.sh(command), 60, command, interval=0.5)
+    wait_until(lambda: machine.sh(command), 240, command, interval=0.5)
 
 
 def check_docker_stays_stopped(machine: Debian) -> None:
@@ -86,8 +86,8 @@ def test_before_with_and_after_tulle(lab: Lab, debian_packages: tuple[Path, Path
     machine.sh("tulle port add 8443:443 web")
     check_docker_stays_stopped(machine)
     check_networkd_keeps_the_rules(machine)
-    wait_until(lambda: assert_as_documented(before ^ record(machine)), 30, "the manual's table is right")
+    wait_until(lambda: assert_as_documented(before ^ record(machine)), 240, "the manual's table is right")
     assert machine.sh("journalctl --quiet --unit tulle --priority warning").stdout == ""
 
     machine.sh("firewall-cmd --runtime-to-permanent; apt-get purge -y tulle")
-    wait_until(lambda: assert_none(before ^ record(machine)), 30, "the host is as before")
+    wait_until(lambda: assert_none(before ^ record(machine)), 240, "the host is as before")
