@@ -107,6 +107,14 @@ def test_rules_of_older_versions_get_the_protocol_that_networkd_keeps(host: Name
         assert [rule["priority"] for rule in rules].count(6783) == 1
 
 
+def test_the_resolver_address_of_older_versions_becomes_deprecated(host: Namespace, run: Run) -> None:
+    run(ensure_bridge(CONFIG))
+    host.ip("address change 169.254.53.53/32 dev tulle preferred_lft forever")
+    assert "deprecated" not in host.run("ip", "-4", "address").stdout
+    run(ensure_bridge(CONFIG))
+    assert "deprecated" in host.run("ip", "-4", "address").stdout
+
+
 def test_believes_no_advertisement_and_answers_for_itself_alone(host: Namespace, run: Run) -> None:
     run(ensure_bridge(CONFIG))
     assert setting(host, "ipv6/conf/tulle/accept_ra") == "0"

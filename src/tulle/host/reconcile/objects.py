@@ -5,6 +5,7 @@ of them are in the order of their dependencies: a route after its link.
 """
 
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from ipaddress import IPv4Network, IPv6Interface, IPv6Network, ip_network
 from typing import Any, ClassVar, Protocol
 
@@ -167,16 +168,21 @@ class Address(msgspec.Struct, frozen=True):
             return ""
         if isinstance(self.address, IPv6Interface):
             found = rtnl.dump(netlink.list_ipv6_addresses(index))
-            is_there = str(self.address.ip) in [message.get_attr("IFA_ADDRESS") for message in found]
+            own = [message for message in found if message.get_attr("IFA_ADDRESS") == str(self.address.ip)]
         else:
             found = rtnl.dump(netlink.list_addresses(index))
-            is_there = self.address in [netlink.address_of(message) for message in found]
-        return "" if is_there else "was removed"
+            own = [message for message in found if netlink.address_of(message) == self.address]
+        if not own:
+            return "was removed"
+        is_deprecated = own[0]["flags"] & netlink.IFA_F_DEPRECATED
+        return "was not deprecated" if self.deprecated and not is_deprecated else ""
 
     def restore(self, rtnl: Rtnl) -> None:
         index = _index(self.link)
         addition = netlink.add_address(index, self.address, scope=self.scope, label=self.label)
-        rtnl.send([netlink.deprecated(addition) if self.deprecated else addition])
+        if self.deprecated:  # also changes the lifetime of an existing address
+            addition = replace(netlink.deprecated(addition), flags=netlink.CREATE | netlink.REPLACE)
+        rtnl.send([addition])
 
 
 class Route(msgspec.Struct, frozen=True):
