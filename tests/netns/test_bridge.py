@@ -115,6 +115,28 @@ def test_the_resolver_address_of_older_versions_becomes_deprecated(host: Namespa
     assert "deprecated" in host.run("ip", "-4", "address").stdout
 
 
+def test_without_ipv6_the_bridge_keeps_an_address_that_resolved_accepts(host: Namespace, run: Run) -> None:
+    run(ensure_bridge(CONFIG))
+    run(ensure_bridge(BridgeConfig("tulle", MAC, mtu=1200)))
+    assert "169.254.53.53/32 scope link tulle" in host.run("ip", "-4", "address").stdout
+
+
+def test_icmp_replies_reach_addresses_of_dockers_ipv6_subnets(host: Namespace, run: Run) -> None:
+    run(ensure_bridge(CONFIG))
+    (route,) = shown(host, "route", "get", "fd00:6::9", "from", "fd74:756c:6c65::53", "ipproto", "58")
+    assert route["dev"] == "tulle"
+
+
+def test_the_ipv6_rules_fit_before_priority_10(host: Namespace, run: Run) -> None:
+    host.run("ip", "-6", "rule", "add", "pref", "10", "table", "77")
+    run(ensure_bridge(CONFIG))
+    rules = shown(host, "-6", "rule")
+    assert (rules[0]["table"], rules[-2]["table"]) == ("local", "77")
+    host.run("ip", "-6", "rule", "del", "pref", "8")
+    run(ensure_bridge(CONFIG))
+    assert shown(host, "-6", "rule") == rules
+
+
 def test_believes_no_advertisement_and_answers_for_itself_alone(host: Namespace, run: Run) -> None:
     run(ensure_bridge(CONFIG))
     assert setting(host, "ipv6/conf/tulle/accept_ra") == "0"

@@ -178,10 +178,11 @@ def describe(config: BridgeConfig, index: int = 0) -> list[KernelObject]:
     description: list[KernelObject] = [link, OwnEntry(config.name, config.mac), *settings]
     if config.resolver is not None:
         addresses = _both(config.resolver, has_ipv6(config.mtu))
-        # systemd resolves the host's name to all addresses that are not deprecated. The IPv6 address must
-        # remain the preferred source for packets to containers.
+        # systemd resolves the host's name to all addresses that are not deprecated. But it ignores the DNS
+        # server of a link without any, and the IPv6 address must remain the preferred source.
+        preferred = addresses[-1]
         description += [
-            Address(config.name, ip_interface(own), netlink.SCOPE_LINK, deprecated=own.version == 4)
+            Address(config.name, ip_interface(own), netlink.SCOPE_LINK, deprecated=own != preferred)
             for own in addresses
         ]
         if not config.has_pods:
@@ -210,7 +211,8 @@ def _routing_rules(bridge: str, resolver: IPv4Address | IPv6Address) -> RoutingR
     And firewalld drops bridged IPv6 packets unless it finds a route back to the bridge with their mark.
 
     A host without IPv6 chooses the resolver's address as the source for any destination, and then looks for a
-    route again. So the IPv6 rules for that source apply only to the addresses that containers have.
+    route again. So the IPv6 rules for that source apply only to the addresses that tulle gives containers,
+    and to ICMP, which also replies to addresses from Docker's `--ipv6` subnets.
     """
     rules = marks.rules(bridge, RESOLVER_TABLE)
     if resolver.version == 4:
@@ -221,6 +223,7 @@ def _routing_rules(bridge: str, resolver: IPv4Address | IPv6Address) -> RoutingR
             Rule(RESOLVER_TABLE, incoming=bridge, refused=True),
             Rule(RESOLVER_TABLE, source=resolver, destination=_LINK_LOCAL),
             Rule(RESOLVER_TABLE, source=resolver, destination=PREFIX),
+            Rule(RESOLVER_TABLE, source=resolver, protocol=socket.IPPROTO_ICMPV6),
             # Never applies. After a downgrade, 0.8 would mistake a last rule with that source for its own.
             Rule(RESOLVER_TABLE, destination=ip_network(resolver)),
         ]

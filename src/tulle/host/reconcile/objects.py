@@ -156,7 +156,8 @@ class Address(msgspec.Struct, frozen=True):
     address: netlink.Interface
     scope: int = netlink.SCOPE_GLOBAL
     label: str = ""
-    deprecated: bool = False
+    deprecated: bool | None = None
+    """None accepts either."""
     kind: ClassVar[str] = "address"
 
     def __str__(self) -> str:
@@ -174,15 +175,15 @@ class Address(msgspec.Struct, frozen=True):
             own = [message for message in found if netlink.address_of(message) == self.address]
         if not own:
             return "was removed"
-        is_deprecated = own[0]["flags"] & netlink.IFA_F_DEPRECATED
-        return "was not deprecated" if self.deprecated and not is_deprecated else ""
+        is_deprecated = bool(own[0]["flags"] & netlink.IFA_F_DEPRECATED)
+        return "" if self.deprecated in (None, is_deprecated) else "had another lifetime"
 
     def restore(self, rtnl: Rtnl) -> None:
         index = _index(self.link)
         addition = netlink.add_address(index, self.address, scope=self.scope, label=self.label)
-        if self.deprecated:  # also changes the lifetime of an existing address
-            addition = replace(netlink.deprecated(addition), flags=netlink.CREATE | netlink.REPLACE)
-        rtnl.send([addition])
+        if self.deprecated is not None:  # also changes the lifetime of an existing address
+            addition = replace(addition, flags=netlink.CREATE | netlink.REPLACE)
+        rtnl.send([netlink.deprecated(addition) if self.deprecated else addition])
 
 
 class Route(msgspec.Struct, frozen=True):

@@ -55,6 +55,8 @@ class Rule(msgspec.Struct, frozen=True):
     source_port: int | None = None
     destination_port: int | None = None
     refused: bool = False
+    protocol: int | None = None
+    """The IP protocol, for a rule without ports."""
 
     def is_(self, found: Any) -> bool:
         """Whether the kernel's rule ``found`` is this one. Its priority does not matter."""
@@ -92,7 +94,7 @@ class Rule(msgspec.Struct, frozen=True):
         attributes = ranges | {
             "FRA_SRC": str(self.source) if self.source else None,
             "FRA_DST": str(self.destination.network_address) if self.destination else None,
-            "FRA_IP_PROTO": socket.IPPROTO_UDP if ranges else None,
+            "FRA_IP_PROTO": socket.IPPROTO_UDP if ranges else self.protocol,
             "FRA_IIFNAME": self.incoming,
             "FRA_FWMARK": self.mark,
             "FRA_FWMASK": None if self.mark is None else self.mask,
@@ -136,7 +138,7 @@ class RoutingRules(msgspec.Struct, frozen=True):
         family = netlink.FAMILY[self.version]
         rtnl.send([rule.addition(priority, last, family) for priority, rule in wanted.items()])
         for found in filter(self._is_ours, there):
-            same = wanted.get(found.get_attr("FRA_PRIORITY"))
+            same = wanted.get(found.get_attr("FRA_PRIORITY") or 0)  # the kernel omits 0
             if same is None or not same.is_(found):
                 rtnl.send([_removal(found)])
 
