@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from tulle.deploy.ssh import Shell
     from tulle.deploy.upgrading import Outcome
 
+PACKAGE_SUFFIXES = (".deb", ".rpm")
 MAX_CONCURRENT = 16
 """Number of hosts to install on concurrently."""
 
@@ -47,7 +48,7 @@ _SSH_OPTIONS = click.option(
     type=click.Path(path_type=Path),
     metavar="FILE",
     help="Install this package, instead of the one from which this host was installed. Hosts of another"
-    " architecture get their package from the same directory.",
+    " architecture or package format get their package from the same directory.",
 )
 @click.argument("hosts", nargs=-1, required=True, metavar="HOST...")
 @json_option()
@@ -101,9 +102,9 @@ def upgrade(session: Session, targets: tuple[str, ...], as_json: bool) -> int:
     from tulle.deploy.survey import survey
     from tulle.deploy.upgrading import upgrade as upgrade_host
 
-    file = Path(targets[0]) if targets[0].endswith(".deb") or Path(targets[0]).is_file() else None
+    file = Path(targets[0]) if targets[0].endswith(PACKAGE_SUFFIXES) or Path(targets[0]).is_file() else None
     hosts = targets if file is None else targets[1:]
-    if any(host.endswith(".deb") for host in hosts):  # a wildcard matched all packages of a release
+    if any(host.endswith(PACKAGE_SUFFIXES) for host in hosts):  # a wildcard matched all packages of a release
         raise click.UsageError(
             "specify one package, before the hosts; other architectures get theirs from the same directory"
         )
@@ -160,16 +161,13 @@ def _package(file: Path | None) -> Generator["Package"]:
     """The package to install. Raises UserError."""
     from tulle.deploy import package
 
-    if file is not None:
-        yield package.read(file)
-        return
-    if not package.is_packaged():
+    if file is None and not package.is_packaged():
         raise UserError(
-            "this host was not installed from the package, so it has nothing to send: specify the .deb file"
-            " of a release (for `host add` with --package), or run `make deb` in a checkout to build one"
+            "this host was not installed from the package, so it has nothing to send: specify a .deb or"
+            " .rpm file of a release (for `host add` with --package), or run `make deb` in a checkout"
         )
     with tempfile.TemporaryDirectory(prefix="tulle-") as directory:
-        yield package.installed(Path(directory, "tulle.deb"))
+        yield package.installed(Path(directory)) if file is None else package.read(file, Path(directory))
 
 
 def _catch_signals(outlook: str) -> threading.Event:

@@ -113,7 +113,7 @@ def add(shell: Shell, package: Package, cluster: Cluster, report_step: ReportSte
     host = survey(shell)
     if host.has_daemon:
         return _update(shell, package, cluster, host, report_step)
-    package = package.for_machine(host.machine)
+    package = package.for_host(host.machine, host.format)
     check(host, package)
     with workplace(shell, _undo_script(host)) as place:
         try:
@@ -124,7 +124,7 @@ def add(shell: Shell, package: Package, cluster: Cluster, report_step: ReportSte
 
 _RESTORE = """
 tulle disable >/dev/null 2>&1 || true
-for file in $place/tulle_*.deb; do
+for file in $place/tulle_*.deb $place/tulle-*.rpm; do
   [ ! -e "$file" ] || install_package "$file"
 done
 [ ! -e $place/settings ] || cp -p $place/settings /etc/default/tulle"""
@@ -145,9 +145,9 @@ def _join(
     shell.run(f"[ ! -e /etc/default/tulle ] || cp -p /etc/default/tulle {place}/settings")
     if host.version != package.version:
         report_step("receives the package")
-        shell.put(package.file(), f"{place}/new.deb")
+        shell.put(package.file(), f"{place}/new.{package.format}")
         report_step("installs it")
-        shell.run(f"keep_package {place}; install_package {place}/new.deb")
+        shell.run(f"keep_package {place}; install_package {place}/new.{package.format}")
     cluster.check()
     report_step("starts, and connects")
     _change_settings(shell, cluster.invite(host.caller))

@@ -5,6 +5,8 @@ metadata=/usr/lib/tulle/package
 python=/usr/lib/tulle/bin/python3
 
 has_dpkg() { dpkg-query --show libc6 >/dev/null 2>&1; } # not as a tool on another distribution
+has_rpm() { ! has_dpkg && rpm --quiet --query glibc 2>/dev/null; }
+is_rpm_installed() { has_rpm && rpm --quiet --query tulle; } # up to 0.8, tulle was unpacked on such hosts
 
 installed_version() {
 	if has_dpkg; then
@@ -24,6 +26,7 @@ survey() { # what is known about this host, and the report of its daemon at the 
 	echo "daemon $(grep ' @tulle-daemon$' /proc/net/unix | head -n 1 | cut -d : -f 1)"
 	echo "caller ${SSH_CONNECTION%% *}"
 	echo "unpacker $(unpacker)"
+	echo "rpm $(! has_rpm || echo yes)"
 	echo "report"
 	tulle report 2>/dev/null || true
 }
@@ -31,14 +34,32 @@ survey() { # what is known about this host, and the report of its daemon at the 
 keep_package() { # DIRECTORY: write the installed package there, if this version can, and print the name of the file
 	[ -e $metadata/files ] || return 0
 	mkdir -p -m 700 "$1"
-	rm -f "$1"/tulle_*.deb
+	rm -f "$1"/tulle_*.deb "$1"/tulle-*.rpm
 	file=$1/tulle_$(installed_version)_$(sed -n 's/^Architecture: //p' $metadata/control).deb
+	if is_rpm_installed && $python -P -c 'import tulle.deploy.rpm' 2>/dev/null; then
+		file=$1/$(rpm --query --queryformat '%{NVRA}' tulle).rpm
+	fi
 	$python -P -m tulle.deploy.package "$file"
 	echo "$file"
 }
 
 install_package() { # FILE
-	if has_dpkg; then dpkg_install "$1"; else unpack "$1"; fi
+	case $1 in
+	*.rpm) rpm_install "$1" ;;
+	*) if has_dpkg; then dpkg_install "$1"; else unpack "$1"; fi ;;
+	esac
+}
+
+rpm_install() { # as soon as no other program installs anything: without a terminal, rpm does not wait
+	tries=0
+	until said=$(rpm --upgrade --oldpackage --replacepkgs "$1" 2>&1); do
+		case $said in *"transaction lock"*"temporarily unavailable"*) tries=$((tries + 1)) ;; *) tries=1000 ;; esac
+		if [ $tries -gt 150 ]; then
+			echo "rpm: $(echo "$said" | tail -n 3 | tr -s '\n\t' ' ')" >&2
+			return 1
+		fi
+		sleep 2
+	done
 }
 
 dpkg_install() { # as soon as no other program installs anything
@@ -57,6 +78,7 @@ dpkg_install() { # as soon as no other program installs anything
 
 unpack() { # and run the scripts of the package, as dpkg would
 	before=$(installed_version)
+	! is_rpm_installed || rpm --erase --noscripts tulle # a failed `host add` restores an unpacked installation
 	files "$1" | extract / ./usr/lib/tulle/package # first, so that all can be removed if the disk becomes full
 	files "$1" | extract /
 	# What the former version had, and this one does not:

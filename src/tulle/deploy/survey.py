@@ -5,7 +5,7 @@ import re
 from dataclasses import dataclass
 from typing import Any
 
-from tulle.deploy.package import MACHINES, Package
+from tulle.deploy.package import MACHINES, Format, Package
 from tulle.deploy.ssh import Shell
 from tulle.errors import UserError
 
@@ -29,6 +29,8 @@ class Survey:
     report: dict[str, Any] | None
     can_unpack: bool = True
     """Whether it has tar or Python."""
+    format: Format = "deb"
+    """The package that it takes. A host with neither dpkg nor rpm unpacks the Debian package."""
 
     @property
     def name(self) -> str:
@@ -51,6 +53,7 @@ def survey(shell: Shell) -> Survey:
         caller=lines["caller"],
         report=json.loads(report) if report.startswith("{") else None,
         can_unpack=bool(lines["unpacker"]),
+        format="rpm" if lines["rpm"] else "deb",
     )
 
 
@@ -59,8 +62,10 @@ def check(host: Survey, package: Package) -> None:
     if host.machine != package.machine and host.version != package.version:
         raise UserError(
             f"it has another CPU architecture ({host.machine}) than this package ({package.machine}):"
-            f" {_how_to_get(package, host.machine)}"
+            f" {_how_to_get(package, host)}"
         )
+    if host.format != package.format and host.version != package.version:
+        raise UserError(f"it cannot install a .{package.format} file: {_how_to_get(package, host)}")
     if not host.libc:
         raise UserError("it has no GNU C library, which the package needs")
     if version_numbers(host.libc) < version_numbers(package.libc):
@@ -73,18 +78,18 @@ def check(host: Survey, package: Package) -> None:
             "it does not use systemd: install the package there, and run the `tulle join` command that"
             " `tulle host invite` prints here"
         )
-    if not host.can_unpack:
+    if host.format == "deb" and not host.can_unpack:
         raise UserError("it has neither tar nor Python to unpack the package: install tar and gzip there")
     if host.program not in ("", PROGRAM):
         raise UserError(f"it has another installation, {host.program}: upgrade or remove that first")
 
 
-def _how_to_get(package: Package, machine: str) -> str:
-    if machine not in MACHINES.values():
+def _how_to_get(package: Package, host: Survey) -> str:
+    if host.machine not in MACHINES.values():
         return "there is no package for it, so install the Python package there (docs/install.md)"
     return (
-        f"it needs {package.name_for(machine)} of the same release. Give that file to `host add --package`,"
-        " or install it there and repeat this command"
+        f"it needs {package.name_for(host.machine, host.format)} of the same release. Give that file to"
+        " `host add --package`, or install it there and repeat this command"
     )
 
 

@@ -39,7 +39,7 @@ def upgrade(
     """
     if host.report is None:
         raise UserError("no daemon runs there; `tulle host add` installs and starts one")
-    package = package.for_machine(host.machine)
+    package = package.for_host(host.machine, host.format)
     check(host, package)
     if host.version == package.version:
         return Outcome("", modified=False)
@@ -47,10 +47,10 @@ def upgrade(
         return Outcome(f"it has the newer version {host.version}", modified=False)
     with workplace(shell) as place:
         report_step(f"receives version {package.version}")
-        shell.put(package.file(), f"{place}/new.deb")
+        shell.put(package.file(), f"{place}/new.{package.format}")
         kept = shell.run(f"keep_package {KEPT}").strip()
         report_step("installs it, and connects again")
-        shell.run(f"install_package {place}/new.deb")
+        shell.run(f"install_package {place}/new.{package.format}")
     if problem := _wait(shell, host.report):
         back = f"`tulle upgrade {kept}`" if kept else "install its package again"
         raise UserError(f"{problem}. To return to {host.version} there: {back}")

@@ -44,3 +44,12 @@ def test_another_architecture_is_told_which_package_it_needs() -> None:
     with pytest.raises(UserError, match=f"it needs tulle_{PACKAGE.version}_arm64.deb"):
         check(arm, PACKAGE)
     check(replace(arm, version=PACKAGE.version), PACKAGE)  # nothing has to be installed
+
+
+def test_only_a_host_with_rpm_takes_an_rpm() -> None:
+    rpm = replace(PACKAGE, format="rpm")
+    check(replace(GOOD, format="rpm", can_unpack=False), rpm)
+    with pytest.raises(UserError, match=r"cannot install a \.rpm file: it needs tulle_0\.5_amd64\.deb"):
+        check(GOOD, rpm)
+    with pytest.raises(UserError, match=r"it needs tulle-0\.5-1\.aarch64\.rpm"):
+        check(replace(GOOD, format="rpm", machine="aarch64"), rpm)
