@@ -27,6 +27,8 @@ def test_from_the_package_to_a_ping_by_name(
             assert "tulle enable" not in said
             machine.sh(f"tulle enable {peer}")
         connect_containers(one, two)
+        stack = one.sh("grep -F '[stack]' /proc/$(systemctl show --value --property=MainPID tulle)/maps")
+        assert stack.stdout.split()[1] == "rw-p"
 
         pings = Pings(two, tmp_path / "upgrade")
         for machine in (one, two):

@@ -8,6 +8,7 @@ import pytest
 from install.two_hosts import Pings, connect_containers, documented
 from lab import Lab, wait_until
 from lab.debian import REPOSITORY, Debian
+from tulle import __version__
 
 ENGINES = {
     "docker": ("docker.io", "iptables", "ca-certificates"),
@@ -53,6 +54,15 @@ END
 def image() -> Path:
     subprocess.run([REPOSITORY / "scripts" / "build-image"], check=True)
     return REPOSITORY / "build" / "tulle-image.tar"
+
+
+@pytest.mark.timeout(1800)
+def test_containerd_imports_both_tags(lab: Lab, image: Path) -> None:
+    """Docker's containerd image store uses the same importer."""
+    machine = Debian(lab, "bookworm", packages=ENGINES["docker"])
+    machine.sh(f"ctr images import --no-unpack {machine.put(image)}")
+    names = machine.sh("ctr images list --quiet").stdout.split()
+    assert names == [f"docker.io/library/tulle:{tag}" for tag in (__version__, "latest")]
 
 
 @pytest.mark.timeout(1800)
