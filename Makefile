@@ -9,7 +9,7 @@ INSTALL ?= tests/install
 KERNELS ?=
 
 .PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-long test-docker test-compose test-install test-lowest test-kernels test-faults test-histories unit lint format docs openapi screenshot bench \
-  kubernetes demo-kubernetes test-kubernetes test-kubernetes-wireguard deb wheel image plugin release test-release fuzz lock clean
+  kubernetes demo-kubernetes test-kubernetes test-kubernetes-wireguard deb wheel image plugin release test-release test-machines fuzz lock clean
 
 help: ## this text
 	@awk -F ':.*## ' '/^##@/ { printf "\n%s\n", substr($$0, 5) } /^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -81,9 +81,13 @@ test-install: ## the Debian package, the Python package and the image on fresh D
 	@scripts/setup systems
 	@$(VENV_PYTHON) -m pytest -q $(INSTALL)
 
-test-release: ## build a release, install it on a fresh Debian 13, and follow the changelog's upgrades and downgrades (as root)
+test-release: ## build a release, install it with apt and dnf, and follow the changelog's upgrades and downgrades (as root)
 	@scripts/setup all
 	@$(VENV_PYTHON) -m pytest -q tests/release
+
+test-machines: ## the README's project on two machines in QEMU, through reboots, power loss and upgrades; CASES=dhcp (as root)
+	@scripts/setup all
+	@$(VENV_PYTHON) -m pytest -v tests/machines $(if $(CASES),-k '$(CASES)')
 
 test-lowest: ## the commands and a small cluster with the oldest Python packages that pyproject.toml allows (as root)
 	@scripts/setup test
@@ -120,7 +124,7 @@ fuzz: ## coverage-guided fuzzing of everything that parses network bytes, MINUTE
 
 ##@ Packages
 
-release: ## all packages for amd64 and arm64 and an apt repository in dist/, signed with KEY=GPG-KEY; REGISTRY=
+release: ## all packages for amd64 and arm64 with apt and dnf repositories in dist/, signed with KEY=GPG-KEY; REGISTRY=
 	@scripts/setup release
 	@scripts/build-release
 

@@ -1,0 +1,73 @@
+"""The README's cluster and Compose project: db on the first machine, web on the second.
+
+On both, a container that the policy does not allow tries to connect to db all the time.
+"""
+
+import re
+from functools import partial
+from pathlib import Path
+
+from lab import wait_until
+from lab.debian import REPOSITORY
+from machines.qemu import TIMEOUT, Lan, Machine
+
+README = (REPOSITORY / "README.md").read_text()
+
+
+def readme_command(start: str) -> str:
+    return str(re.findall(rf"^{re.escape(start)}[^#\n]*", README, re.MULTILINE)[0])
+
+
+class Project:
+    def __init__(self, lan: Lan) -> None:
+        self.lan = lan
+        self.machines = self.first, self.second = lan.machine("192.0.2.1"), lan.machine("192.0.2.7")
+        self.is_installed = False
+
+    def boot(self) -> None:
+        """Turn on the machines that are off, and wait for both."""
+        for machine in self.machines:
+            if not machine.is_on:
+                machine.power_on()
+        for machine in self.machines:
+            machine.wait_booted()
+
+    def install(self, package: Path) -> None:
+        self.first.write(package.name, package.read_bytes())
+        for command in ("apt install", "tulle init", "tulle host add"):
+            self.first.sh(readme_command(command))
+        self.first.sh(f"rm {package.name}")
+        self.is_installed = True
+        (compose_file,) = re.findall(r"^```yaml\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
+        for machine, service in ((self.first, "db"), (self.second, "--no-deps web")):
+            machine.write("shop/compose.yaml", compose_file.encode())
+            for name in ("compose.override.yaml", "services.sh"):
+                machine.write(f"shop/{name}", Path(__file__).with_name(name).read_bytes())
+            machine.sh("docker import busybox.tar postgres:17; docker tag postgres:17 my-application")
+            machine.sh(f"cd shop; {readme_command(f'docker compose up -d {service}')} intruder; sync")
+        self.check()
+
+    def purge(self) -> None:
+        self.is_installed = False
+        for machine in self.machines:
+            machine.sh("(cd shop; docker compose down); rm -r shop; apt purge tulle")
+
+    def check(self) -> None:
+        """The project works without a command, and the policy has never been open."""
+        for machine in self.machines:
+            wait_until(partial(self._query, machine), TIMEOUT, f"port 80 of {machine.name}", interval=3)
+        probing = "docker ps --filter status=running | grep intruder; test -s shop/records/address"
+        for machine in self.machines:
+            wait_until(partial(machine.sh, probing), TIMEOUT, "the intruder probes db", interval=3)
+            assert_policy_held(machine)
+        control = "test -e shop/records/web-connected"
+        wait_until(lambda: self.second.sh(control), TIMEOUT, "the same probe succeeds in web", interval=3)
+
+    def _query(self, machine: Machine) -> bool:
+        """From the LAN through the published port to web, and from there to db by name."""
+        url = f"http://{machine.address}/cgi-bin/query"
+        return self.lan.run("curl", "-fsS", "--noproxy", "*", "--max-time", "30", url).stdout == "rows\n"
+
+
+def assert_policy_held(machine: Machine) -> None:
+    assert "intruder-connected" not in machine.sh("ls --full-time shop/records").stdout, machine.name
