@@ -1,5 +1,6 @@
 # ansible-playbook -i 192.0.2.1,192.0.2.2,192.0.2.3 -e package=./tulle.deb playbook.yaml
 #
+# The package is a .deb or an .rpm file. If the hosts differ, set "package" for each in the inventory instead.
 # The first host starts the cluster, and the others join it. If you replace the first host, list another one first.
 # Remove a revoked host from the inventory, or it receives the new password.
 - name: Build a tulle cluster
@@ -9,16 +10,25 @@
   vars:
     first: "{{ groups['all'][0] }}"
     first_address: "{{ hostvars[first].ansible_host | default(first) }}"
+    format: "{{ package | splitext | last }}"
   tasks:
     - name: Copy the package
       ansible.builtin.copy:
         src: "{{ package }}"
-        dest: /var/cache/tulle.deb
+        dest: /var/cache/tulle{{ format }}
         mode: "0644"
 
-    - name: Install or upgrade it, one host at a time
+    - name: Install or upgrade it with apt, one host at a time
       ansible.builtin.apt:
         deb: /var/cache/tulle.deb
+      when: format == ".deb"
+      throttle: 1
+
+    - name: Install or upgrade it with dnf, one host at a time
+      ansible.builtin.dnf:
+        name: /var/cache/tulle.rpm
+        disable_gpg_check: true # as with apt, the file that you supply is trusted
+      when: format == ".rpm"
       throttle: 1
 
     - name: Set the options of each host

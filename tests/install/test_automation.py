@@ -3,20 +3,28 @@
 import hashlib
 import json
 import re
+import sys
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 
 import pytest
 
+from install.rpm_host import switch_script, switch_to_rpm
 from install.two_hosts import PING, SSH, can_log_in, connect_containers
 from lab import Lab, wait_until
 from lab.debian import REPOSITORY, Debian
+from lab.namespace import run
 
 EXAMPLES = REPOSITORY / "docs" / "examples"
-PACKAGES = (*SSH, "ansible-core", "cloud-init", "python3-apt")
+PACKAGES = (*SSH, "ansible-core", "cloud-init", "python3-apt", "dnf", "rpm", "curl")
 """The same on all machines, so that they share one root file system."""
 SEED = "/var/lib/cloud/seed/nocloud"
+CLAIM_ROCKY = """
+rm /etc/debian_version /etc/os-release /usr/lib/os-release
+echo 'Rocky Linux release 9.4' >/etc/redhat-release
+printf 'ID=rocky\\nVERSION_ID=9.4\\n' >/etc/os-release
+"""
 OFFLINE = {
     # Any other data source would look for a metadata server.
     "/etc/cloud/cloud.cfg.d/99-lab.cfg": "datasource_list: [NoCloud]\nnetwork: {config: disabled}\n",
@@ -30,12 +38,20 @@ def boot(lab: Lab, files: Mapping[str, str]) -> Debian:
     return machine
 
 
+@pytest.fixture(params=["deb", "rpm"])
+def package(request: pytest.FixtureRequest, debian_packages: tuple[Path, Path], tmp_path: Path) -> Path:
+    if request.param == "deb":
+        return debian_packages[0]
+    built = run([sys.executable, REPOSITORY / "scripts/build-rpm", debian_packages[0], tmp_path])
+    return Path(built.stdout.strip())
+
+
 @pytest.mark.timeout(1800)
-def test_ansible_builds_a_cluster_and_cloud_init_adds_a_host(
-    lab: Lab, debian_packages: tuple[Path, Path]
-) -> None:
-    package = debian_packages[0]
+def test_ansible_builds_a_cluster_and_cloud_init_adds_a_host(lab: Lab, package: Path) -> None:
     one, two = (boot(lab, {"/etc/cloud/cloud-init.disabled": ""}) for _ in range(2))
+    if package.suffix == ".rpm":
+        for machine in (one, two):  # Ansible chooses its dnf module by the distribution
+            switch_to_rpm(machine).sh(CLAIM_ROCKY)
     can_log_in(one, one, two)
     playbook = f"ansible-playbook -e package={one.put(package)} {one.put(EXAMPLES / 'playbook.yaml')}"
 
@@ -126,6 +142,8 @@ def boot_with(lab: Lab, member: Debian, package: Path, example: str) -> Debian:
     user_data = example.replace("PACKAGE_URL", url).replace(
         "CHECKSUM", hashlib.sha256(package.read_bytes()).hexdigest()
     )
+    if package.suffix == ".rpm":
+        user_data += f"bootcmd: {json.dumps([switch_script()])}\n"
     new = boot(lab, {f"{SEED}/user-data": user_data, f"{SEED}/meta-data": "instance-id: new\n"})
     status = json.loads(new.sh("cloud-init status --wait --format json", check=False).stdout)
     log = new.sh("cat /var/log/cloud-init-output.log").stdout

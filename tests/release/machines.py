@@ -13,7 +13,7 @@ OTHER_HOST = "192.0.2.7"
 
 
 def fresh_machine(lab: Lab) -> Debian:
-    machine = Debian(lab, "trixie", packages=(*SSH, "curl", "nftables"))
+    machine = Debian(lab, "trixie", packages=(*SSH, "curl", "nftables", "dnf", "rpm"))
     machine.sh("echo 'APT::Get::Assume-Yes true;' >/etc/apt/apt.conf.d/yes")
     machine.sh(": >/etc/apt/sources.list")  # Debian's archive is unreachable
     return machine

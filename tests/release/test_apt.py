@@ -1,6 +1,5 @@
 """The apt repository on fresh Debian 13 machines, with the commands of docs/install.md."""
 
-import sys
 from pathlib import Path
 
 import pytest
@@ -15,21 +14,6 @@ from tulle import __version__
 pytestmark = pytest.mark.timeout(3600)
 
 FROM_FILE, FROM_REPOSITORY = documented("Debian package")
-
-
-@pytest.fixture
-def url(lab: Lab, release: Path) -> str:
-    """The release on a web server of the lab."""
-    server = lab.host()
-    process = server.start(sys.executable, "-m", "http.server", "--directory", release.parent, "80")
-
-    def stop() -> None:
-        process.kill()
-        process.wait()
-
-    lab.at_end(stop)
-    wait_until(lambda: server.run("ss", "-Hltn").stdout, 60, "the web server listens")
-    return f"http://{server.address}/{release.name}"
 
 
 def install_from(url: str, machine: Debian) -> str:
@@ -61,6 +45,17 @@ def test_upgrade_from_the_previous_version(lab: Lab, url: str, tmp_path: Path) -
         assert running_version(machine) == __version__
         wait_until(lambda: two.sh(f"{PING} -c 1 -W 1 web"), 60, "a ping by name")
     assert pings.lost() == 0
+
+
+def test_policy_rc_d_is_obeyed(lab: Lab, url: str) -> None:
+    machine = fresh_machine(lab)
+    install_from(url, machine)
+    machine.sh("tulle init; printf '#!/bin/sh\\nexit 101' | install /dev/stdin /usr/sbin/policy-rc.d")
+    daemon = "systemctl is-active tulle; systemctl show --property=MainPID tulle"
+    before = machine.sh(daemon).stdout
+    for action in ("reinstall", "remove"):
+        assert "tulle: policy-rc.d forbids" in machine.sh(f"apt {action} tulle 2>&1").stdout
+        assert machine.sh(daemon).stdout == before
 
 
 def test_apt_offers_the_other_architecture_and_checks_the_signature(lab: Lab, url: str) -> None:

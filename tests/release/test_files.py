@@ -1,6 +1,7 @@
 """The files of a release, as the tools of their users read them."""
 
 import json
+import re
 import subprocess
 import zipfile
 from pathlib import Path
@@ -45,13 +46,16 @@ def image_roots(release: Path, tmp_path_factory: pytest.TempPathFactory) -> dict
 
 def test_all_files_have_signed_checksums(release: Path, tmp_path: Path) -> None:
     listed = {line.split()[1] for line in (release / "SHA256SUMS").read_text().splitlines()}
-    assert listed == {
+    assert {name.partition("/")[0] for name in listed} == {
+        *(f"tulle-{__version__}-1.{machine}.rpm" for machine in MACHINES.values()),
+        *("repodata", "sources"),
         *(f"tulle_{__version__}_{architecture}.deb" for architecture in ARCHITECTURES),
         *("InRelease", "Packages", "Packages.gz", "tulle.asc"),
         *(f"tulle-{__version__}-py3-none-any.whl", "tulle-image.tar", "tulle.cdx.json"),
         *(f"tulle-{__version__}.tgz", "tulle.yaml"),
     }
-    assert {file.name for file in release.iterdir()} == {*listed, "SHA256SUMS", "SHA256SUMS.asc"}
+    files = {str(file.relative_to(release)) for file in release.rglob("*") if file.is_file()}
+    assert files == {*listed, "SHA256SUMS", "SHA256SUMS.asc"}
     subprocess.run(["sha256sum", "--check", "--quiet", "SHA256SUMS"], cwd=release, check=True)
     gpg = ["gpg", "--no-autostart", "--homedir", tmp_path]
     run([*gpg, "--import", release / "tulle.asc"])
@@ -107,6 +111,39 @@ def test_the_package_of_the_other_architecture_runs_in_emulation(
     assert __version__ in run([*python, tmp_path / "usr/bin/tulle", "--version"], timeout=300).stdout
 
 
+@pytest.mark.parametrize("architecture", ARCHITECTURES)
+def test_lintian_reports_no_error(architecture: str, release: Path) -> None:
+    package = release / f"tulle_{__version__}_{architecture}.deb"
+    run(["lintian", "--allow-root", "--fail-on=error", package], timeout=900)
+
+
+def test_the_licence_texts_are_shipped(release: Path, image_roots: dict[str, Path]) -> None:
+    documents = [file for file in (image_roots[NATIVE] / "usr/share/doc").rglob("*") if file.is_file()]
+    text = "".join(file.read_text(errors="replace") for file in documents)
+    licences = set(re.findall(r"/usr/share/common-licenses/([\w.-]*\w)", text))
+    assert {"GPL-2", "LGPL-2.1", "Apache-2.0"} <= licences
+    assert licences <= {file.name for file in (image_roots[NATIVE] / "usr/share/common-licenses").iterdir()}
+    in_rpm = run(["rpm", "-qp", "--licensefiles", *release.glob("*.x86_64.rpm")]).stdout.split()
+    assert licences <= {Path(path).name for path in in_rpm}
+
+
+def test_each_bundled_debian_package_has_its_source_or_an_address(release: Path) -> None:
+    components = json.loads((release / "tulle.cdx.json").read_text())["components"]
+    packages = [component for component in components if component["bom-ref"].startswith("pkg:deb/")]
+    sources = {tuple(field["value"] for field in package["properties"]) for package in packages}
+    assert {"glibc", "iptables", "elfutils"} <= {name for name, _ in sources}
+    checksums = (release / "SHA256SUMS").read_text()
+    readme = (release / "sources/README").read_text()
+    assert ".dsc, https://" in readme
+    for name, version in sources:
+        if f"{name} {version}: not included, https://" in readme:  # the mirror lacks it
+            continue
+        description = (release / "sources" / f"{name}_{version.rpartition(':')[2]}.dsc").read_text()
+        files = re.findall(r"^ (\w{64}) \d+ (\S+)$", description, re.MULTILINE)
+        assert files
+        assert all(f"{digest}  sources/{file}\n" in checksums for digest, file in files)
+
+
 def test_docker_loads_the_image(lab: Lab, release: Path) -> None:
     (engine,) = engines(lab, 1)
     with (release / "tulle-image.tar").open("rb") as archive:
@@ -150,7 +187,12 @@ def test_the_bill_of_materials_lists_what_is_shipped(
     contents = {entry["ref"]: set(entry["dependsOn"]) for entry in bill["dependencies"]}
     package = contents[f"tulle_{__version__}_{architecture}.deb"]
     image = contents[f"tulle-image.tar#linux/{architecture}"]
-    assert package < image
+    assert package == contents[f"tulle-{__version__}-1.{MACHINES[architecture]}.rpm"] < image
+    # What vulnerability scanners need, in the bill and in the image:
+    assert components["debian"]["type"] == "operating-system"
+    assert 'VERSION_ID="12"' in (image_roots[architecture] / "etc/os-release").read_text()
+    database = {file.name for file in (image_roots[architecture] / "var/lib/dpkg/status.d").iterdir()}
+    assert database == {components[ref]["name"] for ref in image & contents["debian"]}
     assert {"libssl3", "python3.11-minimal", "libbpf1"} <= {components[ref]["name"] for ref in package}
     assert {"libc6", "iptables"} <= {components[ref]["name"] for ref in image - package}
     assert all(f"arch={architecture}&" in ref for ref in image if ref.startswith("pkg:deb/"))
