@@ -32,10 +32,10 @@ class Project:
         for machine in self.machines:
             machine.wait_booted()
 
-    def install(self, package: Path) -> None:
+    def install(self, package: Path, init: str = readme_command("tulle init")) -> None:
         self.first.write(package.name, package.read_bytes())
-        for command in ("apt install", "tulle init", "tulle host add"):
-            self.first.sh(readme_command(command))
+        for command in (readme_command("apt install"), init, readme_command("tulle host add")):
+            self.first.sh(command)
         self.first.sh(f"rm {package.name}")
         self.is_installed = True
         (compose_file,) = re.findall(r"^```yaml\n(.*?)^```", README, re.MULTILINE | re.DOTALL)

@@ -119,7 +119,7 @@ def test_tulle_is_upgraded_from_0_8(without_tulle: Project, package: Path) -> No
     if not HAS_KVM:  # that version does not extend systemd's timeout
         for machine in project.machines:
             machine.write(SLOW_START, b"[Service]\nTimeoutStartSec=600\n")
-    project.install(released_package("0.8.0"))
+    project.install(released_package("0.8.0"), init="tulle init")
     for machine in project.machines:
         machine.sh(f"rm -f {SLOW_START}")
     project.first.write(f"/tmp/{package.name}", package.read_bytes())
