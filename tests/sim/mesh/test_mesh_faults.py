@@ -279,3 +279,15 @@ def test_random_networks_agree_after_random_faults(seed: int, foreigners: bool) 
             cluster.run(rng.choice((0.005, 0.5, 3)))
             start(one)
     cluster.run_until(lambda: cluster.sees_all() and cluster.agrees(), limit=60 if foreigners else 15)
+
+
+def test_a_host_that_refuses_our_link_is_soon_reached_over_a_relay() -> None:
+    """The relay omits its description, and expects it to arrive over the refused link."""
+    for seed in range(10):
+        cluster = Cluster(seed, latency=0.02)
+        cluster.start(1)
+        leaf = cluster.start(2, 1, discovery=False, conn_limit=1)
+        cluster.run(5)
+        restarted = cluster.start(3, 1, known_peers={leaf.name: (leaf.ip, leaf.port)})
+        cluster.run(5)
+        assert leaf.name in restarted.mesh.routes.unicast, seed

@@ -87,7 +87,7 @@ class TopologyGossip:
         self._descriptions = Descriptions(topology.peers)
         self._receipts = Receipts()
         self._sources = DescriptionSources()
-        self._missing_peers = MissingPeers(topology, routes, links, rng, self._queue)
+        self._missing_peers = MissingPeers(topology, routes, links, rng, self._request)
         self._corrections = SelfCorrections()
         self._ended_links: dict[PeerName, _EndedLink] = {}
         self._pending: dict[PeerName, set[PeerName]] = {}
@@ -123,6 +123,7 @@ class TopologyGossip:
         self._ended_links = {name: ended for name, ended in self._ended_links.items() if ended.at > recent}
         self._ended_links[peer] = _EndedLink(now.mono, sent | unsent)
         self._resend(peer, self._fanout.neighbours_of(peer), now)
+        self._missing_peers.topology_changed(now.mono)
 
     # -- changes -----------------------------------------------------------------------------------------
 
@@ -250,6 +251,10 @@ class TopologyGossip:
             self._queue(neighbour, *names)
 
     # -- internals ---------------------------------------------------------------------------------------
+
+    def _request(self, neighbour: PeerName, name: PeerName) -> None:
+        self._receipts.remove(neighbour, name)  # a request may be repeated
+        self._queue(neighbour, name)
 
     def _queue(self, neighbour: PeerName, *names: PeerName) -> None:
         link = self._links.up.get(neighbour)

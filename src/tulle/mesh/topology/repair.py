@@ -41,7 +41,7 @@ class MissingPeers:
 
     def topology_changed(self, mono: float) -> None:
         """Schedule a request if descriptions are missing."""
-        if self.due == math.inf and self._topology.placeholders:
+        if self.due == math.inf and self._missing():
             self._interval = REQUEST_SECONDS
             self.due = mono + self._interval
 
@@ -49,13 +49,18 @@ class MissingPeers:
         """Send the requests that are due."""
         if mono < self.due:
             return
-        missing = sorted(self._topology.placeholders)
+        missing = sorted(self._missing())
         natives = sorted(self._links.natives())
         self._interval = min(2 * self._interval, MAX_REQUEST_SECONDS)
         self.due = mono + self._interval if missing else math.inf
         for name in missing[:MAX_REQUESTED] if natives else ():
             hop = self._routes.unicast_all.get(name)
             self._request(hop if hop in natives else self._rng.choice(natives), name)
+
+    def _missing(self) -> set[PeerName]:
+        """Includes peers known only from a handshake, whose link closed before they described themselves."""
+        undescribed = {name for name, peer in self._topology.peers.items() if peer.version == 0}
+        return self._topology.placeholders | (undescribed - self._links.up.keys() - {self._topology.me.name})
 
 
 class SelfCorrections:
