@@ -17,6 +17,7 @@ from random import Random
 from tulle.mesh.dialing.target import DialTarget
 from tulle.mesh.links.table import LinkTable
 from tulle.mesh.load import Load
+from tulle.mesh.outages import ABSENCE
 from tulle.mesh.peer_addresses import without_zone
 from tulle.mesh.peername import PeerName
 from tulle.mesh.token_bucket import TokenBucket
@@ -34,8 +35,9 @@ _START_DELAY = 1.0
 _DELAY_PER_RATIO, _MAX_DELAY, _MAX_JITTER = 0.25, 2.0, 18.0
 """Seconds before a sweep for each reachable host per lost host, and the limits of that delay and its
 jitter."""
-_HEAD_START = 120.0
-"""Seconds by which a promising address overtakes the others when they take turns."""
+_HEAD_START = 240.0
+"""Seconds by which a promising address, or a recently lost host, overtakes the others when they take
+turns."""
 
 
 class Search:
@@ -50,7 +52,7 @@ class Search:
         self._reached: Set[PeerName] = frozenset()
         self._jitter = self._sweep_delay = 0.0
         self._sweep_limit = TokenBucket(SWEEP_BURST, SWEEP_PER_SECOND)
-        self._retry_at = -math.inf
+        self._retry_at = self._last_loss = -math.inf
         self._fallback_at = math.inf
 
     def update(self, lost: Set[PeerName], reached: Set[PeerName], needs_fallbacks: bool, now: float) -> None:
@@ -61,6 +63,7 @@ class Search:
             for host in lost
         }
         self._reached = reached
+        self._last_loss = max(self._lost_at.values(), default=-math.inf)
         delay = _DELAY_PER_RATIO * (len(reached) + 1) / max(len(lost), 1)
         self._sweep_delay = min(delay, _MAX_DELAY) + self._jitter * min(delay, _MAX_JITTER)
         if not needs_fallbacks:
@@ -90,7 +93,7 @@ class Search:
         )
         chosen = [target for target in unswept[:SWEEP_BURST] if self._sweep_limit.take(now)]
         if retries := [target for target in due if not self._is_unswept(target)]:
-            chosen.append(min(retries, key=lambda target: target.due - _HEAD_START * is_promising(target)))
+            chosen.append(min(retries, key=lambda target: self._turn(target, is_promising(target))))
             self._retry_at = now + RETRY_INTERVAL
         return chosen
 
@@ -100,6 +103,11 @@ class Search:
         if len(opened) < MAX_NEW_LINKS:
             return -math.inf
         return opened[-MAX_NEW_LINKS] + NEW_LINK_SECONDS + self._load.extra_timeout
+
+    def _turn(self, target: DialTarget, is_promising: bool) -> float:
+        """The lowest goes first. Hosts that are gone for good must not delay the end of a later partition."""
+        is_old_loss = self._lost_at.get(target.peer, math.inf) < self._last_loss - ABSENCE
+        return target.due + _HEAD_START * (is_old_loss - is_promising)
 
     def _is_unswept(self, target: DialTarget) -> bool:
         return target.last_attempt < self._lost_at.get(target.peer, -math.inf)

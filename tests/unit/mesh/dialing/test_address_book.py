@@ -101,6 +101,20 @@ def test_all_lost_hosts_are_swept_nearest_first_and_then_take_turns() -> None:
     assert len(retried) <= 240 / RETRY_INTERVAL + 1
 
 
+def test_hosts_that_are_gone_for_good_do_not_delay_a_later_search() -> None:
+    stage = Stage(address_book=LOST)
+    stage.mesh.connect([], True, stage.now)
+    failed_dials(stage, 310)
+    stage.mesh.connect(["10.0.0.2"], False, stage.now)
+    stage.pass_time(0.2)
+    link = stage.dialled(THERE)
+    stage.receive_hello(link, 2)
+    stage.mesh.connect([], True, stage.now)
+    failed_dials(stage, 1)
+    stage.mesh.closed(link, "reset", stage.now)
+    assert all(THERE in failed_dials(stage, 55) for _ in range(4))
+
+
 def test_a_sweep_opens_few_links_if_all_its_dials_succeed() -> None:
     stage = Stage(address_book=LOST)
     stage.mesh.connect([], True, stage.now)
