@@ -8,12 +8,13 @@ random neighbours, and each would receive it many times. Two rules avoid that:
   received them from the sender already (``Fanout``).
 
 Changes are delayed for a moment, longer while there are many, so that several of them make one message. A
-byte rate limits the work in large meshes. When a link ends, descriptions that may have been lost with it are
-sent again.
+byte rate limits the work in large meshes. When a link fails or ends, descriptions that may have been lost
+with it are sent again.
 """
 
 import math
 from collections.abc import Callable, Iterable
+from itertools import chain
 from random import Random
 from typing import NamedTuple
 
@@ -136,7 +137,14 @@ class TopologyGossip:
         self._schedule_for_all(news, None, now)
 
     def expedite_failure(self, before: PeerSummary | None, after: PeerSummary, now: Instant) -> None:
-        """Send the scheduled descriptions early if this change reports a failed link."""
+        """If this change reports a failed link, repeat what its ends may lack, and send everything early."""
+        failed = failed_links(before, after)
+        for ends in failed:
+            self._fanout.link_failed(*ends)
+        for end in sorted(self._links.natives().intersection(chain(*failed))) if failed else ():
+            recent = self._sources.since(now.mono - IN_FLIGHT_SECONDS) - {end}
+            if lacking := self._receipts.missing(end, self._fanout.not_neighbours_of(end, recent)):
+                self._schedule(end, lacking, now)
         if self.link_failures.is_urgent(before, after, now.mono) and self._pending:
             soon = max(now.mono + FIRST_DELAY_SECONDS, self._sent_at + URGENT_INTERVAL_SECONDS)
             self._send_at = min(self._send_at, soon)
@@ -176,6 +184,7 @@ class TopologyGossip:
         gone = frozenset(names)
         self._receipts.forget(gone)
         self._sources.forget(gone)
+        self._fanout.forget(gone)
         self.link_failures.forget(gone)
         self._descriptions.forget(gone)
         for pending in self._pending.values():

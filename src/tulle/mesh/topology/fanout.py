@@ -3,6 +3,8 @@
 tulle peers that are connected to the sender of a change receive it from the sender. Each of the others
 receives it from two peers that have it; every peer computes the same two. Weave Net peers follow no such
 rule, so changes from them go to all tulle peers, and changes for them to random neighbours.
+
+A failed link stays in the topology until it times out. Nothing is expected to arrive over it.
 """
 
 from collections.abc import Iterable
@@ -28,6 +30,23 @@ class Fanout:
         self._links = links
         self._rng = rng
         self._me = topology.me.name
+        self._failed: dict[PeerName, set[PeerName]] = {}
+        """For each peer, the other ends of its links that have failed. Some may have recovered."""
+
+    def link_failed(self, one: PeerName, other: PeerName) -> None:
+        for name, far_end in ((one, other), (other, one)):
+            self._failed[name] = self._failed_neighbours(name) | {far_end}
+
+    def forget(self, names: Iterable[PeerName]) -> None:
+        """These peers were removed from the topology."""
+        for name in names:
+            self._failed.pop(name, None)
+
+    def _failed_neighbours(self, name: PeerName) -> set[PeerName]:
+        if name not in self._failed:
+            return set()
+        listed = self._failed[name] & self._topology.peers[name].neighbours
+        return {other for other in listed if not self._topology.graph.is_mutual(name, other)}
 
     def targets(self, sender: PeerName | None) -> set[PeerName]:
         """The neighbours to which we forward a change from ``sender`` (None: our own change)."""
@@ -53,9 +72,9 @@ class Fanout:
         return neighbour not in reached and self._is_our_turn(neighbour, candidates)
 
     def neighbours_of(self, name: PeerName | None) -> set[PeerName]:
-        """The peers that this peer has connections to."""
+        """The peers that this peer has connections to, except over failed links."""
         peer = self._topology.peers.get(name) if name is not None else None
-        return peer.neighbours if peer else set()
+        return peer.neighbours - self._failed_neighbours(peer.name) if peer else set()
 
     def not_neighbours_of(self, name: PeerName, names: Iterable[PeerName]) -> frozenset[PeerName]:
         """The peers in ``names`` that are not connected to this peer, and so do not send it their
@@ -70,6 +89,7 @@ class Fanout:
         """
         graph = self._topology.graph
         ours = _rank(self._me, neighbour)
+        candidates &= ~graph.mask(self._failed_neighbours(neighbour))
         before_us = 0
         for bit in bits(candidates & graph.connections(neighbour)):
             before_us += _rank(graph.names[bit], neighbour) < ours
