@@ -94,25 +94,12 @@ def _is_partial_mesh(hosts: Sequence[Host]) -> bool:
 
 
 def test_sites_work_without_their_uplinks_even_after_a_boot(sites: Sites) -> None:
-    streams = []
-    for client, server, _ in sites.remote:
-        assert sites.containers[client].pings(sites.addresses[server])
-        sites.lab.wait_connected([client, server])
-        log = client.directory / "ping.log"
-        streams.append(sites.containers[client].ping_stream(sites.addresses[server], log))
-    wait_until(lambda: all(stream.replies > 20 for stream in streams), what="traffic")
-
-    sites.cut_uplinks()
-    sites.assert_sites_work("web")
-    lost_name = f"web-{sites.centre[-1].short}.tulle.internal"
-    wait_until(lambda: not any(site[0].knows(lost_name) for site in sites.remote), 90, interval=0.5)
-    sites.assert_sites_work("web")
-    assert [sent - replies for sent, replies in (stream.stop() for stream in streams)] == [0, 0]
-
-    hosts = list(itertools.chain(*sites.remote))
+    """The boot comes first: earlier traffic would tell the hosts each other's addresses."""
+    hosts, centre = list(itertools.chain(*sites.remote)), sites.centre[-1]
     for host in hosts:
         host.reboot()
         sites.containers[host].delete()
+    sites.cut_uplinks()
     for host in hosts:
         host.relaunch()
         sites.start_container(host, "db")
@@ -120,4 +107,17 @@ def test_sites_work_without_their_uplinks_even_after_a_boot(sites: Sites) -> Non
 
     sites.centre[0].kill()  # all have joined through it
     sites.lab.switch.rules()
-    sites.assert_reachable([(sites.centre[-1], host) for host in hosts], "db", REDISCOVERY)
+    sites.assert_reachable([(site[0], centre) for site in sites.remote], "web", REDISCOVERY)
+
+    streams = []
+    for client, server, _ in sites.remote:
+        wait_until(lambda client=client: len(client.kernel_transports()) >= SITE_SIZE - 1)
+        log = client.directory / "ping.log"
+        streams.append(sites.containers[client].ping_stream(sites.addresses[server], log))
+    wait_until(lambda: all(stream.replies > 20 for stream in streams), what="traffic")
+    sites.cut_uplinks()
+    sites.assert_sites_work("db")
+    lost_name = f"web-{centre.short}.tulle.internal"
+    wait_until(lambda: not any(site[0].knows(lost_name) for site in sites.remote), 90, interval=0.5)
+    sites.assert_sites_work("db")
+    assert [sent - replies for sent, replies in (stream.stop() for stream in streams)] == [0, 0]

@@ -13,7 +13,7 @@ from tulle.datapath.tables import Tables
 from tulle.mesh.gossip.router import GossipRouter
 from tulle.node.node import Node
 from tulle.sim import promises
-from tulle.sim.forwarding_walk import Walk
+from tulle.sim.forwarding_walk import Walk, route_problem
 from tulle.sim.histories import form_cluster
 from tulle.sim.monitor import Monitor
 from tulle.sim.nat import Kind
@@ -83,16 +83,20 @@ def test_random_history(seed: int) -> None:
 
 @pytest.mark.parametrize("hosts", [17, *(pytest.param(size, marks=pytest.mark.long) for size in (50, 100))])
 def test_sites_work_without_their_uplinks_even_after_a_boot(hosts: int) -> None:
+    booting = (5, 13, 15)
     sites = (
-        Site((5, 13, 15), None, subnet="198.18.1.0/24"),
+        Site(booting, None, subnet="198.18.1.0/24"),
+        Site((4, 8, 12), None, subnet="198.18.2.0/24"),
         Site((2, 7, 11), Kind.PORT_RESTRICTED, subnet="192.168.0.0/24"),
         Site((3, 9, 16), Kind.PORT_RESTRICTED, subnet="192.168.0.0/24"),
     )
     cluster = Cluster(hosts, sites=sites)
-    remote = [host for site in sites for host in site.hosts]
-    cluster.play(Traffic(5, 13), Traffic(2, 7), 7, Partition(tuple(site.hosts for site in sites)), 12)
-    cluster.play(*(Crash(host, power=True) for host in remote), 3, *map(Start, remote))
-    cluster.play(*(Launch(host, "db", "db") for host in remote), 8, Crash(1, power=True), Heal())
+    cluster.play(Traffic(4, 8), Traffic(2, 7), 7, Partition(tuple(site.hosts for site in sites)))
+    # No time has passed, so no traffic has helped the daemons.
+    machines = cluster.world.machines
+    assert [route_problem([machines[host] for host in site.hosts]) for site in sites] == [""] * len(sites)
+    cluster.play(*(Crash(host, power=True) for host in booting), 7, *map(Start, booting))
+    cluster.play(*(Launch(site.hosts[0], "db", "db") for site in sites), 8, Crash(1, power=True), Heal())
     cluster.monitor.await_agreement()
 
 
@@ -129,7 +133,18 @@ def test_names_get_past_the_unnoticed_failure_of_an_idle_link() -> None:
 def test_names_follow_a_link_that_replaces_failed_links() -> None:
     cluster = Cluster(10, full_mesh_limit=5)
     idle = next(host for host in range(3, 11) if cluster.node(2).is_idle(name_of(host)))
-    cluster.play(Partition(((2, idle),)), Launch(2, "db", "db"), 7)
+    cluster.play(Partition(((2, idle),)), Launch(2, "db", "db"))
+    while name_of(idle) not in cluster.node(2).mesh.neighbours:
+        cluster.play(0.5)
+    cluster.play(1)
+    assert cluster.node(idle).names.lookup("db")
+
+
+def test_descriptions_bypass_a_failed_link_that_is_still_open() -> None:
+    cluster = Cluster(3)
+    cluster.play(CutLinks((1,), (3,)), 3)
+    assert name_of(1) in cluster.node(3).mesh.neighbours
+    assert cluster.node(3).mesh.peers()[name_of(1)] == cluster.node(1).mesh.peers()[name_of(1)]
 
 
 def test_slow_daemons_notice_their_overload_and_fail_nobody_over() -> None:
