@@ -212,6 +212,8 @@ def test_replacing_all_nodes_at_once_does_not_split_the_address_space(scene: Sce
 
 def test_changing_the_pod_range_as_the_manual_says(scene: Scene) -> None:
     cluster = scene.cluster
+    cluster.pod_ranges = "10.244.0.0/16", cluster.pod_ranges[1]  # kube-proxy must have the new range
+    cluster.use_proxy(cluster.proxy)
     section = (ROOT / "docs/kubernetes.md").read_text().partition("### Changing the pod range\n")[2]
     cluster.shell(section.split("```")[1].removeprefix("sh"))
     client, server = (scene.start(f"moved-{node.short}", node) for node in cluster.nodes)
