@@ -6,9 +6,9 @@ itself. Only lists, and the servers of each service, have to be made here.
 
 import json
 import re
-from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -29,6 +29,7 @@ _NOT_FOR_LABELS = re.compile(
     re.IGNORECASE,
 )
 """Options that Traefik takes only from files. Its Docker provider skips them, and serves the site."""
+_FROM_LABELS = re.compile(r"@(docker|swarm|http)\Z")
 _TRUE, _FALSE = ("true", "t", "1"), ("false", "f", "0")
 _REFERENCES: dict[str, dict[tuple[str, ...], str]] = {
     "routers": {("middlewares",): "middlewares", ("service",): "services", ("parentrefs",): "routers"},
@@ -41,11 +42,30 @@ Options = dict[str, Any]
 
 
 class Labelled(msgspec.Struct, frozen=True):
-    """A container on the shared network with such labels. ``name``: the name that all its replicas share."""
+    """A container on the shared network with such labels. ``name``: the name that all its replicas share.
+    ``project``: its Compose project; hosts up to version 0.8 do not send it."""
 
     name: str
     address: str
     labels: dict[str, str]
+    project: str = ""
+
+
+class _Section(NamedTuple):
+    """A container's routers, services and middlewares for one protocol. ``owner``: its name for Traefik."""
+
+    container: Labelled
+    owner: str
+    protocol: str
+    kinds: Options
+
+    @property
+    def scope(self) -> tuple[str, str]:
+        """Sections with the same scope prefer each other's objects."""
+        return self.protocol, self.container.project or f"/{self.owner}"
+
+    def objects(self) -> list[tuple[str, str, Options]]:
+        return [(kind, *named) for kind, objects in self.kinds.items() for named in objects.items()]
 
 
 def configuration(
@@ -58,10 +78,13 @@ def configuration(
     A container with a wrong label is left out completely: without that label, a site might be open to all.
     """
     config: Options = {}
-    names = _Names()
+    ordered = sorted(containers, key=lambda replica: (replica.name, replica.address))
+    sections = [section for container in ordered for section in _sections(container)]
+    names = _Names(sections)
     servers: dict[tuple[str, str, str], dict[str, Options]] = {}
-    for container in sorted(containers, key=lambda replica: (replica.name, replica.address)):
-        for protocol, kind, name, options in _parts(container, names):
+    for section in sections:
+        container, protocol = section.container, section.protocol
+        for kind, name, options in names.renamed(section):
             config.setdefault(protocol, {}).setdefault(kind, {}).setdefault(name, options)
             if "loadbalancer" in options:
                 server = _server(protocol, container.address, options["loadbalancer"].pop("server", {}))
@@ -81,26 +104,38 @@ class _Names:
     """The names of routers, services and middlewares. Projects copy their labels, so names often clash.
 
     Replicas share a name, and so do containers that mean the same by it, as in a blue-green deployment.
-    Others get their own name appended.
+    Others get their own name appended. A reference means the container's own object, or else its project's.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, sections: Sequence[_Section]) -> None:
         self._meanings: dict[tuple[str, str, str], dict[str, set[str]]] = {}
         """By protocol, kind and name in labels: what each resulting name stands for."""
         self._chosen: dict[tuple[tuple[str, str, str], str], str] = {}
+        self._in_scope: dict[tuple[tuple[str, str], str, str], str] = {}
+        by_scope: dict[tuple[str, str], dict[str, Options]] = {}
+        for section in sections:
+            by_scope.setdefault(section.scope, {}).setdefault(section.owner, section.kinds)
+        for section in sections:
+            for kind, name, _ in section.objects():
+                meaning = _meaning(section.kinds, kind, name)
+                if kind == "services" and not meaning:  # its routers may be on other containers
+                    meaning.update(
+                        *(_meaning(kinds, kind, name) for kinds in by_scope[section.scope].values())
+                    )
+                chosen = self._choose((section.protocol, kind, name), section.owner, meaning)
+                self._in_scope.setdefault((section.scope, kind, name), chosen)
 
-    def keep_apart(self, protocol: str, owner: str, kinds: Options) -> None:
-        """Rename the clashing objects of the container ``owner``, and its references to them."""
-        _change_references(kinds, partial(_own_name, kinds))
-        chosen = {
-            (kind, name): self._choose((protocol, kind, name), owner, _meaning(kinds, kind, name))
-            for kind in kinds
-            for name in kinds[kind]
-        }
-        renamed = {key: name for key, name in chosen.items() if name != key[1]}
-        _change_references(kinds, lambda kind, name: renamed.get((kind, name.removesuffix("@http")), name))
-        for kind, objects in kinds.items():
-            kinds[kind] = {chosen[kind, name]: options for name, options in objects.items()}
+    def renamed(self, section: _Section) -> list[tuple[str, str, Options]]:
+        """The objects of a section under their final names. Changes the references in their options."""
+        resolve = partial(self._resolve, section)
+        _change_references(section.kinds, resolve)
+        return [(kind, resolve(kind, name), options) for kind, name, options in section.objects()]
+
+    def _resolve(self, section: _Section, kind: str, reference: str) -> str:
+        name = _FROM_LABELS.sub("", reference)
+        own = self._chosen.get(((section.protocol, kind, name), section.owner))
+        chosen = own or self._in_scope.get((section.scope, kind, name), name)
+        return reference if chosen == name else chosen
 
     def _choose(self, key: tuple[str, str, str], owner: str, meaning: set[str]) -> str:
         if (key, owner) not in self._chosen:
@@ -118,7 +153,9 @@ def _meaning(kinds: Options, kind: str, name: str) -> set[str]:
         return {repr((router.get("rule"), sorted(router.get("entrypoints", ()))))}
     if kind == "services":
         routers = (
-            router for router, options in kinds.get("routers", {}).items() if options.get("service") == name
+            router
+            for router, options in kinds.get("routers", {}).items()
+            if _FROM_LABELS.sub("", options.get("service", "")) == name
         )
         return {meaning for router in routers for meaning in _meaning(kinds, "routers", router)}
     if kind == "middlewares":
@@ -195,7 +232,7 @@ def _nested(options: Mapping[Path, object]) -> Any:
     return {key: _nested(inner) for key, inner in below.items()} or options.get((), {})
 
 
-def _parts(container: Labelled, names: _Names) -> Iterator[tuple[str, str, str, Options]]:
+def _sections(container: Labelled) -> Iterator[_Section]:
     """Each router, service and middleware, with what Traefik adds for Docker's containers."""
     try:
         protocols = parse_labels(container.labels)
@@ -206,8 +243,8 @@ def _parts(container: Labelled, names: _Names) -> Iterator[tuple[str, str, str, 
         for router in kinds.get("routers", {}).values():
             if not router.get("service") and len(kinds.get("services", ())) <= 1:
                 (router["service"],) = kinds.setdefault("services", {own: {"loadbalancer": {}}})
-        names.keep_apart(protocol, own, kinds)
-        yield from ((protocol, kind, *part) for kind in kinds for part in kinds[kind].items())
+        _change_references(kinds, partial(_own_name, kinds))
+        yield _Section(container, own, protocol, kinds)
 
 
 def _server(protocol: str, address: str, server: Options) -> Options:

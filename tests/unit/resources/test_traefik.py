@@ -81,6 +81,26 @@ def test_sites_with_copied_labels_stay_apart(router: str) -> None:
     }
 
 
+@pytest.mark.parametrize("provider", ["", "@docker"])
+def test_references_between_containers_stay_in_their_project(provider: str) -> None:
+    def project(name: str, number: int) -> list[Labelled]:
+        router = {"rule": name, "middlewares": f"auth{provider}", "service": f"web{provider}"}
+        services = {
+            "app": {"traefik.http.services.web.loadbalancer.server.port": "80"},
+            "front": {f"traefik.http.routers.web.{key}": value for key, value in router.items()},
+            "login": {"traefik.http.middlewares.auth.basicauth.users": f"{name}:secret"},
+        }
+        return [
+            Labelled(f"{service}-{name}", f"10.32.0.{last}", labels, name)
+            for last, (service, labels) in enumerate(services.items(), number)
+        ]
+
+    assert sites(*project("blog", 1), *project("shop", 4)) == {
+        "blog": (["1"], ["blog:secret"]),
+        "shop": (["4"], ["shop:secret"]),
+    }
+
+
 def test_the_first_replica_decides_during_a_rolling_update() -> None:
     assert sites(copied(2, "app", "new"), copied(1, "app", "old")) == {"old": (["1", "2"], ["a:b"])}
 

@@ -53,7 +53,7 @@ def desired_site(container: ContainerInfo, endpoints: Sequence[Endpoint], rules_
         reason = f"cannot reach {name}, which is {where}"
         return Site(unreachable=Unapplied("Traefik", reason, "connect it to the shared network tulle"))
     service = "-".join(filter(None, (labels.service, labels.project)))
-    labelled = Labelled(service or name, str(shared[0].addresses[0].ip), own)
+    labelled = Labelled(service or name, str(shared[0].addresses[0].ip), own, labels.project)
     invalid = None
     if reasons := without_effect(own):
         reason = f"ignores a part of the labels of {name}: {some_of(reasons)}"
