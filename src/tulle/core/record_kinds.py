@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from tulle.core.containers import inventory, port_mappings
+from tulle.core.containers import inventory, port_mappings, project_names
 from tulle.core.containers.attachments import Attachments
 from tulle.core.requests import Published
 from tulle.errors import UserError
@@ -146,6 +146,7 @@ CORE_KINDS = (
     ),
     RecordKind("docker-container", lambda record: list(Attachments([record])), "attach the container again"),
     RecordKind(inventory.KIND, json_of(inventory.ContainerInfo), "its runtime is asked again"),
+    RecordKind(project_names.KIND, json_of(project_names.WordsByHost), FROM_OTHERS, of_cluster=True),
     RecordKind(port_mappings.FORMER, json_of(list[Published]), "restart the container to publish its ports"),
     RecordKind("applied-settings", is_text),
 )

@@ -2,31 +2,49 @@
 
 from collections.abc import Callable, Iterable
 
+import msgspec
+
 from tulle.core.containers.inventory import ContainerInfo, Inventory
+from tulle.events import Save
+from tulle.host.store import Record
 from tulle.mesh.peername import PeerName
 from tulle.names.projects import Project, words_for
 from tulle.networks.endpoints import Endpoint
 from tulle.networks.host_advertisements import Fact, project_has
 from tulle.node.node import Node
 
+KIND = "project-names"
+WordsByHost = dict[PeerName, set[str]]
+
 
 class ProjectNames:
     """A project has a name for as long as it has a container with that name, running or not."""
 
     def __init__(
-        self, node: Node, inventory: Inventory, advertise: Callable[[str, Iterable[Fact]], None], shared: str
+        self,
+        node: Node,
+        inventory: Inventory,
+        advertise: Callable[[str, Iterable[Fact]], None],
+        shared: str,
+        records: Iterable[Record],
+        keep: Callable[[Save], None],
     ) -> None:
-        """``shared`` is what engines call the shared network."""
+        """``shared`` is what engines call the shared network. ``keep`` saves a record soon."""
+        self._keep = keep
         self._node, self._inventory, self._advertise, self._shared = node, inventory, advertise, shared
         self._local: dict[str, dict[str, frozenset[str]]] = {}
         """The words by project and container ID."""
-        self._remote: dict[str, dict[PeerName, set[str]]] = {}
+        self._remote = {
+            key: msgspec.json.decode(value, type=WordsByHost) for kind, key, value in records if kind == KIND
+        }
         """The words by project and host. Those of a failed host stay: its services are only stopped."""
         self._projects: dict[str, Project] = {}
 
     def start(self) -> None:
         for container in self._inventory:
             self.update(container, container)
+        for project in self._remote.keys() - self._local.keys():
+            self._set_remote(project, {})
 
     def update(self, before: ContainerInfo | None, after: ContainerInfo | None) -> list[ContainerInfo]:
         """Follow a change of the inventory. Returns the containers whose ``project_of`` has changed."""
@@ -44,7 +62,7 @@ class ProjectNames:
         known = self._projects.pop(project, None)
         if not local:
             del self._local[project]
-            self._remote.pop(project, None)
+            self._set_remote(project, {})
             return []
         self._merge(project)
         return [] if known == self._projects[project] else list(filter(None, map(self._inventory.get, local)))
@@ -62,13 +80,26 @@ class ProjectNames:
         return Project(project.names.difference(map(str.lower, client.aliases)), project.members)
 
     def _merge(self, project: str) -> None:
-        remote = self._remote.get(project, {})
-        if self._node.networks is not None:
-            remote |= self._node.networks.hosts.project_words(project)
-        self._remote[project] = {host: words for host, words in remote.items() if words}
+        channel = self._node.networks
+        advertised = channel.hosts.project_words(project) if channel is not None else {}
+        # One host for each set of words is enough, so replaced hosts do not accumulate.
+        absent = {
+            frozenset(words): host
+            for host, words in self._remote.get(project, {}).items()
+            if host not in advertised
+        }
+        remote = {host: set(words) for words, host in absent.items()} | advertised
+        self._set_remote(project, {host: words for host, words in remote.items() if words})
         self._projects[project] = Project.of(
             set[str]().union(*self._local[project].values(), *remote.values())
         )
+
+    def _set_remote(self, project: str, remote: WordsByHost) -> None:
+        """They are stored, because this host may start again before the others, as after a power failure."""
+        if self._remote.pop(project, {}) != remote:
+            self._keep(Save(KIND, project, msgspec.json.encode(remote) if remote else None))
+        if remote:
+            self._remote[project] = remote
 
     def _uses_tulle(self, container: ContainerInfo) -> bool:
         """Projects on the bridges of two hosts are unrelated, even if they have the same name."""

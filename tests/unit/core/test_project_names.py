@@ -1,0 +1,48 @@
+"""The names that a Compose project has on other hosts outlast these hosts, and a restart of the daemon."""
+
+from unittest.mock import Mock
+
+from tulle.core.containers.inventory import ContainerInfo, Runtime
+from tulle.core.containers.project_names import KIND, ProjectNames
+from tulle.events import Save
+from tulle.host.store import Record
+from tulle.resources.labels import Labels
+
+WEB = ContainerInfo(
+    id="a" * 64,
+    runtime=Runtime.DOCKER,
+    name="shop-web-1",
+    labels=Labels(project="shop", service="web"),
+)
+Disk = dict[str, bytes | None]
+
+
+def names_after_start(
+    disk: Disk, advertised: dict[int, set[str]], *containers: ContainerInfo
+) -> frozenset[str]:
+    def keep(record: Save) -> None:
+        disk[record.key] = record.value
+
+    node, inventory = Mock(), Mock(__iter__=lambda _: iter(containers), of=lambda _: WEB)
+    node.networks.hosts.project_words.return_value = advertised
+    records = [Record(KIND, key, value) for key, value in disk.items() if value]
+    projects = ProjectNames(node, inventory, Mock(), "tulle", records, keep)
+    projects.start()
+    return projects.project_of(Mock()).names
+
+
+def test_a_name_stays_until_its_host_gives_it_up() -> None:
+    disk: Disk = {}
+    assert names_after_start(disk, {1: {"db"}}, WEB) == {"web", "db"}
+    assert names_after_start(disk, {}, WEB) == {"web", "db"}
+    assert names_after_start(disk, {1: set()}, WEB) == {"web"}
+    assert disk == {"shop": None}
+
+
+def test_replaced_hosts_and_removed_projects_leave_nothing() -> None:
+    disk: Disk = {}
+    for host in range(1, 10):
+        names_after_start(disk, {host: {"db"}}, WEB)
+    assert (disk["shop"] or b"").count(b"db") == 2
+    names_after_start(disk, {})
+    assert disk == {"shop": None}
