@@ -143,7 +143,8 @@ def boot_with(lab: Lab, member: Debian, package: Path, example: str) -> Debian:
         "CHECKSUM", hashlib.sha256(package.read_bytes()).hexdigest()
     )
     if package.suffix == ".rpm":
-        user_data += f"bootcmd: {json.dumps([switch_script()])}\n"
+        # Not earlier, because Debian's cloud-init configures apt.
+        user_data = user_data.replace("runcmd:\n", f"runcmd:\n  - {json.dumps(switch_script())}\n")
     new = boot(lab, {f"{SEED}/user-data": user_data, f"{SEED}/meta-data": "instance-id: new\n"})
     status = json.loads(new.sh("cloud-init status --wait --format json", check=False).stdout)
     log = new.sh("cat /var/log/cloud-init-output.log").stdout
