@@ -3,6 +3,7 @@
 import math
 from collections import deque
 from dataclasses import dataclass
+from itertools import permutations
 
 from tulle.datapath.probe_schedule import IDLE_INTERVAL
 from tulle.datapath.tables import TransportKind
@@ -90,9 +91,18 @@ class Monitor:
             before = overhead.size
             self.run(IDLE_INTERVAL)
             rate = (overhead.size - before) / IDLE_INTERVAL / len(self._connectivity.running)
-            if rate <= budget:
+            if rate <= budget + promises.IDLE_BYTES_PER_NAT_PATH * self._nat_paths_per_host():
                 return rate
         raise Promise.IDLE_COST.broken(f"{rate:.0f} bytes/s per host after {MAX_COOLING:g} s")
+
+    def _nat_paths_per_host(self) -> float:
+        running, internet = self._world.running(), self._world.network.internet
+        walk = Walk(running)
+        paths = sum(
+            not internet.direct(one.addresses[0], other.addresses[0]) and walk.is_direct(one, other)
+            for one, other in permutations(running, 2)
+        )
+        return paths / len(running)
 
     def _check(self) -> None:
         self._now = now = self._world.clock.mono

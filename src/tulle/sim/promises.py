@@ -14,6 +14,8 @@ OVERLOADED = 30.0
 """Replaces shorter limits while a daemon keeps waiting for a CPU, and for as long afterwards."""
 IDLE_BYTES = 1500
 IDLE_BYTES_WITH_WIREGUARD = 2000
+IDLE_BYTES_PER_NAT_PATH = 100
+"""Probes must keep the mapping of each path open."""
 OUTAGE_PACKETS = 60
 
 
@@ -53,7 +55,8 @@ class Promise(Enum):
     )
     IDLE_COST = (
         f"After failures, the mean traffic of an idle host returns to at most {IDLE_BYTES:,} bytes/s, or "
-        f"{IDLE_BYTES_WITH_WIREGUARD:,} with WireGuard, even if a tenth of the hosts are gone for good."
+        f"{IDLE_BYTES_WITH_WIREGUARD:,} with WireGuard, even if a tenth of the hosts are gone for good. "
+        f"Each direct path through NAT adds {IDLE_BYTES_PER_NAT_PATH}."
     )
     OUTAGE_COST = (
         f"During failures, hosts send at most {OUTAGE_PACKETS} packets/s each, as a mean over a minute."
