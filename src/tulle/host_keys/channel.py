@@ -444,7 +444,16 @@ class MembersChannel:
         self._must_be_member()
         self._invitations.end(public)
         if revoke:
-            self.sponsor.revoke_token(public)
+            self.sponsor.revoke(public)
+
+    def revoke_ephemeral(self, name: PeerName) -> None:
+        """Expel an ephemeral host, and cancel its join token. Raises UserError on a former member.
+
+        Its key is recorded, because a sponsor that was removed and returns still has its lease.
+        """
+        lease = self.view.ephemeral[name].lease
+        self.cancel_token(lease.token)
+        self.sponsor.revoke(lease.key)
 
     def check_invitation_limit(self, now: Instant) -> None:
         """Raise UserError if ``invite`` would replace a join token that is still open."""

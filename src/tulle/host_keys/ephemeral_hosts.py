@@ -60,8 +60,8 @@ def compute_ephemeral_hosts(
         if lease is not None and PeerName(lease.name) not in permanent:
             leases[PeerName(lease.name)].append((statement.signer, lease))
     ends = (read(statement, TokenEnd) for statement in statements.of(TOKEN_END))
-    revoked_tokens = {end.public for end in ends if end is not None and end.revokes}
-    return {name: _merged(leases[name], members, revoked_tokens) for name in sorted(leases)}
+    revoked = {end.public for end in ends if end is not None and end.revokes}
+    return {name: _merged(leases[name], members, revoked) for name in sorted(leases)}
 
 
 def awaiting_adoption(statements: Statements, present: Set[bytes]) -> dict[bytes, Adoption]:
@@ -90,15 +90,14 @@ def order_of(description: Statement | None) -> tuple[int, bytes]:
     return (-1, b"") if description is None else description.order
 
 
-def _merged(
-    signed: Sequence[tuple[bytes, Lease]], members: Set[bytes], revoked_tokens: Set[bytes]
-) -> EphemeralHost:
+def _merged(signed: Sequence[tuple[bytes, Lease]], members: Set[bytes], revoked: Set[bytes]) -> EphemeralHost:
     """A host that only revoked hosts vouch for is expelled, and so are two hosts with one peer ID."""
     trusted = [lease for sponsor, lease in signed if sponsor in members]
     leases = trusted or [lease for _, lease in signed]
     latest = max(leases, key=lambda lease: (order_of(lease.description), lease.key, lease.token))
     has_ended = not trusted or any(
-        lease.ended or lease.token in revoked_tokens or lease.key != latest.key for lease in leases
+        lease.ended or lease.token in revoked or lease.key in revoked or lease.key != latest.key
+        for lease in leases
     )
     seconds = max(lease.seconds for lease in leases)
     return EphemeralHost(

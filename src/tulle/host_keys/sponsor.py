@@ -59,8 +59,8 @@ class Sponsor:
         """Expel an ephemeral host. It keeps its addresses until its lease has run out."""
         self.publish(replace(self._store.view.ephemeral[name].lease, ended=True))
 
-    def revoke_token(self, public: bytes) -> None:
-        """Cancel a join token and expel its hosts, including hosts that are not known here yet."""
+    def revoke(self, public: bytes) -> None:
+        """End every lease with this join token or host key, including leases that are not known here yet."""
         self._state(TOKEN_END, public, write(TokenEnd(public, revokes=True)))
 
     def withdraw(self, place: Slot) -> None:

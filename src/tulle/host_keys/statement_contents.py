@@ -90,7 +90,8 @@ class TokenEnd(msgspec.Struct, frozen=True, array_like=True):
     The slot is the signer and the slot of the ``Offer``, so this statement lasts as long as that. An
     admission does not: it can be replaced, and is forgotten with its host.
 
-    ``revokes``: its ephemeral hosts are expelled too. The slot is then the public key.
+    ``revokes``: its ephemeral hosts are expelled too. The slot is then the public key, which can also be
+    the key of one ephemeral host.
     """
 
     public: bytes

@@ -118,8 +118,7 @@ class Members:
         public = members.view.ephemeral[name].lease.token
         tokens = [token.id for token in self.join_tokens() if token.id == token_id(public)]
         if not preview:
-            members.cancel_token(public)
-            members.remove(name)
+            members.revoke_ephemeral(name)
             self._runner.pump()
             await self._runner.saved()
         return PasswordChange(password_file="", outdated=[], disconnected=[], tokens=tokens)
