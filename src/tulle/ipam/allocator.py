@@ -166,9 +166,7 @@ class Allocator:
 
     def is_out_of_reach(self, subnet: IPv4Network) -> bool:
         """Whether only unreachable peers can have free addresses in the subnet."""
-        free = self._space_requests.donors(host_range(subnet), self._owned.ring)
-        reachable = free.keys() & self._space_requests.reachable
-        return free.keys() != reachable and not any(free[peer] for peer in reachable)
+        return self._space_requests.is_out_of_reach(host_range(subnet), self._owned.ring)
 
     def request_block(self, within: IPv4Network, size: int, now: Instant) -> bool:
         """Ask a reachable peer for an aligned block of this size. False if none has one to spare."""
@@ -266,6 +264,21 @@ class Allocator:
             self._owned.valid_until = until
             self._pending.retry(now)
 
+    def _lendable(self, wanted: Range) -> Range:
+        """Blocks for the shared network avoid the reserve, where they would use up a small isolated network.
+
+        If only unreachable hosts have other addresses, the reserve supplies one address at a time.
+        """
+        owned, reserve = self._owned, self.config.reserve
+        if reserve is None or wanted.start >= network_range(reserve).start:
+            return wanted
+        outside = Range(wanted.start, min(wanted.end, network_range(reserve).start))
+        if owned.first_free(outside) is None and self._space_requests.is_out_of_reach(outside, owned.ring):
+            address = owned.first_free(wanted)
+            if address is not None:
+                return Range(address, address + 1)
+        return outside
+
     def reclaim_blocks(self, peers: Iterable[PeerName], now: Instant) -> None:
         """Take the blocks of ephemeral hosts that are known to be fenced."""
         owners = sorted(self._owned.ring.owners.intersection(peers))
@@ -357,8 +370,7 @@ class Allocator:
                     self._messages.send_in_use(src, self._in_use(), now)
                 self._messages.handle_space_request(wanted, src, now)
             case weave.BlockRequest(wanted):
-                reserve = None if self.config.reserve is None else network_range(self.config.reserve)
-                self._messages.handle_block_request(wanted, reserve, src, now)
+                self._messages.handle_block_request(wanted, self._lendable(wanted), src, now)
             case weave.SpaceDenied(wanted):
                 self._space_requests.denied(src, wanted)
                 self._pending.retry(now)

@@ -92,16 +92,10 @@ class MessageHandler:
         is_permanent = to not in self._owned.ephemeral_peers.known
         self._respond(wanted, self._owned.donate(wanted, to) if is_permanent else None, to, now)
 
-    def handle_block_request(self, wanted: Range, reserve: Range | None, to: PeerName, now: Instant) -> None:
-        """The same for an ephemeral host, once its lease is known here.
-
-        Blocks for the shared network avoid the ``reserve``, where they would use up a small isolated network.
-        """
+    def handle_block_request(self, wanted: Range, usable: Range, to: PeerName, now: Instant) -> None:
+        """The same for an ephemeral host, once its lease is known here. Its block is from ``usable``."""
         owned = self._owned
         if owned.has_ring and to in owned.ephemeral_peers.active and owned.startup_grace.is_over(now):
-            usable = wanted
-            if reserve is not None and wanted.start < reserve.start:
-                usable = Range(wanted.start, min(wanted.end, reserve.start))
             self._respond(wanted, owned.lend(usable, to), to, now)
 
     def _respond(self, wanted: Range, given: Range | None, to: PeerName, now: Instant) -> None:

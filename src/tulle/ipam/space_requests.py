@@ -19,6 +19,9 @@ TIMEOUT = 5.0
 TULLE_TIMEOUT = 1.0
 """The same for peers that run tulle, which respond immediately."""
 
+FIRST_CHOICE_ATTEMPTS = 3
+"""Requests without a response after which the first choice is asked last. Its disk may be full."""
+
 _FORGET = 60.0
 
 
@@ -26,6 +29,7 @@ _FORGET = 60.0
 class _Query:
     asked: PeerName | None = None
     asked_at: float = 0.0
+    attempts: int = 0
     denied: set[PeerName] = field(default_factory=set)
 
 
@@ -51,7 +55,8 @@ class SpaceRequests:
             peer: free[peer] for peer in free if peer in self.reachable and peer not in query.denied
         }
         if candidates:
-            query.asked, query.asked_at = self._choose(candidates), now.mono
+            query.asked, query.asked_at = self._choose(candidates, query.attempts), now.mono
+            query.attempts += 1
             self._send(query.asked, wanted, now)
             return True
         query.asked = None
@@ -64,6 +69,12 @@ class SpaceRequests:
         """The other permanent owners of a part of the range, with their free counts."""
         owners = ring.free_by_owner(wanted).items()
         return {peer: free for peer, free in owners if peer != self._me and peer not in self.ephemeral}
+
+    def is_out_of_reach(self, wanted: Range, ring: Ring) -> bool:
+        """Whether only unreachable peers can have free addresses in the range."""
+        free = self.donors(wanted, ring)
+        reachable = free.keys() & self.reachable
+        return free.keys() != reachable and not any(free[peer] for peer in reachable)
 
     def denied(self, peer: PeerName, wanted: Range) -> None:
         """The peer has nothing free in this range."""
@@ -92,9 +103,11 @@ class SpaceRequests:
     def _retry_at(self, query: _Query) -> float:
         return query.asked_at + (TULLE_TIMEOUT if query.asked in self.natives else TIMEOUT)
 
-    def _choose(self, free: dict[PeerName, int]) -> PeerName:
+    def _choose(self, free: dict[PeerName, int], attempts: int) -> PeerName:
         """Choose at random, weighted by free counts; peers that report none are asked last."""
         if self.first_choice is not None and self.first_choice in free:
-            return self.first_choice
+            if attempts < FIRST_CHOICE_ATTEMPTS or len(free) == 1:
+                return self.first_choice
+            free = {peer: count for peer, count in free.items() if peer != self.first_choice}
         weights = {peer: (free[peer] + 0.001) * self._rng.random() for peer in sorted(free)}
         return max(weights, key=lambda peer: weights[peer])

@@ -7,6 +7,7 @@ import pytest
 
 from problem_codes import provoked
 from tulle.features.membership.ephemeral.problems import lease_problems
+from tulle.ipam.ephemeral_blocks import MAX_BLOCK
 from tulle.node.leases import expiry
 from tulle.node.node import Node
 from tulle.problems import Code
@@ -18,6 +19,7 @@ from tulle.sim.settings import Settings, name_of
 from tulle.sim.world import World
 
 UNIVERSE = IPv4Network("10.32.0.0/16")
+SMALL_SUBNET = IPv4Network("10.32.9.0/24")
 WINDOW = IPv4Network("10.32.200.0/25")
 """The part of the reserve that stands for an isolated /24 network."""
 
@@ -190,3 +192,44 @@ def test_nothing_grows(together: int, baseline: int, hosts: int) -> None:
 def test_random_histories(seed: int) -> None:
     history = ephemeral_history(seed)
     history.play(history.new_world())
+
+
+def test_it_gets_a_block_while_the_coordinator_has_a_full_disk() -> None:
+    fleet = new_fleet()
+    machines = fleet.world.machines
+    machines[2].launch("first", "", subnet=SMALL_SUBNET)
+    fleet.run(1)
+    machines[1].disk.fill(True)
+    machines[3].launch("second", "", subnet=SMALL_SUBNET)
+    fleet.run(5)
+    assert "second" in machines[3].containers
+
+
+def test_it_gets_an_address_from_a_host_that_owns_only_the_reserve() -> None:
+    fleet = new_fleet()
+    worker = fleet.world.machines[3]
+    fleet.world.crash(1, power=False)
+    for number in range(MAX_BLOCK):
+        worker.launch(f"job{number}", "")
+    fleet.run(10)
+    assert len(worker.containers) == MAX_BLOCK + 1
+    assert [piece.size for piece in node(fleet, 2).ipam.ring.owned_ranges(worker.name)] == [MAX_BLOCK, 1]
+
+
+@pytest.mark.slow
+def test_it_stays_revoked_when_its_removed_sponsor_returns() -> None:
+    fleet = new_fleet()
+    view = node(fleet, 1).members.view
+    sponsor = 1 if view.keys[name_of(1)] in view.ephemeral[name_of(3)].sponsors else 2
+    other, members = fleet.world.machines[3 - sponsor], node(fleet, 3 - sponsor).members
+    fleet.world.crash(sponsor, power=True)
+    other.call(lambda: members.remove(name_of(sponsor)))
+    fleet.run(10)
+    other.call(lambda: members.revoke_ephemeral(name_of(3)))
+    fleet.run(3 * LEASE)
+    assert not fleet.known_by(other.number)
+    fleet.world.start(sponsor)
+    fleet.run(4 * LEASE)
+    assert name_of(sponsor) in members.view.keys
+    assert fleet.is_fenced(3)
+    assert not fleet.known_by(other.number)
