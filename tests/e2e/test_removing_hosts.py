@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 
 from lab import Lab, wait_until
+from lab.host import tulle_program
 
 pytestmark = pytest.mark.slow
 
@@ -26,6 +27,9 @@ def test_a_machine_that_responds_is_kept_and_tokens_are_named(lab: Lab) -> None:
     wait_until(lambda: reasons() == ["its machine still responds"], 60)
     assert token in str(one.refuses("host", "rm", "h2"))
     assert token in one.tulle("host", "rm", "--force", "h2")
+
+    token = one.json("host", "invite", "--reusable")["id"]
+    assert token in one.run(*tulle_program(), "cluster", "leave", "--force", env=one.environment()).stderr
 
 
 def test_restoring_a_backup_as_the_manual_says(lab: Lab) -> None:

@@ -4,7 +4,7 @@ import os
 
 import click
 
-from tulle.api.client import NotRunning
+from tulle.api.client import Client, NotRunning
 from tulle.api.unix_http import DEFAULT_SOCKET
 from tulle.cli.daemon_process import wait_until_exited
 from tulle.cli.session import (
@@ -60,6 +60,7 @@ def reset(session: Session, force: bool, as_json: bool) -> None:
     was_encrypted = os.path.exists(password) or safeguards.is_encrypted(session.state_dir)
     try:
         pid = client.pid()
+        tokens = _own_reusable_tokens(client) if was_encrypted else []
         client.request("POST", ["reset"], {"force": "true"} if force else {}, wait=True)
     except NotRunning:
         with text_output(as_json):
@@ -67,10 +68,28 @@ def reset(session: Session, force: bool, as_json: bool) -> None:
     else:
         wait_until_exited(client, pid)
         modified = True
+        if tokens:
+            note(
+                f"this host's reusable join tokens have ended: {', '.join(tokens)}; replace them with `tulle"
+                " host invite` on another host"
+            )
     if session.socket == DEFAULT_SOCKET and os.path.lexists(_AT_BOOT):
         _prepare_next_boot(password if was_encrypted else "")
     if as_json:
         say_result(modified)
+
+
+def _own_reusable_tokens(client: Client) -> list[str]:
+    """The IDs of the tokens that end with this host, and that a launch template may still use."""
+    try:
+        tokens = [token for token in client.get_json("join-tokens")["tokens"] if token["reusable"]]
+        if not tokens:
+            return []
+        router = client.get_json("report")["Router"]
+    except UserError:  # a daemon of version 0.7 has no such tokens, and no error may prevent leaving
+        return []
+    names = router["NickName"], router["Name"], f"{router['NickName']} ({router['Name']})"
+    return [token["id"] for token in tokens if token["created_by"] in names]
 
 
 def _prepare_next_boot(password: str) -> None:
