@@ -7,6 +7,7 @@ import pytest
 
 from problem_codes import provoked
 from tulle.features.membership.ephemeral.problems import lease_problems
+from tulle.host_keys.ephemeral_hosts import GRANTS_LEASES
 from tulle.ipam.ephemeral_blocks import MAX_BLOCK
 from tulle.node.leases import expiry
 from tulle.node.node import Node
@@ -233,3 +234,12 @@ def test_it_stays_revoked_when_its_removed_sponsor_returns() -> None:
     assert name_of(sponsor) in members.view.keys
     assert fleet.is_fenced(3)
     assert not fleet.known_by(other.number)
+
+
+def test_a_permanent_host_without_support_is_reported() -> None:
+    fleet = new_fleet()
+    assert not lease_problems(node(fleet, 1))
+    fleet.world.machines[2].call(lambda: node(fleet, 2).members.publish(GRANTS_LEASES, b""))
+    fleet.run(2)
+    for number in (1, 3):
+        assert "h2" in provoked(Code.EPHEMERAL_UNSUPPORTED, lease_problems(node(fleet, number)))

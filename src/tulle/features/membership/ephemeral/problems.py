@@ -1,5 +1,7 @@
 """What needs attention about leases. A missing ephemeral host does not."""
 
+from tulle.host_keys.ephemeral_hosts import GRANTS_LEASES
+from tulle.host_keys.lookup import shown_name
 from tulle.mesh.peername import format_name
 from tulle.names.short_names import some_of
 from tulle.node.node import Node
@@ -23,4 +25,10 @@ def lease_problems(node: Node) -> list[Problem]:
         facts = f"ephemeral hosts that are gone cannot be removed without {names}"
         remedy = "every permanent host must be reachable, support ephemeral hosts and allocate addresses"
         return [Problem(Code.REMOVAL_BLOCKED, facts, remedy)]
+    described = view.present & view.descriptions.keys() if view.ephemeral else ()
+    if unable := [key for key in described if GRANTS_LEASES not in view.descriptions[key].values]:
+        names = some_of(sorted(shown_name(view, key) for key in unable))
+        facts = f"ephemeral hosts are not supported by {names}, so containers there may not reach them"
+        remedy = "all hosts need a version after 0.8, and address allocation"
+        return [Problem(Code.EPHEMERAL_UNSUPPORTED, facts, remedy)]
     return []
