@@ -3,6 +3,7 @@
 import contextlib
 import json
 import re
+import time
 from collections.abc import Iterator
 from functools import partial
 from ipaddress import ip_address
@@ -13,6 +14,7 @@ import pytest
 from lab import Lab, Namespace, wait_until
 from lab.echo import UDP, ask, is_open, serve, socket_for
 from lab.small_api_server import ApiServer, SmallNode, start_nodes
+from tulle.host.dns import reachability
 from tulle.host.firewall.pods_denied import NEW_FLOWS_BURST
 
 PORT = 5060
@@ -45,6 +47,14 @@ def send(client: Namespace, address: str, ports: list[int]) -> None:
 
 def denied(node: SmallNode, *arguments: str) -> list[Any]:
     return json.loads(node.tulle("policy", "ls", "--json", *arguments))["denied"]
+
+
+def test_an_idle_pod_has_no_denied_connections(nodes: Nodes) -> None:
+    node = nodes[1]
+    isolate(node, "idle", "Egress")
+    node.pod("idle")
+    time.sleep(reachability.INTERVAL + 1)  # other hosts probe DNS in their containers that often
+    assert denied(node, "default/idle") == []
 
 
 def test_denied_connections_are_listed_and_counted(nodes: Nodes) -> None:

@@ -121,8 +121,12 @@ async def redirect_dns(
         cleanup.push_async_callback(queries.stop)
     kernel.veths.prepare_with(redirects.prepare)
     kernel.veths.listeners.append(redirects.changed)
-    await redirects.start()
+    # Pods do not use this server, and their egress policies would deny and count each probe.
+    probes = not options.kubernetes
+    await redirects.start(probes)
     cleanup.push_async_callback(redirects.stop)
+    if not probes:
+        return
     ports = [*([53] if options.dns_listen_address is None else []), REDIRECTED_DNS]
     reachability = Reachability(address, ports, node.names.domain, options.bridge, redirects.containers)
     kernel.reconciler.add(reachability)

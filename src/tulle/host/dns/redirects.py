@@ -78,18 +78,20 @@ class Redirects:
         self._lease: Lease | None = None
         self._missing_rules: MissingRules | None = None
 
-    async def start(self) -> None:
+    async def start(self, probes: bool = True) -> None:
         """Renew the redirection that a previous daemon left, and add what is missing.
 
         If that daemon was killed after it had installed the same rules in all containers, only those are
-        installed again that turn out to be missing (``MissingRules``).
+        installed again that turn out to be missing (``MissingRules``). That needs ``probes``.
         """
         await asyncio.to_thread(_remove_former, self._bridge)
         self._bridge_mac = await mac_of_bridge(self._bridge) or _NO_MAC
         self._lease = lease = Lease(self._resolver, self._bridge_mac)
         self._missing_rules = MissingRules(self._resolver, self._restore)
         lease.renew()
-        renewal = Check("the redirection of DNS in containers", partial(self._renew, lease), RENEWAL_INTERVAL)
+        renewal = Check(
+            "the redirection of DNS in containers", partial(self._renew, lease, probes), RENEWAL_INTERVAL
+        )
         self._tasks.spawn(renewal.run(immediately=False))
         files = Check(
             "the DNS servers of containers", partial(self.scope.refresh, self._refused), RENEWAL_INTERVAL
@@ -267,9 +269,11 @@ class Redirects:
                 return
         rtnl.send([netlink.on_link_route(index, IPv4Network(self._resolver), yielding=True)])
 
-    async def _renew(self, lease: Lease) -> None:
+    async def _renew(self, lease: Lease, probes: bool) -> None:
         """After an error, the next attempt comes before the lease ends."""
         await asyncio.to_thread(lease.renew)
+        if not probes:
+            return
         for veth, endpoint in self._members.items():
             if endpoint.addresses and veth not in self._refused:
                 self._probed.add(veth)
