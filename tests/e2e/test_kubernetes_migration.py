@@ -111,8 +111,18 @@ def test_a_node_reports_what_other_software_has_left(lab: Lab) -> None:
             wait_until(lambda text=text: text in provoked(Code.KUBE_LEFTOVERS, node.report()), 60)
         assert not node.passes_readiness_probe()
 
-        node.ip("route delete 10.244.9.0/26")
+        file.with_name("05-tulle.conflist").write_text(json.dumps(network))
+        label(node, "flannel")
+        wait_until(lambda: "05-tulle.conflist" in provoked(Code.KUBE_MIGRATION_BLOCKED, node.report()), 60)
+
+        announcement = f"route add blackhole {flannel.PODS} proto bird metric 32"  # hides no pod
+        node.ip("route delete 10.244.9.0/26", announcement)
         label(node, "cleanup")
         wait_until(lambda: "flannel is gone" in provoked(Code.KUBE_MIGRATING, node.report()), 60)
         wait_until(node.passes_readiness_probe)
         assert "WEAVE" in node.run("iptables-nft-save").stdout
+
+        api.put(("nodes", "", node.short), spec={"podCIDRs": ["10.244.7.0/24"]})
+        label(node)
+        node.ip(f"route add 10.244.7.0/24 via {api.host.address}")  # as flannel's host-gw leaves it
+        wait_until(lambda: "podCIDR 10.244.7.0/24 hides pods" in node.status_page("/ready"), 60)

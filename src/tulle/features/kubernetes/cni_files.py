@@ -96,7 +96,8 @@ def prepare() -> None:
 def take_precedence(is_wanted: bool) -> None:
     """Link tulle's network under a name that sorts before flannel's, which flannel rewrites at each start."""
     link = NETWORKS / _BEFORE_FLANNEL
-    if is_wanted or link.is_symlink():  # a regular file is a user's copy
+    # A regular file is an edited copy: a service mesh replaces the link when it chains its plugin.
+    if link.is_symlink() or not link.exists():
         EngineFiles(Path("/")).change(link, Path(_OURS) if is_wanted else None)
 
 

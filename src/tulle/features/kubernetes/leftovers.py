@@ -105,11 +105,13 @@ def find(pod_range: IPv4Network, bridge: str) -> dict[PodNetwork, Leftovers]:
     """``bridge`` is tulle's bridge."""
     links = dict(socket.if_nameindex())
     routes = [route for route in _routes_into(pod_range, links) if route.link != bridge]
+    # Calico routes blocks. A route to the whole range is from a user's own BIRD, which announces the range.
+    to_blocks = [route for route in routes if route.destination != pod_range]
     chains = pods_iptables.existing(chain for network in _KNOWN for chain in network.chains)
     found = {}
     for network in _KNOWN:
         through_links = [route for route in routes if network.routes_through(route.link)]
-        by_protocol = [route for route in routes if route.protocol in network.route_protocols]
+        by_protocol = [route for route in to_blocks if route.protocol in network.route_protocols]
         named = {name for name in links.values() if name != bridge and _matches(name, network.links)}
         leftovers = Leftovers(
             links=sorted(named | {route.link for route in through_links}),

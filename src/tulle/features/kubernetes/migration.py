@@ -123,6 +123,11 @@ class Migration:
         for network, found in self._unexpected().items():
             if found.routes:
                 return f"routes of {network.name} hide pods of other nodes; `tulle status` lists them"
+        if self._routes and not self._is_active:
+            # flannel's host-gw and DirectRouting use the underlay, where a route does not show its owner.
+            hidden = {route.network for route in self._routes}.intersection(_pod_cidrs(self._nodes.all))
+            if hidden:
+                return f"the route to the podCIDR {min(hidden)} hides pods; remove it with `ip route delete`"
         return ""
 
     async def _reconcile(self) -> float | None:
@@ -227,6 +232,12 @@ class Migration:
         if self._stage not in ("", *_STAGES):
             yield Problem(
                 code, f"the label {LABEL}={self._stage} has no effect", f"use one of {', '.join(_STAGES)}"
+            )
+        if self._stage == ON_FLANNEL and (chain := cni_files.active_chain()).has("tulle"):
+            yield Problem(
+                code,
+                f"new pods use tulle despite {LABEL}={ON_FLANNEL}, because {chain.file} comes first",
+                "check that flannel runs on this node, and remove that file if it sorts before flannel's",
             )
         try:
             self.address_pool()

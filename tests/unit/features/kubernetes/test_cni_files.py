@@ -130,3 +130,12 @@ def test_the_plugin_bandwidth_needs_tcx(node: Path, monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(tcx, "is_available", lambda: has_tcx)
     write(node, "99-tulle.conflist", OURS | {"plugins": [*OURS["plugins"], {"type": "bandwidth"}]})
     assert bool(bandwidth.problems([])) != has_tcx
+
+
+def test_a_plugin_that_is_chained_during_a_migration_stays(node: Path) -> None:
+    write(node, "10-flannel.conflist", FLANNEL)
+    cni_files.take_precedence(True)
+    write(node, "edited", OURS | {"plugins": [*OURS["plugins"], {"type": "istio-cni"}]})
+    (node / "NETWORKS/edited").replace(cni_files.active_chain().file)
+    cni_files.take_precedence(True)
+    assert cni_files.active_chain().has("istio-cni")
