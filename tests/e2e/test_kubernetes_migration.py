@@ -125,4 +125,5 @@ def test_a_node_reports_what_other_software_has_left(lab: Lab) -> None:
         api.put(("nodes", "", node.short), spec={"podCIDRs": ["10.244.7.0/24"]})
         label(node)
         node.ip(f"route add 10.244.7.0/24 via {api.host.address}")  # as flannel's host-gw leaves it
+        node.ip("route add 192.0.2.0/24 dev eth0")  # an on-link route has the daemon read all routes now
         wait_until(lambda: "podCIDR 10.244.7.0/24 hides pods" in node.status_page("/ready"), 60)
