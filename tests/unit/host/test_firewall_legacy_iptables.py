@@ -117,3 +117,10 @@ async def test_nothing_waits_while_another_program_holds_the_lock(
         fcntl.flock(held, fcntl.LOCK_EX)
         assert not await legacy_iptables.differing_chains(AcceptedTraffic("tulle"))
         assert not legacy_iptables.drops_output()
+
+
+def test_the_rules_for_pods_need_no_repair_once_they_are_added() -> None:
+    wanted, lines = accepts(AcceptedTraffic("tulle", has_pods=True)), DROPS.splitlines()
+    for _, chain, position, *rule in changes(DROPS, wanted):
+        lines.insert(int(position), shlex.join(["-A", chain, *rule]))
+    assert changes("\n".join(lines), wanted) == []

@@ -253,7 +253,7 @@ def _place_last(
         end += 1
     after = [*others[:end], *wanted, *others[end:]]
     calls = [("-D", chain, *rule) for rule in rules if _is_last(rule)]
-    calls += [("-I", chain, str(end + 1), *rule) for rule in wanted]
+    calls += [("-I", chain, str(end + 1), *rule) for rule in reversed(wanted)]
     return ([] if after == rules else calls), after
 
 
