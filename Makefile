@@ -102,7 +102,7 @@ test-kubernetes-wireguard: ## Services and a NetworkPolicy between nodes with ke
 	@scripts/setup systems
 	@$(VENV_PYTHON) scripts/test-kernels --pods $(or $(KERNELS),bullseye)
 
-test-kernels: ## the data path under the kernels 5.10, 6.1, 6.12 and the newest, and the table of docs/install.md
+test-kernels: ## the data path under the kernels 5.10, 6.1, 6.12 and the newest, and the table of docs/dev/kernels.md
 	@scripts/setup systems
 	@$(VENV_PYTHON) scripts/test-kernels $(KERNELS)
 	@$(if $(KERNELS),,$(VENV_PYTHON) scripts/test-kernels --encrypted bookworm)

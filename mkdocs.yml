@@ -36,39 +36,62 @@ nav:
       - Install and uninstall: install.md
   - Guides:
       - Docker: docker.md
+      - Attach Docker containers: attach.md
+      - Docker Swarm: swarm.md
       - Podman and CNI: podman.md
-      - Kubernetes: kubernetes.md
-      - Migrate from flannel: flannel.md
       - Networks and IPAM: networks.md
       - DNS and service discovery: dns.md
       - Published ports (ingress): published-ports.md
-      - Network policy: rules.md
+      - Reverse proxies and HTTPS: reverse-proxy.md
+      - Network policy: network-policy.md
       - Egress gateways: gateways.md
-      - Remote access (VPN): laptops.md
+      - Remote access (VPN): remote-access.md
+      - Migrate from Swarm or Weave Net: migrate.md
+  - Kubernetes:
+      - Install the pod network: kubernetes.md
+      - NetworkPolicy: kubernetes-policy.md
+      - Migrate from flannel: flannel.md
   - Operate:
       - Production checklist: production.md
-      - Hosts and upgrades: operations.md
+      - Add and remove hosts: operations.md
+      - Automate the setup: automation.md
       - Ephemeral hosts: ephemeral-hosts.md
+      - Upgrade: upgrades.md
+      - Back up and restore: backup.md
       - The host and its firewall: host.md
       - Failover and draining: failover.md
       - Security: security.md
-      - Monitoring: metrics.md
+      - Membership: membership.md
+      - Monitoring: monitoring.md
       - Troubleshooting and FAQ: troubleshooting.md
   - Reference:
       - How it works: how-it-works.md
       - Limits and failure behaviour: limits.md
+      - Platforms: reference/platforms.md
       - Benchmarks: measurements.md
       - CLI: commands.md
       - Problem codes: reference/problems.md
       - Variables and labels: configuration.md
       - HTTP API: http-api.md
-      - Migration and compatibility: compatibility.md
+      - Compatibility: compatibility.md
+      - Details and exceptions:
+          - Installation: reference/install.md
+          - Hosts: reference/hosts.md
+          - Docker: reference/docker.md
+          - Kubernetes: reference/kubernetes.md
+          - Networks: reference/networks.md
+          - DNS: reference/dns.md
+          - Published ports: reference/published-ports.md
+          - Security: reference/security.md
+          - Connection status: reference/connections.md
+          - The weave command: reference/weave.md
   - Develop:
       - Architecture: dev/architecture.md
       - Data path: dev/datapath.md
       - Protocol: dev/protocol.md
       - Formats: dev/formats.md
       - Simulate a cluster: dev/simulate.md
+      - Kernel tests: dev/kernels.md
       - Releasing: dev/releasing.md
 hooks:
   - docs/dev/redirects.py
@@ -76,6 +99,14 @@ extra:
   redirects:
     architecture: dev/architecture
     cni: podman#cni
+    compatibility#commands: reference/weave#commands
+    compatibility#defaults: reference/weave#defaults
+    compatibility#flags-of-launch: reference/weave#flags-of-launch
+    compatibility#from-docker-swarm: migrate#from-docker-swarm
+    compatibility#from-weave-net: migrate#from-weave-net
+    compatibility#templates: reference/weave#templates
+    compatibility#the-weave-command: reference/weave
+    compatibility#variables: reference/weave#variables
     compose: docker#compose
     concepts/addresses: networks
     concepts/data-path: how-it-works#data-path
@@ -84,13 +115,55 @@ extra:
     concepts/multicast: networks#multicast
     concepts/names: dns
     concepts/nat: how-it-works#nat-traversal
-    docker-swarm: docker#docker-swarm
-    from-swarm: compatibility#from-docker-swarm
+    dns#search-domains: reference/dns#search-domains
+    docker#api-proxy: attach#api-proxy
+    docker#attach-running-containers: attach#attach-running-containers
+    docker#differences-from-a-bridge: reference/docker#differences-from-a-bridge
+    docker#docker-swarm: swarm
+    docker#network-options: reference/docker#network-options
+    docker#remove-networks: reference/docker#remove-networks
+    docker-swarm: swarm
+    from-swarm: migrate#from-docker-swarm
     home-server: operations#join-with-a-token
-    https: published-ports#https-with-caddy
-    kernels: install#kernels
+    https: reverse-proxy#https-with-caddy
+    install#checkout: reference/install#checkout
+    install#kernels: reference/platforms#kernels
+    install#what-was-tested: reference/platforms#what-was-tested
+    kernels: reference/platforms#kernels
+    kubernetes#cni-plugins: reference/kubernetes#cni-plugins
+    kubernetes#failures-and-changes: reference/kubernetes#failures-and-changes
+    kubernetes#how-it-works: reference/kubernetes#how-it-works
+    kubernetes#networkpolicy: kubernetes-policy
+    kubernetes#privileges: reference/kubernetes#privileges
+    kubernetes#speed: reference/kubernetes#speed
+    kubernetes#what-is-tested: reference/platforms#what-was-tested
     labels: configuration#container-labels
-    migration: compatibility#from-weave-net
+    laptops: remote-access
+    metrics: monitoring
+    migration: migrate#from-weave-net
+    networks#addresses-that-docker-chooses: reference/networks#addresses-that-docker-chooses
+    networks#networks-and-partitions: reference/networks#networks-and-partitions
+    operations#ansible-and-cloud-init: automation#ansible-and-cloud-init
+    operations#backup: backup#backup
+    operations#choose-the-underlay: reference/hosts#choose-the-underlay
+    operations#restore-a-backup: backup#restore-a-backup
+    operations#state: reference/hosts#state
+    operations#tailscale-and-other-vpns: reference/hosts#tailscale-and-other-vpns
+    operations#upgrades: upgrades
     protocol: dev/protocol
+    published-ports#https-with-caddy: reverse-proxy#https-with-caddy
+    published-ports#limits-and-exceptions: reference/published-ports#limits-and-exceptions
+    published-ports#traefik: reverse-proxy#traefik
+    rules: network-policy
+    security#change-the-password: membership#change-the-password
+    security#isolation-and-anti-spoofing: reference/security#isolation-and-anti-spoofing
+    security#join-tokens: membership#join-tokens
+    security#listeners: reference/security#listeners
+    security#lost-files: reference/security#lost-files
+    security#membership: membership
+    security#protection-of-the-host: reference/security#protection-of-the-host
+    security#revoke-a-host: membership#revoke-a-host
+    security#what-policy-protects-against: reference/security#what-policy-protects-against
     simulate: dev/simulate
-    weave-commands: compatibility#the-weave-command
+    troubleshooting#read-the-connection-status: reference/connections
+    weave-commands: reference/weave

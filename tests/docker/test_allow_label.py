@@ -1,4 +1,4 @@
-"""docs/rules.md: labels say who may connect to containers of Docker and Podman."""
+"""docs/network-policy.md: labels say who may connect to containers of Docker and Podman."""
 
 import json
 import re
@@ -13,7 +13,7 @@ from lab.namespace import CommandFailed
 from lab.podman import NewPodmanHost, PodmanHost
 from lab.reach import ANSWERED, RESET, Echo, attempt, is_allowed
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "rules.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "network-policy.md"
 LABEL = "tulle.allow"
 SERVER = "for port in 443 5432 8080; do nc -ll -p $port -e cat & done; wait"
 ASK = "echo hello | nc -w 2 {} {}"

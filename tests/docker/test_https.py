@@ -1,4 +1,4 @@
-"""docs/published-ports.md: one Caddy serves the containers of all hosts, through the ports of each host."""
+"""docs/reverse-proxy.md: one Caddy serves the containers of all hosts, through the ports of each host."""
 
 import re
 import subprocess
@@ -14,7 +14,7 @@ LIBRARIES = ("/lib", "/lib64", "/usr/lib")
 
 def configuration(directory: Path) -> Path:
     """The file of the page. Caddy signs the certificate itself, because no authority can be reached here."""
-    page = (ROOT / "docs" / "published-ports.md").read_text()
+    page = (ROOT / "docs" / "reverse-proxy.md").read_text()
     section = page.partition("## HTTPS with Caddy")[2].partition("\n## ")[0]
     (text,) = re.findall(r"^```text\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
     made = directory / "Caddyfile"

@@ -1,4 +1,4 @@
-"""docs/published-ports.md: Traefik serves the containers of all hosts, by their labels.
+"""docs/reverse-proxy.md: Traefik serves the containers of all hosts, by their labels.
 
 If ``TRAEFIK`` names the program, or it is installed, the test runs it, too.
 """
@@ -15,9 +15,7 @@ from lab import Host, Lab, wait_until
 from lab.engines import IMAGE, Engine, joined_engines
 
 PAGE = (
-    (Path(__file__).resolve().parents[2] / "docs" / "published-ports.md")
-    .read_text()
-    .partition("## Traefik")[2]
+    (Path(__file__).resolve().parents[2] / "docs" / "reverse-proxy.md").read_text().partition("## Traefik")[2]
 )
 PROGRAM = os.environ.get("TRAEFIK") or shutil.which("traefik")
 SITE = "shop.example.org"

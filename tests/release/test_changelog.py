@@ -1,4 +1,4 @@
-"""The changelog's steps to upgrade from the two previous versions, and to return to them, as written."""
+"""The documented steps to upgrade from the two previous versions, and to return to them, as written."""
 
 import re
 from itertools import pairwise
@@ -15,6 +15,7 @@ from tulle import __version__
 
 pytestmark = pytest.mark.timeout(3600)
 
+STEPS = CHANGELOG + (Path(__file__).parents[2] / "docs" / "upgrades.md").read_text()
 KERNEL_STATE = """
 nft list tables; ip -brief link | cut -d ' ' -f 1
 for family in -4 -6; do ip $family rule; ip $family route show table all; done"""
@@ -23,7 +24,7 @@ SOURCE_ROUTING = "ip rule add from {} table 100; ip route add 10.99.0.0/16 dev e
 
 def follow(heading: str, machine: Debian, other: Debian) -> None:
     """Run the shell block of a section, in the directory that has the packages."""
-    section = CHANGELOG.partition(f"\n### {heading}\n")[2].partition("\n##")[0]
+    section = STEPS.partition(f"\n### {heading}\n")[2].partition("\n##")[0]
     (block,) = re.findall(r"^```sh\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
     commands = block.replace(OTHER_HOST, other.address).replace("_amd64.deb", f"_{NATIVE}.deb")
     machine.sh(f"cd /mnt\n{commands}", timeout=900)

@@ -17,6 +17,7 @@ from tulle.sim.promises import Promise
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 LABELS = {ingress.LABEL, policy.LABEL, labels.REPLICATED, labels.SINGLE_ADDRESS}
+MAX_GUIDE_WORDS = 1200
 
 
 def blocks(page: Path, language: str) -> list[str]:
@@ -38,6 +39,16 @@ def test_compose_files_are_complete(project: dict[str, Any]) -> None:
         assert {name for name in service.get("labels", ()) if not name.startswith("traefik.")} <= LABELS
         sources = {volume.partition(":")[0] for volume in service.get("volumes", ())}
         assert {name for name in sources if not name.startswith("./")} <= set(project.get("volumes", ()))
+
+
+def test_guides_are_short() -> None:
+    """Rare cases belong in docs/reference/. The build of the site checks that every page is in the menu."""
+    menu = yaml.safe_load((ROOT / "mkdocs.yml").read_text())["nav"]
+    sections = [section for section in menu if not section.keys() & {"Reference", "Develop"}]
+    guides = re.findall(r"\S+\.md", yaml.safe_dump(sections))
+    assert "docker.md" in guides
+    words = {guide: len((ROOT / "docs" / guide).read_text().split()) for guide in guides}
+    assert {guide: count for guide, count in words.items() if count > MAX_GUIDE_WORDS} == {}
 
 
 def test_postgres_examples_can_start() -> None:

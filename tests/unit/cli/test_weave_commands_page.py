@@ -14,7 +14,7 @@ from tulle.cli.weave_commands import IGNORED as IGNORED_COMMANDS
 from tulle.cli.weave_commands import REMOVED
 from tulle.cli.weave_flags import IGNORED, REJECTED, RENAMED, UNUSED_VARIABLES
 
-PAGE = (Path(__file__).parents[3] / "docs" / "compatibility.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs" / "reference" / "weave.md").read_text()
 OURS = (
     *(
         "init",
@@ -54,7 +54,7 @@ TAKEN = re.findall(
 
 
 def section(title: str) -> str:
-    return PAGE.partition(f"\n### {title}\n")[2].partition("\n### ")[0]
+    return PAGE.partition(f"\n## {title}\n")[2].partition("\n## ")[0]
 
 
 def flags(column: str) -> Iterator[str]:

@@ -57,7 +57,7 @@ def test_a_directory_that_cannot_be_written_is_named(tmp_path: Path) -> None:
 
 def test_the_documented_backup_is_complete_and_readable_for_its_owner_only(tmp_path: Path) -> None:
     """Also if there is an earlier copy that others can read."""
-    manual = (Path(__file__).parents[3] / "docs" / "operations.md").read_text()
+    manual = (Path(__file__).parents[3] / "docs" / "backup.md").read_text()
     (command,) = re.findall(r"`([^`]*\.backup [^`]*)`", manual)
     key, saved, _ = own_key(tmp_path, [], Random(1))
     store = Store(tmp_path / "tulle.db")

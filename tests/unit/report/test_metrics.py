@@ -151,7 +151,7 @@ def test_the_documentation_lists_exactly_these_metrics() -> None:
     names -= {
         f"tulle_{counter}_total" for counter in troubled().router.counters
     }  # the page describes them together
-    page = (Path(__file__).parents[3] / "docs" / "metrics.md").read_text()
+    page = (Path(__file__).parents[3] / "docs" / "monitoring.md").read_text()
     listed = {
         name for row in re.findall(r"^\| (`.*?) \|", page, re.M) for name in re.findall(r"`(\w+)`", row)
     }
