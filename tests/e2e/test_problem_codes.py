@@ -46,3 +46,13 @@ def test_a_hung_daemon_is_reported_as_such(lab: Lab) -> None:
     finally:
         os.kill(daemon, signal.SIGCONT)
     wait_until(lambda: "hangs" not in one.tulle("status"), 60, interval=1)
+
+
+def test_a_limit_that_is_reached_is_reported(lab: Lab) -> None:
+    hub, limited, third = hosts = lab.make_hosts(3)
+    hub.begin_launch("--no-discovery")
+    limited.begin_launch("--conn-limit", "1", hub)
+    third.begin_launch("--no-discovery", hub)
+    for host in hosts:
+        host.wait_ready()
+    assert "--conn-limit" in wait_until(lambda: provoked(Code.LIMIT_REACHED, limited.report()), 60)

@@ -58,18 +58,18 @@ def test_a_pair_is_made_moved_and_removed(life: Life, host: Namespace, container
         assert (made.addresses, made.container, made.engine_network) == ((ADDRESS,), NOBODY, "f" * 64)
         box = replace(await find_container(f"/run/netns/{container.name}"), id="")
         await veths.moved(made.veth, box)
-        host.ip(f"link set {INNER} netns {container.name}")
+        host.ip(f"link set {INNER} netns {container.name} name eth7")  # Docker renames it, too
         assert await veths.in_containers() == {PORT}
 
     async def remove(veths: Veths) -> None:
         (found,) = veths.endpoints
         assert found.container.reference == f"/run/netns/{container.name}"
-        container.ip(f"link set {INNER} up")
+        container.ip("link set eth7 up")
         await veths.send_inside(found, lambda index: on_link_route(index, MULTICAST, yielding=True))
         assert "224.0.0.0/4" in [route["dst"] for route in shown(container, "route")]
         await veths.change_mac(found, "02:00:00:00:00:12")
         changed = veths.endpoints.at(found.veth)
-        assert link(container, INNER)["address"] == changed.mac
+        assert link(container, "eth7")["address"] == changed.mac
         await veths.remove(changed)
         assert list(veths.endpoints) == []
         await veths.finish()

@@ -46,6 +46,9 @@ class Host:
         me: Any = self
         self.publishing = IngressController(me, me, OpenPorts([range(2000, 9000)], ()), me, me, lambda: True)
 
+    def rejection(self, port: Port) -> str:
+        return ""
+
     def has_adopted(self, port: Port) -> bool:
         return port.number == 8080
 

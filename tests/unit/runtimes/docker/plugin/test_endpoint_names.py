@@ -154,12 +154,10 @@ async def reconciled(watched: Watched) -> None:
 
 
 async def until(holds: Callable[[], object]) -> None:
-    """Let the loop turn until something is so."""
-    for _ in range(1000):
-        if holds():
-            return
-        await asyncio.sleep(0)
-    raise AssertionError("it never came to that")
+    """Wait until something is so, which may need a thread to finish."""
+    async with asyncio.timeout(30):
+        while not holds():  # noqa: ASYNC110
+            await asyncio.sleep(0)
 
 
 async def test_no_answer_in_time_is_asked_for_again(
