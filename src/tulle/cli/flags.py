@@ -42,7 +42,7 @@ FLAGS = (
     Flag(
         "port",
         "PORT",
-        "Port for peers, TCP and UDP. The next UDP port is used too. Same on all hosts.",
+        "Port for peers, TCP and UDP. The next three UDP ports are reserved. Same on all hosts.",
         "6783",
     ),
     Flag("name", "MAC", "Peer ID, like 02:00:00:00:00:01.", "random, kept in the state directory"),
