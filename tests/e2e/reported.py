@@ -70,6 +70,7 @@ class Observed:
         self.kernel = SimpleNamespace(tables=tables, accepts=partial(tables.accepts, now=self.now))
         self.daemon = SimpleNamespace(
             turns=0,
+            hangs=False,
             node=SimpleNamespace(mesh=self.mesh, members=None),
             sleeve=SimpleNamespace(destination_of=self._destination_of, sender=lambda known_as: known_as),
             ipam=SimpleNamespace(ring=self.ring, held=lambda: self.held),
