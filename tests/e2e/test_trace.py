@@ -1,6 +1,7 @@
 """`tulle trace` names every kind of fault, and blames no way that works."""
 
 import json
+import re
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -232,9 +233,7 @@ def partition(net: Net) -> Iterator[None]:
 
 def used_fastdp(host: Host, other: Host) -> bool:
     """Whether frames to the other host went by this transport at last, as the log says."""
-    said = [
-        line for line in host.log.read_text().splitlines() if f"({other.short})" in line and "frames" in line
-    ]
+    said = re.findall(rf"frames (?:get through )?to \S+\({other.short}\).*", host.log.read_text())
     return "go by fastdp" in said[-1]
 
 
