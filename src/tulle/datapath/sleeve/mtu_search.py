@@ -157,6 +157,8 @@ class PathSizeSearch:
         increased.
         """
         span = self._smallest_failed - self.size
+        if self._thorough and span > 1 and self.size in COMMON_SIZES:
+            return [self.size + 1]  # usually that size is the limit, and one more byte shows it
         if self._thorough:
             parts = min(_PROBES_PER_ROUND + 1, span)
             return [self.size + span * part // parts for part in range(1, parts)]

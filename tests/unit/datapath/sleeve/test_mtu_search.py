@@ -61,6 +61,14 @@ def test_a_change_under_way_is_noticed(before: int, after: int) -> None:
     assert after * 0.8 <= path.size.size <= after
 
 
+def test_a_common_mtu_needs_no_bisection() -> None:
+    path = Path(1472)
+    path.size.busy(False, path.now)
+    path.run(12)
+    assert path.size.size == 1472
+    assert path.asked <= 20
+
+
 def test_when_all_is_settled_little_is_asked() -> None:
     path = Path(1472)
     path.run(12)
