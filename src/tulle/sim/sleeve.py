@@ -35,12 +35,13 @@ class _Path:
     id: PathId
     format: NativePath
     sent: int = 0
+    small: int = 0
     received: int = 0
     expected: int = 0
     told: tuple[int, int] = (0, 0)
 
     def count(self) -> PathCounters:
-        return PathCounters(self.sent, self.received, self.expected, 0)
+        return PathCounters(self.sent, self.received, self.expected, 0, small=self.small)
 
 
 class SimulatedSleeve:
@@ -123,6 +124,7 @@ class SimulatedSleeve:
         if target is not None and (source := self._source(target.endpoint)) is not None:
             path = self._paths[target.path]
             path.sent += 1
+            path.small += not packet.is_from_container  # pings stand for traffic of any size
             self._internet.overhead.add_tunnelled(packet, SLEEVE_HEADERS)
             datagram = Datagram(path.format.send_index, path.sent, b"", MIN_DATAGRAM_SIZE, packet)
             self._internet.send(source, target.endpoint, datagram)
