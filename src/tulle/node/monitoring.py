@@ -101,10 +101,13 @@ class Monitoring:
                 self._suspicions.report(peer, links, now)
 
     def _is_monitor_of(self, peer: PeerName, older: Set[PeerName]) -> bool:
-        """A host may fail together with its monitors, so others take over from doubtful monitors."""
+        """A host may fail together with its monitors, so others take over from doubtful monitors.
+
+        The only relay between sites has monitors in each, because no suspicion crosses when it fails.
+        """
         me, routes = self._mesh.self_name, self._mesh.routes
-        candidates = {host for host in self._links_of[peer] - older if not routes.may_have_failed(host)}
-        return me in successors(peer, candidates)
+        neighbours = routes.neighbours_reached_without(peer) - older
+        return me in successors(peer, (host for host in neighbours if not routes.may_have_failed(host)))
 
     def _apply(self, now: Instant) -> None:
         in_use = frozenset(self._in_use_until)

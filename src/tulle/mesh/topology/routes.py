@@ -6,6 +6,8 @@ broadcast trees, and each peer receives exactly one copy.
 """
 
 from collections.abc import Iterator, Mapping
+from functools import reduce
+from operator import or_
 
 from tulle.mesh.peername import PeerName
 from tulle.mesh.topology.broadcast_trees import BroadcastTrees
@@ -72,6 +74,19 @@ class Routes:
         if (bit := self._graph.bit(relay)) is not None:
             edges[bit] = 0
         return self._search_hops(edges)
+
+    def neighbours_reached_without(self, peer: PeerName) -> set[PeerName]:
+        """Its neighbours to which frames need not pass through this peer, including this host. Not cached."""
+        graph = self._graph
+        start, avoided = graph.bit(self._me), graph.bit(peer)
+        if start is None or avoided is None:
+            return set()
+        neighbours = graph.mutual[avoided]
+        level, reached = 1 << start, 1 << start | 1 << avoided
+        while level and neighbours & ~reached:
+            level = reduce(or_, map(graph.mutual.__getitem__, bits(level))) & ~reached
+            reached |= level
+        return {graph.names[bit] for bit in bits(neighbours & reached)}
 
     def broadcast_all(self, source: PeerName) -> tuple[PeerName, ...]:
         """The neighbours to which we forward gossip that ``source`` broadcasts."""
