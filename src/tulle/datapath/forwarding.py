@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from tulle.datapath.outages import Outage, Outages
-from tulle.datapath.tables import MAX_CHILDREN, Hop, HopId, ShortId, Tables, TransportKind, Tree
+from tulle.datapath.tables import MAX_CHILDREN, Hop, HopId, ShortId, Tables, TransportKind, Tree, sleeve_hop
 from tulle.datapath.wireguard import is_inside
 from tulle.instant import Instant
 from tulle.mesh.outages import RESTART, Kept
@@ -251,6 +251,7 @@ class _Builder:
         self._before = before
         self._live = {*view.routes.unicast, view.me}
         self._ids = {name: short_id for name, short_id in view.short_ids.items() if name in self._live}
+        self._hops_to_live_hosts = {*view.hops.values(), *view.relays.values()}
         self._leaves = self._find_leaves()
         self._trees: dict[TreePosition, Tree | None] = {}
 
@@ -306,6 +307,9 @@ class _Builder:
             return None  # it could read the frames, which no daemon decrypts at their destination
         # Without a path, use the last one: daemons that exited since then still use theirs.
         last = self._before.routes.get(host.short_id, host.route)
+        if nearest == self._view.me and last in self._hops_to_live_hosts:
+            # The others route through this host, so a detour from before the routes converged would loop.
+            return sleeve_hop(host.short_id)
         return self._view.hops.get(via, last) if via is not None else last
 
     def _relay_to(self, host: Outage) -> Outage:

@@ -108,6 +108,18 @@ def test_a_partition_of_a_day_heals_without_the_first_host() -> None:
     cluster.monitor.await_agreement()
 
 
+def test_all_sites_notice_the_failure_of_their_only_relay() -> None:
+    cluster = Cluster(7, sites=behind_symmetric_nat(*range(2, 8)))
+    cluster.play(8, Crash(1, power=True), 3)
+    assert all(name_of(1) in cluster.node(host).failed for host in range(2, 8))
+
+
+def test_frames_to_lost_hosts_do_not_loop_over_the_sleeve() -> None:
+    cluster = Cluster(8, password=b"password")
+    cluster.play(Partition(((1, 2, 3, 4),)), 3)
+    assert max(len(cluster.path(source, target)) for source in range(1, 5) for target in range(5, 9)) == 1
+
+
 def test_routes_avoid_a_hung_wireguard_relay_whose_own_traffic_continues() -> None:
     cluster = Cluster(4, sites=behind_symmetric_nat(3, 4), **WIREGUARD)
     _, relay, _ = cluster.path(3, 4)
