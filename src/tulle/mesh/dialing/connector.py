@@ -361,6 +361,7 @@ class Connector:
             self._identify_configured_targets()
         self._left &= {target.peer for target in self._dial_targets.values()} | self._topology.peers.keys()
         needs_fallbacks = Need.FALLBACK in map(self._need, self._dial_targets.values())
+        self._search.is_behind_nat = bool(self._own_router())
         self._search.update(self.plan.lost, self.plan.reached, needs_fallbacks, now.mono)
         self._tick_at = now.mono
 
@@ -477,8 +478,10 @@ class Connector:
         entry = self.book.entries.get(target.expected_peer, HostAddresses())
         if target.address not in entry.dialled:
             return False
-        own_router = outside_ip(self.book.entries.get(self._config.name, HostAddresses()))
-        return outside_ip(entry) in ("", own_router, target.address[0])
+        return outside_ip(entry) in ("", self._own_router(), target.address[0])
+
+    def _own_router(self) -> str:
+        return outside_ip(self.book.entries.get(self._config.name, HostAddresses()))
 
     def _schedule(self, now: Instant) -> None:
         self._refresh_at = min(self._refresh_at, self.plan.next_deadline())

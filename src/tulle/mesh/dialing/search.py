@@ -2,10 +2,10 @@
 
 A host is *lost* while the address book has it and frames do not reach it. It may have failed, or only the
 links to it may have passed through the other side of a partition. So a *sweep* dials each lost host once
-within seconds, nearest first. After that, all lost hosts take turns at a small constant rate, for ever.
+within seconds, nearest first. After that, all lost hosts take turns at a small bounded rate, for ever.
 
 The smaller side of a partition sweeps first. Otherwise the whole cluster would dial each daemon that
-restarts.
+restarts. A host behind NAT hardly waits for that, because the other side cannot dial it.
 """
 
 import math
@@ -23,8 +23,10 @@ from tulle.mesh.peername import PeerName
 from tulle.mesh.token_bucket import TokenBucket
 
 SWEEP_BURST, SWEEP_PER_SECOND = 10, 80
-RETRY_INTERVAL = 2.0
-"""Seconds between two dials outside of a sweep, to all hosts together."""
+MIN_RETRY_INTERVAL, RETRY_INTERVAL = 0.4, 2.0
+"""The range of seconds between two dials outside of a sweep, to all hosts together."""
+RETRY_ROUND = 40.0
+"""Seconds in which each lost host gets its turn, if that range allows it."""
 FALLBACK_DELAY = 10.0
 """Minimum seconds before the first fallback dial: the planned links go first, and usually suffice."""
 MAX_NEW_LINKS, NEW_LINK_SECONDS = 3, 1.0
@@ -35,6 +37,7 @@ _START_DELAY = 1.0
 _DELAY_PER_RATIO, _MAX_DELAY, _MAX_JITTER = 0.25, 2.0, 18.0
 """Seconds before a sweep for each reachable host per lost host, and the limits of that delay and its
 jitter."""
+_MAX_JITTER_BEHIND_NAT = 0.5
 _HEAD_START = 240.0
 """Seconds by which a promising address, or a recently lost host, overtakes the others when they take
 turns."""
@@ -48,6 +51,7 @@ class Search:
         self._rng = rng
         self._load = load
         self.own_ips: Set[str] = frozenset()
+        self.is_behind_nat = False
         self._lost_at: dict[PeerName | None, float] = {}
         self._reached: Set[PeerName] = frozenset()
         self._jitter = self._sweep_delay = 0.0
@@ -65,7 +69,8 @@ class Search:
         self._reached = reached
         self._last_loss = max(self._lost_at.values(), default=-math.inf)
         delay = _DELAY_PER_RATIO * (len(reached) + 1) / max(len(lost), 1)
-        self._sweep_delay = min(delay, _MAX_DELAY) + self._jitter * min(delay, _MAX_JITTER)
+        max_jitter = _MAX_JITTER_BEHIND_NAT if self.is_behind_nat else _MAX_JITTER
+        self._sweep_delay = min(delay, _MAX_DELAY) + self._jitter * min(delay, max_jitter)
         if not needs_fallbacks:
             self._fallback_at = math.inf
         elif self._fallback_at == math.inf:
@@ -94,7 +99,8 @@ class Search:
         chosen = [target for target in unswept[:SWEEP_BURST] if self._sweep_limit.take(now)]
         if retries := [target for target in due if not self._is_unswept(target)]:
             chosen.append(min(retries, key=lambda target: self._turn(target, is_promising(target))))
-            self._retry_at = now + RETRY_INTERVAL
+            interval = RETRY_ROUND / max(len(self._lost_at), 1)
+            self._retry_at = now + min(max(interval, MIN_RETRY_INTERVAL), RETRY_INTERVAL)
         return chosen
 
     def paused_until(self) -> float:

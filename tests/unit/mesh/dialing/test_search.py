@@ -1,0 +1,44 @@
+"""The search keeps the promised times even if only one dial in the cluster can succeed."""
+
+from random import Random
+
+import pytest
+
+from tulle.mesh.dialing.search import MIN_RETRY_INTERVAL, Search
+from tulle.mesh.dialing.target import DialTarget
+from tulle.mesh.links.table import LinkTable
+from tulle.mesh.load import Load
+from tulle.mesh.peername import PeerName
+from tulle.sim.promises import FAILOVER, REDISCOVERY, REPAIR
+
+
+def dials(hosts: int, lost: int, seconds: float, behind_nat: bool = False) -> list[tuple[float, PeerName]]:
+    """When each host is dialled, if the ``lost`` hosts never reply from second 0 on."""
+    rng, names = Random(0), [PeerName(number) for number in range(1, hosts)]
+    search = Search(LinkTable(), Load(), rng)
+    search.is_behind_nat = behind_nat
+    search.update(set(), set(names), False, 0)
+    search.update(set(names[:lost]), set(names[lost:]), False, 0)
+    targets = [DialTarget((f"192.0.2.{name}", 6783), 0, name) for name in names[:lost]]
+    now, dialled = 0.0, []
+    while (now := max(search.next_deadline(targets, now), now + 0.01)) < seconds:
+        for target in search.choose(targets, set(), lambda _: True, now):
+            target.dial(now)
+            target.failed("no answer", rng, now + 5)
+            dialled.append((now, target.peer))
+    return dialled
+
+
+def test_a_host_behind_nat_does_not_wait_to_be_dialled() -> None:
+    assert dials(100, 1, REPAIR - FAILOVER, behind_nat=True)
+    assert not dials(100, 1, REPAIR - FAILOVER)
+
+
+@pytest.mark.parametrize("lost", [3, 40, 99])
+def test_each_lost_host_is_dialled_in_every_minute(lost: int) -> None:
+    last_minute = {host for at, host in dials(100, lost, 400 + REDISCOVERY) if at > 400}
+    assert len(last_minute) == lost
+
+
+def test_the_rate_of_retries_is_bounded() -> None:
+    assert len(dials(250, 249, 60)) <= 249 + 60 / MIN_RETRY_INTERVAL
