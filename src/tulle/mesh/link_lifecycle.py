@@ -103,14 +103,14 @@ class LinkLifecycle:
         """Start the handshake on a new TCP connection."""
         conn_id = self._rng.getrandbits(64)
         ours = features(self._config, self._topology.me.short_id, conn_id, remote[0])
-        preference = self._connector.preference(remote) if outbound else 0
+        preference = self._connector.table.preference(remote) if outbound else 0
         ours |= as_features(self.required_settings()) | {
             FROM: without_zone(local[0]),
             SEES: without_zone(remote[0]),
             PREFERENCE: str(preference),
             CHANNELS: " ".join(self.channel_names),
         }
-        expected = self._connector.expected_peer(remote) if outbound else None
+        expected = self._connector.table.expected_peer(remote) if outbound else None
         if expected is not None:
             ours[SEEKS] = format_name(expected)
         private_key = self._rng.randbytes(32)
@@ -273,7 +273,7 @@ class LinkLifecycle:
         """A search must not merge two clusters, if a lost host's address has passed to another cluster."""
         if self._connector.is_known(theirs.name):
             return
-        if link.outbound and not self._connector.is_configured(link.remote):
+        if link.outbound and not self._connector.table.is_configured(link.remote):
             raise Unacceptable(f"{format_name(theirs.name)} at this discovered address is not a known peer")
         if not link.outbound and theirs.seeks not in (None, self._config.name):
             raise Unacceptable(f"{format_name(self._config.name)} is there, not the peer that was looked for")
@@ -284,7 +284,7 @@ class LinkLifecycle:
 
         A private address from gossip can belong to one host at another site and to a different host here.
         """
-        expected = self._connector.expected_peer(link.remote) if link.outbound else theirs.seeks
+        expected = self._connector.table.expected_peer(link.remote) if link.outbound else theirs.seeks
         reached = theirs.name if link.outbound else self._config.name
         if expected not in (None, reached) and theirs.name in self._links.not_stale:
             raise Unacceptable(f"{format_name(reached)} is there, not the peer that was looked for")

@@ -385,7 +385,7 @@ class Mesh:
 
     def target_views(self) -> list[TargetView]:
         """The state of all addresses that we connect to."""
-        return self._connector.views()
+        return self._connector.status.views()
 
     def address_of(self, name: PeerName) -> Address | None:
         """The last known address of this peer, from our link or from the links of other hosts."""
@@ -397,11 +397,11 @@ class Mesh:
 
     def host_responds(self, peer: PeerName) -> bool:
         """Whether the host of a peer without a link responded to the last connection attempt."""
-        return self._connector.host_responds(peer)
+        return self._connector.status.host_responds(peer)
 
     def hung_daemons(self) -> set[PeerName]:
         """The peers whose kernel accepted the last connection, while their daemon sent nothing."""
-        return self._connector.hung_daemons()
+        return self._connector.status.hung_daemons()
 
     def public_address(self) -> str:
         """An address at which the internet may reach this host, possibly through NAT; "" if none is known."""

@@ -1,6 +1,6 @@
 """Decides which addresses to connect to, and when.
 
-``connector`` combines three sources: targets that an operator configured, addresses from the topology
-(``discovery``), and addresses of former neighbours (``known_peers``), which are saved across restarts. Each
-address has its own state (``target``) and retry interval (``backoff``). The caller opens the sockets.
+``link_plan`` says which hosts need a link, and ``address_book`` where they are (``discovery`` fills it). The
+``connector`` combines them with the ``configured_targets`` in the ``target_table``, and dials. Each address
+has its own state (``target``) and retry interval (``backoff``). The caller opens the sockets.
 """

@@ -6,7 +6,7 @@ from mesh.builders import edge, summary
 from mesh.stage import Stage
 from tulle.mesh.config import MeshConfig
 from tulle.mesh.dialing.address_book import SAVE_SECONDS, AddressBook
-from tulle.mesh.dialing.search import MAX_NEW_LINKS, RETRY_INTERVAL
+from tulle.mesh.dialing.search import MAX_NEW_LINKS, MIN_RETRY_INTERVAL
 from tulle.mesh.mesh_events import (
     AddressBookChanged,
     CloseLink,
@@ -98,7 +98,7 @@ def test_all_lost_hosts_are_swept_nearest_first_and_then_take_turns() -> None:
     assert len(set(swept)) == len(LOST)
     retried = failed_dials(stage, 240)
     assert set(retried) == set(swept)
-    assert len(retried) <= 240 / RETRY_INTERVAL + 1
+    assert len(retried) <= 240 / MIN_RETRY_INTERVAL + 1
 
 
 def test_hosts_that_are_gone_for_good_do_not_delay_a_later_search() -> None:
@@ -215,4 +215,4 @@ def test_hosts_that_have_left_do_not_accumulate() -> None:
     for peer in LOST:
         stage.mesh.peer_left(peer)
     stage.pass_time(1)
-    assert not stage.mesh._connector._left
+    assert not stage.mesh._connector.status.left

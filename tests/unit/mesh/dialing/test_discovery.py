@@ -56,7 +56,7 @@ def test_there_is_a_limit_on_all() -> None:
     }
     stage = Stage(address_book=entries)
     stage.mesh.connect([], True, stage.now)
-    assert len(stage.mesh._connector._dial_targets) == MAX_DISCOVERED_TARGETS
+    assert len(stage.mesh._connector.table.by_address) == MAX_DISCOVERED_TARGETS
 
 
 def test_addresses_follow_changed_descriptions_and_outlast_them() -> None:

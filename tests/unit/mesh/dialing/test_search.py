@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from tulle.mesh.dialing.search import MIN_RETRY_INTERVAL, Search
+from tulle.mesh.dialing.search import Search
 from tulle.mesh.dialing.target import DialTarget
 from tulle.mesh.links.table import LinkTable
 from tulle.mesh.load import Load
@@ -38,7 +38,3 @@ def test_a_host_behind_nat_does_not_wait_to_be_dialled() -> None:
 def test_each_lost_host_is_dialled_in_every_minute(lost: int) -> None:
     last_minute = {host for at, host in dials(100, lost, 400 + REDISCOVERY) if at > 400}
     assert len(last_minute) == lost
-
-
-def test_the_rate_of_retries_is_bounded() -> None:
-    assert len(dials(250, 249, 60)) <= 249 + 60 / MIN_RETRY_INTERVAL

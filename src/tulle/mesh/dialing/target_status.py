@@ -1,0 +1,102 @@
+"""Reports the state of the dial targets, and what their failures show about hosts."""
+
+from tulle.mesh.dialing.address_book import AddressBook
+from tulle.mesh.dialing.configured_targets import ConfiguredTarget, ConfiguredTargets
+from tulle.mesh.dialing.link_plan import LinkPlan, Need
+from tulle.mesh.dialing.target import DialTarget
+from tulle.mesh.dialing.target_table import TargetTable
+from tulle.mesh.mesh_events import Address
+from tulle.mesh.peer_addresses import format_address
+from tulle.mesh.peername import PeerName
+from tulle.mesh.topology.topology import Topology
+from tulle.mesh.views import DialFailure, TargetState, TargetView
+
+
+class TargetStatus:
+    def __init__(
+        self,
+        table: TargetTable,
+        configured: ConfiguredTargets,
+        book: AddressBook,
+        plan: LinkPlan,
+        topology: Topology,
+    ) -> None:
+        self._table = table
+        self._configured = configured
+        self._book = book
+        self._plan = plan
+        self._topology = topology
+        self.left: set[PeerName] = set()
+        """Former neighbours that have left the cluster, while a target or the topology refers to them."""
+
+    def views(self) -> list[TargetView]:
+        """All configured targets, then the discovered addresses without a link."""
+        shown: set[Address] = set()
+        views: list[TargetView] = []
+        spare = self._table.spare_addresses()
+        for configured in self._configured:
+            addresses = self._configured.addresses_of(configured)
+            shown.update(addresses)
+            views.extend(
+                self._view(self._table.by_address[address], configured.target.text)
+                for address in addresses
+                if address in self._table.by_address and address not in spare
+            )
+            if not addresses:
+                views.append(self._unresolved(configured))
+        for address, target in self._table.by_address.items():
+            if address not in shown and self._table.link_at(address) is None and self._is_reported(target):
+                views.append(self._view(target, None))
+        return views
+
+    def host_responds(self, peer: PeerName) -> bool:
+        """Whether a peer without a link responded to the last attempt, which shows that its host is up."""
+        alive = (DialFailure.CLOSED, DialFailure.REJECTED, DialFailure.HUNG)
+        return any(
+            dial_target.peer == peer and dial_target.failure in alive and self._is_reported(dial_target)
+            for dial_target in self._table.by_address.values()
+        )
+
+    def hung_daemons(self) -> set[PeerName]:
+        hung = (target for target in self._table.by_address.values() if target.failure is DialFailure.HUNG)
+        return {target.peer for target in hung if target.peer is not None and self._is_reported(target)}
+
+    def _is_reported(self, target: DialTarget) -> bool:
+        """Whether ``status`` shows this target. Most addresses of an endless search say nothing new."""
+        peer = target.expected_peer
+        if (
+            peer is None
+            or self._table.is_configured(target.address)
+            or target.address == self._book.direct_paths.get(peer)
+        ):
+            return True
+        if target.address != self._book.address_of(peer):
+            return False
+        if peer in self._topology.peers or peer in self._plan.restoring:
+            return True
+        return self._plan.was_recently_lost(peer) and target.failure is not DialFailure.CLOSED
+
+    def _view(self, target: DialTarget, text: str | None) -> TargetView:
+        link = self._table.link_at(target.address)
+        state = target.state(link)
+        left = target.peer in self.left and target.peer not in self._topology.peers
+        is_idle = target.peer in self._topology.peers and self._table.need(target) is not Need.LINK
+        if link is None and (left or is_idle or self._table.is_out_of_reach(target.address)):
+            state = TargetState.IGNORED
+        waiting = state in (TargetState.WAITING, TargetState.FAILED)
+        return TargetView(
+            target=text if text is not None else format_address(target.address),
+            address=target.address,
+            configured=text is not None,
+            state=state,
+            reason=None if link else target.error,
+            retry_at=target.due if waiting and not target.gave_up else None,
+            never=target.gave_up,
+            peer=link.peer if link else target.peer,
+            failure=None if link else target.failure,
+        )
+
+    def _unresolved(self, configured: ConfiguredTarget) -> TargetView:
+        state = TargetState.FAILED if configured.error else TargetState.CONNECTING
+        retry_at = configured.resolve_at if configured.error else None
+        return TargetView(configured.target.text, None, True, state, configured.error, retry_at, False, None)

@@ -1,0 +1,188 @@
+"""The addresses that may be dialled: who is at each, and whether it needs a dial.
+
+A host may be reached at several addresses (``configured_targets``). While the preferred address is
+unreachable, another address is used. Each connection tells the other end how much its address is preferred,
+so that both keep the same connection.
+"""
+
+from collections.abc import Set
+
+from tulle.instant import Instant
+from tulle.mesh.config import MeshConfig
+from tulle.mesh.dialing.address_book import AddressBook
+from tulle.mesh.dialing.configured_targets import ConfiguredTargets
+from tulle.mesh.dialing.link_plan import LinkPlan, Need
+from tulle.mesh.dialing.target import DialTarget
+from tulle.mesh.links.connection import Link
+from tulle.mesh.links.table import LinkTable
+from tulle.mesh.load import Load
+from tulle.mesh.mesh_events import Address
+from tulle.mesh.peer_addresses import is_ipv6
+from tulle.mesh.peername import PeerName
+
+
+class TargetTable:
+    """The ``connector`` adds and removes the targets in ``by_address``."""
+
+    def __init__(
+        self,
+        config: MeshConfig,
+        configured: ConfiguredTargets,
+        book: AddressBook,
+        plan: LinkPlan,
+        links: LinkTable,
+        load: Load,
+    ) -> None:
+        self._config = config
+        self._configured = configured
+        self._book = book
+        self._plan = plan
+        self._links = links
+        self._load = load
+        self.by_address: dict[Address, DialTarget] = {}
+        self._configured_peers: Set[PeerName | None] = frozenset()
+
+    def preference(self, address: Address) -> int:
+        """How much this address is preferred to others of the same host."""
+        return self._configured.preference(address)
+
+    def is_configured(self, address: Address) -> bool:
+        """Whether the operator configured this address, so that any peer is accepted there."""
+        return address in self._configured.addresses()
+
+    def expected_peer(self, address: Address) -> PeerName | None:
+        """The peer that we look for at a discovered address; None if any peer is accepted."""
+        target = self.by_address.get(address)
+        return None if target is None or self.is_configured(address) else target.expected_peer
+
+    def link_at(self, address: Address) -> Link | None:
+        """The link to the peer at this address."""
+        target = self.by_address.get(address)
+        if target is None:
+            return None
+        if target.peer is not None and target.peer in self._links.up:
+            return self._links.up[target.peer]
+        inbound = self._reached_by_inbound().get(address)
+        return inbound if inbound is not None and inbound.is_up else None
+
+    def same_host(self, address: Address) -> list[Address]:
+        """The addresses of the other family at which the same host is dialled."""
+        peer = self.expected_peer(address)
+        alternatives = [
+            at for at, dial_target in self.by_address.items() if peer is not None and dial_target.peer == peer
+        ]
+        for configured in self._configured:
+            if configured.hosts == 1 and address in (named := self._configured.addresses_of(configured)):
+                alternatives += [at for at in named if at in self.by_address]
+        return [at for at in alternatives if is_ipv6(at[0]) != is_ipv6(address[0])]
+
+    def is_overtaken(self, target: DialTarget) -> bool:
+        """Whether a connection to the same host over the other IP version was faster."""
+        links = (self.by_address[other].link for other in self.same_host(target.address))
+        return not self._is_better(target.address, target.peer) and any(
+            link is not None and not link.stale for link in links
+        )
+
+    def is_out_of_reach(self, address: Address) -> bool:
+        """Whether this host lacks the IP version of this address. Other peers, if any, relay to that host."""
+        return is_ipv6(address[0]) not in self._configured.own_families and bool(self._links.not_stale)
+
+    def spare_addresses(self) -> set[Address]:
+        """Unused addresses of connected peers: announced addresses, unless a user prefers them, and the
+        addresses of DNS names whose hosts are all connected."""
+        multihomed = [peer for peer in self._links.not_stale if len(self._book.announced(peer)) > 1]
+        spare = {
+            at
+            for peer in multihomed
+            for at in self._book.announced(peer)
+            if at in self.by_address
+            and self.by_address[at].expected_peer in (None, peer)  # another site may use it too
+            and self.link_at(at) is None
+            and not self._is_better(at, peer)
+        }
+        for configured in self._configured:
+            if configured.hosts < len(configured.ips):
+                linked = {
+                    at: link for at in self._configured.addresses_of(configured) if (link := self.link_at(at))
+                }
+                if len({link.peer for link in linked.values()}) >= configured.hosts:
+                    spare |= set(self._configured.addresses_of(configured)) - linked.keys()
+        return spare
+
+    def need(self, target: DialTarget) -> Need:
+        if target.peer is None:
+            return Need.LINK
+        need = self.need_of_host(target.peer)
+        if need in (Need.SEARCH, Need.FALLBACK) and self._plan.wants_link(target.peer):
+            return Need.LINK if self.is_configured(target.address) else need
+        return need
+
+    def need_of_host(self, peer: PeerName) -> Need:
+        if peer in self._links.up and self._load.is_overloaded:
+            return Need.NONE  # a silent link is probably only slow
+        if peer in self._links.up or peer in self._plan.restoring:
+            return Need.LINK
+        need = self._plan.need(peer)
+        # Such a link may be the spare between two sites.
+        is_spare = need is Need.NONE and peer in self._configured_peers and peer in self._plan.off_rings
+        return Need.FALLBACK if is_spare else need
+
+    def identify_configured_targets(self, present: Set[PeerName], absent: Set[PeerName]) -> None:
+        """Look up who is at each configured address, so that only planned links are dialled."""
+        targets = [self.by_address[address] for address in self._configured.addresses()]
+        if unidentified := [target for target in targets if target.peer not in present]:
+            owners = self._book.owners(absent) | self._book.owners(present - {self._config.name})
+            for target in unidentified:
+                target.peer = owners.get(target.address, target.peer)
+        self._configured_peers = {target.peer for target in targets}
+
+    def waiting_targets(self) -> tuple[list[DialTarget], list[DialTarget]]:
+        """The targets to dial when they are due: for planned links, and for the search."""
+        if len(self._links.up) >= self._config.conn_limit:
+            return [], []
+        reached = self._reached_by_inbound().keys() | self.spare_addresses()
+        connected = self._links.not_stale
+        by_need: dict[Need, list[DialTarget]] = {need: [] for need in Need}
+        for target in self.by_address.values():
+            if (
+                target.busy
+                or target.gave_up
+                or target.address in reached
+                or self.is_out_of_reach(target.address)
+            ):
+                continue
+            if target.peer not in connected or self._is_better(target.address, target.peer):
+                by_need[self.need(target)].append(target)
+        return by_need[Need.LINK], by_need[Need.SEARCH] + by_need[Need.FALLBACK]
+
+    def free_slots(self) -> int:
+        """How many more planned dials the connection limit allows. Dials to lost hosts mostly fail."""
+        dialling = [target for target in self.by_address.values() if target.busy and target.link is None]
+        in_progress = sum(self.need(target) is Need.LINK for target in dialling)
+        return max(0, self._config.conn_limit - len(self._links.up) - in_progress)
+
+    def retry_now(self, address: Address, now: Instant) -> None:
+        """Forget earlier failures at this address."""
+        target = self.by_address.get(address)
+        if target is not None and not target.busy:
+            self.by_address[address] = DialTarget(address, now.mono, target.expected_peer)
+            self.by_address[address].peer = target.peer
+
+    def _is_better(self, address: Address, peer: PeerName | None) -> bool:
+        """Whether a user prefers this address of a connected peer to the address of its current link."""
+        link = None if peer is None else self._links.up.get(peer)
+        if link is None or link.hello is None or link.hello.preference is None:
+            return False
+        better = self.is_configured(address) and self.preference(address) > link.preference
+        return better and link.remote[0] != address[0]
+
+    def _reached_by_inbound(self) -> dict[Address, Link]:
+        """Targets without a configured port whose host has connected to us."""
+        inbound = {ip: link for ip, link in self._links.inbound().items() if not link.stale}
+        return {
+            (ip, self._config.port): inbound[ip]
+            for configured in self._configured
+            if configured.target.port is None
+            for ip in configured.ips
+            if ip in inbound
+        }
