@@ -66,6 +66,8 @@ __all__ = ["Node", "Parts"]
 
 _MAX_ROUNDS = 10_000
 """More rounds of events between the parts than this are a bug."""
+_EVENTS_PENDING = -math.inf
+"""As the time of the next poll: a part may have events now, which must not wait for a batch."""
 
 
 class Node:
@@ -109,8 +111,8 @@ class Node:
             )
         timed = (self.mesh, self.rpc, self._departures, self._state, self._routing, self.leases)
         self._timed = [part for part in timed if part is not None]
-        self._others_due = -math.inf
-        """When a part other than the transports has something to do; -inf: it may have something now."""
+        self._poll_all_at = _EVENTS_PENDING
+        """When ``collect`` must poll all parts, not only the transports."""
         self._batch_at = -math.inf
         self._hosts_state: object = None
         for channel in (
@@ -144,10 +146,10 @@ class Node:
         """Handle bytes from a link. Returns the ``called`` for ``collect``: gossip can wait for its batch."""
         content = self.mesh.received(link, data, now)
         if content is Content.TOPOLOGY and not self.mesh.has_events:  # the other parts wait for an event
-            self._others_due = min(self._others_due, self.mesh.next_deadline())
+            self._poll_all_at = min(self._poll_all_at, self.mesh.next_deadline())
             return False
         if content is not Content.OTHER and self.load.batch_interval:
-            self._others_due = min(self._others_due, now.mono)
+            self._poll_all_at = min(self._poll_all_at, now.mono)
             return False
         return True
 
@@ -162,7 +164,7 @@ class Node:
     def traffic_seen(self, report: TrafficReport, now: Instant) -> None:
         """The data path has carried this traffic. Call this before ``tick``."""
         if self._datapath.traffic_seen(report, now):
-            self._others_due = -math.inf
+            self._poll_all_at = _EVENTS_PENDING
 
     def delayed(self, seconds: float, now: Instant) -> None:
         """This tick has waited so long for a CPU. Call this before every ``tick``."""
@@ -170,7 +172,7 @@ class Node:
 
     def relayed(self, pairs: Set[tuple[ShortId, ShortId]], now: Instant) -> None:
         """The sleeve has sent frames over relays, with these pairs of source and destination."""
-        self._others_due = -math.inf
+        self._poll_all_at = _EVENTS_PENDING
         self._datapath.relayed(pairs, now)
 
     def refused(self, refusal: SendRefused, now: Instant) -> None:
@@ -195,16 +197,16 @@ class Node:
         self._routing.renew_direct_paths(now)
         if now.mono < self._next_batch:
             return
-        if self._direct_paths.tick(now) or now.mono >= self._others_due:
+        if self._direct_paths.tick(now) or now.mono >= self._poll_all_at:
             self._batch_at = now.mono
-            self._others_due = -math.inf
+            self._poll_all_at = _EVENTS_PENDING
             for part in self._timed:
                 part.tick(now)
 
     def next_deadline(self) -> float:
         """When to call ``tick`` next, on the monotonic clock. Call ``collect`` before."""
-        others_due = max(self._others_due, self._next_batch)
-        return min(others_due, self._transports.next_deadline(), self._monitoring.next_deadline())
+        poll_all_at = max(self._poll_all_at, self._next_batch)
+        return min(poll_all_at, self._transports.next_deadline(), self._monitoring.next_deadline())
 
     def connect(self, targets: Sequence[str], replace: bool, now: Instant) -> None:
         """Connect to these peers; with ``replace``, only to these. Raises UserError."""
@@ -328,10 +330,12 @@ class Node:
         """
         self._handle_transport_events(now)
         self.load.note_failures(self.mesh.link_failures, now.mono)
-        has_events = called or self._others_due == -math.inf
-        if has_events or (now.mono >= self._others_due and not self.load.batch_interval):
-            self._ask_all(now)
-            self._others_due = min([part.next_deadline() for part in (*self._timed, self._direct_paths)])
+        has_events = called or self._poll_all_at == _EVENTS_PENDING
+        # During overload, timers and gossip wait for the next batch, which ``tick`` starts.
+        is_due = now.mono >= self._poll_all_at and not self.load.batch_interval
+        if has_events or is_due:
+            self._poll_all(now)
+            self._poll_all_at = min([part.next_deadline() for part in (*self._timed, self._direct_paths)])
         else:
             self._datapath.configure_wireguard()  # a path that does not work may need another endpoint
         events = [*self._events, *self._datapath.frames]  # the first frames to a neighbour need the tables
@@ -346,7 +350,7 @@ class Node:
         interval = self.load.batch_interval
         return self._batch_at + interval if interval else -math.inf
 
-    def _ask_all(self, now: Instant) -> None:
+    def _poll_all(self, now: Instant) -> None:
         """Pass events between the parts until there are no more, and then update the derived state.
 
         Only the order that is stated here matters.
@@ -437,7 +441,7 @@ class Node:
         """Returns how many events concern the other parts, which are asked again then."""
         concern_others = self._datapath.handle_events(now)
         if concern_others:
-            self._others_due = -math.inf
+            self._poll_all_at = _EVENTS_PENDING
         return concern_others
 
     def _own_short_id(self, short_id: ShortId, now: Instant) -> None:
