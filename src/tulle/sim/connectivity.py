@@ -74,8 +74,12 @@ class Connectivity:
 
     def _connected(self, now: float) -> list[Pair]:
         component = {number: {number} for number in self.running}
-        for (one, other), counts_from in self._counts_from.items():
-            if counts_from <= now and other not in component[one]:
-                merged = component[one] | component[other]
+        for (first, second), counts_from in self._counts_from.items():
+            if counts_from <= now and second not in component[first]:
+                merged = component[first] | component[second]
                 component |= dict.fromkeys(merged, merged)
-        return [(one, other) for one, other in combinations(sorted(component), 2) if other in component[one]]
+        return [
+            (first, second)
+            for first, second in combinations(sorted(component), 2)
+            if second in component[first]
+        ]

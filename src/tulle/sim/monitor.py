@@ -99,8 +99,8 @@ class Monitor:
         running, internet = self._world.running(), self._world.network.internet
         walk = Walk(running)
         paths = sum(
-            not internet.direct(one.addresses[0], other.addresses[0]) and walk.is_direct(one, other)
-            for one, other in permutations(running, 2)
+            not internet.direct(first.addresses[0], second.addresses[0]) and walk.is_direct(first, second)
+            for first, second in permutations(running, 2)
         )
         return paths / len(running)
 
@@ -132,10 +132,11 @@ class Monitor:
     def _check_frames(self, walk: Walk) -> None:
         machines, now = self._machines, self._now
         self._broken_since = broken = {
-            (one, other): self._broken_since.get((one, other), now)
-            for one, other in self._connectivity.connected_since
+            (first, second): self._broken_since.get((first, second), now)
+            for first, second in self._connectivity.connected_since
             if not (
-                walk.arrives(machines[one], machines[other]) and walk.arrives(machines[other], machines[one])
+                walk.arrives(machines[first], machines[second])
+                and walk.arrives(machines[second], machines[first])
             )
         }
         trying = {pair: since for pair, since in self._trying_since.items() if pair in broken}
@@ -197,29 +198,29 @@ class Monitor:
     def _check_direct_traffic(self, walk: Walk) -> None:
         before, self._direct = self._direct, {}
         for pair in self._world.traffic:
-            one, other = (self._machines[number] for number in pair)
-            underlay = self._underlay_between(one, other)
+            first, second = (self._machines[number] for number in pair)
+            underlay = self._underlay_between(first, second)
             daemons = [self._connectivity.running.get(number) for number in pair]
             last, since = before.get(pair), self._now
             if last and last.underlay == underlay and (last.daemons == daemons or not last.by_sleeve):
                 since = last.since
-            if walk.is_direct(one, other):
-                by_sleeve = uses_sleeve(one, other) or uses_sleeve(other, one)
+            if walk.is_direct(first, second):
+                by_sleeve = uses_sleeve(first, second) or uses_sleeve(second, first)
                 self._direct[pair] = _DirectTraffic(since, underlay, daemons, by_sleeve)
             elif self._now >= since + promises.REPAIR and not (
-                walk.arrives(one, other) and walk.arrives(other, one)
+                walk.arrives(first, second) and walk.arrives(second, first)
             ):
                 raise Promise.UNINTERRUPTED_TRAFFIC.broken(self._describe(pair, walk))
 
-    def _underlay_between(self, one: Machine, other: Machine) -> object:
+    def _underlay_between(self, first: Machine, second: Machine) -> object:
         """Changes with every failure of the direct path."""
         paths, internet = self._world.network.paths, self._world.network.internet
-        ends = one.addresses[0], other.addresses[0]
+        ends = first.addresses[0], second.addresses[0]
         routers = (
             [] if internet.direct(*ends) else [router for ip in ends if (router := internet.router_of(ip))]
         )
         passes = paths.both_ways(*ends), paths.tunnels_pass(*ends), paths.datagrams_pass(*ends)
-        return one.powered, other.powered, passes, [router.restarts for router in routers]
+        return first.powered, second.powered, passes, [router.restarts for router in routers]
 
     def _check_requests(self) -> None:
         for number in self._connectivity.running:
