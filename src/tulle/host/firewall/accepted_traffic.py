@@ -1,9 +1,4 @@
-"""The traffic that the chains of other firewalls must accept.
-
-The rules for it are added at the beginning of these chains, but after a jump to DOCKER-USER, where users of
-Docker have their own rules. The rule for external clients of published ports comes last instead, just before
-the chain's default deny, so that the administrator's explicit rules take precedence.
-"""
+"""The traffic that the chains of other firewalls must accept. ``chain_policy`` places the rules."""
 
 from dataclasses import dataclass
 from ipaddress import IPv4Network
@@ -14,15 +9,10 @@ from tulle.host.firewall.ruleset import FirewallConfig, Wanted
 
 MARK = "tulle: "
 """The beginning of the comments of tulle's rules in chains of other processes."""
-USER_CHAIN = "DOCKER-USER"
-DOCKER_CHAINS = USER_CHAIN, "DOCKER", "DOCKER-FORWARD", "DOCKER-ISOLATION-STAGE-1"
-"""While Docker starts, FORWARD jumps to only some of them."""
 LAST = f"{MARK}published to "
 """The beginning of the comment of the rule that comes last."""
 PODS = f"{MARK}pods: "
 """The same for the rules of a Kubernetes node. kube-proxy and policy controllers must see packets first."""
-UFW_DEFAULT_CHAINS = ("ufw-after-", "ufw6-after-")
-"""The beginnings of the chains with which ufw logs what its rules have not accepted."""
 
 
 class Accept(NamedTuple):

@@ -1,30 +1,21 @@
 """Adds accept rules to chains of Docker, ufw and firewalld that drop by default.
 
 An accept rule in tulle's table does not override a drop in another table, so those chains need accept rules
-too. They also see bridged traffic if ``bridge-nf-call-iptables`` is on, which Docker sets. Then prerouting
-chains need one if any of their rules drops: such rules expect each address on one interface only, but an
-isolated network can have the subnet of a Docker network. Chains of ebtables (family bridge) always see it. Of
-the other rules, only comments, verdicts, and conditions for interfaces and protocols are read.
+too. They also see bridged traffic if ``bridge-nf-call-iptables`` is on, which Docker sets. Chains of
+ebtables (family bridge) always see it. Of the other rules, only comments, verdicts, and conditions for
+interfaces and protocols are read. This is the nftables backend of ``chain_policy``.
 """
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
 from ipaddress import IPv4Network
 from typing import Any
 
-from tulle.host.firewall import default_verdict, nft
-from tulle.host.firewall.accepted_traffic import (
-    DOCKER_CHAINS,
-    LAST,
-    MARK,
-    PODS,
-    UFW_DEFAULT_CHAINS,
-    USER_CHAIN,
-    Accept,
-    AcceptedTraffic,
-)
-from tulle.host.firewall.default_verdict import Bridged, Step, drops_the_rest
+from tulle.host.firewall import chain_policy, default_verdict, nft
+from tulle.host.firewall.accepted_traffic import MARK, Accept, AcceptedTraffic
+from tulle.host.firewall.chain_policy import BaseChain, ParsedRule
+from tulle.host.firewall.default_verdict import Bridged, Step
 from tulle.host.firewall.expressions import ACCEPT, field, match, meta, prefix
 from tulle.host.firewall.marks import PACKET, has
 from tulle.host.firewall.nfnetlink import (
@@ -84,37 +75,27 @@ _ADDRESSES = frozenset({(1, 12), (1, 16)})
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """A rule in a chain of another process."""
+    """A ``ParsedRule`` in a chain of another process."""
 
     handle: bytes
     comment: str
     expressions: tuple[tuple[str, bytes], ...]
 
-    def jumps_to(self, chain: str) -> bool:
-        """Whether it jumps to this chain."""
-        return self._verdict()[1] == chain
+    @property
+    def target(self) -> str:
+        return self._verdict()[1]
 
     @property
     def logs(self) -> bool:
-        """Whether it only logs packets."""
         name, data = self.expressions[-1] if self.expressions else ("", b"")
         target = text_of(dict(attributes(data)).get(1, b"")) if name == "target" else ""
         return name == "log" or target in ("LOG", "NFLOG")
 
     @property
-    def enters_ufw_default(self) -> bool:
-        return self._verdict()[1].startswith(UFW_DEFAULT_CHAINS)
-
-    @property
     def drops(self) -> bool:
-        """Whether it drops or rejects the packets that it matches."""
         return self._verdict()[0] == DROP
 
     def step(self, hook: str, bridged: Bridged | None = None) -> Step | None:
-        """What it does in a chain with this hook; None if it has specific conditions or decides nothing.
-
-        ``bridged``: what it does with these packets.
-        """
         code, chain = self._verdict()
         conditions = [
             expression
@@ -154,19 +135,16 @@ class Rule:
 
 @dataclass(frozen=True, slots=True)
 class Chain:
-    """A chain of another process. ``drops``: it drops all packets that no rule accepts, or, before routing,
-    any packets. ``blocks``: a rule before tulle's rules drops all packets between containers.
-    ``default_deny``: the handle of the first rule that drops the rest; empty if only the policy does.
-    """
+    """A base chain of another process, with the results of the methods of ``BaseChain``."""
 
     family: int
     table: str
     name: str
     hook: str
-    drops: bool
     rules: tuple[Rule, ...]
-    blocks: bool = False
-    default_deny: bytes = b""
+    needs_accepts: bool
+    blocks: bool
+    default_deny: ParsedRule | None
 
     def __str__(self) -> str:
         return chain_name(self.family, self.table, self.name)
@@ -181,10 +159,9 @@ class Chain:
         return self.table == "docker-bridges" or self.hook == "prerouting"
 
     def is_reordered_by_docker(self, accepted: AcceptedTraffic) -> bool:
-        """Whether Docker uses this chain, and none of tulle's rules is missing. Before version 28, Docker
-        inserts the rules of each new bridge before them."""
+        """Whether Docker uses this chain, and none of tulle's rules is missing."""
         comments = {rule.comment for rule in self.rules}
-        has_docker = any(rule.jumps_to(chain) for rule in self.rules for chain in DOCKER_CHAINS)
+        has_docker = chain_policy.is_used_by_docker(self.rules)
         return has_docker and comments >= accepts(accepted, self.hook, self.family).keys()
 
     def changes(self, wanted: dict[str, bytes], bridge: str) -> list[Message]:
@@ -194,10 +171,10 @@ class Chain:
         ours = [rule for rule in self.rules if rule.comment.startswith(MARK) or rule.accepts_all_on(bridge)]
         others = [rule for rule in self.rules if rule not in ours]
         handles = [rule.handle for rule in others]
-        last = [comment for comment in wanted if comment.startswith((LAST, PODS))]
+        last = [comment for comment in wanted if chain_policy.comes_last(comment)]
         first = [comment for comment in wanted if comment not in last]
-        start = _start(others)
-        end = max(start, self._end(others))
+        start = chain_policy.first_position(others)
+        end = chain_policy.last_position(others, self.default_deny)
         actual = [rule.comment if rule in ours else rule.handle for rule in self.rules]
         if actual == [*handles[:start], *first, *handles[start:end], *last, *handles[end:]]:
             return []
@@ -210,16 +187,6 @@ class Chain:
             *(self._message(DELRULE, attribute(RULE_HANDLE, rule.handle), 0) for rule in ours),
         ]
 
-    def _end(self, rules: Sequence[Rule]) -> int:
-        """Where the default deny begins, with the rules that log it."""
-        handles = [rule.handle for rule in rules]
-        end = handles.index(self.default_deny) if self.default_deny in handles else len(rules)
-        of_ufw = (number for number, rule in enumerate(rules[:end]) if rule.enters_ufw_default)
-        end = next(of_ufw, end)
-        while end and rules[end - 1].logs:
-            end -= 1
-        return end
-
     def _message(self, kind: int, body: bytes, flags: int) -> Message:
         place = attribute(TABLE, name_bytes(self.table)) + attribute(RULE_CHAIN, name_bytes(self.name))
         return Message(kind, self.family, place + body, flags)
@@ -231,7 +198,7 @@ def needed(accepted: AcceptedTraffic, remove: bool = False) -> list[tuple[Chain,
     """
     found = []
     for chain in _foreign_chains():
-        wanted = accepts(accepted, chain.hook, chain.family) if chain.drops and not remove else {}
+        wanted = accepts(accepted, chain.hook, chain.family) if chain.needs_accepts and not remove else {}
         if changes := chain.changes(wanted, accepted.bridge):
             found.append((chain, changes))
     return found
@@ -275,12 +242,12 @@ def with_own_rules() -> set[str]:
 def default_denies() -> list[str]:
     """The input and forward chains that drop what no rule accepts. Blocking. Raises OSError."""
     chains = (chain for chain in _foreign_chains() if _FAMILIES[chain.family] != "bridge")
-    return [str(chain) for chain in chains if chain.drops and chain.hook in ("input", "forward")]
+    return [str(chain) for chain in chains if chain.needs_accepts and chain.hook in ("input", "forward")]
 
 
 def drops_output() -> bool:
     """Whether another process drops what this host sends, unless it is accepted. Blocking. Raises OSError."""
-    return any(chain.hook == "output" and chain.drops for chain in _foreign_chains())
+    return any(chain.hook == "output" and chain.needs_accepts for chain in _foreign_chains())
 
 
 def blocking(bridged: Bridged) -> list[str]:
@@ -332,23 +299,12 @@ def _chain(kernel: NftSocket, message: Message, bridged: Bridged | None) -> Iter
     table, name = text_of(found[TABLE]), text_of(found[CHAIN_NAME])
     if table == OWN_TABLE or (_FAMILIES[message.family], hook) == ("bridge", "prerouting"):
         return
-
-    def read(chain: str) -> Iterator[Step]:
-        return steps(read_rules(kernel, message.family, table, chain))
-
-    def steps(rules: Sequence[Rule]) -> Iterator[Step]:
-        return (step for rule in rules if (step := rule.step(hook, bridged)) is not None)
-
-    rules = read_rules(kernel, message.family, table, name)
-    drops = (
-        number_of(found.get(CHAIN_POLICY, b"")) == DROP
-        or drops_the_rest(steps(rules), read)
-        or (hook == "prerouting" and any(rule.drops for rule in rules))
-    )
-    first = rules[: _start(rules)] if bridged is not None and hook == "forward" else ()
-    denying = (rule.handle for rule in rules if hook == "forward" and drops_the_rest(steps([rule]), read))
-    blocks = drops_the_rest(steps(first), read)
-    yield Chain(message.family, table, name, hook, drops, rules, blocks, next(denying, b""))
+    read = partial(read_rules, kernel, message.family, table)
+    rules = read(name)
+    chain = BaseChain(hook, number_of(found.get(CHAIN_POLICY, b"")) == DROP, rules, read)
+    blocks = bridged is not None and chain.blocks(bridged)
+    default_deny = chain.default_deny() if hook == "forward" else None  # no rule comes last in other chains
+    yield Chain(message.family, table, name, hook, rules, chain.needs_accepts(), blocks, default_deny)
 
 
 def read_rules(kernel: NftSocket, family: int, table: str, chain: str) -> tuple[Rule, ...]:
@@ -365,11 +321,6 @@ def parse_rule(body: dict[int, bytes]) -> Rule:
         expressions.append((text_of(parts.get(_NAME, b"")), parts.get(_DATA, b"")))
     comment = comment_of(body) or "".join(_xt_comment(*expression) for expression in expressions)
     return Rule(body.get(RULE_HANDLE, b""), comment, tuple(expressions))
-
-
-def _start(rules: Sequence[Rule]) -> int:
-    """The place of tulle's rules: behind the last jump to the user's own ones."""
-    return max((number for number, rule in enumerate(rules, 1) if rule.jumps_to(USER_CHAIN)), default=0)
 
 
 def _matches(conditions: Sequence[tuple[str, bytes]], bridged: Bridged) -> bool | None:

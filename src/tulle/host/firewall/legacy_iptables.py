@@ -1,8 +1,8 @@
 """Adds accept rules to legacy iptables, if it is in use.
 
 Docker and ufw may have set its chains to drop by default. nftables neither shows nor overrides them, so they
-need accept rules like the rules in ``foreign_chains``. They are changed with ``iptables-legacy`` and
-``ip6tables-legacy``, which every host with such rules has.
+need accept rules too. This backend of ``chain_policy`` runs ``iptables-legacy`` and ``ip6tables-legacy``,
+which every host with such rules has.
 """
 
 import asyncio
@@ -11,32 +11,16 @@ import re
 import shlex
 import shutil
 import subprocess
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from ipaddress import IPv4Network
 from pathlib import Path
 from typing import NamedTuple
 
-from tulle.host.firewall.accepted_traffic import (
-    DOCKER_CHAINS,
-    LAST,
-    MARK,
-    PODS,
-    UFW_DEFAULT_CHAINS,
-    USER_CHAIN,
-    Accept,
-    AcceptedTraffic,
-)
-from tulle.host.firewall.default_verdict import (
-    ACCEPT,
-    DROP,
-    GOTO,
-    JUMP,
-    RETURN,
-    Bridged,
-    Step,
-    drops_the_rest,
-)
+from tulle.host.firewall import chain_policy
+from tulle.host.firewall.accepted_traffic import MARK, Accept, AcceptedTraffic
+from tulle.host.firewall.chain_policy import BaseChain
+from tulle.host.firewall.default_verdict import ACCEPT, DROP, GOTO, JUMP, RETURN, Bridged, Step
 from tulle.host.firewall.marks import MASK
 
 _TABLES_IN_USE = Path("/proc/thread-self/net")
@@ -49,8 +33,7 @@ _TIMEOUT = 10
 _SHORT_TIMEOUT = 1
 """The same for a check."""
 _LOCK_FILE = Path("/run/xtables.lock")
-_EARLY = "PREROUTING"
-_CHAINS = {"filter": ("FORWARD", "INPUT", "OUTPUT"), "raw": (_EARLY,)}
+_CHAINS = {"filter": ("FORWARD", "INPUT", "OUTPUT"), "raw": ("PREROUTING",)}
 """The chains that need accept rules, by table."""
 _VERDICTS = {"DROP": DROP, "REJECT": DROP, "ACCEPT": ACCEPT, "RETURN": RETURN}
 _BROAD = re.compile(r"((^| )(! )?-[ip] [^ ]+)+")
@@ -109,10 +92,9 @@ def is_reordered_by_docker(accepted: AcceptedTraffic) -> bool:
         except _Locked:
             return False
         for chain in _CHAINS["filter"]:
-            rules = _by_chain(_words(listed))[chain]
-            has_docker = any(name in rule for rule in rules for name in DOCKER_CHAINS)
-            is_complete = has_docker and set(rules) >= set(accepts(accepted, chain, program))
-            if not is_complete and changes(listed, accepts(accepted, chain, program), chain):
+            rules, wanted = _parse(listed).rules[chain], accepts(accepted, chain, program)
+            is_complete = {rule.words for rule in rules} >= set(wanted)
+            if not (is_complete and chain_policy.is_used_by_docker(rules)) and changes(listed, wanted, chain):
                 return False
     return True
 
@@ -136,56 +118,28 @@ def run_on_table(version: int, table: str, *arguments: str) -> str:
 
 
 def drops_output() -> bool:
-    """Whether outgoing packets are dropped by default. Blocking. Raises IptablesRefused.
-
-    False while another process holds the lock of the tables.
-    """
-    try:
-        return not _is_locked() and any(
-            _drops(_words(_run(program, "-S", timeout=_SHORT_TIMEOUT)), "OUTPUT")
-            for program in filter(_is_used, _PROGRAMS)
-        )
-    except _Locked:
-        return False
+    """Whether outgoing packets are dropped by default. Blocking. Raises IptablesRefused."""
+    return any(chain.needs_accepts() for chain in _filter_chains("OUTPUT").values())
 
 
 def default_denies() -> list[str]:
-    """The input and forward chains that drop what no rule accepts. Blocking. Raises IptablesRefused.
-
-    None while another process holds the lock of the tables.
-    """
-    try:
-        programs = [] if _is_locked() else filter(_is_used, _PROGRAMS)
-        tables = {program: _words(_run(program, "-S", timeout=_SHORT_TIMEOUT)) for program in programs}
-    except _Locked:
-        return []
-    hooks = "INPUT", "FORWARD"
-    return [f"{program} {hook}" for program, table in tables.items() for hook in hooks if _drops(table, hook)]
+    """The input and forward chains that drop what no rule accepts. Blocking. Raises IptablesRefused."""
+    return [name for name, chain in _filter_chains("INPUT", "FORWARD").items() if chain.needs_accepts()]
 
 
 def blocking(bridged: Bridged) -> list[str]:
-    """The chains in which a rule before tulle's rules drops all packets between containers. Blocking.
+    """The chains that drop all packets between containers. Blocking. Raises IptablesRefused."""
+    return [name for name, chain in _filter_chains("FORWARD").items() if chain.blocks(bridged)]
 
-    None while another process holds the lock of the tables. Raises IptablesRefused.
-    """
 
-    def is_blocked(table: Sequence[Rule]) -> bool:
-        chains = _by_chain(table)
-        first = chains["FORWARD"][: _start(chains["FORWARD"])]
-
-        def steps(rules: Sequence[Rule]) -> Iterator[Step]:
-            return _steps(rules, "FORWARD", chains, bridged)
-
-        return drops_the_rest(steps(first), lambda name: steps(chains[name]))
-
+def _filter_chains(*names: str) -> dict[str, BaseChain]:
+    """These chains for IPv4 and IPv6; none while another process holds the lock of the tables."""
+    programs = [] if _is_locked() else filter(_is_used, _PROGRAMS)
     try:
-        return [
-            f"{program} FORWARD"
-            for program in filter(_is_used, _PROGRAMS)
-            if not _is_locked() and is_blocked(_words(_run(program, "-S", timeout=_SHORT_TIMEOUT)))
-        ]
+        tables = {program: _parse(_run(program, "-S", timeout=_SHORT_TIMEOUT)) for program in programs}
     except _Locked:
-        return []
+        return {}
+    return {f"{program} {name}": table.chain(name) for program, table in tables.items() for name in names}
 
 
 def accepts(accepted: AcceptedTraffic | None, chain: str = "FORWARD", program: str = "") -> list[Rule]:
@@ -204,121 +158,117 @@ def _arguments(rule: Accept) -> Iterator[str]:
     yield from ("-m", "comment", "--comment", rule.comment, "-j", "ACCEPT")
 
 
-def changes(listed: str, wanted: Sequence[Rule], chain: str = "FORWARD") -> list[Rule]:
-    """The arguments of the ``iptables`` calls that change this chain of a ``listed`` table to have the
-    ``wanted`` rules.
+class _ListedRule(NamedTuple):
+    """A ``ParsedRule`` from ``iptables -S``."""
 
-    None if the rules are right. A chain that does not drop by default gets no rules, and PREROUTING none if
-    it drops nothing.
-    """
-    words = _words(listed)
-    rules = [rule[2:] for rule in words if rule[:2] == ("-A", chain)]
-    if not _drops(words, chain):
+    words: Rule
+    conditions: str = ""
+    target: str = ""
+    target_is_chain: bool = False
+
+    @property
+    def logs(self) -> bool:
+        return self.target in ("LOG", "NFLOG")
+
+    @property
+    def drops(self) -> bool:
+        return _VERDICTS.get(self.target) == DROP
+
+    def step(self, hook: str, bridged: Bridged | None) -> Step | None:
+        if not self.target_is_chain and self.target not in _VERDICTS:
+            return None
+        conditions = self.conditions if bridged is None else _undecided(self.conditions, bridged)
+        if conditions is None:
+            return None
+        if conditions and bridged is not None and not self.drops:
+            return Step(ACCEPT)  # perhaps
+        if conditions and not (hook == "input" and _BROAD.fullmatch(conditions)):
+            return None
+        if self.target_is_chain:
+            return Step(GOTO if "-g" in self.words else JUMP, self.target, bool(conditions))
+        return Step(_VERDICTS[self.target], partly=bool(conditions))
+
+
+class _Table(NamedTuple):
+    """The rules and the policies, by chain."""
+
+    rules: dict[str, list[_ListedRule]]
+    policies: dict[str, str]
+
+    def chain(self, name: str) -> BaseChain:
+        has_drop_policy = self.policies.get(name) == "DROP"
+        return BaseChain(name.lower(), has_drop_policy, self.rules.get(name, ()), self.rules.__getitem__)
+
+
+def changes(listed: str, wanted: Sequence[Rule], chain: str = "FORWARD") -> list[Rule]:
+    """The arguments of the ``iptables`` calls after which this chain of a ``listed`` table has the ``wanted``
+    rules, if it needs accept rules."""
+    table = _parse(listed)
+    if not table.chain(chain).needs_accepts():
         wanted = []
-    for_last, rules = _place_last(rules, [rule for rule in wanted if _is_last(rule)], chain, _by_chain(words))
+    calls, rules = _place_last(table, chain, [rule for rule in wanted if _is_last(rule)])
+    return calls + _place_first(rules, chain, [rule for rule in wanted if not _is_last(rule)])
+
+
+def _place_last(table: _Table, chain: str, wanted: list[Rule]) -> tuple[list[Rule], list[_ListedRule]]:
+    """The calls that put the ``wanted`` rules just before the default deny, and the resulting chain."""
+    rules = table.rules.get(chain, [])
+    others = [rule for rule in rules if not _is_last(rule.words)]
+    end = chain_policy.last_position(others, table.chain(chain).default_deny() if wanted else None)
+    while end < len(others) and _is_ours(others[end].words):
+        end += 1
+    result = [*others[:end], *map(_ListedRule, wanted), *others[end:]]
+    if [rule.words for rule in result] == [rule.words for rule in rules]:
+        return [], rules
+    calls = [("-D", chain, *rule.words) for rule in rules if _is_last(rule.words)]
+    return calls + [("-I", chain, str(end + 1), *rule) for rule in reversed(wanted)], result
+
+
+def _place_first(listed: list[_ListedRule], chain: str, wanted: list[Rule]) -> list[Rule]:
+    """The calls that put the ``wanted`` rules first. Calls are not atomic, so correct rules stay."""
+    rules, start = [rule.words for rule in listed], chain_policy.first_position(listed)
     ours = [rule for rule in rules if _is_ours(rule) and not _is_last(rule)]
-    wanted = [rule for rule in wanted if not _is_last(rule)]
-    start = _start(rules)
-    twice = len(set(ours)) < len(ours)  # loaded again from a file
-    moved = [] if rules[start : start + len(ours)] == ours and not twice else ours
-    there = [rule for rule in ours if rule not in moved]
-    place = str(sum(rule not in moved for rule in rules[:start]) + 1)
+    has_duplicates = len(set(ours)) < len(ours)  # loaded again from a file
+    is_in_place = rules[start : start + len(ours)] == ours and not has_duplicates
+    kept, misplaced = (ours, []) if is_in_place else ([], ours)
+    position = str(sum(rule not in misplaced for rule in rules[:start]) + 1)
     return [
-        *for_last,
-        *(("-D", chain, *rule) for rule in moved),
-        *(("-I", chain, place, *rule) for rule in reversed(wanted) if rule not in there),
-        *(("-D", chain, *rule) for rule in there if rule not in wanted),  # last, so that no packet is dropped
+        *(("-D", chain, *rule) for rule in misplaced),
+        *(("-I", chain, position, *rule) for rule in reversed(wanted) if rule not in kept),
+        *(("-D", chain, *rule) for rule in kept if rule not in wanted),  # last, so that no packet is dropped
     ]
 
 
-def _place_last(
-    rules: list[Rule], wanted: list[Rule], chain: str, chains: dict[str, list[Rule]]
-) -> tuple[list[Rule], list[Rule]]:
-    """The calls that put the ``wanted`` rules just before the default deny, and the chain after these."""
-
-    def read(name: str) -> Iterator[Step]:
-        return _steps(chains.get(name, ()), chain, chains)
-
-    def is_default_deny(rule: Rule) -> bool:
-        return rule[-1].startswith(UFW_DEFAULT_CHAINS) or drops_the_rest(_steps([rule], chain, chains), read)
-
-    others = [rule for rule in rules if not _is_last(rule)]
-    end = next(
-        (number for number, rule in enumerate(others) if wanted and is_default_deny(rule)), len(others)
-    )
-    while end and {"LOG", "NFLOG"} & {*others[end - 1]}:
-        end -= 1
-    end = max(end, _start(others))
-    while end < len(others) and _is_ours(others[end]):
-        end += 1
-    after = [*others[:end], *wanted, *others[end:]]
-    calls = [("-D", chain, *rule) for rule in rules if _is_last(rule)]
-    calls += [("-I", chain, str(end + 1), *rule) for rule in reversed(wanted)]
-    return ([] if after == rules else calls), after
-
-
 def _is_last(rule: Rule) -> bool:
-    return any(word.startswith((LAST, PODS)) for word in rule)
+    return any(map(chain_policy.comes_last, rule))
 
 
 @lru_cache(maxsize=8)
-def _words(listed: str) -> Sequence[Rule]:
-    """The rules in this text. Some hosts have thousands, which rarely change."""
-    return [tuple(shlex.split(line)) for line in listed.splitlines()]
+def _parse(listed: str) -> _Table:
+    """The table in the output of ``iptables -S``. Some hosts have thousands of rules, which rarely change."""
+    lines = [shlex.split(line) for line in listed.splitlines()]
+    table = _Table({line[1]: [] for line in lines}, {})
+    for command, chain, *words in lines:
+        if command == "-P":
+            table.policies[chain] = words[0]
+        elif command == "-A":
+            jump = next((index for index, word in enumerate(words) if word in ("-j", "-g")), len(words))
+            target = words[jump + 1] if jump + 1 < len(words) else ""
+            conditions = " ".join(_without_comment(tuple(words[:jump])))
+            table.rules[chain].append(_ListedRule(tuple(words), conditions, target, target in table.rules))
+    return table
 
 
-def _drops(table: Sequence[Rule], chain: str) -> bool:
-    """Whether a chain drops the packets that no rule accepts; for PREROUTING, whether it drops any."""
-    chains = _by_chain(table)
-    if chain == _EARLY and any(rule[-2:] == ("-j", "DROP") for rule in chains.get(chain, ())):
-        return True
-
-    def read(name: str) -> Iterator[Step]:
-        return _steps(chains.get(name, ()), chain, chains)
-
-    return ("-P", chain, "DROP") in table or drops_the_rest(read(chain), read)
-
-
-def _by_chain(table: Sequence[Rule]) -> dict[str, list[Rule]]:
-    chains: dict[str, list[Rule]] = {rule[1]: [] for rule in table}
-    for rule in table:
-        if rule[0] == "-A":
-            chains[rule[1]].append(rule[2:])
-    return chains
-
-
-def _start(rules: Sequence[Rule]) -> int:
-    """The place of tulle's rules: behind the last jump to the user's own ones."""
-    return max((number for number, rule in enumerate(rules, 1) if USER_CHAIN in rule), default=0)
-
-
-def _steps(
-    rules: Sequence[Rule], hook: str, chains: Container[str], bridged: Bridged | None = None
-) -> Iterator[Step]:
-    return (step for rule in rules if (step := _step(rule, hook, chains, bridged)) is not None)
-
-
-def _step(rule: Rule, hook: str, chains: Container[str], bridged: Bridged | None) -> Step | None:
-    """What a rule does; None if it has specific conditions or decides nothing.
-
-    ``bridged``: what it does with these packets.
-    """
-    at = next((number for number, word in enumerate(rule) if word in ("-j", "-g")), len(rule) - 1)
-    conditions, target = " ".join(_without_comment(rule[:at])), rule[at + 1] if at + 1 < len(rule) else ""
-    if bridged is not None and (target in chains or target in _VERDICTS):
-        interfaces = [(name.replace("+", "*"), other) for other, name in _INTERFACE.findall(conditions)]
-        networks = [(IPv4Network(text), other) for other, text in _NETWORK.findall(conditions)]
-        found = [bridged.matches(wanted, bool(other)) for wanted, other in (*interfaces, *networks)]
-        if False in found or "state " in conditions:  # connections on the bridge are not tracked
-            return None
-        conditions = _INTERFACE.sub("", _NETWORK.sub("", conditions) if None not in found else conditions)
-        if conditions and _VERDICTS.get(target) != DROP:
-            return Step(ACCEPT)  # perhaps
-    if conditions and not (hook == "INPUT" and _BROAD.fullmatch(conditions)):
+def _undecided(conditions: str, bridged: Bridged) -> str | None:
+    """The conditions that may be true for only some packets between containers; None if one is false."""
+    interfaces = [(name.replace("+", "*"), negation) for negation, name in _INTERFACE.findall(conditions)]
+    subnets = [(IPv4Network(text), negation) for negation, text in _NETWORK.findall(conditions)]
+    results = [bridged.matches(wanted, bool(negation)) for wanted, negation in (*interfaces, *subnets)]
+    if False in results or "state " in conditions:  # connections on the bridge are not tracked
         return None
-    if target in chains:
-        return Step(GOTO if rule[at] == "-g" else JUMP, target, bool(conditions))
-    return Step(_VERDICTS[target], partly=bool(conditions)) if target in _VERDICTS else None
+    if None not in results:
+        conditions = _NETWORK.sub("", conditions)
+    return _INTERFACE.sub("", conditions)
 
 
 def _without_comment(conditions: Rule) -> Rule:

@@ -66,7 +66,7 @@ def _remove_from_nftables(family: str, chain: IptablesChain) -> None:
         requests = [
             (DELRULE, _place(chain.table, chain.parent) + attribute(nfnetlink.RULE_HANDLE, rule.handle))
             for rule in _rules(kernel, family, chain.table, chain.parent)
-            if rule.jumps_to(chain.name)
+            if rule.target == chain.name
         ]
         requests.append((DELRULE, _place(chain.table, chain.name)))
         requests.append(
@@ -94,7 +94,7 @@ def _exempt_sources(family: str) -> Iterator[IPv4Network | IPv6Network | None]:
         with NftSocket() as kernel:
             messages = kernel.dump(GETRULE, FAMILIES[family], text(nfnetlink.TABLE, table))
         for message in messages:
-            if marking.encode() in message.body and (rule := _parsed(message)).jumps_to(marking):
+            if marking.encode() in message.body and (rule := _parsed(message)).target == marking:
                 yield _negated_source(rule, version)
     for source in _LEGACY_MARKING.findall(_legacy(version, "nat", "-S")):
         yield ip_network(source, strict=False) if source else None

@@ -243,7 +243,7 @@ class Firewall:
                     for chain, rule in await self._missing_accepts()
                     if not self._is_left_to_owner(chain, protected.get((chain.family, chain.table)))
                 ]
-                unmarked = any(chain.hook == "output" and chain.drops for chain, _ in missing)
+                unmarked = any(chain.hook == "output" and chain.needs_accepts for chain, _ in missing)
                 if not wrong and unmarked and not self._wanted.drops_output:
                     wrong = "did not mark what an output chain drops"
                 table = Difference(_KIND, str(self._table), wrong, self._restore, is_intact)
