@@ -36,6 +36,7 @@ from tulle.networks.network import HOST_ADDRESS, IPV6_LABEL, SHARED, SWARM_ENGIN
 from tulle.networks.subnets import check_apart
 from tulle.problems import Code, Problem
 from tulle.runtimes.docker.client import DockerClient, EngineRefused
+from tulle.runtimes.docker.plugin import network_plan
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork, inspect_network, list_networks
 from tulle.runtimes.docker.plugin.ipam_driver import Ipam
 from tulle.runtimes.docker.plugin.network_definitions import (
@@ -44,7 +45,8 @@ from tulle.runtimes.docker.plugin.network_definitions import (
     differences,
     is_redefinition,
 )
-from tulle.runtimes.docker.plugin.network_records import NetworkRecord, NetworkRecords
+from tulle.runtimes.docker.plugin.network_plan import Action, Copy, Create, Remove, State
+from tulle.runtimes.docker.plugin.network_records import NetworkRecord, NetworkRecords, Scope
 
 log = logging.getLogger(__name__)
 
@@ -65,13 +67,13 @@ class IsolatedNetworkSync:
     ) -> None:
         self.networks = networks
         self._engine = engine
-        self._known = known
+        self._records = known
         self._driver = driver
         self._suffix = f".{driver}"
-        self._taken: set[str] = set()
+        self._local_names: set[str] = set()
         """The names of the engine's local networks."""
-        self._gone: set[str] = set()
-        """Networks of the engine that were removed on all hosts when it was last synchronized."""
+        self._orphans: set[str] = set()
+        """The engine's networks whose cluster-wide network was already removed at the previous plan."""
         self._published: dict[str, asyncio.Task[Network]] = {}
         self._ipam = ipam
         self._refused: dict[str, str] = {}
@@ -90,10 +92,10 @@ class IsolatedNetworkSync:
 
     async def of(self, record: NetworkRecord) -> Network:
         """The tulle network behind a Docker network."""
-        if record.isolated is None:
+        if record.scope is Scope.SHARED:
             return SHARED
-        if record.isolated:
-            network = self.networks.get(record.isolated)
+        if record.scope is Scope.ISOLATED:
+            network = self.networks.get(record.network_id)
             if network.range != record.subnet:
                 raise UserError(
                     f"other hosts have a network {network.name}, which is being created here; try again", 503
@@ -109,7 +111,7 @@ class IsolatedNetworkSync:
 
     async def check_subnet(self, subnet: IPv4Network) -> None:
         """Raise UserError if a user cannot create a network with this subnet in this engine."""
-        here = {record.isolated for record in self._known.all()}
+        here = {record.network_id for record in self._records.all()}
         # One that is not here may be this one, whose name Docker does not tell yet.
         check_apart(subnet, (network for network in self.networks.all() if network.id in here))
         await self.networks.check_subnet(subnet)
@@ -131,12 +133,14 @@ class IsolatedNetworkSync:
 
     def _share_interface_names(self) -> None:
         """Only the engines that had a network in version 0.7 know its age, so they tell the others."""
-        records, channel = self._known.all(), self.networks.channel
-        self._legacy |= {record.isolated for record in records if record.isolated and not record.eth_names}
+        records, channel = self._records.all(), self.networks.channel
+        self._legacy |= {
+            record.network_id for record in records if record.network_id and not record.eth_names
+        }
         self._legacy = (self._legacy | channel.hosts.legacy_networks()) & channel.live.keys()
         for record in records:
-            if record.eth_names and record.isolated in self._legacy:
-                self._known.add(msgspec.structs.replace(record, eth_names=False))
+            if record.eth_names and record.network_id in self._legacy:
+                self._records.add(msgspec.structs.replace(record, eth_names=False))
         self.networks.advertise_legacy_names(self._legacy)
 
     def link_listed(self, listed: ListedNetwork, record: NetworkRecord) -> NetworkRecord:
@@ -153,7 +157,7 @@ class IsolatedNetworkSync:
 
     def name_here(self, network: Network) -> str:
         """The name of a network in this engine, which may have a local network with the same name."""
-        return f"{network.name}{self._suffix}" if network.name in self._taken else network.name
+        return f"{network.name}{self._suffix}" if network.name in self._local_names else network.name
 
     def renamed(self) -> dict[str, str]:
         """The local names of renamed networks, by their cluster-wide name."""
@@ -166,7 +170,7 @@ class IsolatedNetworkSync:
 
     def problems(self) -> list[Problem]:
         """Which cluster-wide networks containers here cannot join, or not by their name."""
-        there = self._taken.union(network.name for network in self.networks.all())
+        names = self._local_names.union(network.name for network in self.networks.all())
         renamed = [
             Problem(
                 Code.NETWORK_RENAMED,
@@ -181,7 +185,7 @@ class IsolatedNetworkSync:
                 f"Docker containers here cannot use tulle's network {name}: {reason}",
             )
             for name, reason in self._refused.items()
-            if name in there
+            if name in names
         ]
         return renamed + refused
 
@@ -203,7 +207,7 @@ class IsolatedNetworkSync:
 
     async def _announce(self, ident: str) -> Network:
         listed = await self._find(ident)
-        record = self._known.get(ident)
+        record = self._records.get(ident)
         wanted = definition(listed, record, self.networks.own_name, self._ipam.covers(record.subnet))
         wanted = wanted.with_ipv6_default(self.networks.ipv6_by_default)
         existing = self.networks.channel.find(listed.name)
@@ -211,8 +215,8 @@ class IsolatedNetworkSync:
             network = self._create_new(wanted, listed)
         else:
             network = self._join_or_change(wanted, listed, existing)
-        self._known.set_removed_here(network.id, removed=False)
-        self._known.add(
+        self._records.set_removed_here(network.id, removed=False)
+        self._records.add(
             msgspec.structs.replace(self._linked(record, network.id), gateway=wanted.gateway or None)
         )
         self.networks.end_reuse(record.subnet)
@@ -247,15 +251,13 @@ class IsolatedNetworkSync:
     async def replace_if_outdated(self, ident: str) -> None:
         """Call this when a user's network is published: its first container starts a moment later, and must
         not get an address from Docker's IPAM driver if that could belong to a container on another host."""
-        record = self._known.find(ident)
+        record = self._records.find(ident)
         if record is not None and self.is_being_replaced(record):
             await self.synchronize()
 
     def is_being_replaced(self, record: NetworkRecord) -> bool:
         """Whether the engine is about to get this network again, with addresses from tulle."""
-        if not record.isolated:
-            return False
-        return self._is_outdated(record.isolated, record, ())
+        return record.scope is Scope.ISOLATED and self._is_outdated(record, ())
 
     async def _find(self, ident: str) -> ListedNetwork:
         """The engine's description of a network that it is still creating."""
@@ -274,19 +276,19 @@ class IsolatedNetworkSync:
         if record.ident in self._listed:
             self._refused.pop(self._listed[record.ident].name, None)
         pruned = await self._engine.is_pruning()
-        network = self.networks.channel.live.get(record.isolated or "")
+        network = self.networks.channel.live.get(record.network_id)
         if network is None:
             if pruned:
                 self._pruned.add(record.ident)
             return
-        if pruned and record.ident in await self._needed():
+        if pruned and record.ident in await self._with_containers():
             return  # it is created again
         try:
             self.networks.remove(network, pruned)
         except UserError as error:
             log.info("Docker here has removed the network %s, other hosts keep it: %s", network.name, error)
             if not pruned and not await self._is_compose_down(record, network):
-                self._known.set_removed_here(network.id)
+                self._records.set_removed_here(network.id)
                 if network.engine == self.networks.own_name:
                     # If a script creates it again and Docker chooses the same subnet, it need not be
                     # replaced.
@@ -298,30 +300,28 @@ class IsolatedNetworkSync:
         When ``up`` replaces a changed network, the containers still exist, or this network never had any.
         """
         project = compose_project(network.labels)
-        if not project or record.ident not in self._known.joined:
+        if not project or record.ident not in self._records.joined:
             return False
         return all(compose_project(summary.labels) != project for summary in await self._engine.containers())
 
     async def restore_needed(self) -> None:
         """Restore networks that have stopped containers here, but were pruned on any host."""
         pruned = [self._listed[network_id] for network_id in self._pruned & self._listed.keys()]
-        needed = await self._needed() if pruned else set()
+        needed = await self._with_containers() if pruned else set()
         for network in pruned:
             if network.id in needed and network.name != self._driver:
                 await self._request(network.name, msgspec.to_builtins(network) | {"CheckDuplicate": True})
         self._pruned.clear()
         live = self.networks.channel.live
         removed = [
-            network_record
-            for network_record in self._known.all()
-            if network_record.isolated and network_record.isolated not in live
+            record for record in self._records.all() if record.network_id and record.network_id not in live
         ]
         containers = await self._engine.containers() if removed else []
         stopped = [summary for summary in containers if summary.state in ("created", "exited", "restarting")]
         needed = {place.network_id for summary in stopped for place in summary.networks.values()}
         for record in removed:
-            if record.isolated and record.ident in needed:
-                self.networks.restore(record.isolated)
+            if record.ident in needed:
+                self.networks.restore(record.network_id)
 
     async def synchronize(self) -> bool:
         """Create and remove networks in the engine to match the cluster's networks.
@@ -330,70 +330,65 @@ class IsolatedNetworkSync:
         because a user may be replacing it.
         """
         async with self._synchronizing:
-            return await self._synchronize()
+            records = await self._read_engine()
+            should_retry = False
+            for action in await self._plan(records):
+                should_retry |= await self._apply(action, records)
+            self._remove_replaced()
+            return self._remove_superseded() or should_retry
 
-    async def _synchronize(self) -> bool:
-        self._listed = there = {network.id: network for network in await list_networks(self._engine)}
-        await self._link(there)
+    async def _read_engine(self) -> dict[str, NetworkRecord]:
+        """Update the records from the engine's list. Returns its isolated networks, by Docker ID."""
+        self._listed = {network.id: network for network in await list_networks(self._engine)}
+        await self._link()
         self._share_interface_names()
-        linked = {
-            network_record.ident: network_record
-            for network_record in self._known.all()
-            if network_record.isolated and network_record.ident in there
+        records = {
+            record.ident: record
+            for record in self._records.all()
+            if record.scope is Scope.ISOLATED and record.ident in self._listed
         }
-        self._taken = {
-            listed_network.name for listed_network in there.values() if listed_network.id not in linked
-        }
-        live = self.networks.channel.live
-        for ident in self._known.removed_here.difference(live):
-            self._known.set_removed_here(ident, removed=False)
-        gone = {ident for ident, network_record in linked.items() if network_record.isolated not in live}
-        leaving = {
-            network_id
-            for network_id in gone - self._gone
-            if self.networks.channel.find(there[network_id].name) is None
-        }
-        self._gone, remain = gone, bool(leaving)
-        current = {
-            ident: live[network_record.isolated]
-            for ident, network_record in linked.items()
-            if network_record.isolated
-            and not self._is_outdated(network_record.isolated, network_record, there[ident].ip_ranges())
-        }
-        staying = await self._staying(current, there)
-        complete = self._known.removed_here.union(
-            current[network_id].id
-            for network_id in staying
-            if there[network_id].name == self.name_here(current[network_id])
+        self._local_names = {listed.name for listed in self._listed.values() if listed.id not in records}
+        for ident in self._records.removed_here.difference(self.networks.channel.live):
+            self._records.set_removed_here(ident, removed=False)
+        return records
+
+    async def _plan(self, records: Mapping[str, NetworkRecord]) -> list[Action]:
+        channel = self.networks.channel
+        copies = [self._compare(record) for record in records.values()]
+        self._orphans = {copy.docker_id for copy in copies if copy.network_id not in channel.live}
+        with_containers = (
+            await self._with_containers() if network_plan.depends_on_containers(copies) else set()
         )
-        for ident in linked:
-            if ident not in staying and ident not in leaving:
-                remain |= await self._remove(linked[ident], there[ident].name)
-                name = current[ident].name if ident in current else there[ident].name
-                await self._create_missing(name, complete)  # immediately: containers may be about to start
-        for name in dict.fromkeys(network.name for network in self.networks.all()):
-            await self._create_missing(name, complete)
-        self._remove_replaced()
-        return self._remove_superseded() or remain
+        cluster = {network.name: network for network in self.networks.all() if self._owns_name(network)}
+        return network_plan.plan(copies, cluster, with_containers, self._records.removed_here)
 
-    async def _staying(self, current: Mapping[str, Network], there: Mapping[str, ListedNetwork]) -> set[str]:
-        """Which of the engine's networks stay: one for each that all hosts share, and those with containers.
+    def _compare(self, record: NetworkRecord) -> Copy:
+        """Compare a network of the engine with its cluster-wide network."""
+        listed, channel = self._listed[record.ident], self.networks.channel
+        network = channel.live.get(record.network_id)
+        if network is None and record.ident not in self._orphans and channel.find(listed.name) is None:
+            return Copy(record.ident, record.network_id, listed.name, State.JUST_REMOVED)
+        if network is None or self._is_outdated(record, listed.ip_ranges()):
+            return Copy(record.ident, record.network_id, listed.name, State.OUTDATED)
+        state = State.CURRENT if listed.name == self.name_here(network) else State.MISNAMED
+        return Copy(record.ident, network.id, network.name, state)
 
-        The engine has more if a user creates one at the same time, or if the name here has to change.
-        """
-        named = [
-            docker_id
-            for docker_id, network in current.items()
-            if there[docker_id].name == self.name_here(network)
-        ]
-        chosen = {current[docker_id].id: docker_id for docker_id in named}
-        if len(chosen) == len(current):
-            return set(chosen.values())
-        needed = current.keys() & await self._needed()
-        chosen |= {current[docker_id].id: docker_id for docker_id in named if docker_id in needed}
-        return needed.union(chosen.values())
+    async def _apply(self, action: Action, records: Mapping[str, NetworkRecord]) -> bool:
+        """Returns whether to plan again soon."""
+        match action:
+            case Remove(docker_id):
+                return await self._remove(records[docker_id], self._listed[docker_id].name)
+            case Create(network) if self._owns_name(network):
+                await self._create(network)
+                return False
+            case _:  # Wait, or the network was removed or replaced during an earlier action
+                return True
 
-    async def _needed(self) -> set[str]:
+    def _owns_name(self, network: Network) -> bool:
+        """Whether all hosts find this network by its name, which several networks can have."""
+        return self.networks.channel.find(network.name) == network
+
+    async def _with_containers(self) -> set[str]:
         """The ids of the engine's networks that have containers, running or not."""
         return {
             place.network_id
@@ -401,26 +396,19 @@ class IsolatedNetworkSync:
             for place in summary.networks.values()
         }
 
-    async def _link(self, there: Mapping[str, ListedNetwork]) -> None:
+    async def _link(self) -> None:
         """Find the cluster-wide networks behind the engine's networks."""
-        for record in self._known.all():
-            listed = there.get(record.ident)
-            if listed is not None and record.isolated == "":
+        for record in self._records.all():
+            listed = self._listed.get(record.ident)
+            if listed is not None and record.scope is Scope.UNPUBLISHED:
                 try:  # the daemon may have stopped before it published the network
                     await self.publish(record.ident)
                 except UserError as error:
                     self._refuse(listed.name, error)
-            elif listed is not None and record.isolated is None:
+            elif listed is not None and record.scope is Scope.SHARED:
                 found = self.link_listed(listed, record)
-                if found.isolated:  # our state was lost, and other hosts have told us of this network since
-                    self._known.add(found)
-
-    async def _create_missing(self, name: str, there: set[str]) -> None:
-        """Create the network that has this name on all hosts, unless its id is ``there``, and add that."""
-        network = self.networks.channel.find(name)
-        if network is not None and network.id not in there and network.engine != SWARM_ENGINE:
-            there.add(network.id)
-            await self._create(network)
+                if found.network_id:  # our state was lost, and other hosts have told us of this network since
+                    self._records.add(found)
 
     def _remove_replaced(self) -> None:
         """Remove networks that were created here at the same time as others of the same name elsewhere.
@@ -428,11 +416,11 @@ class IsolatedNetworkSync:
         This engine has the other network now. Without this, our network would return when a user removes the
         other network.
         """
-        here = {record.isolated for record in self._known.all()}
+        here = {record.network_id for record in self._records.all()}
         channel = self.networks.channel
         for network in self.networks.all():
             ours = network.engine == self.networks.own_name and network.id not in here
-            is_second = channel.find(network.name) is not network and not channel.is_superseded(network)
+            is_second = not self._owns_name(network) and not channel.is_superseded(network)
             if ours and is_second and not channel.hosts.users(network):
                 self.networks.remove(network)
 
@@ -452,34 +440,15 @@ class IsolatedNetworkSync:
                 del self._unused_since[network.id]
         return bool(self._unused_since)
 
-    def _is_outdated(self, ident: str, record: NetworkRecord, ip_ranges: Sequence[IPv4Network]) -> bool:
-        """Whether the engine must remove a network, or create it again."""
-        network = self.networks.channel.live.get(ident)
-        if network is None or network.range != record.subnet or self._is_second(ident):
-            return True
-        if record.own_ipam or (record.ident in self._known.joined and self.networks.used(ident)):
-            return False
-        return self._is_contested(ident, ip_ranges)
-
-    def _is_contested(self, ident: str, ip_ranges: Sequence[IPv4Network]) -> bool:
-        """Whether Docker could choose an address of another host.
-
-        It chooses from the ``ip_ranges``, if there are any. Other hosts allocate from the upper half.
-        """
-        network = self.networks.channel.live[ident]
-        if network.engine != self.networks.own_name:  # the engine of another host chooses from the same range
-            return True
-        lower, lowest = next(network.range.subnets()), next(network.range.subnets(2))
-        if not all(subnet.subnet_of(lower) for subnet in ip_ranges) and self.networks.channel.hosts.users(
-            network
-        ):
-            return True
-        return any(address in lowest for address in self.networks.channel.hosts.held_elsewhere(network))
-
-    def _is_second(self, ident: str) -> bool:
-        """Whether another network has this name on all hosts, and no container here uses this one."""
-        network = self.networks.channel.live[ident]
-        return self.networks.channel.find(network.name) is not network and not self.networks.used(ident)
+    def _is_outdated(self, record: NetworkRecord, ip_ranges: Sequence[IPv4Network]) -> bool:
+        return network_plan.is_outdated(
+            record,
+            ip_ranges,
+            self.networks.channel,
+            own_name=self.networks.own_name,
+            is_used=self.networks.used(record.network_id),
+            had_endpoint=record.ident in self._records.joined,
+        )
 
     async def _create(self, network: Network) -> None:
         name = self.name_here(network)
@@ -517,7 +486,7 @@ class IsolatedNetworkSync:
 
     def _unpublished(self) -> set[str]:
         """The names of networks that users created here, and that other hosts do not have."""
-        waiting = (record.ident for record in self._known.all() if record.isolated == "")
+        waiting = (record.ident for record in self._records.all() if record.scope is Scope.UNPUBLISHED)
         return {self._listed[ident].name for ident in waiting if ident in self._listed}
 
     def _refuse(self, name: str, error: Exception) -> None:
@@ -537,7 +506,7 @@ class IsolatedNetworkSync:
             await self._engine.request("DELETE", f"/networks/{record.ident}")
         except EngineRefused as error:
             log.debug("Docker keeps the network %s: %s", name, error)
-            return record.isolated is None or not self.networks.channel.hosts.uses(record.isolated)
+            return not self.networks.channel.hosts.uses(record.network_id)
         finally:
             self._removing.discard(record.ident)
         log.info("the network %s was removed", name)

@@ -36,6 +36,7 @@ from tulle.runtimes.docker.plugin.mapped_addresses import MappedAddresses
 from tulle.runtimes.docker.plugin.network_records import (
     NetworkRecord,
     NetworkRecords,
+    Scope,
     check_options,
     make_network,
 )
@@ -136,7 +137,7 @@ class Driver:
             if endpoint is not None:
                 network = self.networks.find(endpoint.engine_network)
                 has_egress = self._routed is not None and network is not None and network.routed
-                if network is not None and (network.isolated is None or network.swarm):
+                if network is not None and (network.scope is Scope.SHARED or network.swarm):
                     endpoint = replace(endpoint, requests_ipv6=network.ipv6)
                 self.containers.veths.put(replace(endpoint, has_egress=has_egress))
 
@@ -179,13 +180,13 @@ class Driver:
                 self._check_ipam(network)
         else:
             network = self.isolated.link_created(network)
-            if network.isolated == "" and isinstance(self.isolated, IsolatedNetworkSync):
+            if network.scope is Scope.UNPUBLISHED and isinstance(self.isolated, IsolatedNetworkSync):
                 await self.isolated.check_subnet(network.subnet)
         if not network.isolated or network.swarm:  # others were checked where a user created them
             check_options(request, network)
         self.networks.add(network)
         self.ipam.network_created(map(IPv4Address, network.reserved))
-        if isinstance(self.isolated, IsolatedNetworkSync) and network.isolated == "":
+        if isinstance(self.isolated, IsolatedNetworkSync) and network.scope is Scope.UNPUBLISHED:
             self._background.spawn(self._publish(self.isolated, network.ident))
         self._routing = self._background.spawn(self.route())
         return {}

@@ -5,6 +5,7 @@ applies in memory. This module also validates the options of new networks.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
+from enum import Enum, auto
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any, Protocol
 
@@ -39,12 +40,21 @@ _FIXED = {
 """Options of Docker's own networks that have one value here, Docker's default, and what to do instead."""
 
 
+class Scope(Enum):
+    """What a Docker network is in the cluster."""
+
+    SHARED = auto()
+    """A part of the shared network."""
+    UNPUBLISHED = auto()
+    """An isolated network that was just created, and that other hosts do not have yet."""
+    ISOLATED = auto()
+
+
 class NetworkRecord(msgspec.Struct, frozen=True):
     """One network. ``mtu`` None: the default.
 
     ``gateway`` is the user's choice. ``own_ipam``: our IPAM driver allocates its addresses, not Docker's.
-    ``reserved`` addresses are not allocated automatically. ``isolated`` is the id of the isolated network on
-    all hosts; None: it is a part of the shared network; empty: it was just created and is not published yet.
+    ``reserved`` addresses are not allocated automatically. ``isolated`` stores ``scope`` and ``network_id``.
     ``swarm`` is its name if a swarm has created it to be isolated. ``eth_names``: its interfaces are named as
     on a bridge; False for networks of version 0.7 and earlier. ``ipv6``: whether its containers get IPv6
     addresses, if it belongs to a swarm or to the shared network.
@@ -62,6 +72,17 @@ class NetworkRecord(msgspec.Struct, frozen=True):
     swarm: str = ""
     eth_names: bool = False
     ipv6: bool = True
+
+    @property
+    def scope(self) -> Scope:
+        if self.isolated is None:
+            return Scope.SHARED
+        return Scope.ISOLATED if self.isolated else Scope.UNPUBLISHED
+
+    @property
+    def network_id(self) -> str:
+        """The cluster-wide ID; empty unless the scope is ISOLATED."""
+        return self.isolated or ""
 
     @property
     def subnet(self) -> IPv4Network:
@@ -151,7 +172,7 @@ class NetworkRecords:
 
     def _check_apart(self, network: NetworkRecord, other: NetworkRecord) -> None:
         """Refuse overlapping subnets, except for the default subnet and for isolated networks."""
-        if network.isolated is not None or other.isolated is not None:
+        if network.scope is not Scope.SHARED or other.scope is not Scope.SHARED:
             return
         if not network.subnet.overlaps(other.subnet) or self._default in (network.subnet, other.subnet):
             return
@@ -205,7 +226,7 @@ def check_options(request: NetworkCreation, network: NetworkRecord) -> None:
     """
     given = _driver_options((request.options or {}).get(plugin_messages.GENERIC) or {})
     for name, is_set in ((CLOSED, network_options.closed(given)), (IPV6[0], not network_options.ipv6(given))):
-        if name in given and is_set and (network.isolated is None or network.swarm):
+        if name in given and is_set and (network.scope is Scope.SHARED or network.swarm):
             raise UserError(
                 f"{name} is only for isolated networks outside of swarms; leave out --ipam-driver"
             )

@@ -38,7 +38,7 @@ from tulle.runtimes.docker.plugin.ipam_driver import Ipam
 from tulle.runtimes.docker.plugin.isolated_network_sync import IsolatedNetworkSync
 from tulle.runtimes.docker.plugin.leftovers import Leftovers
 from tulle.runtimes.docker.plugin.network_driver import Driver, InterfaceOptions
-from tulle.runtimes.docker.plugin.network_records import NetworkRecords, RecordStore
+from tulle.runtimes.docker.plugin.network_records import NetworkRecords, RecordStore, Scope
 from tulle.runtimes.docker.plugin.removal import remove_all_networks, remove_network
 from tulle.runtimes.docker.plugin.socket_lease import Lease, borrow
 from tulle.runtimes.docker.rechecks import Rechecks
@@ -275,7 +275,9 @@ class Plugin:
         of_networks: list[Unapplied] = []
         for network in self._listed:
             if (record := self._networks.find(network.id)) is not None:
-                of_networks += unapplied_options.of_network(network, is_isolated=record.isolated is not None)
+                of_networks += unapplied_options.of_network(
+                    network, is_isolated=record.scope is not Scope.SHARED
+                )
         inventory = self._containers.inventory
         dynamic = filter(self._ipam.is_dynamic, self._driver.endpoints())
         of_networks += unapplied_options.of_ip_ranges(dynamic, inventory)
