@@ -29,8 +29,8 @@ from tulle.host.firewall import nft
 from tulle.host.keyed_lock import KeyedLock
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Rtnl
-from tulle.host.reconcile.routing_rules import RoutingRules, Rule
 from tulle.host.tasks import Tasks
+from tulle.host.upgrade import from_0_1
 from tulle.networks.endpoints import Change, Container, Endpoint
 from tulle.networks.ipv6 import link_local_address
 
@@ -84,7 +84,7 @@ class Redirects:
         If that daemon was killed after it had installed the same rules in all containers, only those are
         installed again that turn out to be missing (``MissingRules``). That needs ``probes``.
         """
-        await asyncio.to_thread(_remove_former, self._bridge)
+        await asyncio.to_thread(from_0_1.remove_dns_redirect, self._bridge)
         self._bridge_mac = await mac_of_bridge(self._bridge) or _NO_MAC
         self._lease = lease = Lease(self._resolver, self._bridge_mac)
         self._missing_rules = MissingRules(self._resolver, self._restore)
@@ -297,13 +297,6 @@ async def turn_off(bridge: str, applied: AppliedSettings) -> None:
 def _sources(endpoint: Endpoint) -> tuple[IPv4Address | IPv6Address, ...]:
     """All addresses from which the queries of a container can come."""
     return *(address.ip for address in endpoint.addresses), link_local_address(endpoint.mac)
-
-
-def _remove_former(bridge: str) -> None:
-    """Remove what version 0.1 had on the host for the same purpose, if it was killed."""
-    nft.apply_here(nft.removal(f"{bridge}-docker-dns", "ip"))
-    with Rtnl() as rtnl:
-        RoutingRules((Rule(None, mark=0x74756C),), 0).remove(rtnl)
 
 
 async def _each(containers: Iterable[Container], work: Callable[[], None]) -> None:

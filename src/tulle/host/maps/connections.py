@@ -1,10 +1,8 @@
 """The connection table of the eBPF programs (``bpf/connections.h``).
 
-The programs maintain it alone. The daemon writes to it once, during an upgrade from version 0.6, whose
-programs kept the host of each connection in a map of another layout.
+The programs maintain it alone. The daemon writes to it once, during an upgrade (``upgrade/from_0_6.py``).
 """
 
-import socket
 import struct
 import time
 
@@ -13,8 +11,6 @@ from tulle.host.bpf.map import RawMap
 
 MAX_CONNECTIONS = 262144
 TRACKED, EXPIRY_QUEUE = "tracked", "expiry_queue"
-FORMER = "connections"
-"""The map of version 0.6. It has the same keys, and the short id of a host as value."""
 
 KEY = struct.Struct("=16s8s2s2sI")
 """Outside address, MAC address of the container, outside port, container port, protocol."""
@@ -29,10 +25,3 @@ def add_established(tracked: RawMap, expiry_queue: RawMap, key: bytes, peer: int
     now = int(time.clock_gettime(time.CLOCK_MONOTONIC) / TICK_SECONDS)
     tracked.set_raw(key, VALUE.pack(0, now, peer, _NO_HOST, client_port, _ACK, _ACK))
     expiry_queue.set_raw(None, key)
-
-
-def adopt(former: RawMap, tracked: RawMap, expiry_queue: RawMap) -> None:
-    """Copy the connections of version 0.6, which did not know which are still open. Raises OSError."""
-    for key, peer in dict(former.raw_items(KEY.size, 4)).items():
-        if KEY.unpack(key)[-1] in (socket.IPPROTO_TCP, socket.IPPROTO_UDP):
-            add_established(tracked, expiry_queue, key, int.from_bytes(peer, "little"))

@@ -24,6 +24,7 @@ from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import KernelRefused, Request, Rtnl
 from tulle.host.reconcile.objects import Address, KernelObject, Route, restore
 from tulle.host.reconcile.routing_rules import KERNEL_PROTOCOL, RoutingRules, Rule
+from tulle.host.upgrade import from_0_3
 from tulle.host.wireguard.netlink import Device, Peer, WireguardSocket
 from tulle.mtu import VXLAN_OVERHEAD
 from tulle.node.nat_traversal.agreement import public_key
@@ -33,7 +34,6 @@ NO_MODULE = "this host's kernel has no WireGuard"
 TABLE = 6784
 """The routing table for tunnelled frames to addresses inside WireGuard."""
 _UNREACHABLE = 7
-_ANY_SCOPE = 255
 _LAST_RESORT = 0xFFFF0000
 """The metric of the unreachable route, which is used only if there is no other."""
 
@@ -67,7 +67,7 @@ class Wireguard:
         """Create the device, or take over an existing one with its peers. Blocking. Raises UserError."""
         try:
             restore(self.describe())
-            _remove_former_routes(self.name)
+            from_0_3.remove_wireguard_routes(self.name)
         except OSError as error:
             reason = error.strerror
             if error.errno == errno.EADDRINUSE:
@@ -199,7 +199,7 @@ class UnreachableInside(msgspec.Struct, frozen=True):
     def restore(self, rtnl: Rtnl) -> None:
         rtnl.send([self.request(netlink.NEWROUTE)])
 
-    def request(self, kind: int, table: int = TABLE) -> Request:
+    def request(self, kind: int) -> Request:
         """The request that adds (NEWROUTE) or removes (DELROUTE) it; no error if nothing changes."""
         fields = {
             "family": socket.AF_INET,
@@ -207,7 +207,7 @@ class UnreachableInside(msgspec.Struct, frozen=True):
             "proto": KERNEL_PROTOCOL if kind == netlink.NEWROUTE else 0,  # 0 matches any
             "type": _UNREACHABLE,
         }
-        place = [("RTA_DST", str(INSIDE.network_address)), ("RTA_TABLE", table)]
+        place = [("RTA_DST", str(INSIDE.network_address)), ("RTA_TABLE", TABLE)]
         attributes = [*place, ("RTA_PRIORITY", _LAST_RESORT)]
         flags = netlink.CREATE | netlink.EXCL if kind == netlink.NEWROUTE else 0
         return Request(kind, flags, fields, attributes, frozenset({errno.EEXIST, errno.ESRCH}))
@@ -222,20 +222,6 @@ def _rules(tunnel_port: int) -> RoutingRules:
     return RoutingRules(rules, TABLE)
 
 
-def _remove_former_routes(device: str) -> None:
-    """Remove the routes of version 0.3, which were for all packets to these addresses."""
-    fields = {"family": socket.AF_INET, "dst_len": INSIDE.prefixlen, "scope": _ANY_SCOPE}
-    place = [("RTA_DST", str(INSIDE.network_address)), ("RTA_TABLE", netlink.MAIN_TABLE)]
-    through = ("RTA_OIF", interfaces.index_of(device))
-    with Rtnl() as rtnl:
-        rtnl.send(
-            [
-                Request(netlink.DELROUTE, 0, fields, [*place, through], frozenset({errno.ESRCH})),
-                UnreachableInside().request(netlink.DELROUTE, netlink.MAIN_TABLE),
-            ]
-        )
-
-
 def remove_wireguard(bridge: str) -> None:
     """Remove the device, its routes and rules, if they exist. Blocking. Raises UserError."""
     with Rtnl() as rtnl:
@@ -243,7 +229,7 @@ def remove_wireguard(bridge: str) -> None:
         device = [netlink.delete_link(link["index"])] if link is not None and _is_wireguard(link) else []
         try:
             _rules(0).remove(rtnl)
-            former = UnreachableInside().request(netlink.DELROUTE, netlink.MAIN_TABLE)
+            former = from_0_3.delete_unreachable_route()
             rtnl.send([*device, UnreachableInside().request(netlink.DELROUTE), former])
         except KernelRefused as error:
             raise UserError(f"{device_name(bridge)} could not be removed: {error.strerror}", 503) from error

@@ -1,19 +1,17 @@
-"""Removes the VXLAN devices for single busy neighbours ("lanes") that version 0.3.3 created.
+"""Version 0.3 had its WireGuard routes in the main table, and 0.3.3 a VXLAN device per busy neighbour."""
 
-Without this, an upgrade from that version would lose frames, and leave the devices behind.
-The neighbour uses its lane while ours answers echoes. So ours first stops answering, which the neighbour
-notices within two seconds, and is removed later.
-"""
-
+import errno
 import re
 import socket
 import struct
 import time
 
+from tulle.datapath.wireguard import INSIDE
 from tulle.host.bpf.filters import Direction, attached
 from tulle.host.bpf.map import RawMap
+from tulle.host.netlink import interfaces
 from tulle.host.netlink import requests as netlink
-from tulle.host.netlink.requests import Rtnl
+from tulle.host.netlink.requests import Request, Rtnl
 from tulle.host.vxlan.programs import maps_of_programs
 
 UNUSED_AFTER = 3.0
@@ -24,9 +22,34 @@ _PEER = struct.Struct("=I")
 _LANE = struct.Struct("=III")
 """The index of the device, until when this host may use it, and whether it does not answer."""
 
+_DESTINATION = ("RTA_DST", str(INSIDE.network_address)), ("RTA_TABLE", netlink.MAIN_TABLE)
+_ANY_SCOPE, _RTPROT_BOOT, _RTN_UNREACHABLE = 255, 3, 7
+_UNREACHABLE_METRIC = 0xFFFF0000
 
-class FormerLanes:
-    """The lanes of a bridge. ``close`` stops their use, and ``remove`` removes them when it has ended."""
+
+def remove_wireguard_routes(device: str) -> None:
+    """Remove the routes that applied to all packets for the addresses inside WireGuard. Blocking."""
+    through_device = _delete_route(("RTA_OIF", interfaces.index_of(device)), scope=_ANY_SCOPE)
+    with Rtnl() as rtnl:
+        rtnl.send([through_device, delete_unreachable_route()])
+
+
+def delete_unreachable_route() -> Request:
+    """The request for the route that outlives the device."""
+    return _delete_route(("RTA_PRIORITY", _UNREACHABLE_METRIC), proto=_RTPROT_BOOT, type=_RTN_UNREACHABLE)
+
+
+def _delete_route(attribute: tuple[str, object], **fields: int) -> Request:
+    fields |= {"family": socket.AF_INET, "dst_len": INSIDE.prefixlen}
+    return Request(netlink.DELROUTE, 0, fields, [*_DESTINATION, attribute], frozenset({errno.ESRCH}))
+
+
+class Lanes:
+    """The VXLAN devices of a bridge for single neighbours.
+
+    A neighbour uses its lane while ours answers echoes, so removing ours immediately would lose frames.
+    ``close`` stops answering, which the neighbour notices within two seconds, and ``remove`` follows later.
+    """
 
     def __init__(self, bridge: str) -> None:
         pattern = re.compile(re.escape(bridge) + r"-([0-9a-f]{3})\Z")

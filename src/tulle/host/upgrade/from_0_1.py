@@ -1,0 +1,12 @@
+"""Version 0.1 redirected the DNS queries of Docker containers on the host, not inside the containers."""
+
+from tulle.host.firewall import nft
+from tulle.host.netlink.requests import Rtnl
+from tulle.host.reconcile.routing_rules import RoutingRules, Rule
+
+
+def remove_dns_redirect(bridge: str) -> None:
+    """Remove the table and the routing rule that a killed daemon has left. Blocking."""
+    nft.apply_here(nft.removal(f"{bridge}-docker-dns", "ip"))
+    with Rtnl() as rtnl:
+        RoutingRules((Rule(None, mark=0x74756C),), 0).remove(rtnl)
