@@ -1,5 +1,5 @@
-# tulle as the pod network of a Kubernetes cluster. `make kubernetes REGISTRY=...` fills in the image.
-# It equals the Helm chart with its default values.
+# tulle as the pod network of a Kubernetes cluster. `make kubernetes REGISTRY=...` fills in the image and the version.
+# Generated from the Helm chart by scripts/render-manifest.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: tulle, namespace: kube-system}
@@ -13,6 +13,21 @@ metadata: {name: tulle, namespace: kube-system}
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: tulle, namespace: kube-system}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: tulle}
+rules:
+  - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
+  - {apiGroups: [""], resources: [pods, namespaces], verbs: [list, watch]}
+  - {apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [list, watch]}
+  - {apiGroups: [networking.k8s.io], resources: [servicecidrs], verbs: [list]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: tulle}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: tulle}
+subjects: [{kind: ServiceAccount, name: tulle, namespace: kube-system}]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -30,21 +45,6 @@ metadata: {name: tulle, namespace: kube-system}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: tulle}
 subjects: [{kind: ServiceAccount, name: tulle, namespace: kube-system}]
 ---
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRole
-metadata: {name: tulle}
-rules:
-  - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
-  - {apiGroups: [""], resources: [pods, namespaces], verbs: [list, watch]}
-  - {apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [list, watch]}
-  - {apiGroups: [networking.k8s.io], resources: [servicecidrs], verbs: [list]}
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRoleBinding
-metadata: {name: tulle}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: tulle}
-subjects: [{kind: ServiceAccount, name: tulle, namespace: kube-system}]
----
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {name: tulle, namespace: kube-system}
@@ -54,6 +54,7 @@ spec:
   updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 1}}
   template:
     metadata:
+      # The version restarts the daemons at an upgrade, even if the image keeps the tag "latest".
       labels: {name: tulle}
       annotations: {prometheus.io/scrape: "true", prometheus.io/port: "6781"}
     spec:
@@ -62,8 +63,8 @@ spec:
       hostNetwork: true
       dnsPolicy: Default
       enableServiceLinks: false # a Service called tulle would set TULLE_PORT
-      nodeSelector: {kubernetes.io/os: linux}
-      tolerations: [{operator: Exists}]
+      nodeSelector: {"kubernetes.io/os":"linux"}
+      tolerations: [{"operator":"Exists"}]
       containers:
         - name: tulle
           image: tulle:latest
@@ -77,7 +78,7 @@ spec:
           ports: [{name: metrics, containerPort: 6781}]
           # Some runtimes grant /dev/net/tun only to privileged pods. The Helm chart can use capabilities instead.
           securityContext: {privileged: true}
-          resources: {requests: {cpu: 250m, memory: 150Mi}}
+          resources: {"requests":{"cpu":"250m","memory":"150Mi"}}
           startupProbe: # the first start waits for the API server
             tcpSocket: {host: 127.0.0.1, port: 6782}
             periodSeconds: 2
@@ -104,8 +105,8 @@ spec:
         - {name: state, hostPath: {path: /var/lib/tulle, type: DirectoryOrCreate}}
         - {name: socket, hostPath: {path: /run/tulle, type: DirectoryOrCreate}}
         - {name: pods, hostPath: {path: /run/netns, type: DirectoryOrCreate}}
-        - {name: plugins, hostPath: {path: /opt/cni/bin, type: DirectoryOrCreate}}
-        - {name: networks, hostPath: {path: /etc/cni/net.d, type: DirectoryOrCreate}}
+        - {name: plugins, hostPath: {path: "/opt/cni/bin", type: DirectoryOrCreate}}
+        - {name: networks, hostPath: {path: "/etc/cni/net.d", type: DirectoryOrCreate}}
         - {name: containerd, hostPath: {path: /etc/containerd, type: DirectoryOrCreate}}
         - {name: libraries, hostPath: {path: /usr/lib}}
         - {name: iptables-lock, hostPath: {path: /run/xtables.lock, type: FileOrCreate}}

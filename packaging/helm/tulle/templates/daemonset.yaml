@@ -54,6 +54,7 @@ spec:
           {{- if .Values.useCapabilities }}
           securityContext: {capabilities: {add: [NET_ADMIN, NET_RAW, SYS_ADMIN, SYS_NICE]}}
           {{- else }}
+          # Some runtimes grant /dev/net/tun only to privileged pods. The Helm chart can use capabilities instead.
           securityContext: {privileged: true}
           {{- end }}
           resources: {{ toJson .Values.resources }}
