@@ -11,6 +11,7 @@ which the network was created, which allocates the lowest addresses first, and f
 choose.
 """
 
+import math
 from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 
@@ -51,11 +52,10 @@ class Window(msgspec.Struct, frozen=True):
         reserve = reserve_of(allocation_range)
         half = network.range.num_addresses // 2
         size = min(half, reserve.num_addresses)
-        place = number_of(network.id) % (reserve.num_addresses // size)
-        ring = IPv4Network((int(reserve.network_address) + place * size, 33 - size.bit_length()))
-        return cls(network, ring, int(network.range.network_address) + half)
+        index = number_of(network.id) % (reserve.num_addresses // size)
+        return cls(network, _nth_subnet(reserve, index, size), int(network.range.network_address) + half)
 
-    def deals(self, address: IPv4Address) -> bool:
+    def contains(self, address: IPv4Address) -> bool:
         """Whether this address of the network is represented."""
         return self.first < int(address) < self.first + self.ring.num_addresses - 1
 
@@ -91,23 +91,34 @@ class Shares(msgspec.Struct, frozen=True):
         return cls(network, reserve, int(network.range.network_address) + quarter, count)
 
     def piece(self, address: IPv4Address) -> IPv4Network | None:
-        """What represents this address; None if nothing does."""
-        number = int(address) - self.first
-        if not 0 <= number < self.count:
-            return None
-        size = self.reserve.num_addresses // self.count
-        return IPv4Network((int(self.reserve.network_address) + number * size, 33 - size.bit_length()))
+        """The piece that represents this address; None if there is none."""
+        index = int(address) - self.first
+        return self._piece_at(index) if 0 <= index < self.count else None
 
     def of_owner(self, owned: Iterable[Range]) -> Iterator[tuple[IPv4Address, IPv4Network]]:
         """The addresses that the owner of these ranges may allocate, with their pieces."""
-        size = self.reserve.num_addresses // self.count if self.count else 1
-        start = int(self.reserve.network_address)
-        for part in owned if self.count else ():
-            first, end = -((start - part.start) // size), (part.end - start) // size
-            for number in range(max(0, first), end):
-                address = IPv4Address(self.first + number)
-                if (piece := self.piece(address)) is not None:
-                    yield address, piece
+        if not self.count:
+            return
+        reserve_start = int(self.reserve.network_address)
+        for part in owned:
+            # Round inwards: the host must own the whole piece.
+            first_index = math.ceil((part.start - reserve_start) / self._piece_size)
+            end_index = math.floor((part.end - reserve_start) / self._piece_size)
+            for index in range(max(first_index, 0), min(end_index, self.count)):
+                yield IPv4Address(self.first + index), self._piece_at(index)
+
+    @property
+    def _piece_size(self) -> int:
+        return self.reserve.num_addresses // self.count
+
+    def _piece_at(self, index: int) -> IPv4Network:
+        return _nth_subnet(self.reserve, index, self._piece_size)
+
+
+def _nth_subnet(parent: IPv4Network, index: int, size: int) -> IPv4Network:
+    """``size``: the number of addresses in each subnet, a power of two."""
+    host_bits = size.bit_length() - 1
+    return IPv4Network((int(parent.network_address) + index * size, 32 - host_bits))
 
 
 def stand_ins(
@@ -120,7 +131,7 @@ def stand_ins(
     for address in held:
         if address.network != network.range or address.network.subnet_of(allocation_range):
             continue
-        if window.deals(address.ip):
+        if window.contains(address.ip):
             found.add(window.in_ring(address.ip))
         elif (piece := shares.piece(address.ip)) is not None:
             found.update(other for other in held if other.network == piece)

@@ -24,11 +24,11 @@ def test_each_stands_for_one_in_the_upper_half(allocation_range: str, subnet: st
         address = window.on_network(held)
         assert middle < address.ip < network.range.broadcast_address
         assert address.network == network.range
-        assert window.deals(address.ip)
+        assert window.contains(address.ip)
         assert window.in_ring(address.ip).ip == held
-    assert not window.deals(middle)
-    assert not window.deals(network.range.network_address + 2)
-    assert not window.deals(network.range.broadcast_address)
+    assert not window.contains(middle)
+    assert not window.contains(network.range.network_address + 2)
+    assert not window.contains(network.range.broadcast_address)
 
 
 @pytest.mark.parametrize("allocation_range", ["10.32.0.0/12", "10.0.0.0/24", "192.168.0.0/16", "10.0.0.0/30"])
@@ -47,7 +47,7 @@ def test_each_owner_of_the_range_has_its_share_of_a_network(allocation_range: st
     assert len(parts[0] | parts[1]) == max(0, len(every) - 1)
     for address, piece in every.items():
         assert address in network.range
-        assert not window.deals(address)
+        assert not window.contains(address)
         assert shares.piece(address) == piece
     assert sum(piece.num_addresses for piece in every.values()) == (size if every else 0)
     inside = Network(name="part", subnet="10.32.1.0/24")

@@ -73,7 +73,7 @@ class NetworkAddresses:
         held = wanted
         if network.isolated:
             window = self._window(network)
-            if not window.deals(wanted.ip):
+            if not window.contains(wanted.ip):
                 return self._has_shares and await self._allocate_share(network, ident, wanted.ip) is not None
             held = window.in_ring(wanted.ip)
         is_ours = allocator.ring.owner(int(held.ip)) == allocator.config.peer
@@ -140,7 +140,7 @@ class NetworkAddresses:
         if address == network.host_address:
             raise UserError(f"no container can have {address}, the gateway address of {network.name}")
         window = self._window(network)
-        if window.deals(address):
+        if window.contains(address):
             held, had = window.in_ring(address), self._addresses.held_by(ident)
             try:
                 await self._addresses.claim(ident, held)
@@ -156,7 +156,7 @@ class NetworkAddresses:
     def adopt(self, network: Network, ident: str, interface: IPv4Interface) -> None:
         """Claim an address that a running container has, and what represents it, in the background."""
         claims = [interface]
-        if network.isolated and (window := self._window(network)).deals(interface.ip):
+        if network.isolated and (window := self._window(network)).contains(interface.ip):
             claims.append(window.in_ring(interface.ip))
         for address in {claim.ip: claim for claim in claims}.values():
             self._addresses.claim_later(ident, address)
@@ -177,7 +177,7 @@ class NetworkAddresses:
         return [
             address.ip
             for address in addresses
-            if address.ip in network.range and not window.deals(address.ip)
+            if address.ip in network.range and not window.contains(address.ip)
         ]
 
     async def _note(
