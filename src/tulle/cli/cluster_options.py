@@ -108,7 +108,7 @@ def _ask(peers: Sequence[str], port: int, credentials: Credentials, insist: bool
 
 
 def _options_in(features: Mapping[str, str], peer: str) -> dict[str, str]:
-    """The values are checked later, like those of the command line."""
+    """The values are checked later, like command-line values."""
     try:
         told = msgspec.json.decode(features.get(OPTIONS, ""), type=dict[str, str])
     except msgspec.MsgspecError:

@@ -54,7 +54,7 @@ class LaunchOptions(ProxyOptions):
     default socket, or with ``resume`` the last run's socket; "": do not use Docker. The password is not in
     the repr. ``cni`` None: the networks stay available to CNI if an earlier version has installed them.
     ``settings_problems``: the lines of the service's settings file that do not have their intended effect.
-    ``ip_families`` None: those of the Kubernetes cluster. ``chosen_range``, ``chosen_bootstrap``: what the
+    ``ip_families`` None: as in the Kubernetes cluster. ``chosen_range``, ``chosen_bootstrap``: what the
     user has set, if anything; a Kubernetes node replaces the defaults.
     """
 

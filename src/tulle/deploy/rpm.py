@@ -186,7 +186,7 @@ def _dependency_tags(identity: Identity) -> dict[int, Value]:
 
 
 def _scriptlet_tags(contents: Mapping[str, bytes]) -> dict[int, Value]:
-    """Each prologue translates rpm's arguments to those of dpkg."""
+    """Each prologue translates rpm's arguments to dpkg's arguments."""
     tags: dict[int, Value] = {}
     for tag, interpreter_tag, prologue, script in (
         (Tag.POSTTRANS, Tag.POSTTRANSPROG, _AFTER_TRANSACTION, "postinst"),

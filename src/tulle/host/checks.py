@@ -32,7 +32,7 @@ class Check:
     """
 
     phase = 0.0
-    """Shifts the whole seconds at which long pauses end, so that daemons on one clock do not wake at once."""
+    """Shifts the whole seconds at which long pauses end, so daemons on one clock do not wake together."""
 
     def __init__(
         self,

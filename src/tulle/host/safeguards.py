@@ -1,6 +1,6 @@
 """Files outside the state directory, which keep its loss from lowering security.
 
-Those of the machine's daemon are in /etc/tulle. Any other daemon has them beside its state directory:
+The machine's daemon keeps these files in /etc/tulle. Any other daemon has them beside its state directory:
 ``/srv/second.encrypted`` for ``/srv/second``. ``cluster leave`` removes them.
 """
 

@@ -187,7 +187,7 @@ class OpenInvitations:
         return {end.public for _, end in ends if not end.used_by}
 
     def _withdraw(self, tokens: set[bytes]) -> None:
-        """Replace those of these tokens that this host has created with nothing."""
+        """Withdraw each of these tokens that this host has created."""
         store = self._store
         for statement, offer in self._offers():
             if statement.signer == store.own.public and offer.public in tokens:

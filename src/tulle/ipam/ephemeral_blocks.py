@@ -1,7 +1,7 @@
 """The small blocks of addresses that ephemeral hosts get.
 
 An ephemeral host never changes the ring: it gives no space away and reports no free counts. So its entries
-cannot conflict with those of the host that reclaims them. Ring tokens are never removed, but reclaimed blocks
+cannot conflict with the reclaiming host's entries. Ring tokens are never removed, but reclaimed blocks
 are given out again, so the ring grows only with the number of ephemeral hosts that exist at one time.
 """
 
@@ -17,7 +17,7 @@ MIN_BLOCKS = 128
 
 
 class EphemeralPeers(NamedTuple):
-    """``active``: those of the ``known`` hosts that may get blocks. The ``coordinator`` reclaims all blocks,
+    """``active``: the ``known`` hosts that may get blocks. The ``coordinator`` reclaims all blocks,
     so it is asked first."""
 
     known: frozenset[PeerName] = frozenset()

@@ -272,7 +272,7 @@ class Resolver:
         if addresses is not None and addresses.count and question.rtype in (A, AAAA, ANY):
             answer = AddressAnswer(question, addresses, limit, self._single_address and not is_tasks(name))
             return answer.next_answer() if addresses.count == 1 else answer
-        # Without the domain, the name of a network may be that of a container on a bridge, or of a machine.
+        # Without the domain, a network may have the same name as a container on a bridge, or a machine.
         if addresses is not None or (name == question.name and self._directory.is_parent(name)):
             return self._replies.no_data(question, name == question.name)
         return None

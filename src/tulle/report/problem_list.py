@@ -23,7 +23,7 @@ def problem_report(problem: Problem) -> ProblemReport:
 
 
 def with_all_problems(report: Report) -> Report:
-    """Add the derived problems to a report that has only those of the daemon's components."""
+    """Add the derived problems to a report that has only the problems from the daemon's components."""
     problems = [*report.problems, *map(problem_report, find_problems(without_ephemeral_hosts(report)))]
     folded = [structs.replace(problem, cause=_cause(problem, problems)) for problem in problems]
     return structs.replace(report, problems=folded, warnings=[problem.text for problem in report.problems])

@@ -37,7 +37,7 @@ class ProjectNames:
         self._remote = {
             key: msgspec.json.decode(value, type=WordsByHost) for kind, key, value in records if kind == KIND
         }
-        """The words by project and host. Those of a failed host stay: its services are only stopped."""
+        """The words by project and host. A failed host's words stay: its services are only stopped."""
         self._projects: dict[str, Project] = {}
 
     def start(self) -> None:

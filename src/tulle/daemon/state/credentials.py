@@ -19,7 +19,7 @@ from tulle.text import decode
 class Credentials(NamedTuple):
     """``password`` None: the host has a join token, or its state has the password.
 
-    ``from_file``: the password is that of the state directory, and not in the options.
+    ``from_file``: the password comes from the state directory, not from the options.
     """
 
     password: bytes | None

@@ -1,4 +1,4 @@
-"""Gives the policies the addresses that Pod objects lack: those of starting pods, and of the nodes.
+"""Gives the policies the addresses of starting pods and of nodes, which Pod objects lack.
 
 Starting pods come by gossip (``node.starting_pods``). A peer is believed only about the pods of its own Node.
 """

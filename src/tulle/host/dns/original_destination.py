@@ -31,7 +31,7 @@ _MAX_THREADS = 4
 """Containers that are entered at the same time."""
 
 _MAX_SPARE = 32
-"""Sockets that are opened at once for a busy container."""
+"""Sockets that are opened together for a busy container."""
 
 _KEPT_FOR = 0.5
 """Seconds without a query after which the sockets are closed."""
@@ -154,7 +154,7 @@ class OriginalServers:
         try:
             async with self._threads:
                 return await naming.run_inside(endpoint.container, check)
-        except (OSError, UserError):  # a firewall in the container refuses the packet, or it has ended
+        except (OSError, UserError):  # a firewall in the container refuses the packet, or it has exited
             return False
 
     async def stop(self) -> None:

@@ -253,7 +253,7 @@ class RedirectedQueries:
 
         Docker's resolver runs on the host, and some versions ask the host's servers for such containers. It
         gets only names without dots, which can be the names of neighbouring containers. All other servers,
-        also those of ``--dns``, are asked from inside the container, so its routes apply.
+        including ``--dns`` servers, are asked from inside the container, so its routes apply.
         """
         if not self._answers.stays_inside(address_of(client).packed) or is_single_label(query):
             return False
