@@ -19,8 +19,8 @@ OTHER_RANGE = (
 )
 OTHER_BOOTSTRAP = (
     "its address range was divided separately from ours: both clusters began alone. `tulle join HOST` moves a"
-    " host that is alone to the other cluster, with its containers; otherwise `tulle cluster leave` those of"
-    " one. On Kubernetes, see `tulle status` on each node"
+    " single host to the other cluster, with its containers; otherwise run `tulle cluster leave` in one"
+    " cluster. On Kubernetes, see `tulle status` on each node"
 )
 
 
