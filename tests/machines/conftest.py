@@ -31,10 +31,13 @@ def shared_project() -> Iterator[Project]:
 
 
 @pytest.fixture
-def booted(shared_project: Project) -> Iterator[Project]:
+def booted(shared_project: Project, request: pytest.FixtureRequest) -> Iterator[Project]:
+    failures = request.session.testsfailed
     shared_project.boot()
     yield shared_project
-    for machine in shared_project.machines:  # pytest shows this after a failure
+    if request.session.testsfailed == failures:
+        return
+    for machine in shared_project.machines:
         logs = machine.sh("journalctl -b -n 80 -u tulle -u docker; tulle status", check=False)
         print(f"--- {machine.name}\n{logs.stdout}{logs.stderr}")
 

@@ -4,6 +4,7 @@ On both, a container that the policy does not allow tries to connect to db all t
 """
 
 import re
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
@@ -38,35 +39,42 @@ class Project:
             self.first.sh(command)
         self.first.sh(f"rm {package.name}")
         self.is_installed = True
+        self._run_on_both("docker import busybox.tar postgres:17; docker tag postgres:17 my-application")
         (compose_file,) = re.findall(r"^```yaml\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
         for machine, service in ((self.first, "db"), (self.second, "--no-deps web")):
             machine.write("shop/compose.yaml", compose_file.encode())
             for name in ("compose.override.yaml", "services.sh"):
                 machine.write(f"shop/{name}", Path(__file__).with_name(name).read_bytes())
-            machine.sh("docker import busybox.tar postgres:17; docker tag postgres:17 my-application")
             machine.sh(f"cd shop; {readme_command(f'docker compose up -d {service}')} intruder; sync")
         self.check()
 
     def purge(self) -> None:
         self.is_installed = False
-        for machine in self.machines:
-            machine.sh("(cd shop; docker compose down); rm -r shop; apt purge tulle")
+        self._run_on_both("(cd shop; docker compose down); rm -r shop; apt purge tulle")
 
     def check(self) -> None:
         """The project works without a command, and the policy has never been open."""
         for machine in self.machines:
             wait_until(partial(self._query, machine), TIMEOUT, f"port 80 of {machine.name}", interval=3)
-        probing = "docker ps --filter status=running | grep intruder; test -s shop/records/address"
+        wait_for_new_record(self.second, "web-connected")  # so the probe notices an open port
+        address = self.second.sh("cat shop/records/address").stdout.strip()
         for machine in self.machines:
-            wait_until(partial(machine.sh, probing), TIMEOUT, "the intruder probes db", interval=3)
+            wait_for_new_record(machine, f"intruder-probed-{address}")
             assert_policy_held(machine)
-        control = "test -e shop/records/web-connected"
-        wait_until(lambda: self.second.sh(control), TIMEOUT, "the same probe succeeds in web", interval=3)
+
+    def _run_on_both(self, script: str) -> None:
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lambda machine: machine.sh(script), self.machines))
 
     def _query(self, machine: Machine) -> bool:
         """From the LAN through the published port to web, and from there to db by name."""
         url = f"http://{machine.address}/cgi-bin/query"
-        return self.lan.run("curl", "-fsS", "--noproxy", "*", "--max-time", "30", url).stdout == "rows\n"
+        return self.lan.run("curl", "-fsS", "--noproxy", "*", "--max-time", "10", url).stdout == "rows\n"
+
+
+def wait_for_new_record(machine: Machine, name: str) -> None:
+    """See services.sh."""
+    machine.sh(f"cd shop/records; rm -f {name}; until [ -e {name} ]; do sleep 1; done")
 
 
 def assert_policy_held(machine: Machine) -> None:

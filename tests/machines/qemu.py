@@ -13,8 +13,14 @@ from lab.namespace import Namespace, run
 HAS_KVM = os.access("/dev/kvm", os.W_OK) and bool(
     re.search(r"\b(vmx|svm)\b", Path("/proc/cpuinfo").read_text())
 )
-TIMEOUT = 120 if HAS_KVM else 400
-"""Seconds for a boot or a command, on an idle machine."""
+TIMEOUT = 120 if HAS_KVM else 900
+"""Seconds for a boot or a command."""
+KERNEL_PARAMETERS = (
+    *("root=/dev/nvme0n1", "rootwait", "rw", "console=ttyS0", "loglevel=4", "no_timer_check", "tsc=reliable"),
+    # These save time in emulation.
+    *("mitigations=off", "norandmaps", "init_on_alloc=0", "cryptomgr.notests", "lsm=apparmor", "audit=0"),
+    *("preempt=none", "nowatchdog", "randomize_kstack_offset=off", "hardened_usercopy=off"),
+)
 SSH_OPTIONS = (
     *("BatchMode=yes", "StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "LogLevel=error"),
     *("ControlMaster=auto", "ControlPersist=600"),  # a handshake takes seconds in emulation
@@ -72,19 +78,19 @@ class Machine:
     def is_on(self) -> bool:
         return self._qemu is not None and self._qemu.poll() is None
 
-    def power_on(self, clock: str = "utc") -> None:
-        """``clock``: the date of the hardware clock."""
+    def power_on(self, clock: str = "utc", show_units: bool = False) -> None:
+        """``clock``: the date of the hardware clock. ``show_units``: on the console, as they start."""
         assert not self.is_on
         accelerator, cpu = ("kvm", "max") if HAS_KVM else ("tcg", "qemu64")
-        parameters = (
-            f"root=/dev/vda rw console=ttyS0 no_timer_check mitigations=off systemd.hostname={self.name}"
+        parameters = " ".join(
+            (*KERNEL_PARAMETERS, f"systemd.hostname={self.name}", f"systemd.show_status={show_units:d}")
         )
         with self.console.open("w") as console:
             self._qemu = self._lan.start(
                 *("qemu-system-x86_64", "-machine", f"q35,accel={accelerator}", "-cpu", cpu, "-m", "1500"),
                 *("-nodefaults", "-display", "none", "-serial", "stdio", "-device", "virtio-rng-pci"),
-                *("-uuid", self._uuid, "-rtc", f"base={clock}", "-drive", f"file={self._disk},if=virtio"),
-                *("-kernel", self._lan.image / "kernel", "-initrd", self._lan.image / "initrd"),
+                *("-uuid", self._uuid, "-rtc", f"base={clock}", "-kernel", self._lan.image / "kernel"),
+                *("-drive", f"file={self._disk},if=none,id=disk", "-device", "nvme,drive=disk,serial=1"),
                 *("-append", parameters, "-netdev", f"tap,id=lan,ifname={self.name},script=no,downscript=no"),
                 *("-device", f"virtio-net-pci,netdev=lan,romfile=,mac={self.mac}"),
                 output=console,

@@ -7,9 +7,8 @@ probe() {
 	if nc -w 1 "$address" 5432 -e true; then
 		touch "/records/$service-connected"
 		sync
-	else
-		return 1
 	fi
+	: >"/records/$service-probed-$address"
 }
 
 track_address() {
@@ -30,8 +29,8 @@ db)
 	exec httpd -f -p 5432 -h /www
 	;;
 web)
-	until probe; do sleep 5; done & # shows that the probe notices an open port
-	printf '#!/bin/sh\necho Content-Type: text/plain\necho\nexec timeout 20 wget -qO- http://db:5432/\n' >/www/cgi-bin/query
+	while sleep 3; do [ -e /records/web-connected ] || probe; done &
+	printf '#!/bin/sh\necho Content-Type: text/plain\necho\nexec timeout 10 wget -qO- http://db:5432/\n' >/www/cgi-bin/query
 	chmod +x /www/cgi-bin/query
 	exec httpd -f -p 8080 -h /www
 	;;

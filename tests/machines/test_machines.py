@@ -54,7 +54,7 @@ def test_the_dhcp_lease_comes_late(project: Project) -> None:
     shut_down(project.first)
     project.lan.stop_dhcp()
     try:
-        project.first.power_on()
+        project.first.power_on(show_units=True)
         project.first.wait_for_console(r"Started .*docker\.service")
     finally:
         project.lan.restart_dhcp()
