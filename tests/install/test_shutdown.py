@@ -62,6 +62,7 @@ def test_a_shutdown_drains_and_a_restart_does_not(lab: Lab, debian_packages: tup
     wait_connected()
     assert drains() == []
 
+    machine.sh("systemctl start tulle-docker.service")
     daemon = machine.sh(MAIN_PROCESS).stdout.strip()  # paused, it holds up the drain
     machine.sh(f"kill -STOP {daemon}; systemctl start --no-block poweroff.target")
     is_draining = "systemctl show --property=SubState --value tulle-drain"
@@ -71,4 +72,6 @@ def test_a_shutdown_drains_and_a_restart_does_not(lab: Lab, debian_packages: tup
     have_stopped = "test -e /run/engine-stops -a -e /run/web-stops"
     wait_until(lambda: machine.sh(have_stopped, check=False).returncode == 0, 120)
     assert drains() == [{"host": machine.host.short, "for_shutdown": True}]
-    machine.sh("systemctl is-active tulle")
+    # The engine needs its network driver to stop containers.
+    driver = machine.sh("systemctl is-active tulle tulle-docker.socket tulle-docker.service")
+    assert driver.stdout.split() == ["active"] * 3
