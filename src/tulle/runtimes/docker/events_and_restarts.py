@@ -16,7 +16,14 @@ from typing import Protocol
 from tulle.errors import Kind, UserError
 from tulle.host.checks import Check
 from tulle.host.tasks import Tasks, log_error
-from tulle.runtimes.docker.client import DockerClient, EngineRefused, EngineUnreachable, Event, Summary
+from tulle.runtimes.docker.client import (
+    DockerClient,
+    EngineRefused,
+    EngineStopped,
+    EngineUnreachable,
+    Event,
+    Summary,
+)
 
 log = logging.getLogger(__name__)
 
@@ -32,6 +39,13 @@ FIRST_PAUSE, MAX_PAUSE = 0.1, 2.0
 
 CHECK_INTERVAL, RESPONSE_TIMEOUT = 20.0, 20.0
 """Seconds between checks whether the engine still responds, and for its response on a busy machine."""
+
+
+def _log_line(error: UserError) -> str:
+    """At each boot, Docker starts after the daemon, and is silent until it has started its containers."""
+    if isinstance(error, EngineStopped) or error.kind is Kind.SILENT:
+        return "waiting for Docker"
+    return str(error)
 
 
 class Listener(Protocol):
@@ -54,7 +68,7 @@ class Watch:
         self._newest: int | None = None
         self._pause = FIRST_PAUSE
         self._failure: UserError | None = None
-        """Why there is no connection, as it was logged."""
+        """Why there is no connection."""
         self._silence: UserError | None = None
         """The error if the engine still has our connection, but does not respond."""
         self.connected = False
@@ -86,10 +100,11 @@ class Watch:
             await self._follow()
         except (EngineUnreachable, EngineRefused) as error:
             if self.connected:
-                log.info("lost the connection: %s", error)
+                log.info("disconnected from Docker")
+                log.debug("%s", error)
                 self._pause = FIRST_PAUSE
-            elif str(error) != str(self._failure):
-                log.info("%s", error)
+            elif self._failure is None or _log_line(error) != _log_line(self._failure):
+                log.info("%s", _log_line(error))
             self._failure, self.connected = error, False
         except Exception as error:
             log_error("events of Docker are not received, and this is tried again", error)

@@ -4,12 +4,21 @@ import asyncio
 import json
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from aiohttp import web
 
+from tulle.errors import Kind
 from tulle.runtimes.docker import events_and_restarts as engine_events
-from tulle.runtimes.docker.client import DockerClient, EngineRefused, EngineUnreachable, Event, Summary
+from tulle.runtimes.docker.client import (
+    DockerClient,
+    EngineRefused,
+    EngineStopped,
+    EngineUnreachable,
+    Event,
+    Summary,
+)
 from tulle.runtimes.docker.events_and_restarts import Watch
 
 ID = "ab" * 32
@@ -187,3 +196,13 @@ async def test_a_restart_logs_no_warning_and_leaves_no_problem(
         await watch.stop()
         await engine.close()
     assert "WARNING" not in [record.levelname for record in caplog.records if record.name.startswith("tulle")]
+
+
+async def test_a_boot_logs_one_line_without_a_remedy(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO", "tulle")
+    errors = [EngineStopped(), EngineUnreachable("docker.sock", "no answer in time", Kind.SILENT)]
+    watch = Watch(Mock(events=Mock(side_effect=errors)))
+    for error in errors:
+        await watch._try_to_follow()
+        assert watch.problem == str(error)
+    assert caplog.messages == ["waiting for Docker"]

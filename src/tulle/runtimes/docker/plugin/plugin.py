@@ -27,7 +27,7 @@ from tulle.host.store import Record
 from tulle.networks.endpoints import DOCKER_NETWORK, Change, Endpoint
 from tulle.problems import Problem
 from tulle.resources.unapplied import Unapplied
-from tulle.runtimes.docker.client import DockerClient, Event, Summary
+from tulle.runtimes.docker.client import DockerClient, EngineStopped, Event, Summary
 from tulle.runtimes.docker.plugin import fail_fast_file, unapplied_options
 from tulle.runtimes.docker.plugin.container_repair import ContainerRepair
 from tulle.runtimes.docker.plugin.driver_server import DriverServer
@@ -350,6 +350,8 @@ class Plugin:
                 if listed_network.name == self._options.name and listed_network.id not in used:
                     await remove_network(self._engine, listed_network)
             return bool(await self._list())
+        except EngineStopped:  # as in each shutdown
+            return True
         except UserError as error:
             log.info("Docker did not list its networks: %s", error)
             return True
