@@ -21,21 +21,27 @@ def health_check(client: Client, ignore: Sequence[str]) -> int:
     try:
         response = client.request("GET", ["status"], accept="application/json", timeout=TIMEOUT)
     except UserError as error:
-        inform(f"CRITICAL: {' '.join(str(error).split())}")
+        inform(f"CRITICAL: {_one_line(str(error))}")
         return NOT_WORKING
     status = json.loads(response.text)
     lines = status["problems"]
     if "problem_details" in status:
         problems = status["problem_details"]
-        lines = [problem["Text"] for problem in problems if not _is_ignored(problem, problems, ignored_codes)]
+        shown = [problem for problem in problems if not _is_ignored(problem, problems, ignored_codes)]
+        shown.sort(key=lambda problem: problem["Severity"] != "error")  # monitoring systems cut long lines
+        lines = [f"{problem['Text']} [{problem['Code']}]" for problem in shown]
     elif lines and ignored_codes:
         lines.append("--ignore has no effect, because the running daemon is too old; upgrade or restart it")
     if lines:
-        inform(f"WARNING: {'; '.join(lines)}")
+        inform(f"WARNING: {_one_line('; '.join(lines))}")
         return PROBLEMS
     ignored = f" ({len(status['problems'])} ignored)" if status["problems"] else ""
     inform(f"OK: the daemon is ready and sees no problem{ignored}")
     return OK
+
+
+def _one_line(text: str) -> str:
+    return " ".join(text.split())
 
 
 def _parse_codes(values: Sequence[str]) -> set[str]:

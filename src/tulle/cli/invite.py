@@ -14,7 +14,6 @@ from tulle.host_keys.invitation import DEFAULT_LEASE, MAX_EPHEMERAL_HOURS, MAX_H
 @click.option(
     "--hours",
     type=click.IntRange(1, MAX_EPHEMERAL_HOURS),
-    default=1,
     metavar="N",
     help="How long it is valid, up to 720; with --ephemeral, up to 8760.  [default: 1; 8760 with"
     " --reusable --ephemeral]",
@@ -34,7 +33,7 @@ from tulle.host_keys.invitation import DEFAULT_LEASE, MAX_EPHEMERAL_HOURS, MAX_H
 @pass_session
 def invite(
     session: Session,
-    hours: int,
+    hours: int | None,
     reusable: bool,
     ephemeral: bool,
     lease: str | None,
@@ -46,14 +45,13 @@ def invite(
     Install tulle on that host, and run the command there. The token admits one host unless it is reusable,
     and works even while this host is down. Keep it secret. `token rm` cancels it.
     """
+    if hours is None:
+        hours = MAX_EPHEMERAL_HOURS if reusable and ephemeral else 1
     optional: dict[str, object] = (
         {"reusable": True} if reusable else {}
     )  # a daemon of version 0.7 refuses the field
     if ephemeral:
         optional["lease_seconds"] = _lease_seconds(lease)
-        source = click.get_current_context().get_parameter_source("hours")
-        if reusable and source is click.core.ParameterSource.DEFAULT:
-            hours = MAX_EPHEMERAL_HOURS
     elif lease is not None:
         raise click.UsageError("only ephemeral hosts have a lease; add --ephemeral")
     elif hours > MAX_HOURS:

@@ -133,7 +133,7 @@ def _named(name: str) -> list[Scenario]:
 
 @contextmanager
 def _mistakes_of_user(file: str) -> Iterator[None]:
-    """Convert an error in the user's file to a UserError with its line. Others are internal errors."""
+    """Convert any exception to a UserError, with the last line of the user's file in its traceback."""
     try:
         yield
     except (Exception, SystemExit) as error:

@@ -130,6 +130,18 @@ def test_an_invitation_is_one_line_to_run_on_the_new_host(tulle: Run, daemon: Fa
     assert daemon.calls == [("invite", 24)]
 
 
+@pytest.mark.parametrize("command", ["host invite", "invite"])
+@pytest.mark.parametrize(
+    ("options", "hours"),
+    [("", 1), ("--ephemeral", 1), ("--reusable --ephemeral", 8760), ("--reusable --ephemeral --hours 1", 1)],
+)
+def test_only_a_token_for_autoscaling_lasts_a_year(
+    tulle: Run, daemon: FakeDaemon, command: str, options: str, hours: int
+) -> None:
+    assert tulle(*command.split(), *options.split()).status == 0
+    assert daemon.calls == [("invite", hours)]
+
+
 def test_several_peers_are_removed_one_by_one(tulle: Run, daemon: FakeDaemon) -> None:
     got = tulle("rmpeer", "h3", "partly")
     assert daemon.calls == [("takeover", "h3", False), ("takeover", "partly", False)]
@@ -303,9 +315,9 @@ def test_forgetting_somebody_unknown_is_noted(tulle: Run, daemon: FakeDaemon) ->
 def test_the_check_has_the_exit_statuses_of_monitoring(tulle: Run, daemon: FakeDaemon) -> None:
     got = tulle("status", "--check")
     assert (got.status, got.out) == (0, "OK: the daemon is ready and sees no problem\n")
-    daemon.current = with_problems(daemon.current, Problem(Code.STATE_UNWRITABLE, "the disk is full"))
+    daemon.current = with_problems(daemon.current, Problem(Code.STATE_UNWRITABLE, "the disk\nis full"))
     got = tulle("status", "--check")
-    assert (got.status, got.out) == (1, "WARNING: the disk is full\n")
+    assert (got.status, got.out) == (1, "WARNING: the disk is full [state-unwritable]\n")
     daemon.ready = False
     assert tulle("status", "--check").status == 2
 
@@ -313,8 +325,11 @@ def test_the_check_has_the_exit_statuses_of_monitoring(tulle: Run, daemon: FakeD
 @pytest.mark.parametrize(
     ("ignore", "line"),
     [
-        ("host-drained", "WARNING: lost; standby; dropped"),
-        ("host-unreachable", "WARNING: drained; dropped"),
+        (
+            "host-drained",
+            "WARNING: lost [host-unreachable]; dropped [gateway-down]; standby [gateway-degraded]",
+        ),
+        ("host-unreachable", "WARNING: dropped [gateway-down]; drained [host-drained]"),
         (
             "host-drained,Gateway-Down --ignore host-unreachable",
             "OK: the daemon is ready and sees no problem (4 ignored)",
