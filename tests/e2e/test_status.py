@@ -64,6 +64,7 @@ def test_metrics_and_json_of_a_connection_that_works_and_then_does_not(lab: Lab)
     one.stop()
     one.relaunch()
     wait_until(lambda: "has not been reached since this daemon started" in one.view("status"))
+    assert one.tulle("drain", "h2") == "h2 is drained", "so that it gets no connections when it returns"
 
 
 def test_a_group_may_look_but_change_nothing(lab: Lab) -> None:

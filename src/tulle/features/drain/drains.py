@@ -104,7 +104,7 @@ class Drains:
         return self._node.settings.of_kind(Drain)
 
     def _find(self, name: str) -> PeerName:
-        """Find a host by name. The name of a drained host is known even while it is down."""
+        """Find a host by name. A host that is down is known by its drain, or as an owner of addresses."""
         if not name:
             return self._node.mesh.self_name
         try:
@@ -112,13 +112,17 @@ class Drains:
         except UserError:
             drained = {PeerName(drain.host): drain.nickname for drain in self._all()}
             found = [host for host, nickname in drained.items() if name in (nickname, format_name(host))]
-            if len(found) != 1:
+            if len(found) == 1:
+                return found[0]
+            owner = self._node.ipam.find_peer(name) if self._node.ipam is not None else None
+            if owner is None or owner in self._node.mesh.peers():  # connected hosts share the name
                 raise
-            return found[0]
+            return owner
 
     def _name(self, host: PeerName) -> str:
         stored = (drain.nickname for drain in self._all() if drain.host == host)
-        return self._node.mesh.nickname(host) or next(stored, "") or format_name(host)
+        as_owner = self._node.ipam.nickname(host) if self._node.ipam is not None else ""
+        return self._node.mesh.nickname(host) or next(stored, "") or as_owner or format_name(host)
 
     # -- confirmation by the other hosts
 
@@ -176,8 +180,7 @@ class Drains:
             else:
                 facts = (
                     f"{report.host} is drained: it gets new connections only where no other backend or"
-                    " gateway"
-                    " is left"
+                    " gateway is left"
                 )
                 remedy = f"`tulle drain --undo {report.host}` ends that"
             problems.append(Problem(Code.HOST_DRAINED, facts, remedy, hosts=(format_name(host),)))
