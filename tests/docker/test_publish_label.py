@@ -287,7 +287,7 @@ def test_what_is_not_in_effect_is_reported(pair: list[Engine]) -> None:
         "the rules of slip allow nobody",
         "the label tulle.publish of slip names 22/tcp, which this host does not open",
         "the label tulle.publish of lonely has no effect, because it is on no tulle network",
-        "port 8601/tcp has no backend, because no running container is called ghost",
+        "port 8601/tcp has no backend, because no running container is called ghost on the shared network",
         f"the service ledger of shop also runs on {two.host.report()['Router']['NickName']}",
     ]
     for text in expected:

@@ -202,7 +202,7 @@ class IngressController:
                 f"port {port} is not published; `tulle port ls` lists those that are"
                 if service is None
                 else f"port {port} is published by the label {LABEL} of the container {service.name}:"
-                " create that without it",
+                " recreate the container without that label",
                 404 if service is None else 409,
             )
         for published_port in found:
