@@ -71,6 +71,7 @@ nav:
       - Benchmarks: measurements.md
       - CLI: commands.md
       - Problem codes: reference/problems.md
+      - Metrics: reference/metrics.md
       - Variables and labels: configuration.md
       - HTTP API: http-api.md
       - Compatibility: compatibility.md

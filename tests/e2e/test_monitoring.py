@@ -75,6 +75,14 @@ def test_alerts_for_everything_that_can_be_wrong(programs: Path, tmp_path: Path)
     names = set(re.findall(r"alert: (\w+)", (MONITORING / "alerts.yml").read_text()))
     assert len(names) > 5
     check_alerts(programs / "promtool", f"{page}up 0\n", names, tmp_path)
+    silenced = {
+        "TulleHostUnreachable": Code.HOST_UNREACHABLE,
+        "TulleSlowPath": Code.TRANSPORT_DEGRADED,
+        "TullePacketLoss": Code.PACKET_LOSS,
+        "TulleWaitingForAddresses": Code.ADDRESSES_EXHAUSTED,
+    }
+    matcher = f'code!~"{"|".join(map(str, silenced.values()))}"'
+    check_alerts(programs / "promtool", f"{page}up 0\n", names - silenced.keys(), tmp_path, matcher)
 
 
 def test_a_drain_raises_no_alert_and_hides_none(programs: Path, tmp_path: Path) -> None:
@@ -109,8 +117,8 @@ def check_dashboard(host: Host, prometheus: Path, directory: Path) -> None:
         )
 
 
-def check_alerts(promtool: Path, page: str, expected: set[str], directory: Path) -> None:
-    """Check which alerts fire if a host has these metrics for an hour."""
+def check_alerts(promtool: Path, page: str, expected: set[str], directory: Path, matcher: str = "") -> None:
+    """Check which alerts fire if a host has these metrics for an hour. ``matcher`` selects among them."""
     samples = re.findall(r"^(\w+)(?:\{(.*)\})? (\S+)$", page, re.MULTILINE)
     series = [
         {
@@ -120,7 +128,7 @@ def check_alerts(promtool: Path, page: str, expected: set[str], directory: Path)
         for name, labels, value in samples
     ]
     firing = {
-        "expr": 'group by (alertname) (ALERTS{alertstate="firing"})',
+        "expr": f'group by (alertname) (ALERTS{{alertstate="firing",{matcher}}})',
         "eval_time": f"{MINUTES}m",
         "exp_samples": [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in sorted(expected)],
     }

@@ -1,4 +1,5 @@
 # Alert rules for Prometheus. Name this file under `rule_files`, and call the scrape job "tulle".
+# An alert that repeats a problem has its label `code`, so that one silence covers both.
 groups:
   - name: tulle
     rules:
@@ -12,21 +13,21 @@ groups:
       - alert: TulleHostUnreachable
         expr: tulle_connection_established == 0
         for: 2m
-        labels: {severity: critical}
+        labels: {severity: critical, code: host-unreachable}
         annotations:
-          summary: Containers on {{ $labels.instance }} do not reach those on {{ $labels.nickname }}
-          description: "`tulle status connections` on {{ $labels.instance }} has the reason."
+          summary: Containers on {{ $labels.instance }} do not reach containers on {{ or $labels.nickname $labels.peer }}
+          description: "`tulle status` on {{ $labels.instance }} has the reason."
       - alert: TulleSlowPath
         expr: tulle_connection_degraded == 1 and tulle_connection_established == 1
         for: 15m
-        labels: {severity: warning}
+        labels: {severity: warning, code: transport-degraded}
         annotations:
-          summary: Packets from {{ $labels.instance }} to {{ $labels.nickname }} take a slow way ({{ $labels.carrier }})
+          summary: Packets from {{ $labels.instance }} to {{ $labels.nickname }} use a slow transport ({{ $labels.carrier }})
           description: "`tulle status connections` on {{ $labels.instance }} says why no better one is used."
       - alert: TullePacketLoss
         expr: tulle_connection_loss_ratio > 0.01
         for: 10m
-        labels: {severity: warning}
+        labels: {severity: warning, code: packet-loss}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the packets from {{ $labels.instance }} to {{ $labels.nickname }} are lost"
           description: The network between the two hosts loses them.
@@ -41,7 +42,7 @@ groups:
       - alert: TulleWaitingForAddresses
         expr: weave_ipam_pending_allocates > 0
         for: 5m
-        labels: {severity: critical}
+        labels: {severity: critical, code: addresses-exhausted}
         annotations:
           summary: "{{ $value }} container(s) on {{ $labels.instance }} wait for an address"
           description: "`tulle status ipam` there shows which hosts own the addresses, and which cannot be reached."

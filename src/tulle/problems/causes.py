@@ -15,6 +15,7 @@ _HOST_FAILED = (
 CAUSES: Mapping[Code, tuple[Code, ...]] = {
     Code.PACKET_LOSS: (Code.HOST_OVERLOADED,),
     Code.MEMBER_OUTDATED: _HOST_FAILED,
+    Code.REMOVAL_BLOCKED: _HOST_FAILED,
     Code.IPAM_BOOTSTRAP_PENDING: (
         Code.IPAM_STATE_LOST,
         Code.NOT_JOINED,

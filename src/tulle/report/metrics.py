@@ -10,6 +10,7 @@ from prometheus_client.registry import Collector
 
 from tulle.names.short_names import container_name
 from tulle.networks.container_reference import EXPOSED_HOST
+from tulle.problems import Code
 from tulle.report.ephemeral import ephemeral_hosts
 from tulle.report.schema import (
     CONNECTION_STATES,
@@ -137,7 +138,14 @@ def _connections(report: Report) -> Iterator[Metric]:
             family.add_metric([state, transport, "yes"], kinds[state, transport, True])
             family.add_metric([state, transport, ""], kinds[state, transport, False])
     yield family
-    yield from _each_connection(report, list(_by_peer(connections).values()))
+    ephemeral = ephemeral_hosts(report)  # they are expected to vanish, which must raise no alert
+    links = [link for link in connections if link.state == "established" or link.peer not in ephemeral]
+    yield from _each_connection(report, list(_by_peer(links).values()))
+
+
+def _unreachable_hosts(report: Report) -> set[str]:
+    code = str(Code.HOST_UNREACHABLE)
+    return {host for problem in report.problems if problem.code == code for host in problem.hosts}
 
 
 def _by_peer(found: Iterable[ConnectionReport]) -> dict[str, ConnectionReport]:
@@ -150,18 +158,22 @@ def _each_connection(report: Report, links: list[ConnectionReport]) -> Iterator[
     known = nicknames(report)
     labels = ["peer", "nickname", "carrier"]
 
-    def family(name: str, text: str, values: Iterable[float | None]) -> Metric:
+    def family(name: str, text: str, values: Iterable[float | None]) -> GaugeMetricFamily:
         gauge = GaugeMetricFamily(name, text, labels=labels)
         for link, value in zip(links, values, strict=True):
             if value is not None:
                 gauge.add_metric([link.peer, known.get(link.peer, ""), link.attrs.name], value)
         return gauge
 
-    yield family(
+    established = family(
         "tulle_connection_established",
         "1 when frames reach the peer over this connection.",
         [int(link.state == "established") for link in links],
     )
+    # A host that had connected inbound may leave no failed connection behind.
+    for peer in sorted(_unreachable_hosts(report) - {link.peer for link in links}):
+        established.add_metric([peer, known.get(peer, ""), ""], 0)
+    yield established
     yield family(
         "tulle_connection_degraded",
         "1 when a better transport should be in use and is not.",

@@ -247,7 +247,8 @@ def about_paths(report: Report) -> list[Problem]:
         and connection.attrs.loss >= MUCH_LOSS
     ]
     if lossy:
-        problems.append(Problem(Code.PACKET_LOSS, f"the underlay loses packets: {some_of(lossy)}"))
+        facts = f"the underlay loses packets: {some_of(lossy)}"
+        problems.append(Problem(Code.PACKET_LOSS, facts, "check it, and the load of the hosts"))
     return problems
 
 
@@ -332,6 +333,7 @@ def _about_addresses(report: Report, ipam: IpamReport) -> list[Problem]:
                 Code.ADDRESSES_EXHAUSTED,
                 f"{waiting} {verb} for an address: our part of the range is used up and no peer that can be"
                 " reached has given us more",
+                "remove containers, or see `tulle status ipam` for unreachable hosts",
             )
         )
     if ipam.leaving:

@@ -9,6 +9,7 @@ from problem_codes import provoked
 from tulle.features.membership.ephemeral.problems import lease_problems
 from tulle.host_keys.ephemeral_hosts import GRANTS_LEASES
 from tulle.ipam.ephemeral_blocks import MAX_BLOCK
+from tulle.mesh.peername import format_name
 from tulle.node.leases import expiry
 from tulle.node.node import Node
 from tulle.problems import Code
@@ -98,6 +99,7 @@ def test_it_keeps_its_lease_with_any_permanent_host() -> None:
             fleet.run(1)
             assert not fleet.is_fenced(3)
         assert f"h{3 - alone}" in provoked(Code.REMOVAL_BLOCKED, lease_problems(node(fleet, alone)))
+        assert lease_problems(node(fleet, alone))[0].hosts == (format_name(name_of(3 - alone)),)
         Heal().apply(fleet.world)
         fleet.run(70)
         assert fleet.known_by(alone) == {3}

@@ -8,9 +8,16 @@ import msgspec
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from report.reports import recorded, troubled
+from report.reports import recorded, troubled, with_problems
 from tulle.report.metrics import exposition
-from tulle.report.schema import ConnectionAttrs, ContainerTotals, NetworkTotals, Report, TransportAttempt
+from tulle.report.schema import (
+    ConnectionAttrs,
+    ContainerTotals,
+    MemberReport,
+    NetworkTotals,
+    Report,
+    TransportAttempt,
+)
 
 Sample = tuple[str, frozenset[tuple[str, str]]]
 
@@ -70,7 +77,7 @@ def test_the_originals_metrics() -> None:
 
 def test_each_peer_has_one_sample_whatever_there_is_to_it() -> None:
     """Prometheus refuses a page with two samples of one name and the same labels."""
-    report = troubled()
+    report = msgspec.structs.replace(troubled(), problems=[])  # no unreachable host
     link = next(link for link in report.router.connections if link.peer and link.state == "established")
     retried = msgspec.structs.replace(link, state="failed", attrs=ConnectionAttrs(), traffic=None)
     for order in ([link, retried], [retried, link]):
@@ -151,7 +158,7 @@ def test_the_documentation_lists_exactly_these_metrics() -> None:
     names -= {
         f"tulle_{counter}_total" for counter in troubled().router.counters
     }  # the page describes them together
-    page = (Path(__file__).parents[3] / "docs" / "monitoring.md").read_text()
+    page = (Path(__file__).parents[3] / "docs" / "reference" / "metrics.md").read_text()
     listed = {
         name for row in re.findall(r"^\| (`.*?) \|", page, re.M) for name in re.findall(r"`(\w+)`", row)
     }
@@ -169,3 +176,29 @@ def test_traffic_by_network_and_container() -> None:
     assert found[key("tulle_network_received_bytes_total", network="shop")] == 120
     who = {"container": "netns:db", "name": "db", "network": "shop"}
     assert found[key("tulle_container_sent_packets_total", **who)] == 1
+
+
+def peers_that_alert(report: Report) -> list[str]:
+    """The peers for which TulleHostUnreachable fires."""
+    return [
+        dict(labels)["peer"]
+        for (metric, labels), value in scrape(with_problems(report)).items()
+        if metric == "tulle_connection_established" and value == 0
+    ]
+
+
+@pytest.mark.parametrize(("state", "alerts"), [("member", True), ("ephemeral", False), ("revoked", False)])
+def test_a_lost_host_alerts_even_without_a_connection(state: str, alerts: bool) -> None:
+    report, lost = recorded("peer-dead"), "02:00:00:00:00:03"
+    report = msgspec.structs.replace(
+        report,
+        router=msgspec.structs.replace(report.router, connections=[]),
+        members=[MemberReport(name=lost, nick_name="h3", key="", state=state)],
+    )
+    assert peers_that_alert(report) == ([lost] if alerts else [])
+
+
+def test_the_failed_connection_to_an_ephemeral_host_raises_no_alert() -> None:
+    lost = MemberReport(name="02:00:00:00:00:03", nick_name="h3", key="", state="ephemeral")
+    assert lost.name in peers_that_alert(troubled())
+    assert lost.name not in peers_that_alert(msgspec.structs.replace(troubled(), members=[lost]))

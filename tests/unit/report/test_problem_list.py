@@ -34,8 +34,11 @@ def test_the_catalog_has_the_default_remedy() -> None:
 
 
 @pytest.mark.parametrize(("hosts", "cause"), [((DEAD,), 1), ((ALIVE,), None), ((ALIVE, DEAD), None)])
-def test_a_cause_must_explain_all_hosts_of_a_problem(hosts: tuple[str, ...], cause: int | None) -> None:
-    report = with_problems(recorded("peer-dead"), Problem(Code.GATEWAY_DOWN, "no gateway", hosts=hosts))
+@pytest.mark.parametrize("code", [Code.GATEWAY_DOWN, Code.REMOVAL_BLOCKED])
+def test_a_cause_must_explain_all_hosts_of_a_problem(
+    code: Code, hosts: tuple[str, ...], cause: int | None
+) -> None:
+    report = with_problems(recorded("peer-dead"), Problem(code, "facts", hosts=hosts))
     assert [problem.cause for problem in report.problems] == [cause, None]
 
 

@@ -289,7 +289,7 @@ def test_a_network_that_loses_many_packets(loss: float, told: bool) -> None:
     attrs = ConnectionAttrs(loss=loss)
     one = ConnectionReport(address="10.0.0.9:6783", outbound=True, state="established", info="", attrs=attrs)
     router = msgspec.structs.replace(report.router, connections=[one])
-    line = "the underlay loses packets: 25% to 10.0.0.9:6783"
+    line = "the underlay loses packets: 25% to 10.0.0.9:6783; check it, and the load of the hosts"
     assert lines_of(msgspec.structs.replace(report, router=router)) == [line] * told
 
 

@@ -24,7 +24,7 @@ def lease_problems(node: Node) -> list[Problem]:
         names = some_of(view.hosts[view.keys[peer]].nickname or format_name(peer) for peer in missing)
         facts = f"ephemeral hosts that are gone cannot be removed without {names}"
         remedy = "every permanent host must be reachable, support ephemeral hosts and allocate addresses"
-        return [Problem(Code.REMOVAL_BLOCKED, facts, remedy)]
+        return [Problem(Code.REMOVAL_BLOCKED, facts, remedy, tuple(map(format_name, missing)))]
     described = view.present & view.descriptions.keys() if view.ephemeral else ()
     if unable := [key for key in described if GRANTS_LEASES not in view.descriptions[key].values]:
         names = some_of(sorted(shown_name(view, key) for key in unable))
