@@ -40,7 +40,7 @@ def documented(*engine_names: str) -> dict[str, Difference]:
         title, _, engine = case.removesuffix(")").partition(" (")
         if engine in ("", *engine_names):
             bridge, tulle = (cell.partition(". ")[0].strip("`") for cell in cells)
-            found[title] = Difference(bridge, tulle, "Except on the host that created" in cells[1])
+            found[title] = Difference(bridge, tulle, "only on the host that created" in cells[1])
     return found
 
 
