@@ -10,8 +10,6 @@ PAGE = (Path(__file__).parents[2] / "docs" / "dev" / "datapath.md").read_text()
 CHAIN_ROW = re.compile(r"^\| (\w+) \| (-?\d+) \| `([\w-]+ \w+)` \|", re.MULTILINE)
 CONDITIONAL = {
     "tulle answers",
-    "tulle from_wireguard",
-    "tulle to_wireguard",
     "tulle output",
     "tulle postrouting",
     "tulle sent",

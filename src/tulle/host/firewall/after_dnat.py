@@ -120,7 +120,7 @@ def rules(
         ("translated", "for reverse path filters", postponed),
         # With src_valid_mark, which wg-quick sets, the kernel looks for the route back to the client with the
         # packet's mark. ROUTED finds it; PUBLISHED routes to the bridge in both directions.
-        ("before_routing", "external clients", [is_awaiting, begun, away]),
+        ("before_routing", "external clients", [is_awaiting, begun, away, ACCEPT]),
         ("before_routing", "published ports", [is_awaiting, forwarded]),
         ("after_routing", "external clients", [is_routed, external, begun, forwarded]),
     ]

@@ -96,9 +96,9 @@ def _marking(gateway: Gateway) -> list[Rule]:
     neighbours that answer the host have a mark early, and replies from outside only after its rules.
     """
     arriving = [match(meta("iifname"), gateway.bridge), match(field("ether", "daddr"), gateway.mac)]
-    begun = match(connection("direction"), "original")
+    begun, reply = (match(connection("direction"), direction) for direction in ("original", "reply"))
     given = [marks.give(where, marks.ROUTED) for where in (marks.CONNECTION, marks.PACKET)]
-    rules: list[Rule] = []
+    rules: list[Rule] = [("marked", "replies", [reply, RETURN])]  # for speed: no later rule marks them
     for protocol, own, routed, unrouted in (
         ("ip", gateway.address, ROUTED, UNROUTED),
         ("ip6", RESOLVER_6, ROUTED_6, UNROUTED_6),
@@ -110,7 +110,6 @@ def _marking(gateway: Gateway) -> list[Rule]:
             ("marked", "from containers", [*passing, match(source, f"@{routed}"), begun, *given]),
         ]
     routed_connection = marks.has(marks.CONNECTION, marks.ROUTED)
-    reply = match(connection("direction"), "reply")
     return [
         *rules,
         neighbour_rule(gateway),

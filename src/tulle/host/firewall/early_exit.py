@@ -11,13 +11,15 @@ from tulle.host.firewall.expressions import ACCEPT, RETURN, Expression, any_of, 
 from tulle.host.firewall.nft import Rule
 
 COMMENT = "other traffic"
+_MAX_RANGE = 4
+"""The mesh port and the next three, which tulle reserves."""
 _DESTINATION_PORTS = [field(protocol, "dport") for protocol in ("th", "tcp", "udp")]
 
 
 def with_early_exits(
     rules: Iterable[Rule], chains: Iterable[str], selectors: Sequence[Expression] = ()
 ) -> list[Rule]:
-    """The rules, with an exit in each of these base chains where that saves comparisons.
+    """The rules, with an exit first in each of these base chains where that saves comparisons.
 
     ``selectors``: conditions that other traffic rarely meets. Destination ports are always used as such.
     """
@@ -26,7 +28,7 @@ def with_early_exits(
         effective = [rule for rule in result if rule[0] == chain and _has_effect(rule)]
         conditions = _matching_none(effective, selectors)
         if 0 < len(conditions) < len(effective):
-            result.insert(result.index(effective[0]), (chain, COMMENT, [*conditions, ACCEPT]))
+            result.insert(0, (chain, COMMENT, [*conditions, ACCEPT]))
     return result
 
 
@@ -35,7 +37,7 @@ def _matching_none(rules: Iterable[Rule], selectors: Sequence[Expression]) -> li
     used: list[Expression] = []
     ports: set[int] = set()
     for conditions in map(_conditions, rules):
-        if found := [selector for selector in selectors if selector in conditions]:
+        if found := [selector for selector in selectors if _is_implied(selector, conditions)]:
             used.append(found[0])
         elif rule_ports := _destination_ports(conditions):
             ports.update(rule_ports)
@@ -43,6 +45,16 @@ def _matching_none(rules: Iterable[Rule], selectors: Sequence[Expression]) -> li
             return []
     negated = [_negated(selector) for selector in selectors if selector in used]
     return [_other_port(sorted(ports)), *negated] if ports else negated
+
+
+def _is_implied(selector: Expression, conditions: Iterable[Expression]) -> bool:
+    """Whether every packet that meets the conditions meets the selector: "mark == 5" implies "mark != 0"."""
+    for condition in conditions:
+        parts = condition["match"]
+        excludes_zero = parts["op"] == "==" and isinstance(parts["right"], int) and parts["right"] != 0
+        if condition == selector or (excludes_zero and selector == match(parts["left"], 0, "!=")):
+            return True
+    return False
 
 
 def _conditions(rule: Rule) -> list[Expression]:
@@ -66,8 +78,8 @@ def _destination_ports(conditions: Iterable[Expression]) -> Sequence[int]:
 
 
 def _other_port(ports: Sequence[int]) -> Expression:
-    """A range is faster than a set."""
-    is_range = 1 < len(ports) == ports[-1] - ports[0] + 1
+    """A range is faster than a set. Other ports in that range only miss the exit."""
+    is_range = 0 < ports[-1] - ports[0] < _MAX_RANGE
     return match(field("th", "dport"), {"range": [ports[0], ports[-1]]} if is_range else any_of(ports), "!=")
 
 

@@ -29,8 +29,7 @@ from tulle.host.firewall.expressions import (
     prefix,
 )
 from tulle.host.firewall.nft import Chain, Command, Rule
-from tulle.host.firewall.wireguard_rules import CHAINS as WIREGUARD_CHAINS
-from tulle.host.firewall.wireguard_rules import client_rules, wireguard_rules
+from tulle.host.firewall.wireguard_rules import client_rules, source_port_rule, wireguard_rules
 
 REDIRECTED_DNS = 5354
 """The DNS server's port for redirected queries, which containers sent to other servers
@@ -111,7 +110,7 @@ def whole_table(config: FirewallConfig, peers: Collection[str], wanted: Wanted) 
 
 _CHAINS = (
     Chain("spoofed", "prerouting", "filter", -305),
-    Chain("untracked", "output", "filter", -305),
+    Chain("untracked", "output", "filter", -310),
     Chain("marked", "prerouting", "filter", -150),
     Chain("translated", "prerouting", "filter", -99),
     Chain("before_routing", "prerouting", "filter", 300),
@@ -123,9 +122,8 @@ _CHAINS = (
     Chain("output", "output", "filter", -5),
     Chain("hidden", "postrouting", "nat", 99),
     Chain("postrouting", "postrouting", "nat", 100),
-    Chain("delivered", "input", "filter", 300),
+    Chain("delivered", "input", "filter", 310),
     Chain("leaving", "postrouting", "filter", 300),
-    *WIREGUARD_CHAINS,
 )
 """The first chain sees packets before address translation and the raw table of iptables."""
 
@@ -136,14 +134,26 @@ def all_rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
         after_dnat.TRANSLATED,
         marks.has(marks.CONNECTION, marks.PUBLISHED),
         *(match(meta("iifname"), device) for device in (config.bridge, config.wireguard)),
+        marks.has(marks.PACKET, 0, "!="),
+        marks.has(marks.CONNECTION, marks.ROUTED),
+        match(meta("oifname"), config.wireguard),
     ]
-    return with_early_exits(_rules(config, wanted), [chain.name for chain in _CHAINS], selectors)
+    chains = [chain.name for chain in _CHAINS]
+    return _before_early_exits(config) + with_early_exits(_rules(config, wanted), chains, selectors)
+
+
+def _before_early_exits(config: FirewallConfig) -> list[Rule]:
+    """Rules that most packets match, or that would cost their chain its exit."""
+    return [
+        *(pods.early_accepts(config.gateway) if config.has_pods and config.gateway is not None else ()),
+        *([source_port_rule(config.port)] if config.wireguard else ()),
+        ("delivered", "no mark for what a tunnel contains", marks.remove()),
+    ]
 
 
 def _rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
     if config.has_pods and config.gateway is not None:
         return [
-            *pods.early_accepts(config.gateway),
             *_bridged(config),
             *_spoofed(config),
             *wireguard_rules(config.wireguard, config.port),
@@ -151,7 +161,6 @@ def _rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
             *_closed(config, wanted.others),
             *(_output_accepts(config) if wanted.drops_output else ()),
             *pods.rules(config.gateway),
-            ("delivered", "no mark for what a tunnel contains", marks.remove()),
             *([("leaving", "no mark for tunnels", marks.remove())] if wanted.drops_output else ()),
         ]
     return [
@@ -167,7 +176,6 @@ def _rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
         *(_output_accepts(config) if wanted.drops_output else ()),
         *_masquerade(config, wanted.exposed),
         *gateway.routed_rules(config.gateway, wanted.routed, wanted.uplinks),
-        ("delivered", "no mark for what a tunnel contains", marks.remove()),
         ("leaving", "no mark for tunnels", marks.remove()),
     ]
 

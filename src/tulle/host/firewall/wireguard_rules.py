@@ -23,10 +23,7 @@ from tulle.host.firewall.expressions import (
     put,
     transport,
 )
-from tulle.host.firewall.nft import Chain, Rule
-
-FROM_WIREGUARD, TO_WIREGUARD = "from_wireguard", "to_wireguard"
-CHAINS = Chain(FROM_WIREGUARD, "output", "filter", -310), Chain(TO_WIREGUARD, "input", "filter", 310)
+from tulle.host.firewall.nft import Rule
 
 _UDP_HEADER = 8
 _MESSAGES = {
@@ -52,8 +49,14 @@ def client_rules(device: str, bridge: str) -> list[Rule]:
 
 
 def wireguard_rules(device: str, mesh_port: int) -> list[Rule]:
-    """All rules for this WireGuard device; none if it is ""."""
+    """All rules for this WireGuard device except ``source_port_rule``; none if it is ""."""
     return [*_no_plaintext(device, mesh_port + 1), *_shared_port(mesh_port)] if device else []
+
+
+def source_port_rule(mesh_port: int) -> Rule:
+    """Send WireGuard's messages from the mesh port."""
+    source = field("udp", "sport")
+    return "untracked", "WireGuard messages", [match(source, mesh_port + PORT_OFFSET), put(source, mesh_port)]
 
 
 def _no_plaintext(device: str, tunnel_port: int) -> list[Rule]:
@@ -76,18 +79,17 @@ def _no_plaintext(device: str, tunnel_port: int) -> list[Rule]:
 
 def _shared_port(mesh_port: int) -> list[Rule]:
     own_port = mesh_port + PORT_OFFSET
-    source, destination = field("udp", "sport"), field("udp", "dport")
+    destination = field("udp", "dport")
     return [
         ("input", "WireGuard by the mesh port alone", [match(destination, own_port), DROP]),
         *[
             (
-                TO_WIREGUARD,
-                name,
+                "delivered",
+                f"WireGuard {name}",
                 [match(destination, mesh_port), *_is_message(*form), put(destination, own_port)],
             )
             for name, form in _MESSAGES.items()
         ],
-        (FROM_WIREGUARD, "all messages", [match(source, own_port), put(source, mesh_port)]),
     ]
 
 
