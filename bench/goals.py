@@ -112,11 +112,7 @@ def _fast_path(result: Any) -> list[Line]:
 
 
 def _published(result: Any) -> list[Line]:
-    return [
-        _at_least(title, figure["ratio"], 1)
-        for title, figure in result["figures"].items()
-        if "against version 0.6" in title or "against DNAT in front of" in title
-    ]
+    return [_at_least(title, figure["ratio"], 1) for title, figure in result["figures"].items()]
 
 
 def _host_traffic(result: Any) -> list[Line]:

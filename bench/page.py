@@ -57,7 +57,8 @@ between two idle hosts of an encrypted cluster. It restarts both daemons, and re
 ## Unencrypted cluster
 
 Kernel VXLAN (`fastdp`) between containers on two hosts, as in [trusted subnets](security.md#trusted-subnets).
-These figures do not apply to an encrypted cluster.
+These figures do not apply to an encrypted cluster. A published port on the container's host uses no tunnel;
+[the data path](dev/datapath.md#cost-of-the-ip-stack) explains its cost.
 
 {unencrypted}{fast_path}{host_traffic}
 ## Daemon and control plane
