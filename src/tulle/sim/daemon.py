@@ -64,6 +64,9 @@ FASTEST_TICK = 0.0005
 MAX_TICKS = 2000
 """Ticks of a daemon within a second, without any event, that count as an endless loop."""
 
+_ONLY_OUTPUT = frozenset((Frame, RunSleeveCommand))
+"""Executing these events calls no part of the node, so the real daemon does not poll all parts afterwards."""
+
 
 class Computer(Protocol):
     """What a daemon needs from its machine (``sim.machine``)."""
@@ -271,7 +274,7 @@ class Daemon:
         now = self.now
         orders = self._orders
         while self._alive and (events := self.node.collect(now, called=called)):
-            called = True
+            called = not _ONLY_OUTPUT.issuperset(map(type, events))
             for event in events:
                 order = orders.get(type(event))
                 if order is not None:
