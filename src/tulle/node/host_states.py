@@ -60,7 +60,7 @@ class HostStates:
         self.failed: frozenset[PeerName] = frozenset()
 
     def update(self, evidence: Evidence) -> list[Log]:
-        """Returns the transitions, except those of a host that joins."""
+        """Returns the transitions, except for hosts that join."""
         if evidence == self._evidence:
             return []
         self._evidence = evidence

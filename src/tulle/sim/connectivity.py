@@ -62,7 +62,7 @@ class Connectivity:
                 self._counts_from[pair] = before.get(pair, now + REDISCOVERY - REPAIR)
 
     def _diallers(self, pair: Pair) -> set[int]:
-        """Those of the two hosts that can open a working link to the other."""
+        """The hosts of the pair that can open a working link to the other."""
         paths, internet = self._world.network.paths, self._world.network.internet
         return {
             dialler

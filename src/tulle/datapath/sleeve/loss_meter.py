@@ -30,7 +30,8 @@ class LossMeter:
         self._expected = 0
         self._oversized = 0
         self._surplus = 0
-        """Datagrams that the last sample counted as missing although they arrived after it."""
+        """Credit for the next sample: reordered datagrams, and oversized probes that the other end's counters
+        did not show yet."""
 
     def report(self, received: int, expected: int, oversized: int, now: float) -> bool:
         """Evaluate the other end's counters since the path was opened. Returns whether ``group`` has changed.
@@ -43,8 +44,10 @@ class LossMeter:
             return False
         if sent < _SAMPLE and (sent < _SMALL_SAMPLE or now - self._sample_start < _LONG_SAMPLE):
             return False
-        missing = sent - came - (oversized - self._oversized) - self._surplus
-        lost, self._surplus = max(0, missing), min(max(0, -missing), _MIN_LOST)
+        new_oversized = oversized - self._oversized
+        missing = sent - came - new_oversized - self._surplus
+        max_surplus = _MIN_LOST + max(0, new_oversized)
+        lost, self._surplus = max(0, missing), min(max(0, -missing), max_surplus)
         self._start_sample(received, expected, oversized, now)
         share = min(1.0, lost / sent)
         self.loss = share if self.loss is None else self.loss + (share - self.loss) * _SMOOTHING

@@ -76,6 +76,13 @@ def test_what_was_too_large_on_purpose_is_no_loss() -> None:
     assert path.meter.loss == 0
 
 
+def test_oversized_probes_are_no_loss_if_the_peer_counts_them_later() -> None:
+    meter = LossMeter(0)
+    meter.report(received=30, expected=30, oversized=7, now=10)
+    meter.report(received=60, expected=67, oversized=7, now=20)
+    assert meter.loss == 0
+
+
 def test_counts_that_go_back_are_a_new_beginning() -> None:
     path = Path()
     path.send(0.0, 2)
