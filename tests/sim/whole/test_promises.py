@@ -71,7 +71,7 @@ def behind_symmetric_nat(*hosts: int) -> tuple[Site, ...]:
     return tuple(Site((host,), Kind.SYMMETRIC, subnet="192.168.0.0/24") for host in hosts)
 
 
-@pytest.mark.parametrize("seed", [1, 2, 8, 11, 12, 15])
+@pytest.mark.parametrize("seed", [1, 2, 8, 11, 12, 15, 2065])
 def test_random_history(seed: int) -> None:
     """A fixed hash seed makes the result depend on the code alone."""
     command = [sys.executable, RUNNER, "--seed", str(seed), "--shrink", "0"]

@@ -10,8 +10,10 @@ from collections.abc import Container, Set
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 
-KEEP_SECONDS = 60.0
-"""How long a record is kept if its peer does not appear in the topology."""
+KEEP_SECONDS = 30.0
+"""How long a record is kept if its peer does not appear in the topology. When a partition ends, records of
+dead hosts arrive too, and must be gone within the promised minute. Anti-entropy repairs what expires too
+soon."""
 
 MAX_RECORDS = 1024
 
