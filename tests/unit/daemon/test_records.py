@@ -20,7 +20,7 @@ RELEASED = Path(__file__).parents[2] / "data" / "released"
 GARBAGE = b"\xff\x00garbage"
 
 
-@pytest.fixture(params=["state.sql", "state-0.6.sql"])
+@pytest.fixture(params=["state.sql", "state-0.6.sql", "state-0.8.sql"])
 def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Store]:
     """With the state of a released version."""
     with closing(sqlite3.connect(tmp_path / "tulle.db")) as database:
