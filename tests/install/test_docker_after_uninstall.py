@@ -1,4 +1,4 @@
-"""Docker does not hang after the package was removed while a container ran on a tulle network."""
+"""Removing the package neither makes Docker hang on its tulle networks, nor starts a stopped Docker."""
 
 from pathlib import Path
 
@@ -32,3 +32,10 @@ def test_remove_and_purge(lab: Lab, debian_packages: tuple[Path, Path]) -> None:
     assert not machine.sh("find /run/docker/plugins /etc/docker -name 'tulle*'").stdout
     machine.sh("docker rm --force second third")
     assert "retrying in" not in machine.sh("journalctl --unit docker").stdout
+
+    machine.sh(f"dpkg --install {package}; tulle init")
+    wait_until(lambda: machine.sh(NETWORKS).stdout, what="Docker has the network")
+    printed = machine.sh("systemctl stop docker; dpkg --purge tulle").stderr
+    assert machine.sh("systemctl is-active docker.socket docker").stdout.split() == ["active", "inactive"]
+    machine.sh(printed.partition("remove them with:\ntulle:")[2].splitlines()[0])
+    assert not machine.sh(f"{NETWORKS}; find /etc/docker -name 'tulle*'").stdout

@@ -7,7 +7,7 @@ from pathlib import Path
 from lab.debian import REPOSITORY
 from lab.namespace import run
 
-KEY = "tulle releases"
+KEY = "tulle releases <releases@example.com>"
 REGISTRY = "registry.example.com/team"
 ARCHITECTURES = ("amd64", "arm64")
 NATIVE = run(["dpkg", "--print-architecture"]).stdout.strip()

@@ -25,10 +25,14 @@ def keyring(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]
 
 @pytest.fixture(scope="session")
 def release(keyring: dict[str, str], tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The directory that `make release` writes."""
-    directory = tmp_path_factory.mktemp("release") / "dist"
+    """The directory that `make release` writes, with the umask of a hardened machine."""
+    directory = Path(os.environ.get("TEST_RELEASE") or tmp_path_factory.mktemp("release") / "dist").resolve()
+    if directory.exists():
+        return directory
     environment = keyring | {"KEY": KEY, "REGISTRY": REGISTRY}
-    subprocess.run([REPOSITORY / "scripts/build-release", directory], env=environment, check=True)
+    subprocess.run(
+        [REPOSITORY / "scripts/build-release", directory], env=environment, check=True, umask=0o077
+    )
     return directory
 
 

@@ -17,8 +17,8 @@ FROM_FILE, FROM_REPOSITORY = documented("Debian package")
 
 
 def install_from(url: str, machine: Debian) -> str:
-    """Returns what apt printed."""
-    done = machine.sh(f"RELEASE={url}\n{FROM_REPOSITORY}")
+    """Returns what apt printed. A strict umask matters, because apt reads keys as another user."""
+    done = machine.sh(f"umask 077; RELEASE={url}\n{FROM_REPOSITORY}")
     assert not [line for line in done.stderr.splitlines() if line.startswith(("W:", "Warning:"))]
     return done.stdout
 

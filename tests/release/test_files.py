@@ -144,6 +144,18 @@ def test_each_bundled_debian_package_has_its_source_or_an_address(release: Path)
         assert all(f"{digest}  sources/{file}\n" in checksums for digest, file in files)
 
 
+def test_the_source_is_offered_in_writing(release: Path, image_roots: dict[str, Path]) -> None:
+    readme = (release / "sources/README").read_text()
+    (offer,) = [paragraph for paragraph in readme.split("\n\n") if "three years" in paragraph]
+    assert f"Publisher: {KEY}\n" in readme
+    assert offer in (image_roots[NATIVE] / "usr/share/doc/tulle/copyright").read_text()
+
+
+def test_all_users_can_read_the_files(release: Path, image_roots: dict[str, Path]) -> None:
+    """A web server and `man` do not run as root."""
+    assert run(["find", release, image_roots[NATIVE] / "usr", "!", "-perm", "-o=r"]).stdout == ""
+
+
 def test_docker_loads_the_image(lab: Lab, release: Path) -> None:
     (engine,) = engines(lab, 1)
     with (release / "tulle-image.tar").open("rb") as archive:

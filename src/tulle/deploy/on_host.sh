@@ -36,10 +36,10 @@ keep_package() { # DIRECTORY: write the installed package there, if this version
 	mkdir -p -m 700 "$1"
 	rm -f "$1"/tulle_*.deb "$1"/tulle-*.rpm
 	file=$1/tulle_$(installed_version)_$(sed -n 's/^Architecture: //p' $metadata/control).deb
-	if is_rpm_installed && $python -P -c 'import tulle.deploy.rpm' 2>/dev/null; then
+	if is_rpm_installed && $python -I -c 'import tulle.deploy.rpm' 2>/dev/null; then
 		file=$1/$(rpm --query --queryformat '%{NVRA}' tulle).rpm
 	fi
-	$python -P -m tulle.deploy.package "$file"
+	$python -I -m tulle.deploy.package "$file"
 	echo "$file"
 }
 
@@ -146,7 +146,7 @@ remove_program() { # settings and state stay
 }
 
 change_settings() { # of the service, given as JSON on standard input
-	$python -P -c 'import json, sys; from tulle.cli.service import change_settings; change_settings(json.load(sys.stdin))'
+	$python -I -c 'import json, sys; from tulle.cli.service import change_settings; change_settings(json.load(sys.stdin))'
 }
 
 is_connected() { [ "$(tulle report -f '{{len .Router.Peers}}' 2>/dev/null || echo 0)" -gt 1 ]; } # to other hosts
