@@ -101,6 +101,8 @@ spec:
             - {name: containerd, mountPath: /host/etc/containerd, readOnly: true}
             - {name: libraries, mountPath: /host/usr/lib}
             - {name: iptables-lock, mountPath: /run/xtables.lock}
+            # firewalld 2.2 and later is configured through D-Bus.
+            - {name: dbus, mountPath: /run/dbus, readOnly: true}
       volumes:
         - {name: state, hostPath: {path: /var/lib/tulle, type: DirectoryOrCreate}}
         - {name: socket, hostPath: {path: /run/tulle, type: DirectoryOrCreate}}
@@ -110,3 +112,4 @@ spec:
         - {name: containerd, hostPath: {path: /etc/containerd, type: DirectoryOrCreate}}
         - {name: libraries, hostPath: {path: /usr/lib}}
         - {name: iptables-lock, hostPath: {path: /run/xtables.lock, type: FileOrCreate}}
+        - {name: dbus, hostPath: {path: /run/dbus, type: DirectoryOrCreate}}

@@ -66,6 +66,19 @@ def test_containerd_imports_both_tags(lab: Lab, image: Path) -> None:
 
 
 @pytest.mark.timeout(1800)
+def test_the_image_configures_firewalld(lab: Lab, image: Path) -> None:
+    """As in the DaemonSet, it has a read-only /run/dbus, and its own PID namespace."""
+    machine = Debian(lab, "trixie", packages=("docker.io", "docker-cli", "firewalld", "dbus"))
+    machine.sh(IN_THE_LAB["docker"])
+    machine.sh(f"docker load -i {machine.put(image)}")
+    machine.sh("docker run -d --privileged --network host -v /run/dbus:/run/dbus:ro tulle")
+    configured = (
+        "firewall-cmd --zone=trusted --query-interface=tulle; firewall-cmd --list-all | grep 6783.*tcp"
+    )
+    wait_until(lambda: machine.sh(configured), 240, "firewalld has tulle's rules", interval=2)
+
+
+@pytest.mark.timeout(1800)
 @pytest.mark.parametrize("engine", ENGINES)
 def test_one_command_starts_the_daemon(engine: str, image: Path, tmp_path: Path) -> None:
     (run,) = [command for command in documented("Image") if command.startswith(f"{engine} run")]

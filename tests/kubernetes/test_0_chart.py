@@ -89,6 +89,13 @@ def test_without_detection_only_the_plugin_directory_is_mounted() -> None:
     assert {mount["name"] for mount in pod["containers"][0]["volumeMounts"]} == paths.keys()
 
 
+@pytest.mark.parametrize("use_capabilities", [False, True])
+def test_only_the_privileged_pod_gets_the_system_bus(use_capabilities: bool) -> None:
+    """The bus gives root control over the whole node."""
+    (container,) = pod_of(render(useCapabilities=use_capabilities))["spec"]["containers"]
+    assert ("/run/dbus" in {mount["mountPath"] for mount in container["volumeMounts"]}) != use_capabilities
+
+
 def test_values_of_the_pod_and_the_pod_monitor() -> None:
     passed_on = {
         "tolerations": [{"key": "edge", "operator": "Exists"}],

@@ -85,6 +85,9 @@ spec:
             {{- if .Values.useCapabilities }}
             - {name: tun, mountPath: /dev/net/tun}
             - {name: sysctls, mountPath: /host/sysctl/net}
+            {{- else }}
+            # firewalld 2.2 and later is configured through D-Bus.
+            - {name: dbus, mountPath: /run/dbus, readOnly: true}
             {{- end }}
       volumes:
         - {name: state, hostPath: {path: /var/lib/tulle, type: DirectoryOrCreate}}
@@ -100,4 +103,6 @@ spec:
         {{- if .Values.useCapabilities }}
         - {name: tun, hostPath: {path: /dev/net/tun, type: CharDevice}}
         - {name: sysctls, hostPath: {path: /proc/sys/net, type: Directory}}
+        {{- else }}
+        - {name: dbus, hostPath: {path: /run/dbus, type: DirectoryOrCreate}}
         {{- end }}
