@@ -39,11 +39,11 @@ def test_install_add_and_remove(lab: Lab, url: str) -> None:
 
 def test_upgrade_and_downgrade(lab: Lab, url: str, release: Path, tmp_path: Path) -> None:
     """dnf upgrades the first host, and ``host upgrade`` replaces the unpacked files of the second."""
-    previous = "0.7.0"  # its `host add` unpacks the Debian package
+    previous = "0.8.0"  # its `host add` unpacks the Debian package
     old_rpm = run([sys.executable, REPOSITORY / "scripts/build-rpm", released_package(previous), tmp_path])
     one, two = (switch_to_rpm(fresh_machine(lab)) for _ in range(2))
     can_log_in(one, two)
-    old_file = one.put(Path(old_rpm.stdout.strip()))
+    one.put(Path(old_rpm.stdout.strip()))
     one.sh(f"cd /mnt\n{FROM_FILE.replace('x86_64', MACHINES[NATIVE])}")
     one.sh(f"{INIT}; tulle host add root@{two.address}", timeout=900)
     connect_containers(one, two)
@@ -57,7 +57,7 @@ def test_upgrade_and_downgrade(lab: Lab, url: str, release: Path, tmp_path: Path
         assert set(machine.sh("find /usr/lib/tulle").stdout.splitlines()) - owned == set()
     lost = pings.lost()
 
-    one.sh(f"tulle host upgrade {old_file}", timeout=900)
+    one.sh(f"tulle host upgrade {one.put(released_package(previous))}", timeout=900)
     assert running_version(one) == rpm_version(one) == previous
     one.sh(f"dnf install /var/lib/tulle/{RPM}")  # the copy that the command keeps
     assert running_version(one) == rpm_version(one) == __version__

@@ -14,6 +14,7 @@ from release.machines import fresh_machine
 pytestmark = pytest.mark.timeout(3600)
 
 DAEMON = "systemctl is-active tulle; systemctl show --property=MainPID tulle"
+MOVED_STATE = "TULLE_STATE_DIR=/srv/state"
 FILL = "mount -t tmpfs -o size=4k full {0}; echo >{0}/filler"
 
 
@@ -40,7 +41,7 @@ def manager(request: pytest.FixtureRequest, lab: Lab, release: Path) -> Manager:
 
 def test_upgrades_respect_the_administrator(manager: Manager) -> None:
     machine, install, verify, purge = manager
-    machine.sh(f"{install}; mkdir /srv/state; ln -s /srv/state /var/lib/tulle; tulle init --mtu 1300")
+    machine.sh(f"{install}; echo {MOVED_STATE} >>/etc/default/tulle; {MOVED_STATE} tulle init")
     settings = machine.sh("echo '# edited' >>/etc/default/tulle; cat /etc/default/tulle").stdout
     daemon = machine.sh(DAEMON).stdout
 
@@ -55,7 +56,7 @@ def test_upgrades_respect_the_administrator(manager: Manager) -> None:
     assert machine.sh("systemctl is-active tulle", check=False).stdout == "inactive\n"
     assert machine.sh("cat /etc/default/tulle").stdout == settings
 
-    machine.sh("export PYTHONHOME=/opt/conda; tulle daemon run --mtu 1300; tulle daemon stop")
+    machine.sh(f"export PYTHONHOME=/opt/conda {MOVED_STATE}; tulle daemon run; tulle daemon stop")
     assert "a state directory outside" in machine.sh(f"systemctl mask tulle; {purge}").stderr
     assert machine.sh("find /etc -name 'tulle*'").stdout == "/etc/systemd/system/tulle.service\n"  # the mask
 
