@@ -21,7 +21,7 @@ from tulle.mesh.dialing.configured_targets import BOTH_FAMILIES, ConfiguredTarge
 from tulle.mesh.dialing.discovery import Discovery
 from tulle.mesh.dialing.link_plan import LinkPlan, Need
 from tulle.mesh.dialing.search import Search
-from tulle.mesh.dialing.sites import outside_ip
+from tulle.mesh.dialing.sites import nat_blocks_any, outside_ip
 from tulle.mesh.dialing.target import DialTarget
 from tulle.mesh.dialing.target_status import TargetStatus
 from tulle.mesh.dialing.target_table import TargetTable
@@ -306,7 +306,8 @@ class Connector:
             target.peer for target in self.table.by_address.values()
         } | self._topology.peers.keys()
         needs_fallbacks = Need.FALLBACK in map(self.table.need, self.table.by_address.values())
-        self._search.is_behind_nat = bool(self._own_router())
+        lost = map(self._entry, self.plan.lost)
+        self._search.is_behind_nat = nat_blocks_any(self._entry(self._config.name), lost)
         self._search.update(self.plan.lost, self.plan.reached, needs_fallbacks, now.mono)
         self._tick_at = now.mono
 
@@ -396,13 +397,13 @@ class Connector:
         """Whether the address has accepted connections, and is not private to another site."""
         if target.expected_peer is None:
             return True
-        entry = self.book.entries.get(target.expected_peer, HostAddresses())
+        entry = self._entry(target.expected_peer)
         if target.address not in entry.dialled:
             return False
-        return outside_ip(entry) in ("", self._own_router(), target.address[0])
+        return outside_ip(entry) in ("", outside_ip(self._entry(self._config.name)), target.address[0])
 
-    def _own_router(self) -> str:
-        return outside_ip(self.book.entries.get(self._config.name, HostAddresses()))
+    def _entry(self, host: PeerName) -> HostAddresses:
+        return self.book.entries.get(host, HostAddresses())
 
     def _schedule(self, now: Instant) -> None:
         self._refresh_at = min(self._refresh_at, self.plan.next_deadline())

@@ -52,6 +52,7 @@ class Search:
         self._load = load
         self.own_ips: Set[str] = frozenset()
         self.is_behind_nat = False
+        """Whether NAT keeps a lost host from dialling this host."""
         self._lost_at: dict[PeerName | None, float] = {}
         self._reached: Set[PeerName] = frozenset()
         self._jitter = self._sweep_delay = 0.0

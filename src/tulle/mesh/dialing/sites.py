@@ -4,7 +4,7 @@ Hosts are in one site if they announce the same subnet, or if other hosts see th
 Usually both give the same hosts. They differ if a site has several subnets, or two sites use the same one.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from tulle.mesh.mesh_events import HostAddresses
 from tulle.mesh.peername import PeerName
@@ -18,6 +18,14 @@ def sites_of(host: PeerName, entries: Mapping[PeerName, HostAddresses]) -> list[
     if outside := outside_ip(own):
         sites.append({other for other, entry in entries.items() if outside_ip(entry) == outside})
     return sites
+
+
+def nat_blocks_any(own: HostAddresses, diallers: Iterable[HostAddresses]) -> bool:
+    """Whether one of the ``diallers`` is outside this host's NAT router, and that forwards no port."""
+    router = outside_ip(own)
+    if not router or any(ip == router for ip, _ in own.dialled):
+        return False
+    return any(outside_ip(dialler) != router for dialler in diallers)
 
 
 def outside_ip(entry: HostAddresses) -> str:

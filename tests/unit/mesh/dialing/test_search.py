@@ -5,9 +5,11 @@ from random import Random
 import pytest
 
 from tulle.mesh.dialing.search import Search
+from tulle.mesh.dialing.sites import nat_blocks_any
 from tulle.mesh.dialing.target import DialTarget
 from tulle.mesh.links.table import LinkTable
 from tulle.mesh.load import Load
+from tulle.mesh.mesh_events import HostAddresses
 from tulle.mesh.peername import PeerName
 from tulle.sim.promises import FAILOVER, REDISCOVERY, REPAIR
 
@@ -32,6 +34,15 @@ def dials(hosts: int, lost: int, seconds: float, behind_nat: bool = False) -> li
 def test_a_host_behind_nat_does_not_wait_to_be_dialled() -> None:
     assert dials(100, 1, REPAIR - FAILOVER, behind_nat=True)
     assert not dials(100, 1, REPAIR - FAILOVER)
+
+
+def test_nat_blocks_neither_the_own_site_nor_a_forwarded_port() -> None:
+    router = (("203.0.113.1", 6783),)
+    inside, outside = HostAddresses(guessed=router), HostAddresses()
+    assert nat_blocks_any(inside, [inside, outside])
+    assert not nat_blocks_any(inside, [inside])
+    assert not nat_blocks_any(HostAddresses(dialled=router, guessed=router), [outside])
+    assert not nat_blocks_any(outside, [inside])
 
 
 @pytest.mark.parametrize("lost", [3, 40, 99])
