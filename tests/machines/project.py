@@ -57,7 +57,7 @@ class Project:
         for machine in self.machines:
             wait_until(partial(self._query, machine), TIMEOUT, f"port 80 of {machine.name}", interval=3)
         wait_for_new_record(self.second, "web-connected")  # so the probe notices an open port
-        address = self.second.sh("cat shop/records/address").stdout.strip()
+        address = self.second.sh("cat shop/records/web-connected").stdout.strip()
         for machine in self.machines:
             wait_for_new_record(machine, f"intruder-probed-{address}")
             assert_policy_held(machine)

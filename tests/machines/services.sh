@@ -1,28 +1,33 @@
 # The processes of the project's containers: db, web or intruder.
 service=$1
 
-# Creates /records/SERVICE-connected if db accepts a connection. It uses db's last known address, because names may not resolve during a boot.
+# Creates /records/SERVICE-connected if db accepts a connection. It uses stored addresses, because names may not resolve during a boot.
 probe() {
-	read -r address </records/address
-	if nc -w 1 "$address" 5432 -e true; then
-		touch "/records/$service-connected"
-		sync
-	fi
-	: >"/records/$service-probed-$address"
+	for file in /records/targets/*; do
+		[ ! -e "$file" ] || probe_address "${file##*/}" 2>/dev/null &
+	done
+	wait
 }
 
-track_address() {
+probe_address() {
+	if nc -w 1 "$1" 5432 -e true; then
+		echo "$1" >"/records/$service-connected"
+		sync
+	fi
+	: >"/records/$service-probed-$1"
+}
+
+# After a boot, db can have the former address of the intruder beside it.
+collect_targets() {
 	while :; do
-		address=$(nslookup -type=a db. | sed -n '/^Name:/{n;s/^Address: *//p;q;}')
-		if [ -n "$address" ] && [ "$address" != "$(cat /records/address)" ]; then
-			echo "$address" >/records/address
-			sync
-		fi
-		sleep 10
+		for address in $({ nslookup -type=a db.; nslookup -type=a intruder.; } | sed -n '/^Name:/{n;s/^Address: *//p;}'); do
+			[ -e "/records/targets/$address" ] || { : >"/records/targets/$address" && sync; }
+		done
+		sleep 15
 	done
 }
 
-mkdir -p /www/cgi-bin
+mkdir -p /www/cgi-bin /records/targets
 case $service in
 db)
 	echo rows >/www/index.html
@@ -35,9 +40,9 @@ web)
 	exec httpd -f -p 8080 -h /www
 	;;
 intruder)
-	track_address &
+	(collect_targets &) # in a subshell, or probe would wait for it
 	while :; do
-		probe 2>/dev/null
+		probe
 		sleep 0.5
 	done
 	;;

@@ -136,7 +136,7 @@ class Watch:
             if self._silence is None:
                 # A stopping engine closes its socket first, and sends events until its containers exit.
                 is_stopping = isinstance(error, EngineUnreachable) and error.kind is not Kind.SILENT
-                log.log(logging.INFO if is_stopping else logging.WARNING, "%s", error)
+                log.log(logging.DEBUG if is_stopping else logging.WARNING, "%s", error)
             self._silence = error
         else:
             self._silence = None
