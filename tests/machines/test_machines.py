@@ -94,8 +94,9 @@ def test_the_dhcp_lease_comes_late(project: Project) -> None:
 def test_docker_is_upgraded(project: Project) -> None:
     version = "docker version --format '{{.Server.Version}}'"
     before = project.first.sh(version).stdout
-    project.first.sh("echo docker.io docker.io/restart boolean true | debconf-set-selections")
     project.first.sh("DEBIAN_FRONTEND=noninteractive apt install ./newer-docker/*.deb")
+    project.check()
+    project.first.sh("systemctl restart docker")  # Debian's packages restart only containerd
     assert project.first.sh(version).stdout != before
     project.check()
 
