@@ -418,3 +418,18 @@ def test_an_exposed_host_needs_the_subnet_of_a_new_network(joined: list[Engine])
         assert engine.api("GET", "/networks/exposed")[1]["IPAM"]["Config"][0]["Subnet"] == str(RANGE)
     finally:
         engine.host.tulle("hide")
+
+
+def test_status_reports_that_docker_refuses_the_default_network(lab: Lab) -> None:
+    (engine,) = joined_engines(lab, 1)
+    host = engine.host
+
+    def is_reported() -> bool:
+        return "docker-network-refused" in [problem["Code"] for problem in host.report().get("Problems", ())]
+
+    host.stop()
+    engine.docker("network", "create", "tulle")
+    host.relaunch()
+    wait_until(is_reported, what="the refusal is reported")
+    engine.docker("network", "rm", "tulle")
+    wait_until(lambda: not is_reported(), what="the problem ends")

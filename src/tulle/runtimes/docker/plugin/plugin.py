@@ -25,9 +25,9 @@ from tulle.errors import UserError
 from tulle.host.checks import RETRY_DELAY
 from tulle.host.store import Record
 from tulle.networks.endpoints import DOCKER_NETWORK, Change, Endpoint
-from tulle.problems import Problem
+from tulle.problems import Code, Problem
 from tulle.resources.unapplied import Unapplied
-from tulle.runtimes.docker.client import DockerClient, EngineStopped, Event, Summary
+from tulle.runtimes.docker.client import DockerClient, EngineRefused, EngineStopped, Event, Summary
 from tulle.runtimes.docker.plugin import fail_fast_file, unapplied_options
 from tulle.runtimes.docker.plugin.container_repair import ContainerRepair
 from tulle.runtimes.docker.plugin.driver_server import DriverServer
@@ -108,6 +108,8 @@ class Plugin:
         """The engine's tulle networks when they were last reconciled."""
         self.problem = ""
         """Why Docker cannot reach the driver at the moment."""
+        self._refusal = ""
+        """Why Docker refuses to create the default network."""
         self._has_networks = asyncio.Event()
 
     @property
@@ -227,6 +229,7 @@ class Plugin:
         ours = [docker_network for docker_network in listed if docker_network.name == self._options.name]
         if not ours and subnet is not None:
             await self._create_network(subnet)
+        self._refusal = ""
         while len(ours) > 1:  # Docker accepts two of one name that are created at the same time
             await remove_network(self._engine, ours.pop())
         if self._isolated is None or self._is_leaving():
@@ -268,7 +271,12 @@ class Plugin:
 
     def problems(self) -> list[Problem]:
         """What keeps Docker containers from joining networks."""
-        return self._isolated.problems() if self._isolated is not None else []
+        problems = self._isolated.problems() if self._isolated is not None else []
+        if self._refusal:
+            facts = f"Docker refuses to create the network {self._options.name}: {self._refusal}"
+            remedy = f"remove a Docker network that conflicts with it, or let Docker connect to {self.path}"
+            problems.append(Problem(Code.DOCKER_NETWORK_REFUSED, facts, remedy))
+        return problems
 
     def unapplied(self) -> list[Unapplied]:
         """The options of networks and containers that have no effect."""
@@ -330,7 +338,11 @@ class Plugin:
             "Driver": name,
             "IPAM": {"Driver": name, "Config": [{"Subnet": str(subnet)}]},
         }
-        await self._engine.request("POST", "/networks/create", body=wanted)
+        try:
+            await self._engine.request("POST", "/networks/create", body=wanted)
+        except EngineRefused as error:
+            self._refusal = str(error)
+            raise
         log.info("created the network %s in Docker, %s", name, subnet)
 
     async def _is_wanted(self) -> bool:
