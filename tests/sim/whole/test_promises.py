@@ -204,7 +204,7 @@ def _ignore_requests(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
 
 def _relay_plaintext_without_key(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
     patch.setattr(SimulatedSleeve, "relays_plaintext", lambda sleeve, host: sleeve.secret_for(host) is None)
-    cluster.play(Crash(3))
+    cluster.play(CutLinks((1,), (3,)), 10, Crash(3))
 
 
 def _exceed_idle_budget(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
