@@ -52,8 +52,8 @@ class HostStates:
         self._label = label
         self._labels: dict[PeerName, str] = {}
         """Kept because the topology forgets the host name of a lost host."""
-        self._logged_as_failed: dict[PeerName, None] = {}
-        """Oldest first. A long outage outlasts all evidence of a host, but its end must be logged."""
+        self._failed_earlier: dict[PeerName, None] = {}
+        """Hosts that have not returned, oldest first. A long outage outlasts all other evidence."""
         self._evidence = Evidence()
         self.states: dict[PeerName, HostState] = {}
         self.reachable: frozenset[PeerName] = frozenset()
@@ -81,24 +81,26 @@ class HostStates:
         return transitions
 
     def _log(self, host: PeerName, before: HostState | None, state: HostState, reason: str) -> list[Log]:
-        if host in self._logged_as_failed:
+        if host in self._failed_earlier:
             before = HostState.FAILED
         if before in (None, HostState.CONNECTING, state) or state is HostState.CONNECTING:
             return []
-        self._logged_as_failed.pop(host, None)
+        self._failed_earlier.pop(host, None)
         if state is HostState.FAILED:
-            self._logged_as_failed[host] = None
-        if len(self._logged_as_failed) > MAX_PEERS:
-            del self._logged_as_failed[next(iter(self._logged_as_failed))]
+            self._failed_earlier[host] = None
+        if len(self._failed_earlier) > MAX_PEERS:
+            del self._failed_earlier[next(iter(self._failed_earlier))]
         return [Log("info", f"host {self._labels[host]}: {before} -> {state}: {reason}")]
 
     def _rules(self, evidence: Evidence) -> list[tuple[Set[PeerName], HostState, str]]:
         """The first rule that has a host applies."""
         once_reached = {host for host, state in self.states.items() if state is not HostState.CONNECTING}
         kernel_only = evidence.answered - evidence.connected
+        unconfirmed = (evidence.probed - evidence.answered - evidence.routed) & self._failed_earlier.keys()
         return [
             (evidence.removed & (evidence.known | once_reached), HostState.LEFT, "it is no longer a member"),
             (evidence.silent, HostState.FAILED, "it has no working route, and replies to no echoes"),
+            (unconfirmed, HostState.FAILED, "others report it, but it has not replied since it failed"),
             (kernel_only & evidence.hung, HostState.HUNG, "its kernel replies, but its daemon hangs"),
             (kernel_only, HostState.NO_DAEMON, "its kernel replies, but its daemon is unreachable"),
             (evidence.probed, HostState.SUSPECT, "its route is missing or stale, so it gets echoes"),
