@@ -66,3 +66,26 @@ def test_an_expelled_host_is_not_taken_for_a_member(lab: Lab) -> None:
     join = shlex.split(one.tulle("host", "invite"))[1:]
     assert "was revoked" in two.refuses(*join, "--if-needed").stderr
     assert "was expelled" in two.refuses("init", "--if-needed").stderr
+
+    stranger = lab.host()
+    stranger.launch("--password", "battery staple")
+    assert "was revoked" in two.refuses(*shlex.split(stranger.tulle("host", "invite"))[1:]).stderr
+
+
+def test_a_refusal_is_reported_during_the_next_handshake(lab: Lab) -> None:
+    one, two = lab.make_hosts(2)
+    one.launch("--password", "correct horse")
+    two.launch("--password", "battery staple", one)
+
+    def failures(with_handshake: bool) -> set[str]:
+        connections = two.report()["Router"]["Connections"]
+        if with_handshake != any(connection["State"] == "connecting" for connection in connections):
+            return set()
+        return {connection.get("Failure", "") for connection in connections}
+
+    wait_until(lambda: "rejected" in failures(with_handshake=False), what="it is refused")
+    one.freeze()
+    try:
+        assert "rejected" in wait_until(lambda: failures(with_handshake=True), what="it tries again")
+    finally:
+        one.thaw()

@@ -12,7 +12,7 @@ from tulle.cli import new_host, service
 from tulle.cli.flags import shared_options
 from tulle.cli.password_file import note_mistakes, read_password
 from tulle.cli.peers import PEER, is_connected_to
-from tulle.cli.readmission import is_refused_by_own_cluster, readmit
+from tulle.cli.readmission import is_refused_by_own_cluster, readmit, require_usable_key
 from tulle.cli.running_cluster import differing_options, how_to_set, is_in_cluster_of, require_same_cluster
 from tulle.cli.session import Session, if_needed_option, inform, json_option, say_result, text_output
 from tulle.errors import UserError
@@ -68,6 +68,8 @@ def join(
         if is_done:
             require_same_cluster(session, shared, encrypted=bool(password or invitation), password=password)
         elif session.client.is_running():
+            if invitation:
+                require_usable_key(session)
             if not _connected_peer(session.client, peers):
                 _check_options(session, shared, peers, password, invitation)
             if (password or invitation) and is_refused_by_own_cluster(session, peers, invitation):

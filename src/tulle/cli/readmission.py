@@ -8,10 +8,12 @@ import time
 from tulle.cli import service
 from tulle.cli.admission import TIMEOUT
 from tulle.cli.peers import is_connected_to, refusal_by
+from tulle.cli.running_cluster import own_states
 from tulle.cli.session import Session
 from tulle.errors import UserError
 from tulle.host_keys.invitation import parse_invitation
 from tulle.mesh.peername import format_name
+from tulle.problems import Code
 
 _PAUSE = 0.2
 
@@ -22,14 +24,23 @@ def is_refused_by_own_cluster(session: Session, peers: tuple[str, ...], invitati
     others = {member["Name"] for member in report["Members"]} - {report["Router"]["Name"]}
     if not others or (invitation and format_name(parse_invitation(invitation).inviter) not in others):
         return False
-    return not _is_connected(session, peers) and bool(_refusal(session, peers))
+    # An expelled host may never have dialled the host that invites it back.
+    is_refused = bool(_refusal(session, peers) or (invitation and _expulsion(session)))
+    return is_refused and not _is_connected(session, peers)
+
+
+def require_usable_key(session: Session) -> None:
+    """Raise UserError on a revoked host, which presents no join token."""
+    if own_states(session.client.get_json("report")) == {"revoked"} and (reason := _expulsion(session)):
+        raise UserError(reason)
 
 
 def readmit(session: Session, peers: tuple[str, ...], password: str | None, invitation: str | None) -> None:
     """Wait until one of the peers has admitted this host again. Raises UserError."""
     if not (service.manages(session) and service.is_active()):
+        reason = _refusal(session, peers) or "it was expelled"
         raise UserError(
-            f"the cluster refuses this host ({_refusal(session, peers)}); restart the daemon with the join"
+            f"the cluster refuses this host ({reason}); restart the daemon with the join"
             " token in --invitation, or with the current password in --password-file"
         )
     before = service.variables()
@@ -61,3 +72,9 @@ def _is_connected(session: Session, peers: tuple[str, ...]) -> bool:
 
 def _refusal(session: Session, peers: tuple[str, ...]) -> str:
     return next(filter(None, (refusal_by(session.client, peer) for peer in peers)), "")
+
+
+def _expulsion(session: Session) -> str:
+    """Why this host is not a member; "" if it is one, or does not know yet."""
+    problems = session.client.get_json("report").get("Problems", ())
+    return next((problem["Text"] for problem in problems if problem["Code"] == str(Code.NOT_A_MEMBER)), "")

@@ -53,6 +53,11 @@ def is_in_cluster_of(session: Session, peers: tuple[str, ...]) -> bool:
     return knows_others and any(parse_target(peer).host in targets for peer in peers)
 
 
+def own_states(report: Mapping[str, Any]) -> set[str]:
+    """The membership state of each key that this host has had."""
+    return {member["State"] for member in report["Members"] if member["Name"] == report["Router"]["Name"]}
+
+
 def require_same_cluster(
     session: Session, shared: Mapping[str, str | None], encrypted: bool = True, password: str | None = None
 ) -> None:
@@ -60,8 +65,7 @@ def require_same_cluster(
     report = session.client.get_json("report")
     if encrypted and not report["Router"]["Encryption"]:
         raise UserError("this host is in an unauthenticated cluster; `tulle cluster encrypt` encrypts it")
-    own = (member for member in report["Members"] if member["Name"] == report["Router"]["Name"])
-    if (states := {member["State"] for member in own}) and states <= {"revoked", "excluded"}:
+    if (states := own_states(report)) and states <= {"revoked", "excluded"}:
         raise UserError("this host was expelled from its cluster; `tulle status` says how to admit it again")
     file = Path(session.state_dir, "password")
     if password is not None and file.exists() and password != read_password(str(file)):

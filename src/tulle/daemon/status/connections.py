@@ -30,6 +30,8 @@ from tulle.report.schema import (
 
 _USUAL_HANDSHAKE = 1.0
 """Seconds for which a handshake hides the last failure of its target."""
+_HANDSHAKE_FAILURES = (DialFailure.HUNG, DialFailure.REJECTED)
+"""These are never hidden, because a new TCP connection does not show that they have ended."""
 
 _ATTEMPT = {
     TransportState.ESTABLISHED: "standby",
@@ -90,7 +92,7 @@ def target_reports(node: Node, now: float) -> list[ConnectionReport]:
         for view in node.mesh.target_views()
         if view.state
         in (TargetState.WAITING, TargetState.CONNECTING, TargetState.RETRYING, TargetState.FAILED)
-        and (view.address not in shown or view.failure is DialFailure.HUNG)
+        and (view.address not in shown or view.failure in _HANDSHAKE_FAILURES)
         and (view.configured or view.peer not in covered)
     ]
     return [
