@@ -81,6 +81,8 @@ class GossipRouter:
         self._channels: dict[str, Channel] = {}
         self._unknown_channels: dict[str, UnknownChannel] = {}
         self._coalescing = Coalescing(self._gossip_some)
+        self._gossip_targets: dict[PeerName | None, list[PeerName]] = {}
+        """By sender, until the next ``drain``: changes of several channels then share their packets."""
         self._duplicates = DuplicateFilter()
         self._anti_entropy = AntiEntropy(me, self._channels, links, load, wake)
         self._sizes: dict[str, int] = {}
@@ -168,6 +170,7 @@ class GossipRouter:
                 channel.outbox.clear()
                 for item in outgoing:
                     self._send(channel.name, item)
+        self._gossip_targets.clear()
 
     def encode(self, link: Link, part: StatePart, now: Instant) -> list[Message]:
         """Encode this part of a channel's state."""
@@ -287,8 +290,10 @@ class GossipRouter:
             self._forward(UnicastMessage(channel, self._me, item.dst, item.payload), came_from=None)
 
     def _gossip_some(self, channel: str, keys: Keys, skip: PeerName | None) -> None:
-        for neighbour in random_neighbours(self._routes, self._rng, self._live_neighbours(), skip):
-            link = self._links.up[neighbour]
+        targets = self._gossip_targets
+        if skip not in targets:
+            targets[skip] = random_neighbours(self._routes, self._rng, self._live_neighbours(), skip)
+        for link in filter(None, map(self._links.up.get, targets[skip])):
             link.queue.add_gossip(channel, keys)
             self._wake(link)
 
