@@ -60,7 +60,7 @@ and would make this host forget the state of the whole cluster, and fetch it aga
 
 class LinkLifecycle:
     """Opens and closes connections. ``on_up`` and ``on_down`` are called when a link comes up or goes
-    down.
+    down, and ``on_silence_changed`` when its peer stops or resumes replying.
     """
 
     def __init__(
@@ -77,6 +77,7 @@ class LinkLifecycle:
         wake: Callable[[Link], None],
         on_up: Callable[[Link, Instant], None],
         on_down: Callable[[Link, Instant], None],
+        on_silence_changed: Callable[[Link, Instant], None],
     ) -> None:
         self._config = config
         self._rng = rng
@@ -89,6 +90,7 @@ class LinkLifecycle:
         self._wake = wake
         self._on_up = on_up
         self._on_down = on_down
+        self._on_silence_changed = on_silence_changed
         self.terminations = 0
         self._load = load
         self.required_settings: Callable[[], Sequence[RequiredSetting]] = tuple
@@ -209,9 +211,11 @@ class LinkLifecycle:
         """Data arrived on this link, so a duplicate with a name conflict is another host: refuse it."""
         if link.peer is None or not link.is_up:
             return
+        link.may_hang = False
         if link.silent:
             link.silent = False
             self._links.update_stale()
+            self._on_silence_changed(link, now)
         for duplicate in self._links.duplicates(link.peer):
             if duplicate.name_conflict:
                 self._refuse_same_name(link, duplicate, now)
@@ -230,7 +234,8 @@ class LinkLifecycle:
         """Ask whether the peer is still there. Only tulle peers reply."""
         if link.hello is not None and link.hello.forwards_topology:
             assert link.peer is not None
-            link.probe(now, self._peer_timeouts.seconds(link.peer) + self._load.extra_exchange_timeout)
+            extra = self._load.extra_exchange_timeout
+            link.probe(now, self._peer_timeouts.seconds(link.peer) + extra, extra if link.may_hang else 0.0)
             self._wake_at = min(self._wake_at, link.next_deadline)
             self._wake(link)
 
@@ -252,6 +257,7 @@ class LinkLifecycle:
                 if link.silent and not was_silent:
                     self._links.update_stale()
                     self._connector.refresh_soon(now)
+                    self._on_silence_changed(link, now)
         self._wake_at = min((link.next_deadline for link in self._links.all.values()), default=math.inf)
 
     def next_deadline(self) -> float:

@@ -34,7 +34,7 @@ from tulle.mesh.topology.lookup import find_peer, label
 from tulle.mesh.topology.routes import Routes
 from tulle.mesh.topology.topology import Topology
 from tulle.mesh.topology_updates import TopologyUpdates
-from tulle.mesh.views import DialFailure, LinkView, TargetView
+from tulle.mesh.views import DialFailure, LinkState, LinkView, TargetView
 from tulle.mesh.wire_protocol import Control, Message
 from tulle.mesh.wire_protocol.weave.session import WeaveSession
 
@@ -113,6 +113,7 @@ class Mesh:
             wake,
             on_up=self._topology_updates.link_up,
             on_down=self._topology_updates.link_down,
+            on_silence_changed=self._topology_updates.link_changed,
         )
         self._inbound = Inbound(
             self._links, self._lifecycle, self._topology_updates, self._gossip, self._problems, emit, wake
@@ -254,14 +255,20 @@ class Mesh:
         known.set_established(established)
         if not established:
             self._lifecycle.probe(known, now)
-        self._topology_updates.established(known.peer, established, now)
+        self._topology_updates.link_changed(known, now)
 
     def request_heartbeat(self, peer: PeerName, now: Instant, unless_heard_within: float) -> None:
-        """The daemon of this peer may hang: close the link to it, if any, unless it replies soon."""
+        """The daemon of this peer may hang: unless it replies soon, routes avoid its link, which then
+        closes."""
         link = self._links.up.get(peer)
         max_silence = unless_heard_within + self.load.extra_exchange_timeout
         if link is not None and now.mono > link.last_heard + max_silence:
+            link.may_hang |= link.state is LinkState.ESTABLISHED and not link.silent
             self._lifecycle.probe(link, now)
+
+    def hung_neighbours(self) -> set[PeerName]:
+        """The neighbours whose kernels carry frames, but whose links routes avoid."""
+        return {peer for peer, link in self._links.up.items() if link.hangs}
 
     def note_traffic(self, peers: Set[PeerName], now: Instant) -> bool:
         """Containers here exchange packets with these peers. Returns whether that needs further links."""

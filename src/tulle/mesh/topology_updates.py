@@ -28,6 +28,7 @@ from tulle.mesh.topology.dissemination import CHANNEL, TopologyGossip
 from tulle.mesh.topology.maintenance import TopologyMaintenance
 from tulle.mesh.topology.routes import Routes
 from tulle.mesh.topology.topology import Topology, is_placeholder
+from tulle.mesh.views import LinkState
 from tulle.mesh.wire_protocol import GossipMessage, Message
 
 
@@ -101,10 +102,11 @@ class TopologyUpdates:
         self._topology.disconnect(peer)
         self._self_changed(now)
 
-    def established(self, peer: PeerName, established: bool, now: Instant) -> None:
-        """Container frames pass on the link to this peer, or no longer do."""
-        before = self._topology.me
-        if self._topology.set_established(peer, established):
+    def link_changed(self, link: Link, now: Instant) -> None:
+        """Announce whether routes may use this link."""
+        assert link.peer is not None
+        before, established = self._topology.me, link.state is LinkState.ESTABLISHED and not link.hangs
+        if self._topology.set_established(link.peer, established):
             self._self_changed(now)
             self._was_cut_off |= not any(link.established for link in self._topology.me.connections)
             self._topology_gossip.expedite_failure(before, self._topology.me, now)

@@ -77,8 +77,8 @@ def view_of(
             hops[neighbour.peer] = hop
         if choice.chosen == WireguardTransport.name and neighbour.short_id is not None:
             relays[neighbour.peer] = sleeve_hop(neighbour.short_id)
-    # WireGuard reaches the neighbour itself even if routes avoid the link, because its daemon hangs.
-    by_wireguard = {peer: hops[peer] for peer in relays if peer in hops}
+    # The kernel reaches the neighbour itself even if routes avoid the link, because its daemon hangs.
+    by_kernel = {peer: hops[peer] for peer in (*relays, *mesh.hung_neighbours()) if peer in hops}
     return MeshView(
         me=mesh.self_name,
         short_ids={
@@ -92,7 +92,7 @@ def view_of(
         hops=hops,
         direct=direct,
         recent=recent,
-        direct_paths={**direct_paths, **by_wireguard},
+        direct_paths={**direct_paths, **by_kernel},
         relays=relays,
         is_complete=not mesh.placeholders,
     )

@@ -1,7 +1,7 @@
 """Notices routes that exist only because a daemon hangs, and so reports no changes of its links.
 
 Normally both ends report the loss of a link, and all neighbours report the loss of a host. If these reports
-contradict each other for longer, the daemons involved must send a heartbeat, or their connections are closed.
+contradict each other for longer, the daemons involved must send a heartbeat, or routes avoid their links.
 Failover cannot wait for that: a host that has lost half of its links is also probed over its route.
 """
 

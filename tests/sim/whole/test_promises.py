@@ -71,7 +71,7 @@ def behind_symmetric_nat(*hosts: int) -> tuple[Site, ...]:
     return tuple(Site((host,), Kind.SYMMETRIC, subnet="192.168.0.0/24") for host in hosts)
 
 
-@pytest.mark.parametrize("seed", [1, 2, 8, 11, 12, 15, 2065])
+@pytest.mark.parametrize("seed", [1, 2, 8, 11, 12, 15, 2065, 3079])
 def test_random_history(seed: int) -> None:
     """A fixed hash seed makes the result depend on the code alone."""
     command = [sys.executable, RUNNER, "--seed", str(seed), "--shrink", "0"]
@@ -126,6 +126,17 @@ def test_routes_avoid_a_hung_wireguard_relay_whose_own_traffic_continues() -> No
     cluster.play(Traffic(3, 4), Traffic(3, relay), 6, Stall(relay, 30), 25)
     assert not cluster.node(3).failed
     cluster.play(12)
+
+
+def test_routes_avoid_a_hung_relay_whose_kernel_needs_the_sleeve() -> None:
+    cluster = Cluster(4, sites=behind_symmetric_nat(4))
+    cluster.play(CutLinks((3,), (4,)), Traffic(3, 4), 10)
+    _, relay, _ = cluster.path(3, 4)
+    cluster.play(Traffic(3, relay), 6, Stall(relay, 6), 5)
+    assert cluster.path(3, 4) == [3, 3 - relay, 4]
+    assert cluster.path(3, relay) == [3, relay]
+    cluster.play(8)
+    assert cluster.node(3).mesh.routes.unicast[name_of(relay)] == name_of(relay)
 
 
 def test_a_new_wireguard_link_relays_immediately() -> None:

@@ -85,6 +85,8 @@ class Link:
         """The local address of this connection has been removed from the host."""
         self.silent = False
         """The other end has not replied to ``probe``."""
+        self.may_hang = False
+        """The unanswered ``probe`` asks whether the daemon hangs, while its kernel carries frames."""
         self._silent_at = math.inf
         self._deferred: list[Message] = []
         self._deferred_bytes = 0
@@ -109,6 +111,11 @@ class Link:
     def stale(self) -> bool:
         """Whether the link seems dead. A stale link is kept until there is a replacement."""
         return self.lost_address or self.silent
+
+    @property
+    def hangs(self) -> bool:
+        """Whether routes must avoid this link, because the other end forwards by outdated tables."""
+        return self.may_hang and self.silent
 
     @property
     def next_deadline(self) -> float:
@@ -168,11 +175,12 @@ class Link:
     def set_established(self, established: bool) -> None:
         """Record whether container frames pass."""
         self.state = LinkState.ESTABLISHED if established else LinkState.PENDING
+        self.may_hang &= established  # after an outage, TCP recovers later than frames do
 
-    def probe(self, now: Instant, seconds: float) -> None:
+    def probe(self, now: Instant, seconds: float, extra_silence: float = 0.0) -> None:
         """Ask the other end for a heartbeat, and wait only ``seconds`` for it."""
         self._deadline = min(self._deadline, now.mono + seconds)
-        self._silent_at = min(self._silent_at, now.mono + SILENT_SECONDS)
+        self._silent_at = min(self._silent_at, now.mono + SILENT_SECONDS + extra_silence)
         self.queue.add_message(HeartbeatRequest())
 
     def extend(self, now: Instant, seconds: float = EXTRA_SECONDS) -> bool:
