@@ -1,8 +1,8 @@
 """Compares the state of channels between neighbours by digests, instead of sending complete states.
 
 A peer that receives a different digest sends what the sender may be missing. If the channel cannot tell from
-the short digest what that is, it asks for a detailed one first. What the peer itself is missing arrives when
-it sends its own digests. While changes are in flight, digests differ although nothing was lost;
+the short digest what that is, both send a detailed one first. So no host depends on being chosen by a
+neighbour, which may have many others. While changes are in flight, digests differ although nothing was lost;
 ``DigestReplies`` handles that.
 
 Channels without digests (``Comparable``) are compared by a hash of their complete state, and send all of it
@@ -57,6 +57,8 @@ class AntiEntropy:
         self._wake = wake
         self._digest_replies: dict[str, DigestReplies] = {}
         self._changed_at: dict[str, float] = {}
+        self._asked: dict[str, set[PeerName]] = {}
+        """By channel, the neighbours that got our last short digest, and no detailed one since."""
         self._load = load
 
     def changed(self, channel: str, now: Instant) -> None:
@@ -73,12 +75,14 @@ class AntiEntropy:
         if not _digest(self._channels[channel], False, now):
             return list(neighbours)
         need_state = []
+        asked = self._asked[channel] = set()
         for neighbour in neighbours:
             link = self._links.up[neighbour]
             if link.hello is None or not link.hello.records:
                 need_state.append(neighbour)
                 continue
             self._queue(link, (channel, False))
+            asked.add(neighbour)
             if not self._has_channel(link.hello, channel):
                 need_state.append(neighbour)
         return need_state
@@ -110,10 +114,12 @@ class AntiEntropy:
             return
         if _is_comparable(channel):
             keys = channel.compare(theirs, fine, link.peer, now)
+            if fine and link.peer in self._asked.get(name, ()):
+                self._queue_detailed(link, name)
             if not self._must_reply(name, link.peer, keys == NO_KEYS, fine, now):
                 return
             if keys is None:
-                self._queue(link, (name, True))
+                self._queue_detailed(link, name)
                 return
             link.queue.add_gossip(name, keys)
         elif self._must_reply(name, link.peer, theirs == _digest(channel, False, now), False, now):
@@ -128,6 +134,10 @@ class AntiEntropy:
         in_flight = IN_FLIGHT_SECONDS + self._load.extra_exchange_timeout
         quiet = self._changed_at.get(name, -math.inf) < now.mono - in_flight
         return fine or replies.must_reply(peer, quiet, now.mono)
+
+    def _queue_detailed(self, link: Link, channel: str) -> None:
+        self._asked.get(channel, set()).discard(link.peer)
+        self._queue(link, (channel, True))
 
     def _queue(self, link: Link, key: Hashable) -> None:
         link.queue.add_gossip(CHANNEL, frozenset({key}))

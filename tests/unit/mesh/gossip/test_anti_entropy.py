@@ -67,7 +67,15 @@ def test_a_difference_is_located_with_a_fine_digest_and_then_sent() -> None:
 
 def test_equal_digests_get_no_reply() -> None:
     stage, _, link = _stage()
-    stage.give(link, _digest(b"2"), _digest(b"blue,red", fine=True))
+    stage.give(link, _digest(b"2"))
+    assert not _gossip(stage.sent(link))
+
+
+def test_the_host_that_began_a_comparison_asks_once_for_what_it_lacks() -> None:
+    stage, _, link = _stage()
+    stage.give(link, _digest(b"blue,green,red", fine=True))
+    assert _gossip(stage.sent(link)) == [(CHANNEL, b"\1\x07coloursblue,red")]
+    stage.give(link, _digest(b"blue,red", fine=True))
     assert not _gossip(stage.sent(link))
 
 
