@@ -714,3 +714,15 @@ def test_the_names_of_a_host_without_a_daemon_return_with_its_link() -> None:
     assert server.lookup("web") == ()
     server.host_alive(OTHER, START.later(2 * RESTART))
     assert server.lookup("web") == (A,)
+
+
+def test_new_names_of_a_returning_host_wait_for_the_topology() -> None:
+    server = nameserver()
+    tell(server, entry("web"))
+    server.known_peers(frozenset())
+    server.peers_gone([OTHER], START)
+    tell(server, entry("web", version=1, tombstone=5), entry("db"))
+    server.host_alive(OTHER, START)
+    server.known_peers({OTHER})
+    server.tick(START.later(1))
+    assert (server.lookup("web"), server.lookup("db")) == ((), (A,))
