@@ -47,9 +47,8 @@ def invite(
     """
     if hours is None:
         hours = MAX_EPHEMERAL_HOURS if reusable and ephemeral else 1
-    optional: dict[str, object] = (
-        {"reusable": True} if reusable else {}
-    )  # a daemon of version 0.7 refuses the field
+    # A daemon of version 0.7 refuses these fields.
+    optional: dict[str, object] = {"reusable": True} if reusable else {}
     if ephemeral:
         optional["lease_seconds"] = _lease_seconds(lease)
     elif lease is not None:

@@ -136,6 +136,7 @@ class MembersChannel:
         self._reported_revoked = frozenset(self.view.sets.revoked)
         self._reported_overruled = frozenset(self.view.sets.overruled)
         self._reported_password = self.password
+        self._had_password = bool(me.password or self.changed_password)
         if me.invitation is not None and me.invitation.key not in self.view.sets.known:
             self.admit(me.invitation.inviter, me.invitation.key)
         if me.password is not None and self.view.password is not None and me.password != self.password:
@@ -636,8 +637,9 @@ class MembersChannel:
         if self.password != self._reported_password:
             self._reported_password = self.password
             self._store.events.append(PasswordChanged())
-            if self.changed_password is not None:
+            if self.changed_password is not None and self._had_password:
                 self._store.log("info", "the password of the cluster was changed")
+            self._had_password |= self.changed_password is not None
 
     def _must_be_member(self) -> None:
         self.require_permanent()

@@ -55,6 +55,8 @@ def test_an_invited_host_gets_the_password_from_a_member() -> None:
     lab.introduce()
     lab.hosts[1].rotate(b"second")
     lab.settle()
+    assert "was changed" in str(lab.events[3])
+    lab.events[3].clear()
     lab.launch(3, None, new_key=True)
     lab.hosts[2].admit(PeerName(3), lab.hosts[3].own.public)  # it may not: the name has another key
     lab.hosts[2].revoke(next(key for name, key in lab.hosts[2].view.keys.items() if name == 3), b"third")
@@ -63,6 +65,7 @@ def test_an_invited_host_gets_the_password_from_a_member() -> None:
     lab.hosts[3].admit(PeerName(2), lab.hosts[2].own.public)
     lab.settle()
     _agree(lab, {1, 2, 3})
+    assert "was changed" not in str(lab.events[3])
     assert lab.launch(3, None).password == b"third"
 
 

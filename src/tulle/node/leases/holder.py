@@ -103,7 +103,7 @@ class Holder:
         self._renew_at = -math.inf
 
     def _signed(self, body: bytes, published: Statement | None, now: Instant) -> Statement:
-        """The description to send. Its version exceeds those of earlier runs, even if they were not saved."""
+        """The description to send. Its version is higher than in any earlier run, saved or not."""
         current = self._description
         if current is None or current.body != body or current.order < order_of(published):
             version = max(int(now.wall * 1000), order_of(current)[0] + 1, order_of(published)[0] + 1)
