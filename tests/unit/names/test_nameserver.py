@@ -726,3 +726,14 @@ def test_new_names_of_a_returning_host_wait_for_the_topology() -> None:
     server.known_peers({OTHER})
     server.tick(START.later(1))
     assert (server.lookup("web"), server.lookup("db")) == ((), (A,))
+
+
+def test_stale_copies_do_not_replace_the_names_of_a_host_without_a_daemon() -> None:
+    server = nameserver()
+    tell(server, entry("new"))
+    server.known_peers(frozenset())
+    server.peers_gone([OTHER], START)
+    tell(server, entry("old"), sender=THIRD)
+    server.tick(START.later(RESTART))
+    server.host_alive(OTHER, START.later(2 * RESTART))
+    assert (server.lookup("old"), server.lookup("new")) == ((), (A,))
