@@ -8,7 +8,7 @@ import time
 from tulle.cli import service
 from tulle.cli.admission import TIMEOUT
 from tulle.cli.peers import is_connected_to, refusal_by
-from tulle.cli.running_cluster import own_states
+from tulle.cli.running_cluster import is_any_configured, own_states
 from tulle.cli.session import Session
 from tulle.errors import UserError
 from tulle.host_keys.invitation import parse_invitation
@@ -24,8 +24,9 @@ def is_refused_by_own_cluster(session: Session, peers: tuple[str, ...], invitati
     others = {member["Name"] for member in report["Members"]} - {report["Router"]["Name"]}
     if not others or (invitation and format_name(parse_invitation(invitation).inviter) not in others):
         return False
-    # An expelled host may never have dialled the host that invites it back.
-    is_refused = bool(_refusal(session, peers) or (invitation and _expulsion(session)))
+    # An expelled host may not have dialled these peers yet.
+    is_own_cluster = bool(invitation) or is_any_configured(report, peers)
+    is_refused = bool(_refusal(session, peers) or (is_own_cluster and _expulsion(session)))
     return is_refused and not _is_connected(session, peers)
 
 

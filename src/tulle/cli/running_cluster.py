@@ -47,15 +47,27 @@ def is_in_cluster_of(session: Session, peers: tuple[str, ...]) -> bool:
     if any(refusal_by(session.client, peer) for peer in peers):
         return False
     report = session.client.get_json("report")
+    if is_expelled(report):
+        return False
     router = report["Router"]
     knows_others = any(host["Name"] != router["Name"] for host in (*router["Peers"], *report["Members"]))
-    targets = {parse_target(target).host for target in router["Targets"]}
-    return knows_others and any(parse_target(peer).host in targets for peer in peers)
+    return knows_others and is_any_configured(report, peers)
+
+
+def is_any_configured(report: Mapping[str, Any], peers: tuple[str, ...]) -> bool:
+    """Whether the daemon was told to connect to one of these peers."""
+    targets = {parse_target(target).host for target in report["Router"]["Targets"]}
+    return any(parse_target(peer).host in targets for peer in peers)
 
 
 def own_states(report: Mapping[str, Any]) -> set[str]:
     """The membership state of each key that this host has had."""
     return {member["State"] for member in report["Members"] if member["Name"] == report["Router"]["Name"]}
+
+
+def is_expelled(report: Mapping[str, Any]) -> bool:
+    states = own_states(report)
+    return bool(states) and states <= {"revoked", "excluded"}
 
 
 def require_same_cluster(
@@ -65,7 +77,7 @@ def require_same_cluster(
     report = session.client.get_json("report")
     if encrypted and not report["Router"]["Encryption"]:
         raise UserError("this host is in an unauthenticated cluster; `tulle cluster encrypt` encrypts it")
-    if (states := own_states(report)) and states <= {"revoked", "excluded"}:
+    if is_expelled(report):
         raise UserError("this host was expelled from its cluster; `tulle status` says how to admit it again")
     file = Path(session.state_dir, "password")
     if password is not None and file.exists() and password != read_password(str(file)):
