@@ -257,13 +257,17 @@ class Mesh:
             self._lifecycle.probe(known, now)
         self._topology_updates.link_changed(known, now)
 
-    def request_heartbeat(self, peer: PeerName, now: Instant, unless_heard_within: float) -> None:
-        """The daemon of this peer may hang: unless it replies soon, routes avoid its link, which then
-        closes."""
+    def request_heartbeat(
+        self, peer: PeerName, now: Instant, unless_heard_within: float, bypass: bool
+    ) -> None:
+        """The daemon of this peer may hang: close the link to it, if any, unless it replies soon.
+
+        With ``bypass``, routes avoid that link before it closes.
+        """
         link = self._links.up.get(peer)
         max_silence = unless_heard_within + self.load.extra_exchange_timeout
         if link is not None and now.mono > link.last_heard + max_silence:
-            link.may_hang |= link.state is LinkState.ESTABLISHED and not link.silent
+            link.may_hang |= bypass and link.state is LinkState.ESTABLISHED and not link.silent
             self._lifecycle.probe(link, now)
 
     def hung_neighbours(self) -> set[PeerName]:

@@ -1,7 +1,7 @@
 """Notices routes that exist only because a daemon hangs, and so reports no changes of its links.
 
 Normally both ends report the loss of a link, and all neighbours report the loss of a host. If these reports
-contradict each other for longer, the daemons involved must send a heartbeat, or routes avoid their links.
+contradict each other for longer, the daemons involved must send a heartbeat, or their connections are closed.
 Failover cannot wait for that: a host that has lost half of its links is also probed over its route.
 """
 
@@ -45,9 +45,16 @@ class StaleRoutes:
         due = {host for host, deadline in self._deadlines.items() if now.mono >= deadline}
         for host in due:
             del self._deadlines[host]
+        if not due:
+            return False
         self._overdue |= due
+        # New routes cost a daemon that is only slow some broadcasts, so they need a reason.
+        routes = self._mesh.routes.unicast
+        relays = {via for host, via in routes.items() if host != via and host not in self._overdue}
         for host in sorted(due.union(*map(self._mesh.routes.neighbours_of, due))):
-            self._mesh.request_heartbeat(host, now, unless_heard_within=DELAY)
+            self._mesh.request_heartbeat(
+                host, now, unless_heard_within=DELAY, bypass=host in due or host in relays
+            )
         return any(map(self._needs_probes, due))
 
     def next_deadline(self) -> float:

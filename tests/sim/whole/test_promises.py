@@ -139,6 +139,12 @@ def test_routes_avoid_a_hung_relay_whose_kernel_needs_the_sleeve() -> None:
     assert cluster.node(3).mesh.routes.unicast[name_of(relay)] == name_of(relay)
 
 
+def test_a_stalled_daemon_that_relays_nothing_keeps_its_routes() -> None:
+    cluster = Cluster(4)
+    cluster.play(Stall(1, 7), Crash(4, power=True), 6)
+    assert cluster.node(2).mesh.routes.unicast.get(name_of(1)) == name_of(1)
+
+
 def test_a_new_wireguard_link_relays_immediately() -> None:
     cluster = Cluster(3, sites=behind_symmetric_nat(2, 3), **WIREGUARD)
     cluster.play(Crash(2), 3, Start(2), 1)
