@@ -39,7 +39,13 @@ def picture(
     both.link_up(up, None if short_id is None else ShortId(short_id), NOW)
     both.collect(NOW.later(GRACE))
     mesh: Any = SimpleNamespace(
-        self_name=ME, short_ids={}, peers=dict, routes=None, claims_generation=0, placeholders=()
+        self_name=ME,
+        short_ids={},
+        peers=dict,
+        routes=None,
+        claims_generation=0,
+        placeholders=(),
+        hung_neighbours=set,
     )
     return view_of(mesh, both, {}, DIRECT_PATHS)
 
@@ -91,7 +97,13 @@ def test_relays_get_what_the_daemon_has_encrypted_for_the_last_host() -> None:
     both.choices[LINK].works("wireguard", NOW.mono)
     both.choices[LINK].chosen = "wireguard"
     mesh: Any = SimpleNamespace(
-        self_name=ME, short_ids={}, peers=dict, routes=None, claims_generation=0, placeholders=()
+        self_name=ME,
+        short_ids={},
+        peers=dict,
+        routes=None,
+        claims_generation=0,
+        placeholders=(),
+        hung_neighbours=set,
     )
     both.collect(NOW)
     seen = view_of(mesh, both, {}, {})
