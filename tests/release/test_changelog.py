@@ -46,6 +46,9 @@ def test_upgrade_and_downgrade(new: str, old: str, lab: Lab, release: Path, tmp_
     machines = one, two = fresh_machine(lab), fresh_machine(lab)
     can_log_in(one, two)
     one.sh(SOURCE_ROUTING.format(one.address))
+    # An address gets its local route only after duplicate address detection.
+    link_local = "ip -6 address show dev eth0 scope link -tentative"
+    wait_until(lambda: all(machine.sh(link_local).stdout for machine in machines), 30, "IPv6 is ready")
     before = [machine.sh(KERNEL_STATE).stdout for machine in machines]
     two.put(old_package)
     one.put(new_package)
