@@ -49,7 +49,7 @@ def main() -> int:
     lines = [line for part in measured if part in GOALS for line in GOALS[part](results[part]["result"])]
     print(speed_table(lines))
     write_pages()
-    print("wrote docs/measurements.md and bench/results/README.md")
+    print("wrote docs/measurements.md and the pages in bench/results")
     if failed := [part for part in chosen if part not in measured]:
         print(f"failed, and kept the previous result: {' '.join(failed)}", file=sys.stderr)
         return 2

@@ -1,15 +1,23 @@
 """The pages of measurements are what ``python -m bench.page`` makes of bench/results."""
 
 from bench import all_results
-from bench.page import ALL, PAGE, load, page
+from bench.page import EARLIER, PAGE, load, page, pages
 
+from tulle import __version__
 from tulle.sim.scenarios import SCENARIOS
 
 
 def test_the_pages_are_up_to_date() -> None:
     """If this fails: python -m bench.page"""
-    assert PAGE.read_text() == page(load())
-    assert ALL.read_text() == all_results.page(load())
+    for path, text in pages(load()).items():
+        assert path.read_text() == text
+
+
+def test_the_manual_has_only_figures_of_this_version() -> None:
+    results = load()
+    for version, shown_in in ((__version__, PAGE), ("0.7.0", EARLIER)):
+        results["dns"]["version"] = version
+        assert [path for path in (PAGE, EARLIER) if "dnsmasq" in pages(results)[path]] == [shown_in]
 
 
 def test_every_scenario_was_run_and_passed() -> None:
@@ -42,9 +50,9 @@ def test_each_part_has_its_version_and_its_rivals() -> None:
     assert "| `dns` | 9.8.7 | abc1234 | dnsmasq 2.91 |" in page(results)
 
 
-def test_kubernetes_has_a_section_with_and_without_a_result() -> None:
+def test_kubernetes_has_a_section_only_with_a_result() -> None:
     results = {part: entry for part, entry in load().items() if part != "kubernetes"}
-    assert "## Kubernetes\n\nNot measured yet" in page(results)
+    assert "## Kubernetes" not in page(results)
     steps = {"relist": {"median": 1200.4, "max": 1300, "loop delay": 4.2}}
     result = {"speed": {"stream": 1.25}, "policies": steps}
     results["kubernetes"] = {"code": "abc1234", "version": "0.7.0", "machine": "Linux", "result": result}
