@@ -209,7 +209,12 @@ def test_a_neighbour_that_hangs_does_not_prevent_a_failover(hosts: int) -> None:
     assert cluster.seconds_until(lambda: not any(name_of(2) in node.failed for node in others)) <= 5
 
 
-def test_a_daemon_that_restarts_does_not_trust_a_stale_route() -> None:
+@pytest.mark.parametrize("bypass", [True, False])
+def test_a_daemon_that_restarts_does_not_trust_a_stale_route(
+    bypass: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if not bypass:  # like version 0.8, which routes through a hung daemon until its links close
+        monkeypatch.setattr("tulle.mesh.links.connection.Link.hangs", False)
     cluster = Cluster(4)
     Stall(4, 100).apply(cluster.world)
     cluster.world.crash(2, power=True)
@@ -217,7 +222,7 @@ def test_a_daemon_that_restarts_does_not_trust_a_stale_route() -> None:
     cluster.world.crash(3, power=False)
     cluster.world.start(3)
     cluster.run(5)
-    assert name_of(2) in cluster.node(3).mesh.routes.unicast
+    assert (name_of(2) in cluster.node(3).mesh.routes.unicast) != bypass
     assert cluster.node(1).failed == cluster.node(3).failed == {name_of(2)}
 
 
