@@ -112,6 +112,7 @@ def install(
 
     from tulle.config.options import parse_options
     from tulle.host import kernel_features
+    from tulle.host.unusable_state import refuse_unusable_state
     from tulle.runtimes.installed_files import InstalledFiles
 
     given = {flag: value for flag, value in shared.items() if value is not None}
@@ -129,6 +130,8 @@ def install(
         )
     changes = _changed_settings(peers, cni, invitation, given)
     _checked_settings(changes)
+    if not session.client.is_running():
+        refuse_unusable_state(state_dir_of(session), has_bridge(session))
     if invitation is not None and _is_unauthenticated(session):  # a join token alone does not make it leave
         raise UserError(
             "this host is in an unauthenticated cluster already: `tulle join --invitation TOKEN PEER...`"
@@ -177,7 +180,7 @@ def up(ctx: click.Context, as_json: bool) -> None:
     assert session is not None
     need_root("up")
     check_selected(session)
-    state_dir = configured_path(variables(), "state_dir") or session.state_dir
+    state_dir = state_dir_of(session)
     has_state = any(Path(state_dir, name).exists() for name in ("tulle.db", "password"))
     has_token = "invitation" in current_options(variables())
     if not (has_state or has_token or is_set(_stored_settings(), PASSWORD)):  # peers do not authenticate
@@ -192,6 +195,11 @@ def up(ctx: click.Context, as_json: bool) -> None:
         _tell("the service tulle is already running; `tulle status` shows its state", as_json, modified=False)
         return
     ctx.invoke(enable, peers=(), cni=None, invitation=None, trusted_subnets=None, as_json=as_json)
+
+
+def state_dir_of(session: Session) -> str:
+    """The state directory of the service."""
+    return configured_path(variables(), "state_dir") or session.state_dir
 
 
 def lost_state(state_dir: str) -> str:

@@ -84,11 +84,12 @@ class Store:
         except OSError as error:
             raise StorageError(f"{self.path.parent} cannot be used for state: {error.strerror}") from error
         self._known: dict[tuple[str, str], bytes] = {}
+        self._is_new = not os.path.lexists(self.path)
         try:
             self._connection, self._alone = self._open()
             self._known = {(kind, key): value for kind, key, value in self.load()}
         except BaseException:
-            os.close(self._lock)
+            self._release()
             raise
         self._files = self._identify_files()
         self._repairs: list[str] = []
@@ -96,10 +97,7 @@ class Store:
     def load(self) -> list[Record]:
         """Every record, ordered by kind and key."""
         try:
-            rows = self._connection.execute(  # the cast is for values that were edited as text
-                "SELECT kind, key, CAST(value AS BLOB) FROM records ORDER BY kind, key"
-            )
-            return [Record(*row) for row in rows]
+            return read_records(self._connection)
         except sqlite3.Error as error:
             raise StorageError(f"{self.path} could not be read: {error}") from error
 
@@ -216,6 +214,18 @@ class Store:
         """Close the file and release the lock. May be called twice."""
         if self._lock >= 0:
             self._connection.close()
+            self._release()
+
+    def _release(self) -> None:
+        """Release the lock. A new file that got no record is removed: it would pass for a damaged one."""
+        try:
+            if self._is_new and not self._known:
+                for suffix in _COMPANIONS:
+                    if os.path.lexists(part := f"{self.path}{suffix}"):
+                        os.unlink(part)
+        except OSError as error:
+            log.warning("the empty state file could not be removed: %s", error)
+        finally:
             os.close(self._lock)
             self._lock = -1
 
@@ -282,6 +292,41 @@ class Store:
         return f"{self.path} could not be written: {cause}"
 
 
+def why_unusable(path: Path) -> str:
+    """Why this file has no state of a host; "" if it has. Unlike ``Store``, it moves and creates nothing.
+
+    Raises sqlite3.Error if that is unknown, for example because the disk is full.
+    """
+    with contextlib.closing(connect_existing(path)) as connection:
+        try:
+            if _pragma(connection, "schema_version") == 0:
+                return "it is empty"
+            _check_content(connection)
+            if _pragma(connection, "user_version") != FORMAT:
+                return ""  # ``Store`` refuses a newer format, with the right remedy
+            return "" if connection.execute("SELECT 1 FROM records").fetchone() else "it is empty"
+        except _Unreadable as error:
+            return str(error)
+        except sqlite3.DatabaseError as error:
+            if not _is_damage(error):
+                raise
+            return str(error)
+
+
+def read_records(connection: sqlite3.Connection) -> list[Record]:
+    """Every record, ordered by kind and key. Raises sqlite3.Error."""
+    rows = connection.execute(  # the cast is for values that were edited as text
+        "SELECT kind, key, CAST(value AS BLOB) FROM records ORDER BY kind, key"
+    )
+    return [Record(*row) for row in rows]
+
+
+def connect_existing(path: Path) -> sqlite3.Connection:
+    """Open a database without creating it, even while a daemon uses it. Raises sqlite3.Error."""
+    # Not read-only: such a connection would leave the -wal and -shm files behind.
+    return sqlite3.connect(f"{path.absolute().as_uri()}?mode=rw", uri=True, isolation_level=None)
+
+
 def _lock_directory(directory: Path) -> int:
     """Lock ``directory`` for this process, until the returned descriptor is closed."""
     lock = os.open(directory / _LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -314,17 +359,15 @@ def _connect(path: Path, alone: bool = False) -> sqlite3.Connection:
         if isinstance(error, sqlite3.DatabaseError) and _is_damage(error):
             raise _Unreadable(str(error)) from error
         raise
-    _sync_directory(path.parent)
+    sync_directory(path.parent)
     return connection
 
 
 def _prepare(connection: sqlite3.Connection, path: Path) -> None:
     if _pragma(connection, "schema_version") == 0:
         connection.execute(f"PRAGMA application_id = {_APPLICATION_ID}")
-    elif _pragma(connection, "application_id") != _APPLICATION_ID:
-        raise _Unreadable("it is a database of something else")
-    elif _pragma(connection, "quick_check") != "ok":
-        raise _Unreadable("its pages are damaged")
+    else:
+        _check_content(connection)
     connection.execute("PRAGMA journal_mode = WAL")
     connection.execute("PRAGMA synchronous = FULL")
     version = _pragma(connection, "user_version")
@@ -342,6 +385,13 @@ def _prepare(connection: sqlite3.Connection, path: Path) -> None:
     )
     connection.execute(f"PRAGMA user_version = {FORMAT}")
     connection.execute("COMMIT")
+
+
+def _check_content(connection: sqlite3.Connection) -> None:
+    if _pragma(connection, "application_id") != _APPLICATION_ID:
+        raise _Unreadable("it is a database of something else")
+    if _pragma(connection, "quick_check") != "ok":
+        raise _Unreadable("its pages are damaged")
 
 
 def _pragma(connection: sqlite3.Connection, name: str) -> object:
@@ -378,7 +428,7 @@ def _is_open(descriptor: int, path: Path) -> bool:
         return False
 
 
-def _sync_directory(directory: Path) -> None:
+def sync_directory(directory: Path) -> None:
     descriptor = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)

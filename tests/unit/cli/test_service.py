@@ -457,3 +457,16 @@ def test_init_writes_the_password_only_where_the_service_reads_it(
     monkeypatch.setattr("tulle.cli.init.SETTINGS", systemd)
     assert run(TULLE, ["init", "--state-dir", str(state)]) == status
     assert (state / "password").exists() == systemd.with_name("tulle.service").exists() == (status == 0)
+
+
+@pytest.mark.parametrize("command", ["up", "enable"])
+def test_an_unusable_backup_enables_no_service(
+    systemd: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], command: str
+) -> None:
+    monkeypatch.setattr(service, "_systemctl", answering("", failing=("is-enabled", "is-active")))
+    state = systemd.with_name("state")
+    state.mkdir()
+    (state / "tulle.db").touch()
+    assert run(TULLE, [command]) == 1
+    assert "tulle.db cannot be used (it is empty)" in capsys.readouterr().err
+    assert list(systemd.parent.iterdir()) == [state]

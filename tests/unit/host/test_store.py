@@ -270,3 +270,9 @@ def test_a_directory_that_cannot_be_made_again_is_said_until_it_can(store: Store
     path.parent.unlink()
     store.commit([Save("k", "b", b"2")])
     assert store.load() == [Record("k", "a", b"1"), Record("k", "b", b"2")]
+
+
+def test_a_first_start_that_stores_nothing_leaves_no_file(path: Path) -> None:
+    """The next start would refuse it as an empty backup."""
+    Store(path).close()
+    assert not path.exists()

@@ -1,0 +1,36 @@
+"""Refuses to start from a state file that cannot be read, such as an empty or compressed backup.
+
+The file may be that of an encrypted cluster. Starting without it would form a new cluster instead, which is
+unauthenticated unless a password happens to be configured.
+"""
+
+import sqlite3
+from pathlib import Path
+
+from tulle.errors import NoCredentials
+from tulle.host import safeguards
+from tulle.host.host_key_file import FILE as HOST_KEY_FILE
+from tulle.host.store import STATE_FILE, why_unusable
+
+
+def refuse_unusable_state(state_dir: str, has_bridge: bool) -> None:
+    """Raise NoCredentials if the state file is unusable, unless it is this machine's own.
+
+    A host whose own file was damaged must still start, because its containers depend on the daemon. It is
+    recognized by its bridge, or by its host key together with the record of its encryption.
+    """
+    file = Path(state_dir, STATE_FILE)
+    is_encrypted_host = safeguards.is_encrypted(state_dir) and Path(state_dir, HOST_KEY_FILE).exists()
+    if has_bridge or is_encrypted_host or not file.exists():
+        return
+    try:
+        reason = why_unusable(file)
+    except sqlite3.Error as error:
+        if file.stat().st_size:
+            return  # the disk is full or fails: ``Store`` then only opens a file that it can read
+        reason = str(error)
+    if reason:
+        raise NoCredentials(
+            f"{file} cannot be used ({reason}), so the daemon does not start: replace it with a complete,"
+            " uncompressed backup, or remove it and run `tulle init` or `tulle join`"
+        )
