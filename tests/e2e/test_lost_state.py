@@ -1,8 +1,6 @@
 """A host of an encrypted cluster that loses its state fails closed, and can join again."""
 
 import shlex
-import sqlite3
-from contextlib import closing
 
 import pytest
 
@@ -73,11 +71,7 @@ def test_a_lost_cluster_is_restored_from_one_backup(lab: Lab) -> None:
     wait_until(lambda: len(one.owners()) == 2, what="both hosts own addresses")
     one.tulle("host", "invite", "--reusable")
     new.state.mkdir(mode=0o700)
-    with (
-        closing(sqlite3.connect(one.state / "tulle.db")) as state,
-        closing(sqlite3.connect(new.state / "tulle.db")) as copy,
-    ):
-        state.backup(copy)
+    one.tulle("backup", new.state / "tulle.db")
     one.tulle("daemon", "stop")
     two.kill()
     lab.partition([one, two], [new, added])

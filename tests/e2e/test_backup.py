@@ -1,0 +1,64 @@
+"""``tulle backup``, and what a new machine does with a good or an unusable backup."""
+
+import gzip
+import shlex
+from pathlib import Path
+
+from lab import Host, Lab, run, wait_until
+
+
+def restore(host: Host, content: bytes) -> Path:
+    host.state.mkdir(mode=0o700, exist_ok=True)
+    (host.state / "tulle.db").write_bytes(content)
+    return host.state / "tulle.db"
+
+
+def test_only_a_complete_backup_starts_a_new_machine(lab: Lab, tmp_path: Path) -> None:
+    lost, new = lab.make_hosts(2)
+    lost.tulle("init")
+    lost.tulle("network", "create", "shop")
+    backup = tmp_path / "Monday's backup #1?.db"
+    lost.tulle("backup", backup)
+    assert backup.stat().st_mode & 0o777 == 0o600
+    assert list(tmp_path.iterdir()) == [backup]
+    complete, without_wal = backup.read_bytes(), (lost.state / "tulle.db").read_bytes()
+    password = (lost.state / "password").read_text()
+    lost.tulle("daemon", "stop")
+
+    for unusable in (b"", gzip.compress(complete), complete[: len(complete) // 2], without_wal):
+        file = restore(new, unusable)
+        refused = new.refuses("daemon", "run")
+        assert "replace it with a complete, uncompressed backup" in refused.stderr
+        assert file.read_bytes() == unusable
+        assert [path.name for path in new.state.glob("tulle.db*")] == ["tulle.db"]
+
+    restore(new, complete)
+    new.launch()
+    assert new.report()["Router"]["Encryption"]
+    assert "shop" in new.tulle("network", "ls")
+    wait_until(lambda: (new.state / "password").read_text() == password, what="it has the cluster's password")
+
+
+def test_a_failed_backup_keeps_the_previous_one(lab: Lab, tmp_path: Path) -> None:
+    permanent, ephemeral = lab.make_hosts(2)
+    backup = tmp_path / "disk" / "backup.db"
+    assert "there is no state" in permanent.refuses("backup", backup).stderr
+    permanent.tulle("init")
+    assert "no such file or directory" in permanent.refuses("backup", backup).stderr
+    for target in ("-", "/dev/null", tmp_path):
+        assert "is not a regular file" in permanent.refuses("backup", target).stderr
+    assert "is the state directory" in permanent.refuses("backup", permanent.state / "tulle.db").stderr
+
+    backup.parent.mkdir()
+    run(["mount", "-t", "tmpfs", "-o", "size=8k", "small", backup.parent])
+    try:
+        backup.write_text("the previous backup")
+        assert "is full" in permanent.refuses("backup", backup).stderr
+        assert list(backup.parent.iterdir()) == [backup]
+        assert backup.read_text() == "the previous backup"
+    finally:
+        run(["umount", backup.parent])
+
+    ephemeral.tulle(*shlex.split(permanent.tulle("host", "invite", "--ephemeral"))[1:])
+    assert "on a permanent host" in ephemeral.refuses("backup", backup).stderr
+    assert not backup.exists()
