@@ -16,6 +16,7 @@ from tulle.cli.readmission import is_refused_by_own_cluster, readmit, require_us
 from tulle.cli.running_cluster import differing_options, how_to_set, is_in_cluster_of, require_same_cluster
 from tulle.cli.session import Session, if_needed_option, inform, json_option, say_result, text_output
 from tulle.errors import UserError
+from tulle.host_keys.invitation import bare_token
 
 PAUSE = 0.2
 RESTART_TIMEOUT = 60.0
@@ -60,6 +61,7 @@ def join(
     assert session is not None
     if password_file is not None and invitation is not None:
         raise click.UsageError("give either a join token or a password, not both")
+    invitation = None if invitation is None else bare_token(invitation)
     password = None if password_file is None else read_password(password_file)
     note_mistakes(password or "")
     changed = []

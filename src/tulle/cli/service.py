@@ -80,7 +80,9 @@ def enable(
     """
     if invitation is not None:
         from tulle.cli.cluster_options import Credentials, if_reachable, without_defaults
+        from tulle.host_keys.invitation import bare_token
 
+        invitation = bare_token(invitation)
         shared |= without_defaults(if_reachable(shared, peers, Credentials(None, invitation), variables()))
     install(session, peers, invitation, shared, cni)
     if invitation is not None:

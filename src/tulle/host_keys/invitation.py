@@ -62,10 +62,21 @@ class Invitation:
         return _PREFIX + urlsafe_b64encode(data + _check(data)).decode()
 
 
+def bare_token(text: str) -> str:
+    """A join token without the line ends, spaces, quotation marks and byte-order mark that copying adds.
+
+    Raises UserError if nothing is left.
+    """
+    token = "".join(text.removeprefix("\ufeff").split()).strip(_QUOTES)
+    if not token:
+        raise UserError("the join token is empty; `tulle host invite` on a host of the cluster prints one")
+    return token
+
+
 def parse_invitation(text: str) -> Invitation:
     """Parse the text of a join token. Raises UserError."""
     try:
-        data = urlsafe_b64decode("".join(text.split()).strip(_QUOTES).removeprefix(_PREFIX))
+        data = urlsafe_b64decode(bare_token(text).removeprefix(_PREFIX))
     except (Error, ValueError):
         data = b""
     name = PeerName(int.from_bytes(data[:_NAME_SIZE], "big"))

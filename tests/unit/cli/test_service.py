@@ -470,3 +470,28 @@ def test_an_unusable_backup_enables_no_service(
     assert run(TULLE, [command]) == 1
     assert "tulle.db cannot be used (it is empty)" in capsys.readouterr().err
     assert list(systemd.parent.iterdir()) == [state]
+
+
+@pytest.mark.parametrize("command", ["join", "enable"])
+@pytest.mark.parametrize("saved", ["{}\r", "\ufeff{}\r\n", " '{}'\n"], ids=repr)
+def test_a_join_token_from_a_windows_file_works(
+    systemd: Path, monkeypatch: pytest.MonkeyPatch, command: str, saved: str
+) -> None:
+    stored = []
+    monkeypatch.setattr(service, "restart", lambda: stored.append(service.variables()["TULLE_INVITATION"]))
+    monkeypatch.setattr(service, "wait_for_admission", lambda _: "")
+    monkeypatch.setattr("tulle.cli.new_host.wait_for_admission", lambda _: "")
+    monkeypatch.setattr("tulle.cli.new_host.DEFAULT_STATE_DIR", str(systemd.with_name("state")))
+    token = Invitation(PeerName(1), bytes(32), bytes(16)).token()
+    assert run(TULLE, [command, "--invitation", saved.format(token), "192.0.2.1"]) == 0
+    assert stored == [token]
+
+
+@pytest.mark.parametrize("words", [["join"], ["enable"], ["daemon", "run"]], ids=" ".join)
+@pytest.mark.parametrize("empty", ["", "\r"], ids=repr)
+def test_an_empty_join_token_is_called_empty(
+    systemd: Path, capsys: pytest.CaptureFixture[str], words: list[str], empty: str
+) -> None:
+    assert run(TULLE, [*words, "--invitation", empty, "192.0.2.1"]) != 0
+    assert "the join token is empty" in capsys.readouterr().err
+    assert not list(systemd.parent.iterdir())

@@ -20,7 +20,7 @@ def test_an_invitation_survives_being_copied() -> None:
 
 
 @pytest.mark.parametrize(
-    "damage", ["", "hello", "tulle1", "é", INVITATION.token()[:-4], INVITATION.token() + "AAAA"]
+    "damage", ["hello", "tulle1", "é", INVITATION.token()[:-4], INVITATION.token() + "AAAA"]
 )
 def test_what_is_not_a_whole_invitation_is_refused(damage: str) -> None:
     with pytest.raises(UserError, match="not a complete join token"):
