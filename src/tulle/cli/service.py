@@ -423,8 +423,9 @@ def _checked_settings(changes: Mapping[str, str | None]) -> bytes:
             errors="surrogateescape"
         )
     settings = read_settings(data)
-    if settings.problems:
-        raise UserError(f"{SETTINGS}: {settings.problems[0]}")
+    for problem in settings.problems:
+        if problem.blocks_commands:
+            raise UserError(f"{SETTINGS}: {problem}")
     for name, value in changes.items():
         if settings.variables.get(name) != value:
             raise UserError(f"{SETTINGS}: {name} could not be changed; write {name}=... there yourself")

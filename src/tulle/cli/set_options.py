@@ -2,6 +2,7 @@
 
 import difflib
 import os
+import re
 from collections.abc import Mapping
 from enum import Enum
 from typing import Any
@@ -14,11 +15,13 @@ from tulle.cli.launch import Launch
 from tulle.cli.program_name import Personality
 from tulle.cli.service_options import Value, changed_variables, current_options, normalized
 from tulle.cli.session import Session, inform, note, say_json, say_result, say_table
+from tulle.cli.settings_file import KNOWN
 from tulle.cli.weave_flags import with_current_names
 from tulle.config.lists import split_list
 from tulle.config.shared_options import SHARED
 from tulle.errors import UserError
 
+_FIELDS = (*(flag.field for flag in FLAGS), "peers")
 _NOT_OPTIONS = {
     "password": "`tulle cluster encrypt` and `tulle cluster rotate` set the password",
     "invitation": "`tulle join --invitation TOKEN PEER` uses a join token",
@@ -105,12 +108,20 @@ def _set(ctx: click.Context, /, unset: tuple[str, ...], no_cni: bool, as_json: b
 def _field(name: str) -> str:
     """The field of an option that was typed as metrics-addr, --metrics-addr or TULLE_METRICS_ADDR."""
     field = name.lstrip("-").replace("-", "_").lower().removeprefix("tulle_")
-    fields = [*(flag.field for flag in FLAGS), "peers"]
-    if field not in fields:
-        close = difflib.get_close_matches(field, fields, 1)
+    if field not in _FIELDS and field not in _unknown_options(service.variables()):
+        close = difflib.get_close_matches(field, _FIELDS, 1)
         hint = f"; did you mean {close[0].replace('_', '-')}?" if close else ""
         raise click.UsageError(f"there is no option {name!r}{hint}")
     return field
+
+
+def _unknown_options(variables: Mapping[str, str]) -> dict[str, Value]:
+    """The stored options that this version does not have, by field. They can only be unset."""
+    return {
+        name.removeprefix("TULLE_").lower(): value
+        for name, value in variables.items()
+        if re.fullmatch("TULLE_[A-Z0-9_]+", name) and name not in {*KNOWN, "TULLE_SETTINGS"}
+    }
 
 
 def _spelling(field: str) -> str:
@@ -137,7 +148,7 @@ def _check(changes: Mapping[str, Value | None]) -> None:
 def _options(variables: Mapping[str, str]) -> dict[str, Value]:
     """The options that these variables set, with the peers."""
     peers = split_list(variables.get("TULLE_PEERS", ""))
-    return current_options(variables) | ({"peers": peers} if peers else {})
+    return current_options(variables) | _unknown_options(variables) | ({"peers": peers} if peers else {})
 
 
 def _is_in_effect(changes: Mapping[str, Value | None], variables: Mapping[str, str]) -> bool:
@@ -145,6 +156,9 @@ def _is_in_effect(changes: Mapping[str, Value | None], variables: Mapping[str, s
     from tulle.config.options import is_same
 
     options = _options(variables)
+    if changes.keys() & _unknown_options(variables).keys():
+        return False  # the daemon reports it until it restarts
+    changes = {field: value for field, value in changes.items() if field in _FIELDS}
     return all(is_same(field, options.get(field), value) for field, value in changes.items())
 
 

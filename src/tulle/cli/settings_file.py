@@ -27,6 +27,9 @@ KNOWN = {
 _STANDARD = {"NO_PROXY"}
 """Common variables that only look like an option without its prefix."""
 
+_OWN_NAME = re.compile(r"TULLE_[A-Z0-9_]+\Z")
+_CREDENTIAL = re.compile("(?<!BY)PASS|TOKEN|INVIT|SECRET|KEY|TLS")
+
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*\Z")
 _ASSIGNED = re.compile(rb"[^=\r\n]*=")
 _QUOTED = re.compile(rb"""[ \t]*(?:'([^']*)('?)|"((?:\\.|[^"\\])*)("?))""", re.DOTALL)
@@ -52,6 +55,7 @@ class Problem(NamedTuple):
 
     line: int
     text: str
+    blocks_commands: bool = True
 
     def __str__(self) -> str:
         return f"line {self.line}: {self.text}" if self.line else self.text
@@ -117,6 +121,8 @@ def read_settings(data: bytes) -> Settings:
             problem = f"{key} is set a second time, and only this one applies; remove one of them"
         if problem:
             settings.problems.append(Problem(line, problem))
+        elif is_of_later_version(key):
+            settings.problems.append(_unknown_option(line, key))
         if not ignored:
             settings.variables[key] = text
     if not readable:
@@ -210,7 +216,24 @@ def _unexpected(key: str, value: str) -> str:
         return f"{key} begins with a curly quotation mark, which is part of the value; use \" or '"
     if value.startswith(("$(", "`")):
         return f"systemd runs no command for {key}; write the value itself, or use TULLE_PASSWORD_FILE"
-    return "" if key in KNOWN else _misspelt(key)
+    return "" if key in KNOWN or is_of_later_version(key) else _misspelt(key)
+
+
+def is_of_later_version(key: str) -> bool:
+    """Whether a variable is probably an option that a later version stored before a downgrade.
+
+    It is not if it resembles a known option or a credential: ignoring those could weaken security.
+    """
+    if _OWN_NAME.match(key) is None or _CREDENTIAL.search(key):
+        return False
+    known = [name.removeprefix("TULLE_") for name in KNOWN]
+    return not difflib.get_close_matches(key.removeprefix("TULLE_"), known, 1, 0.8)
+
+
+def _unknown_option(line: int, key: str) -> Problem:
+    option = key.removeprefix("TULLE_").lower().replace("_", "-")
+    text = f"this version has no setting {key}, and ignores it (`tulle set --unset {option}` removes it)"
+    return Problem(line, text, blocks_commands=False)
 
 
 def _misspelt(key: str) -> str:

@@ -10,6 +10,7 @@ import pytest
 from tulle.cli import service
 from tulle.cli.command_line import run
 from tulle.cli.program_name import TULLE
+from tulle.cli.settings_file import read_settings
 from tulle.errors import UserError
 from tulle.host import kernel_features, safeguards
 from tulle.host_keys.invitation import Invitation
@@ -495,3 +496,24 @@ def test_an_empty_join_token_is_called_empty(
     assert run(TULLE, [*words, "--invitation", empty, "192.0.2.1"]) != 0
     assert "the join token is empty" in capsys.readouterr().err
     assert not list(systemd.parent.iterdir())
+
+
+def test_an_option_of_a_later_version_blocks_no_command_and_can_be_unset(
+    systemd: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    systemd.write_text('TULLE_PASSWORD="swordfish"\nTULLE_BANDWIDTH_LIMIT="1G"\n')
+    (problem,) = read_settings(systemd.read_bytes()).problems
+    assert "`tulle set --unset bandwidth-limit`" in problem.text
+    assert run(TULLE, ["set", "--mtu", "1300"]) == 0
+    monkeypatch.setattr(service, "_systemctl", answering("", failing=("is-enabled",)))
+    assert run(TULLE, ["up"]) == 0
+    assert run(TULLE, ["set", "--unset", "bandwidth-limit"]) == 0
+    assert service.variables() == {"TULLE_PASSWORD": "swordfish", "TULLE_MTU": "1300"}
+
+
+@pytest.mark.parametrize("name", ["TULLE_PUBLISHED_PORT", "TULLE_JOIN_TOKEN", "TULLE_PASSPHRASE"])
+def test_an_unknown_setting_that_may_guard_security_blocks_the_start(systemd: Path, name: str) -> None:
+    systemd.write_text(f"{name}=443\n")
+    assert run(TULLE, ["enable"]) == 1
+    assert run(TULLE, ["set", "--unset", name]) == 0
+    assert run(TULLE, ["enable"]) == 0
