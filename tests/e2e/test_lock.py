@@ -60,7 +60,7 @@ def test_a_network_is_closed_while_containers_talk(lab: Lab) -> None:
         lambda: "off, follows" not in str(one.refuses("lock")), what="a host that has left is no member"
     )
     assert "--yes encrypts the cluster" in str(one.refuses("lock"))
-    assert "there is no other host" in str(one.refuses("lock", "--yes", "--without", "nobody"))
+    assert "there is no peer nobody" in str(one.refuses("lock", "--yes", "--without", "nobody"))
     assert one.short in str(off.refuses("lock")), "it knows the others now"
     off.stop()
     stream = boxes[0].ping_stream(addresses[1], lab.directory / "pings", MARK)

@@ -44,6 +44,7 @@ from tulle.names import weave as names_weave
 from tulle.names.nameserver import Nameserver
 from tulle.names.resolver import Resolver
 from tulle.node.rpc_channel import RpcChannel, RpcRequest
+from tulle.node.versions import PeerVersions
 
 Target = Callable[[bytes], object]
 
@@ -165,7 +166,8 @@ def name_gossip(data: bytes) -> None:
 
 def question(data: bytes) -> None:
     """What another host asks can be sent back to it."""
-    channel = RpcChannel(_mesh(), None)
+    mesh = _mesh()
+    channel = RpcChannel(mesh, PeerVersions(mesh.self_name, mesh.config.uid, "0.9.0"))
     try:
         channel.receive("weave", data, OTHER, NOW)
     except BadMessage:

@@ -24,14 +24,6 @@ def find_host(view: View, text: str) -> bytes:
     )
 
 
-def find_member(view: View, text: str) -> PeerName | None:
-    """The peer ID of the member with this host name, peer ID or fingerprint; None if there is not exactly
-    one."""
-    members = {key: _names(view, key) for key in view.present if key in view.hosts}
-    matches = {view.hosts[key].name for key in called(text, members)}
-    return matches.pop() if len(matches) == 1 else None
-
-
 def find_ephemeral(view: View, text: str) -> PeerName | None:
     """The ephemeral host with this host name, peer ID or fingerprint, if any. Raises UserError."""
     names = {

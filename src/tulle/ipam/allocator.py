@@ -235,13 +235,6 @@ class Allocator:
         """Which peer owns which range, as far as this peer knows."""
         return self._owned.ring
 
-    def find_peer(self, text: str) -> PeerName | None:
-        """Find an owner of ranges by peer ID or host name, even if it is long gone.
-
-        Raises UserError if several have that host name.
-        """
-        return self._directory.find(text, self._owned.ring.owners)
-
     def unreachable_owners(self) -> Mapping[PeerName, float]:
         """The latest time since which each unreachable owner is known to be unreachable, on this run's
         monotonic clock."""

@@ -2,11 +2,10 @@
 
 from collections.abc import Callable, Iterable, Mapping, Set
 
-from tulle.errors import UserError
 from tulle.ipam.ring import Ring
 from tulle.ipam.weave import MAX_NICKNAMES, clean_nickname
 from tulle.mesh.outages import ABSENCE
-from tulle.mesh.peername import PeerName, called, format_name
+from tulle.mesh.peername import PeerName, format_name
 
 MAX_LEARNED = MAX_NICKNAMES // 2
 """Host names learned from peers. Together with the mesh's names they must fit into one message."""
@@ -118,14 +117,6 @@ class Directory:
             return "nobody"
         nickname = self.nickname(peer)
         return f"{nickname} ({format_name(peer)})" if nickname else format_name(peer)
-
-    def find(self, text: str, among: frozenset[PeerName]) -> PeerName | None:
-        """Find a peer by peer ID or host name. Raises UserError if the host name is not unique."""
-        matches = sorted(called(text, {peer: (format_name(peer), self.nickname(peer)) for peer in among}))
-        if len(matches) > 1:
-            names = ", ".join(map(format_name, matches))
-            raise UserError(f"several hosts are called {text}: {names}; give the peer ID of one", 409)
-        return matches[0] if matches else None
 
     def handover_recipient(self, ring: Ring, excluded: Set[PeerName] = frozenset()) -> PeerName | None:
         """The peer to hand our ranges to when we leave: a reachable owner, else any reachable peer.

@@ -26,11 +26,10 @@ from tulle.mesh.load import Load
 from tulle.mesh.mesh_events import Address, CloseLink, HostAddresses, LinkId, Log, MeshEvent, Writable
 from tulle.mesh.peer_addresses import format_address, source
 from tulle.mesh.peer_summary import PeerSummary
-from tulle.mesh.peername import PeerName
+from tulle.mesh.peername import PeerName, label
 from tulle.mesh.short_ids import draw
 from tulle.mesh.topology import digests
 from tulle.mesh.topology.dissemination import CHANNEL, TopologyGossip
-from tulle.mesh.topology.lookup import find_peer, label
 from tulle.mesh.topology.routes import Routes
 from tulle.mesh.topology.topology import Topology
 from tulle.mesh.topology_updates import TopologyUpdates
@@ -475,10 +474,6 @@ class Mesh:
     def problems(self, about: ProblemKind, mono: float) -> list[str]:
         """Recent problems that keep hosts from connecting: one line each, which says what to do."""
         return self._problems.current(about, mono)
-
-    def find_peer(self, text: str) -> PeerName:
-        """The peer with this peer ID or host name. Raises UserError if there is none, or more than one."""
-        return find_peer(self._topology.peers, text)
 
     # -- internals ---------------------------------------------------------------------------------------
 

@@ -17,6 +17,11 @@ def format_name(name: PeerName) -> str:
     return name.to_bytes(6, "big").hex(":")
 
 
+def label(name: PeerName, nickname: str) -> str:
+    """A peer for display: its peer ID, and its host name if known."""
+    return f"{format_name(name)}({nickname})" if nickname else format_name(name)
+
+
 def bridge_mac(name: PeerName) -> str:
     """The MAC address of a host's bridge: its peer ID without the multicast bit."""
     return format_name(PeerName(name & ~(1 << 40)))

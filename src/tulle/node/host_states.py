@@ -22,9 +22,10 @@ class HostState(StrEnum):
     FAILED = "failed"
     LEFT = "left"
 
-
-_REACHABLE = frozenset((HostState.UP, HostState.SUSPECT, HostState.NO_DAEMON, HostState.HUNG))
-"""The states in which a host keeps its DNS names, published ports and gateways."""
+    @property
+    def is_reachable(self) -> bool:
+        """Whether a host keeps its DNS names, published ports and gateways."""
+        return self in (HostState.UP, HostState.SUSPECT, HostState.NO_DAEMON, HostState.HUNG)
 
 
 class Evidence(msgspec.Struct, frozen=True):
@@ -76,7 +77,7 @@ class HostStates:
                 transitions += self._log(host, before, state, reason)
         self.states = {host: state for host, state in states.items() if host in evidence.known}
         self._labels = {host: self._labels[host] for host in self.states}
-        self.reachable = frozenset(host for host, state in self.states.items() if state in _REACHABLE)
+        self.reachable = frozenset(host for host, state in self.states.items() if state.is_reachable)
         self.failed = frozenset(self.states.keys() - self.reachable)
         return transitions
 

@@ -47,7 +47,7 @@ from tulle.mesh.peername import PeerName
 from tulle.node.datapath import NodeDatapath
 from tulle.node.departures import Departures
 from tulle.node.direct_paths import DirectPathView
-from tulle.node.host_states import HostState
+from tulle.node.hosts import Hosts
 from tulle.node.leases.channel import Leases
 from tulle.node.node_events import (
     NewPassword,
@@ -102,6 +102,7 @@ class Node:
         """How often a neighbour was switched to each transport from a different transport."""
         self.rpc = RpcChannel(parts.mesh, parts.versions)
         self._departures = Departures()
+        self.hosts = Hosts(parts, self._routing.hosts, lambda: self.departed)
         self._returned: frozenset[PeerName] = frozenset()
         """Former members that are connected again with the password alone, as older versions have no keys."""
         self.leases: Leases | None = None
@@ -272,11 +273,6 @@ class Node:
     def without_daemon(self, now: float) -> frozenset[PeerName]:
         """Hosts whose kernel still transports frames, but which have no daemon. ``now`` is monotonic."""
         return self._routing.without_daemon(now)
-
-    @property
-    def host_states(self) -> Mapping[PeerName, HostState]:
-        """The state of each other host. A host is dropped a minute after it has failed."""
-        return self._routing.hosts.states
 
     @property
     def reachable(self) -> frozenset[PeerName]:

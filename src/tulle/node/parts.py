@@ -37,11 +37,11 @@ class Parts(msgspec.Struct, frozen=True):
     names: Nameserver | None
     vxlan: VxlanTransport
     sleeve: SleeveTransport
+    versions: PeerVersions
+    ports: ClosedPorts
     direct_paths: DirectPaths | None = None
     keys: PublicKeys | None = None
     networks: NetworkChannel | None = None
-    versions: PeerVersions | None = None
-    ports: ClosedPorts | None = None
     addresses: AnnouncedAddresses | None = None
     starting_pods: StartingPods | None = None
     wireguard: WireguardTransport | None = None

@@ -22,7 +22,7 @@ from tulle.mesh.links.handshake import shown
 from tulle.mesh.mesh import Mesh
 from tulle.mesh.peername import PeerName, format_name
 from tulle.mesh.token_bucket import TokenBuckets
-from tulle.node.versions import Capability, PeerVersions
+from tulle.node.versions import Capability, PeerVersions, capabilities_of
 
 MAX_BYTES = 1024 * 1024
 """The maximum size of a request or response: enough to describe a few thousand containers."""
@@ -70,7 +70,7 @@ class RpcChannel(OnlyUnicasts):
 
     name = "tulle-questions"
 
-    def __init__(self, mesh: Mesh, versions: PeerVersions | None) -> None:
+    def __init__(self, mesh: Mesh, versions: PeerVersions) -> None:
         super().__init__()
         self._mesh = mesh
         self._versions = versions
@@ -174,12 +174,10 @@ class RpcChannel(OnlyUnicasts):
     def _why_unable(self, peer: PeerName) -> str:
         if peer not in self._mesh.routes.unicast_all:
             return "cannot be reached from this host"
-        if self._versions is None:
-            return ""
         version = self._versions.version_of(peer)
         if not version:
             return "runs Weave Net or a very old version, which cannot answer, or has only just started"
-        if not self._versions.supports(peer, Capability.RPC):
+        if Capability.RPC not in capabilities_of(version):
             return f"runs version {version}, which cannot answer"
         return ""
 

@@ -79,7 +79,7 @@ class SharedState:
 
     def save(self, now: Instant) -> None:
         """Save the new records of all parts, and pass on the responses whose records are on disk."""
-        if self._versions is not None and self._versions.generation != self._versions_seen:
+        if self._versions.generation != self._versions_seen:
             self._update_ipam_peers(now)
         for ident, entry in self._networks.collect().items():
             self.write_ahead.keep(network_record(ident, entry))
@@ -133,10 +133,8 @@ class SharedState:
 
     def _update_ipam_peers(self, now: Instant) -> None:
         """Of a peer without a link, only its version shows that it runs tulle."""
-        mesh, natives = self._mesh, self._mesh.natives()
-        if self._versions is not None:
-            self._versions_seen = self._versions.generation
-            natives |= frozenset(filter(self._versions.value_of, self._reachable))
+        mesh, self._versions_seen = self._mesh, self._versions.generation
+        natives = mesh.natives().union(filter(self._versions.version_of, self._reachable))
         if self._ipam is not None:
             nicknames = {name: peer.nickname for name, peer in mesh.peers().items()}
             self._ipam.peers_changed(self._reachable, nicknames, now, natives)

@@ -20,7 +20,7 @@ DELAY = 1.5
 class StaleRoutes:
     """``to_probe`` are the hosts for the failure detector. Only its echoes can fail them over."""
 
-    def __init__(self, mesh: Mesh, versions: PeerVersions | None) -> None:
+    def __init__(self, mesh: Mesh, versions: PeerVersions) -> None:
         self._mesh, self._versions = mesh, versions
         self._deadlines: dict[PeerName, float] = {}
         self._overdue: set[PeerName] = set()
@@ -68,4 +68,4 @@ class StaleRoutes:
     def _all_handle_echoes(self) -> bool:
         """Any host may be on the route of an echo or of its reply."""
         hosts = self._mesh.self_name, *self._mesh.routes.unicast
-        return self._versions is None or all(map(self._versions.has_ebpf, hosts))
+        return all(map(self._versions.has_ebpf, hosts))

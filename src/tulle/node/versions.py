@@ -19,6 +19,8 @@ class Capability(Enum):
     EGRESS_GATEWAYS = auto()
     PUBLISHED_PORTS = auto()
     POLICY = auto()
+    LEASES = auto()
+    """Published with the host's key, because it depends on its options too."""
 
 
 _FIRST_VERSION = {
@@ -39,11 +41,6 @@ class PeerVersions(PeerValues):
     def __init__(self, me: PeerName, uid: int, version: str) -> None:
         super().__init__(me, uid, version.encode()[:_SIZE].ljust(_SIZE, b"\0"))
 
-    def supports(self, peer: PeerName, capability: Capability) -> bool | None:
-        """None: the peer has not announced a version since its start, like Weave Net."""
-        version = self.version_of(peer)
-        return capability in _capabilities(version) if version else None
-
     def has_ebpf(self, peer: PeerName) -> bool:
         """Whether a peer is known to run tulle's data path in the kernel."""
         version = self.version_of(peer)
@@ -56,7 +53,8 @@ class PeerVersions(PeerValues):
 
 
 @lru_cache(maxsize=16)
-def _capabilities(version: str) -> frozenset[Capability]:
+def capabilities_of(version: str) -> frozenset[Capability]:
+    """The capabilities that follow from a version; none if it is unknown."""
     numbers = re.match(r"(\d+)\.(\d+)", version)
     release = tuple(map(int, numbers.groups())) if numbers else ()
     supported = frozenset(capability for capability, first in _FIRST_VERSION.items() if release >= first)

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from itertools import combinations, count
 from random import Random
 
+from tulle import __version__
 from tulle.datapath.sleeve.commands import (
     ClosePath,
     NativePath,
@@ -22,19 +23,17 @@ from tulle.datapath.sleeve.commands import (
     UdpAddress,
     UsePath,
 )
-from tulle.datapath.sleeve.transport import SleeveTransport
 from tulle.datapath.tables import ShortId, Tables, TransportKind
 from tulle.datapath.tap_frame import ECHO_ETHERTYPE, ControlFrame, Delivery, decode
 from tulle.datapath.traffic_report import TrafficReport
-from tulle.datapath.vxlan import VxlanTransport
 from tulle.events import Log
 from tulle.instant import Instant
 from tulle.mesh.config import MeshConfig
-from tulle.mesh.mesh import Mesh
 from tulle.mesh.mesh_events import CloseLink, Dial, LinkId, Writable
 from tulle.mesh.peername import PeerName
-from tulle.node.node import Node, Parts
+from tulle.node.node import Node
 from tulle.node.node_events import Frame, NodeEvent, RunSleeveCommand, UseTables
+from tulle.node.wiring import NodeConfig, create_parts
 from tulle.node.write_ahead import synchronous
 
 PORT = 6783
@@ -87,8 +86,7 @@ class Cluster:
         name = PeerName(number)
         rng = Random(self.rng.random())
         config = MeshConfig(name, f"h{number}", rng.getrandbits(60) | 1, password=password)
-        vxlan = VxlanTransport(None, 1376, VXLAN_PORT, rng.getrandbits(64))
-        parts = Parts(Mesh(config, rng), None, None, vxlan, SleeveTransport(name, 1376, PORT))
+        parts = create_parts(NodeConfig(config, __version__, 1376, None, None), None, [], rng)
         return Node(parts, synchronous(lambda records: None), self.now)
 
     @property

@@ -404,5 +404,10 @@ def test_a_hung_daemon_is_told_from_a_stopped_one_and_from_a_failed_host(full_me
     cluster.world.crash(stopped, power=False)
     cluster.world.crash(failed, power=True)
     expected = {hung: HostState.HUNG, stopped: HostState.NO_DAEMON, failed: HostState.FAILED}
-    assert cluster.seconds_until(lambda: expected.items() <= observer.host_states.items(), step=1) < 30
-    cluster.seconds_until(lambda: observer.host_states[hung] is HostState.UP, step=1)
+    assert (
+        cluster.seconds_until(
+            lambda: all(observer.hosts[peer].state is state for peer, state in expected.items()), step=1
+        )
+        < 30
+    )
+    cluster.seconds_until(lambda: observer.hosts[hung].state is HostState.UP, step=1)

@@ -20,8 +20,8 @@ def test_a_request_ends_when_the_silent_host_has_failed(monkeypatch: pytest.Monk
     monkeypatch.setattr(provider, "FAILURE_CHECK_INTERVAL", 0.001)
     names = Nameserver(HERE, "tulle.internal")
     names.add("web", "web", IPv4Address("10.32.0.1"), Instant(0, 0))
-    mesh = SimpleNamespace(self_name=HERE, routes=SimpleNamespace(unicast_all={THERE}))
-    node: Any = SimpleNamespace(names=names, mesh=mesh, failed=frozenset())
+    mesh, hosts = SimpleNamespace(self_name=HERE), SimpleNamespace(connected=lambda: {HERE, THERE})
+    node: Any = SimpleNamespace(names=names, mesh=mesh, hosts=hosts, failed=frozenset())
 
     async def call_for(peer: PeerName, *_: object) -> list[Labelled]:
         if peer == THERE:

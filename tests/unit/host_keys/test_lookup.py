@@ -5,8 +5,7 @@ import pytest
 from host_keys.members_lab import Lab
 from tulle.errors import UserError
 from tulle.host_keys.host_key import fingerprint
-from tulle.host_keys.lookup import find_host, find_member
-from tulle.mesh.peername import PeerName
+from tulle.host_keys.lookup import find_host
 
 
 def test_a_host_has_several_names() -> None:
@@ -15,8 +14,6 @@ def test_a_host_has_several_names() -> None:
     view, key = lab.hosts[1].view, lab.hosts[2].own.public
     for text in ("h2", "H2", "00:00:00:00:00:02", fingerprint(key), fingerprint(key).upper()):
         assert find_host(view, text) == key
-        assert find_member(view, text) == PeerName(2)
     for text in ("h4", ""):
-        assert find_member(view, text) is None
         with pytest.raises(UserError, match="`tulle status members` lists them"):
             find_host(view, text)

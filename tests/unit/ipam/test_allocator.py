@@ -492,7 +492,6 @@ def test_status_shows_ring_owners_and_what_waits() -> None:
     assert (second.peer, second.known) == (B, False)
     (claim,) = status.pending_claims
     assert claim.ident == "b"
-    assert desk.ipam.find_peer("02:00:00:00:00:02") == B
 
 
 def test_status_shows_the_election_while_it_lasts() -> None:

@@ -8,7 +8,6 @@ from hypothesis import given
 
 from mesh.builders import at, config, summary
 from mesh.stage import RecordingChannel, Stage
-from tulle.errors import UserError
 from tulle.mesh.links.handshake import features
 from tulle.mesh.mesh import Mesh
 from tulle.mesh.mesh_events import CloseLink, LinkId, LinkUp, Log, TransportControl, Writable
@@ -201,11 +200,8 @@ def test_views() -> None:
     assert mesh.nickname(PeerName(2)) == "h2"
     assert mesh.nickname(PeerName(4)) == ""
     assert mesh.label(PeerName(2)) == "00:00:00:00:00:02(h2)"
-    assert mesh.find_peer("h2") == 2
     assert mesh.natives() == {2}
     assert mesh.short_ids[5] == 1
-    with pytest.raises(UserError):
-        mesh.find_peer("h7")
 
 
 def test_refusals_are_logged() -> None:

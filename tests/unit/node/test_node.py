@@ -16,7 +16,6 @@ from tulle.mesh.dialing.address_book import SAVE_SECONDS
 from tulle.mesh.outages import NOTICE
 from tulle.mesh.peername import PeerName
 from tulle.node.node_events import Frame, UseWireguard
-from tulle.node.parts import Parts
 
 FOO = IPv4Address("10.40.0.77")
 
@@ -251,11 +250,10 @@ def test_a_host_that_was_launched_with_its_own_address_waits_for_no_other() -> N
     assert one.answers.keys() == {1}
 
 
-def test_parts_may_be_missing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_parts_may_be_missing() -> None:
     world = World()
     one = world.add(1)
-    monkeypatch.setattr("node.world.Parts", lambda **parts: Parts(**parts | {"ipam": None, "names": None}))
-    two = world.add(2)
+    two = world.add(2, only_mesh=True)
     world.join(one, two)
     one.names.add("c1", "web", FOO, world.now)
     world.pass_time(40)

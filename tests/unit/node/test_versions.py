@@ -9,7 +9,7 @@ from tulle import __version__
 from tulle.instant import Instant
 from tulle.mesh.peer_summary import PeerSummary
 from tulle.mesh.peername import PeerName
-from tulle.node.versions import Capability, PeerVersions
+from tulle.node.versions import Capability, PeerVersions, capabilities_of
 
 NOW = Instant(0.0, 0.0)
 ONE, TWO = PeerName(1), PeerName(2)
@@ -39,13 +39,11 @@ def test_a_version_is_valid_until_the_peer_restarts() -> None:
         ("0.5.9", False),
         ("0.6.0+user-space", False),
         ("dev", False),
-        ("", None),
+        ("", False),
     ],
 )
-def test_only_hosts_with_ebpf_share_gateways(version: str, able: bool | None) -> None:
-    versions = PeerVersions(ONE, 11, version)
-    versions.known_peers({ONE: PeerSummary(ONE, "", 11, 1, None, ())})
-    assert versions.supports(ONE, Capability.EGRESS_GATEWAYS) is able
+def test_only_hosts_with_ebpf_share_gateways(version: str, able: bool) -> None:
+    assert (Capability.EGRESS_GATEWAYS in capabilities_of(version)) is able
 
 
 @pytest.mark.parametrize(
@@ -54,10 +52,8 @@ def test_only_hosts_with_ebpf_share_gateways(version: str, able: bool | None) ->
         ("0.4.0", set()),
         ("0.5.0", {Capability.RPC}),
         ("0.10.0+user-space", {Capability.RPC}),
-        ("99.0.0", set(Capability)),
+        ("99.0.0", set(Capability) - {Capability.LEASES}),
     ],
 )
 def test_the_capabilities_of_a_version(version: str, expected: set[Capability]) -> None:
-    versions = PeerVersions(ONE, 11, version)
-    versions.known_peers({ONE: PeerSummary(ONE, "", 11, 1, None, ())})
-    assert {capability for capability in Capability if versions.supports(ONE, capability)} == expected
+    assert capabilities_of(version) == expected

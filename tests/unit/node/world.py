@@ -6,6 +6,9 @@ from ipaddress import IPv4Interface, IPv4Network
 from random import Random
 from typing import cast
 
+from msgspec.structs import replace
+
+from tulle import __version__
 from tulle.datapath.multicast.pruning import GroupTables
 from tulle.datapath.sleeve.commands import (
     ClosePath,
@@ -17,7 +20,6 @@ from tulle.datapath.sleeve.commands import (
     SleeveCommand,
     UdpAddress,
 )
-from tulle.datapath.sleeve.transport import SleeveTransport
 from tulle.datapath.tables import ShortId, Tables, TransportKind
 from tulle.datapath.transport import (
     Established,
@@ -34,17 +36,15 @@ from tulle.instant import Instant
 from tulle.ipam.allocator import Allocator
 from tulle.ipam.allocator_events import Done, Failed
 from tulle.ipam.config import Consensus, IpamConfig
-from tulle.mesh.mesh import Mesh, MeshConfig
+from tulle.mesh.mesh import MeshConfig
 from tulle.mesh.mesh_events import Address, CloseLink, Dial, LinkId, Writable
 from tulle.mesh.peername import PeerName
 from tulle.mesh.views import DialFailure
 from tulle.names.nameserver import Nameserver
-from tulle.node.keys import PublicKeys
-from tulle.node.node import Node, Parts
+from tulle.node.node import Node
 from tulle.node.node_events import NodeEvent, RunSleeveCommand, UseGroups, UseTables
-from tulle.node.records import restored_known_peers
 from tulle.node.rpc_channel import RpcRequest
-from tulle.node.versions import PeerVersions
+from tulle.node.wiring import NodeConfig, create_parts
 from tulle.node.write_ahead import Write, synchronous
 
 RANGE = IPv4Network("10.40.0.0/24")
@@ -194,7 +194,8 @@ class World:
         adopted: Tables | None = None,
         password: bytes | None = None,
         write: Write | None = None,
-        version: str = "",
+        version: str = __version__,
+        only_mesh: bool = False,
     ) -> Member:
         """A node with this number for its name and address; on ``disk`` is an earlier life."""
         disk = disk or Disk()
@@ -203,25 +204,12 @@ class World:
         uid = rng.randrange(1, 1 << 63)
         transport = FakeTransport()
         config = IpamConfig(name, uid, RANGE, RANGE, Consensus(None))
-        known = restored_known_peers(disk.load())
         mesh_config = MeshConfig(
-            name,
-            f"h{number}",
-            uid,
-            password=password,
-            transports=self.transports,
-            known_peers=known,
-            discovery=self.discovery,
+            name, f"h{number}", uid, password=password, transports=self.transports, discovery=self.discovery
         )
-        parts = Parts(
-            mesh=Mesh(mesh_config, rng),
-            ipam=Allocator(config, rng, disk.load()),
-            names=Nameserver(name, DOMAIN, disk.load()),
-            vxlan=cast(VxlanTransport, transport),
-            sleeve=SleeveTransport(name, 1376, 6783),
-            keys=PublicKeys(name, uid, password, 1376, rng) if password else None,
-            versions=PeerVersions(name, uid, version) if version else None,
-        )
+        ipam, domain = (None, None) if only_mesh else (config, DOMAIN)
+        parts = create_parts(NodeConfig(mesh_config, version, 1376, ipam, domain), None, disk.load(), rng)
+        parts = replace(parts, vxlan=cast(VxlanTransport, transport))
         node = Node(parts, write or synchronous(disk.commit), self.now, adopted)
         member = self.members[f"10.0.0.{number}"] = Member(f"10.0.0.{number}", node, transport, disk)
         self.settle()

@@ -11,6 +11,7 @@ from tulle.core.node.peer_probe import PortState, probe
 from tulle.core.node.runner import now
 from tulle.core.requests import LostHost, LostHosts
 from tulle.mesh.peername import PeerName, format_name
+from tulle.node.hosts import Role
 from tulle.node.node import Node
 
 
@@ -20,8 +21,8 @@ async def remove_lost_hosts(node: Node, addresses: Addresses, seconds: float, fo
         node.members.require_permanent()
 
     async def examine(peer: PeerName, unreachable: float) -> LostHost:
-        host = LostHost(format_name(peer), _nickname(node, peer), int(unreachable))
-        if node.members is not None and peer in node.members.view.ephemeral:
+        host = LostHost(format_name(peer), node.hosts[peer].name, int(unreachable))
+        if node.hosts[peer].role is Role.EPHEMERAL:
             host.reason = "it is ephemeral, and removed automatically"
         elif unreachable < seconds:
             host.reason = "not unreachable for long enough"
@@ -45,13 +46,13 @@ async def remove_lost_hosts(node: Node, addresses: Addresses, seconds: float, fo
 
 async def _may_be_running(node: Node, peer: PeerName) -> str:
     """Why its containers may still run, or "". The mesh may not be dialling the host, so it is probed."""
-    mesh = node.mesh
-    if mesh.host_responds(peer) or peer in node.without_daemon(now().mono):
+    hosts = node.hosts
+    if node.mesh.host_responds(peer) or peer in node.without_daemon(now().mono):
         return "its machine still responds"
-    address = mesh.address_of(peer)
+    address = hosts[peer].address
     if address is None:
         return "its address is not known here; check that it is off, and remove it by name"
-    was_replaced = address in map(mesh.address_of, mesh.routes.unicast_all)
+    was_replaced = any(hosts[other].address == address for other in hosts.others())
     return "" if was_replaced or await probe(address) is PortState.SILENT else "its machine still responds"
 
 
@@ -63,9 +64,3 @@ def _unreachable_for(node: Node) -> dict[PeerName, float]:
         since |= node.ipam.unreachable_owners()
     mono = now().mono
     return {peer: mono - at for peer, at in since.items()}
-
-
-def _nickname(node: Node, peer: PeerName) -> str:
-    if node.members is not None and (key := node.members.view.keys.get(peer)) is not None:
-        return node.members.view.hosts[key].nickname
-    return node.ipam.nickname(peer) if node.ipam is not None else ""

@@ -88,4 +88,4 @@ def bridge_mark(whole: IPv4Network) -> str:
 
 def _is_shared(node: Node, ipam: Allocator) -> bool:
     owners = ipam.ring.owners
-    return bool(owners) and bool(owners - {node.mesh.self_name} or node.mesh.routes.unicast_all)
+    return bool(owners) and bool(owners - {node.mesh.self_name} or node.hosts.others())

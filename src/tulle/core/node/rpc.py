@@ -77,9 +77,7 @@ class Rpc:
         self, subject: str, body: object, kind: type[T], timeout: float = TIMEOUT
     ) -> dict[PeerName, T | UserError]:
         """The same for all reachable hosts except this one, in the order of their peer IDs."""
-        mesh = self._runner.node.mesh
-        others = sorted(mesh.routes.unicast_all.keys() - {mesh.self_name})
-        return await self.call_each(others, subject, body, kind, timeout)
+        return await self.call_each(self._runner.node.hosts.others(), subject, body, kind, timeout)
 
     async def _respond(self, request: RpcRequest) -> None:
         channel = self._runner.node.rpc

@@ -225,7 +225,7 @@ def _names(names: Sequence[PeerName]) -> list[str]:
     return [format_name(name) for name in names]
 
 
-def _peers(mesh: Mesh, versions: PeerVersions | None) -> list[PeerReport]:
+def _peers(mesh: Mesh, versions: PeerVersions) -> list[PeerReport]:
     return [
         PeerReport(
             name=format_name(peer.name),
@@ -233,7 +233,7 @@ def _peers(mesh: Mesh, versions: PeerVersions | None) -> list[PeerReport]:
             uid=peer.uid,
             short_id=peer.short_id,
             version=peer.version,
-            tulle_version=versions.version_of(peer.name) if versions is not None else "",
+            tulle_version=versions.version_of(peer.name),
             connections=[
                 PeerConnection(
                     name=format_name(link.name),

@@ -17,6 +17,7 @@ from tulle.core.node.runner import NodeRunner
 from tulle.errors import Kind, UserError
 from tulle.host_keys.ephemeral_hosts import SHUTTING_DOWN
 from tulle.mesh.peername import PeerName, format_name
+from tulle.node.hosts import Role
 from tulle.problems import Code, Problem
 from tulle.resources.channel import ID_SIZE, Drain
 
@@ -89,9 +90,7 @@ class Drains:
     def _has_ended(self, drain: Drain) -> bool:
         if drain.host == self._node.mesh.self_name:
             return drain.for_shutdown and not self._is_shutting_down
-        members = self._node.members
-        is_ephemeral = members is not None and drain.host in members.view.ephemeral
-        ends_with_host = drain.for_shutdown or is_ephemeral
+        ends_with_host = drain.for_shutdown or self._node.hosts[PeerName(drain.host)].role is Role.EPHEMERAL
         return drain.host in self._node.departed or (ends_with_host and drain.host in self._node.failed)
 
     async def _remove(self, drains: list[Drain]) -> None:
@@ -104,25 +103,10 @@ class Drains:
         return self._node.settings.of_kind(Drain)
 
     def _find(self, name: str) -> PeerName:
-        """Find a host by name. A host that is down is known by its drain, or as an owner of addresses."""
-        if not name:
-            return self._node.mesh.self_name
-        try:
-            return self._node.mesh.find_peer(name)
-        except UserError:
-            drained = {PeerName(drain.host): drain.nickname for drain in self._all()}
-            found = [host for host, nickname in drained.items() if name in (nickname, format_name(host))]
-            if len(found) == 1:
-                return found[0]
-            owner = self._node.ipam.find_peer(name) if self._node.ipam is not None else None
-            if owner is None or owner in self._node.mesh.peers():  # connected hosts share the name
-                raise
-            return owner
+        return self._node.hosts.find(name).id if name else self._node.hosts.me
 
     def _name(self, host: PeerName) -> str:
-        stored = (drain.nickname for drain in self._all() if drain.host == host)
-        as_owner = self._node.ipam.nickname(host) if self._node.ipam is not None else ""
-        return self._node.mesh.nickname(host) or next(stored, "") or as_owner or format_name(host)
+        return self._node.hosts[host].display_name
 
     # -- confirmation by the other hosts
 

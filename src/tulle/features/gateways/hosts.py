@@ -57,7 +57,7 @@ class GatewayHosts:
                 self._ids.pop(host, None)
             elif is_able:
                 self._ids[host], self._names[host] = ShortId(short_id), node.mesh.nickname(host)
-        connected = {self.me, *node.mesh.routes.unicast_all}
+        connected = node.hosts.connected()
         if self._synced_at == math.inf and any(self.is_able(host) for host in connected - {self.me}):
             self._synced_at = mono + SYNC_DELAY
         silent = [host for host in connected if self.is_able(host) is None]
@@ -78,18 +78,15 @@ class GatewayHosts:
 
     def is_able(self, host: PeerName) -> bool | None:
         """Whether the host can be a gateway, and use those on other hosts; None if that is unknown."""
-        versions = self._node.versions
-        return versions.supports(host, Capability.EGRESS_GATEWAYS) if versions is not None else None
+        known = self._node.hosts[host]
+        return known.supports(Capability.EGRESS_GATEWAYS) if known.version else None
 
     def unable(self) -> list[str]:
         """The connected hosts whose containers cannot use the gateways of others."""
-        connected, mono = {self.me, *self._node.mesh.routes.unicast_all}, now().mono
+        connected, mono = self._node.hosts.connected(), now().mono
         old = [host for host, since in self._without_version.items() if mono > since + VERSION_TIMEOUT]
         return sorted(self.name(host) for host in connected if host in old or self.is_able(host) is False)
 
     def name(self, host: PeerName) -> str:
         """The host's name for messages."""
-        members = self._node.members
-        member = members.view.hosts.get(members.view.keys.get(host, b"")) if members is not None else None
-        known = self._node.mesh.nickname(host), self._names.get(host), member.nickname if member else ""
-        return next(filter(None, known), format_name(host))
+        return self._node.hosts[host].name or self._names.get(host) or format_name(host)

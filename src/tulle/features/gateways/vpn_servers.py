@@ -19,6 +19,7 @@ from tulle.host.netlink.host_addresses import own_addresses
 from tulle.host_keys.channel import MembersChannel
 from tulle.mesh.peer_addresses import format_address, parse_host_address, parse_target
 from tulle.mesh.peername import PeerName
+from tulle.node.hosts import Role
 from tulle.node.node import Node
 from tulle.node.wireguard_keys import PUBLISHED
 from tulle.resources.vpn import Client
@@ -65,7 +66,7 @@ class VpnServers:
     async def choose(self, members: MembersChannel, named: Sequence[str]) -> dict[PeerName, VpnServer]:
         """The hosts ``named`` as HOST or HOST=ADDRESS, or else this host and another. Raises UserError."""
         wanted = [text.partition("=") for text in named]
-        addresses = {self._node.mesh.find_peer(host): address for host, _, address in wanted}
+        addresses = {self._node.hosts.find(host).id: address for host, _, address in wanted}
         found = {}
         for host, address in (addresses or {self._hosts.me: ""}).items():
             gateway = await self._describe(members, host)
@@ -99,7 +100,7 @@ class VpnServers:
                     ) from None
                 return True
 
-        return all(await asyncio.gather(*map(allows, {*gateways, *self._node.mesh.routes.unicast_all})))
+        return all(await asyncio.gather(*map(allows, {*gateways, *self._node.hosts.others()})))
 
     async def unconfirmed(self, clients: Collection[Client]) -> dict[str, str]:
         """The gateways that may still admit these removed clients, each with the reason."""
@@ -131,7 +132,7 @@ class VpnServers:
 
     async def _able(self, members: MembersChannel, without: PeerName) -> list[tuple[PeerName, VpnServer]]:
         """Other permanent hosts that can be gateways, first those with public addresses."""
-        reachable = {self._hosts.me, *self._node.mesh.routes.unicast_all} - {without, *members.view.ephemeral}
+        reachable = self._node.hosts.connected(Role.PERMANENT) - {without}
         with_key = [host for host in reachable if members.published(host, PUBLISHED)]
         asked = sorted(
             with_key, key=lambda host: (not self._is_known_as_public(host), self._hosts.name(host))

@@ -266,12 +266,11 @@ class IngressController:
         """Whether containers of a host can reply to this host's external clients. It may have no daemon for
         now.
         """
-        mesh, versions = self._node.mesh, self._node.versions
+        mesh = self._node.mesh
         if host == mesh.self_name or not self._shares_gateways():
             return host == mesh.self_name
-        said = versions.supports(host, Capability.PUBLISHED_PORTS) if versions is not None else None
-        if said is not None:
-            self._able[host] = said
+        if (known := self._node.hosts[host]).version:
+            self._able[host] = known.supports(Capability.PUBLISHED_PORTS)
         return self._able.get(host, host not in mesh.peers())
 
     def opens(self, port: Port, address: IPv4Address | IPv6Address) -> bool:
@@ -366,13 +365,7 @@ class IngressController:
         return limited(problems, _MAX_SHOWN, "published ports have problems", "`tulle port ls` lists all")
 
     def _hosts_left_out(self) -> list[Problem]:
-        mesh, versions = self._node.mesh, self._node.versions
-        others = sorted(mesh.routes.unicast_all.keys() - {mesh.self_name})
-        unable = [
-            mesh.label(peer)
-            for peer in others
-            if versions and not versions.supports(peer, Capability.PUBLISHED_PORTS)
-        ]
+        unable = [host.label for host in self._node.hosts.lacking(Capability.PUBLISHED_PORTS)]
         if not unable:
             return []
         hosts = some_of(unable)

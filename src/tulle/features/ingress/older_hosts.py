@@ -9,9 +9,9 @@ from collections.abc import Callable
 from tulle.core.node.rpc import Rpc
 from tulle.errors import UserError
 from tulle.host.checks import Check
-from tulle.mesh.mesh import Mesh
 from tulle.mesh.peername import PeerName
 from tulle.names.short_names import some_of
+from tulle.node.node import Node
 from tulle.problems import Code, Problem
 from tulle.resources.ingress import Port
 
@@ -22,8 +22,8 @@ INTERVAL = 5.0
 class OlderHosts:
     """``extended`` returns the published ports in those forms."""
 
-    def __init__(self, rpc: Rpc, mesh: Mesh, extended: Callable[[], list[Port]]) -> None:
-        self._rpc, self._mesh, self._extended = rpc, mesh, extended
+    def __init__(self, rpc: Rpc, node: Node, extended: Callable[[], list[Port]]) -> None:
+        self._rpc, self._node, self._extended = rpc, node, extended
         self._confirmed: dict[tuple[PeerName, int], bool] = {}
         """By peer ID and UID, which changes with each start."""
         self.check = Check("the hosts that open port ranges", self._ask, INTERVAL)
@@ -33,8 +33,8 @@ class OlderHosts:
         return True
 
     async def _ask(self) -> None:
-        peers = self._mesh.peers() if self._extended() else {}
-        starts = [(name, peer.uid) for name, peer in peers.items() if name in self._mesh.routes.unicast_all]
+        others = self._node.hosts.others() if self._extended() else []
+        starts = [(peer, self._node.mesh.peers()[peer].uid) for peer in others]
         self._confirmed = {
             start: self._confirmed.get(start) or await self._confirms(start[0]) for start in starts
         }
@@ -47,7 +47,7 @@ class OlderHosts:
 
     def problems(self) -> list[Problem]:
         hosts = sorted(
-            self._mesh.label(host) for (host, _), confirmed in self._confirmed.items() if not confirmed
+            self._node.hosts[host].label for (host, _), confirmed in self._confirmed.items() if not confirmed
         )
         ports = list(map(str, self._extended()))
         if not hosts or not ports:

@@ -11,8 +11,8 @@ from ipaddress import ip_address
 from tulle.core.node.rpc import Rpc
 from tulle.host.checks import Check
 from tulle.host.netlink.host_addresses import all_addresses
-from tulle.mesh.mesh import Mesh
 from tulle.mesh.peername import PeerName
+from tulle.node.hosts import Hosts
 from tulle.resources.ingress import Port
 from tulle.resources.unapplied import Unapplied
 
@@ -28,9 +28,9 @@ class UnownedAddresses:
     """``ports`` returns the published ports. ``opens``: whether this host may open ports on an address."""
 
     def __init__(
-        self, rpc: Rpc, mesh: Mesh, ports: Callable[[], list[Port]], opens: Callable[[str], bool]
+        self, rpc: Rpc, hosts: Hosts, ports: Callable[[], list[Port]], opens: Callable[[str], bool]
     ) -> None:
-        self._rpc, self._mesh, self._ports, self._opens = rpc, mesh, ports, opens
+        self._rpc, self._hosts, self._ports, self._opens = rpc, hosts, ports, opens
         self._owners: dict[str, PeerName | None] = {}
         self.check = Check("the addresses of published ports", self._ask, INTERVAL)
         rpc.serve(SUBJECT, self._has_address)
@@ -44,8 +44,8 @@ class UnownedAddresses:
         self._owners = {address: await self._owner(address) for address in addresses}
 
     async def _owner(self, address: str) -> PeerName | None:
-        likely = self._owners.get(address) or self._mesh.self_name
-        everybody = {self._mesh.self_name, *self._mesh.routes.unicast_all}
+        likely = self._owners.get(address) or self._hosts.me
+        everybody = self._hosts.connected()
         for hosts in (everybody & {likely}, everybody - {likely}):
             for host, response in (await self._rpc.call_each(hosts, SUBJECT, address, bool)).items():
                 if response is True:  # an error means an older version or a silent host, which are reported

@@ -100,7 +100,7 @@ class Nodes:
         self._restart = restart
         self._registration = stored.read(core.records, stored.REGISTRATION, registry.Registration)
         self._runner, self._addresses, self._client = core.runner, core.addresses, client
-        self._mesh, self._name = core.runner.node.mesh, core.options.nickname
+        self._hosts, self._name = core.runner.node.hosts, core.options.nickname
         self._path = f"{client.own('configmaps')}/{registry.NAME}"
         self._targets = stored.read(core.records, stored.PEERS, list[str]) or []
         self._departed_since: dict[PeerName, float] = {}
@@ -158,12 +158,12 @@ class Nodes:
     @property
     def is_announced(self) -> bool:
         found = self.registry.only
-        return found is not None and found.data.get(registry.peer_entry(self._mesh.self_name)) == self._name
+        return found is not None and found.data.get(registry.peer_entry(self._hosts.me)) == self._name
 
     @property
     def has_joined(self) -> bool:
         """Whether this daemon has reached another host since its start, or has none to reach."""
-        self._had_peer |= bool(self._mesh.routes.unicast_all)
+        self._had_peer |= bool(self._hosts.others())
         return self._had_peer or not self._targets
 
     def problems(self) -> list[Problem]:
@@ -242,14 +242,14 @@ class Nodes:
             return
         await self._register(own)
         if not self.is_announced:
-            await self._client.update(self._path, {registry.peer_entry(self._mesh.self_name): self._name})
+            await self._client.update(self._path, {registry.peer_entry(self._hosts.me): self._name})
             return
         await self._publish_ring(found)
         await self._publish_address()
         await self._reclaim(found)
 
     async def _register(self, own: Node) -> None:
-        registration = registry.Registration(self._mesh.self_name, own.metadata.uid)
+        registration = registry.Registration(self._hosts.me, own.metadata.uid)
         if registration != self._registration:
             self._runner.node.keep(stored.record(stored.REGISTRATION, registration))
             self._runner.pump()
@@ -280,7 +280,7 @@ class Nodes:
 
     async def publish(self, entry: Callable[[PeerName], str], value: str | None) -> None:
         """Set or remove one of this node's entries in the ConfigMap. Raises ApiError."""
-        found, key = self.registry.only, entry(self._mesh.self_name)
+        found, key = self.registry.only, entry(self._hosts.me)
         if found is not None and found.data.get(key) != value:
             await self._client.update(self._path, {key: value})
 
@@ -335,7 +335,7 @@ class Nodes:
             )
 
     def reachable(self) -> set[PeerName]:
-        return {self._mesh.self_name, *self._mesh.routes.unicast_all}
+        return self._hosts.connected()
 
 
 def _ownership(ring: Ring) -> list[tuple[int, PeerName]]:

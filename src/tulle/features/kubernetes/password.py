@@ -116,7 +116,7 @@ class PasswordSecret:
             return
         if current is not None and (published is None or _digest(published) in self._known):
             await _write(self._client, secret, current)
-        elif published not in (None, self._at_launch) and not self._node.mesh.routes.unicast_all:
+        elif published not in (None, self._at_launch) and not self._node.hosts.others():
             log.info("this node has no peer, and the Secret has a new password: starting again with it")
             self._restart()
         else:

@@ -64,8 +64,7 @@ class HostViews:
 
     async def query_all(self) -> Mapping[str, HostView | str]:
         """Ask all reachable hosts once, without waiting for them to measure their traffic."""
-        mesh = self._runner.node.mesh
-        peers = sorted(mesh.routes.unicast_all.keys() - {mesh.self_name})
+        peers = self._runner.node.hosts.others()
         limit = asyncio.Semaphore(MAX_CONCURRENT)
 
         async def query(peer: PeerName) -> HostView | str:
@@ -78,7 +77,7 @@ class HostViews:
         pause = FIRST_PAUSE
         try:
             while time.monotonic() < self._in_use_until:
-                peers = self._runner.node.mesh.routes.unicast_all.keys() - {self._runner.node.mesh.self_name}
+                peers = set(self._runner.node.hosts.others())
                 self._views = {peer: view for peer, view in self._views.items() if peer in peers}
                 for peer in sorted(peers):
                     self._runner.spawn(self._poll(peer))

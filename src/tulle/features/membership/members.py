@@ -150,7 +150,7 @@ class Members:
 
         ``revoke``: also expel its ephemeral hosts, even if the token has ended already.
         """
-        members, mesh, ident = self.channel, self._runner.node.mesh, ident.strip().lower()
+        members, ident = self.channel, ident.strip().lower()
         leases = {token.public: token.lease for token in members.join_tokens(now())}
         if revoke:
             leases |= {host.lease.token: host.lease.seconds for host in members.view.ephemeral.values()}
@@ -163,7 +163,7 @@ class Members:
         members.cancel_token(public, revoke)
         self._runner.pump()
         await self._runner.saved()
-        reachable = {mesh.self_name, *mesh.routes.unicast_all}
+        reachable = self._runner.node.hosts.connected()
         return Cancelled(
             ident,
             self._names(key for name, key in members.view.keys.items() if name not in reachable),
@@ -259,7 +259,7 @@ class Members:
 
     def _is_pending(self, members: MembersChannel) -> bool:
         """Whether a reachable host does not have the change yet."""
-        view, reachable = members.view, self._runner.node.mesh.routes.unicast_all
+        view, reachable = members.view, set(self._runner.node.hosts.others())
         return any(view.hosts[key].name in reachable for key in view.outdated())
 
 

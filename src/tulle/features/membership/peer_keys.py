@@ -76,7 +76,7 @@ class PeerKeys:
         """Learn keys, until the others have encrypted the cluster. Returns the state with which to follow."""
         while True:
             await asyncio.sleep(PAUSE)
-            reachable = self._runner.node.mesh.routes.unicast_all.keys()
+            reachable = set(self._runner.node.hosts.others())
             self._forget_removed(reachable)
             await self._learn(reachable)
             if await self._was_encrypted_meanwhile(reachable):

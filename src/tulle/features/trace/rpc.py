@@ -5,6 +5,7 @@ from typing import TypeVar
 from tulle.core.node.rpc import Rpc
 from tulle.errors import UserError
 from tulle.mesh.peername import parse_name
+from tulle.node.hosts import Hosts
 
 T = TypeVar("T")
 
@@ -15,8 +16,8 @@ QUERY_TIMEOUT = 1.5
 class TraceRpc:
     """Hosts are identified by their peer IDs, as text."""
 
-    def __init__(self, rpc: Rpc) -> None:
-        self._rpc = rpc
+    def __init__(self, rpc: Rpc, hosts: Hosts) -> None:
+        self._rpc, self.hosts = rpc, hosts
 
     async def call(
         self, peer: str, subject: str, body: object, kind: type[T], seconds: float = QUERY_TIMEOUT

@@ -12,17 +12,19 @@ import msgspec
 
 from tulle.api.validation import parse_port
 from tulle.core.containers.lookup import has_name
+from tulle.errors import UserError
 from tulle.features.trace.rpc import TraceRpc
 from tulle.host.containers import naming
 from tulle.kubernetes_remedies import DAEMON_PODS
 from tulle.mesh.peer_addresses import parse_ip_address, split_port
-from tulle.mesh.peername import called, format_name
+from tulle.mesh.peername import format_name, parse_name
 from tulle.names.catalog import Kind, Owner, encode_name
 from tulle.names.readiness import Readiness
 from tulle.names.short_names import short_name
 from tulle.networks.address_arguments import is_ip, parse_ip
 from tulle.networks.container_reference import EXPOSED_HOST, parse_container
 from tulle.networks.ipv6 import without_prefix
+from tulle.node.hosts import Hosts
 from tulle.report.dns_records import records_of
 from tulle.report.problems import others
 from tulle.report.schema import Report, nicknames
@@ -71,7 +73,7 @@ class Search:
             return await self._first({location.peer for location in named}, text, {}) or Found(
                 locations=named
             )
-        if (host := _host(report, text)) is not None:
+        if (host := _host(self._rpc.hosts, report, text)) is not None:
             if found := await self._first({host.peer}, EXPOSED_HOST, denials := {}):
                 return found
             return Found(locations=[msgspec.structs.replace(host, is_silent=host.peer not in denials)])
@@ -157,14 +159,17 @@ def _from_names(report: Report, text: str) -> list[Location]:
     ]
 
 
-def _host(report: Report, text: str) -> Location | None:
-    """The host with this host name, peer ID or address, even if it cannot be reached."""
-    known = nicknames(report) | {member.name: member.nick_name for member in report.members}
-    found = called(text, {peer: (peer, nickname) for peer, nickname in known.items()}) or _at(report, text)
-    if not found:
-        return None
-    name = known[found[0]] or found[0]
-    return Location(peer=found[0], host=name, name=name)
+def _host(hosts: Hosts, report: Report, text: str) -> Location | None:
+    """The host with this name or address, even if it is unreachable. Raises UserError for namesakes."""
+    try:
+        host = hosts.find(text)
+    except UserError as error:
+        if error.status != 404:
+            raise
+        if not (at_address := _at(report, text)):
+            return None
+        host = hosts[parse_name(at_address[0])]
+    return Location(peer=format_name(host.id), host=host.display_name, name=host.display_name)
 
 
 def _at(report: Report, address: str) -> list[str]:

@@ -13,7 +13,6 @@ from typing import Literal
 import msgspec
 
 from tulle.core.containers.lookup import begins_name
-from tulle.core.node.rpc import Rpc
 from tulle.errors import Kind, UserError
 from tulle.features.gateways.vpn import ClientReport
 from tulle.features.ingress.controller import PortStatus
@@ -58,14 +57,14 @@ class Tracer:
 
     def __init__(
         self,
-        rpc: Rpc,
+        rpc: TraceRpc,
         report: Callable[[], Awaitable[Report]],
         published: Callable[[], Sequence[PortStatus]],
         clients: Callable[[], Sequence[ClientReport]],
     ) -> None:
         """``published``: see ``ExternalTracer``. ``clients`` returns the VPN clients."""
         self._clients = clients
-        self._rpc = TraceRpc(rpc)
+        self._rpc = rpc
         self._external = ExternalTracer(self._rpc, published)
         self._report = report
 

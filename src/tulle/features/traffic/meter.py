@@ -119,10 +119,9 @@ class TrafficMeter:
 
     def _peers(self) -> dict[PeerName, Volume]:
         """What this host has exchanged with each other host."""
-        mesh = self._runner.node.mesh
-        found = {}
-        for short_id, name in mesh.short_ids.items():
-            if name in mesh.routes.unicast_all and name != mesh.self_name:
+        node, found = self._runner.node, {}
+        for short_id, name in node.mesh.short_ids.items():
+            if name != node.hosts.me and node.hosts.is_connected(name):
                 counted = self._kernel.path.traffic(ShortId(short_id))
                 found[name] = Volume(
                     sent_bytes=counted.tx_bytes,

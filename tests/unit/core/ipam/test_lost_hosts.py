@@ -1,9 +1,10 @@
 """``host rm --unreachable-for`` probes every host, and all of them together."""
 
 import asyncio
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
+from node.host_rows import host_row
 
 from tulle.core.ipam.lost_hosts import remove_lost_hosts
 from tulle.core.node.peer_probe import PortState
@@ -22,8 +23,10 @@ async def test_only_silent_machines_are_removed(monkeypatch: pytest.MonkeyPatch)
 
     monkeypatch.setattr("tulle.core.ipam.lost_hosts.probe", probe)
     node = Mock(members=None, last_reached=dict, without_daemon=lambda _: ())
-    node.mesh = Mock(is_partial=False, host_responds=lambda _: False, routes=Mock(unicast_all={}))
-    node.mesh.address_of = {peer: ("192.0.2.1", peer) for peer in states}.get
+    node.mesh.host_responds.return_value = False
+    places = {peer: ("192.0.2.1", peer) for peer in states}
+    node.hosts = MagicMock(others=list)
+    node.hosts.__getitem__.side_effect = lambda peer: host_row(peer, "", address=places.get(peer))
     node.ipam.unreachable_owners.return_value = dict.fromkeys((*states, 4), now().mono - 100)
     addresses = AsyncMock(tokens_of=lambda _: ())
     result = await remove_lost_hosts(node, addresses, 10, force=True)

@@ -4,6 +4,7 @@ from types import SimpleNamespace
 from typing import cast
 
 import pytest
+from node.host_rows import host_row
 
 from tulle.core.ipam.addresses import Addresses
 from tulle.core.node.peer_probe import PortState
@@ -13,6 +14,7 @@ from tulle.errors import UserError
 from tulle.ipam.takeover import TakenOver
 from tulle.mesh.mesh_events import Address
 from tulle.mesh.peername import PeerName
+from tulle.node.hosts import Host, Role
 
 LOST = PeerName(3)
 PLACE = ("10.0.0.3", 6783)
@@ -28,21 +30,12 @@ class Stage:
         self.risks = "h3 may run"
         self.place: Address | None = PLACE
         self.tickets = Tickets(lambda ticket: None)
-        mesh = SimpleNamespace(
-            address_of=lambda peer: self.place,
-            self_name=PeerName(1),
-            routes=SimpleNamespace(unicast_all=self.reachable),
-            label=str,
-            peers=list,
+        self.role = Role.KEYLESS
+        hosts = SimpleNamespace(me=PeerName(1), others=list, all=self._hosts)
+        ipam = SimpleNamespace(takeover_risks=lambda peer: self.risks, takeover=self._takeover)
+        self.node = node = SimpleNamespace(
+            hosts=hosts, ipam=ipam, forget_host=lambda peer: None, members=None
         )
-        ipam = SimpleNamespace(
-            ring=SimpleNamespace(owners={LOST}),
-            nickname=lambda peer: "h3",
-            find_peer=lambda text: LOST,
-            takeover_risks=lambda peer: self.risks,
-            takeover=self._takeover,
-        )
-        self.node = node = SimpleNamespace(mesh=mesh, ipam=ipam, forget_host=lambda peer: None, members=None)
         runner = SimpleNamespace(node=node, tickets=self.tickets, pump=lambda: None)
         self.addresses = Addresses(cast(NodeRunner, runner))
 
@@ -51,6 +44,9 @@ class Stage:
             return door
 
         monkeypatch.setattr("tulle.core.ipam.addresses.probe", probe)
+
+    def _hosts(self) -> list[Host]:
+        return [host_row(LOST, "h3", role=self.role, connected=LOST in self.reachable, address=self.place)]
 
     def _takeover(self, ticket: int, peer: PeerName, now: object, force: bool) -> None:
         self.taken.append(force)
@@ -94,15 +90,14 @@ async def test_a_member_without_addresses_stays_one_without_force(
     monkeypatch: pytest.MonkeyPatch, reachable: bool
 ) -> None:
     stage = Stage(monkeypatch)
-    stage.risks = ""
+    stage.risks, stage.role = "", Role.PERMANENT
     stage.reachable |= {LOST} if reachable else set()
     removed: list[PeerName] = []
-    view = SimpleNamespace(keys={LOST: b"key"}, hosts={b"key": SimpleNamespace(nickname="h3")}, ephemeral={})
+    view = SimpleNamespace(keys={LOST: b"key"})
     stage.node.members = SimpleNamespace(
         view=view,
         remove=removed.append,
         require_permanent=lambda: None,
-        has_key=view.keys.__contains__,
         join_tokens=lambda now: [],
     )
     with pytest.raises(UserError, match="is a member of the cluster"):

@@ -1,8 +1,9 @@
 """A new daemon keeps the previous one's gateway while gossip arrives in any order, with a virtual clock."""
 
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
+from node.host_rows import host_row
 
 from problem_codes import provoked
 from tulle.datapath.tables import ShortId
@@ -31,9 +32,9 @@ async def test_a_setting_that_arrives_late_waits_for_its_host(
     caplog.set_level("INFO")
     node = Mock(reachable=set(), drained=set(), members=None, networks=None)
     node.mesh = Mock(self_name=OWN, short_ids={OWN_ID: OWN}, nickname="h{}".format)
-    node.mesh.routes.unicast_all = {}
+    node.hosts = MagicMock(connected=lambda: {OWN})
+    node.hosts.__getitem__.side_effect = lambda peer: host_row(peer, f"h{peer}")
     node.forwards_to.return_value = False
-    node.versions.supports.return_value = True
     node.settings.of_kind.return_value = []
     path = Mock(**{"tables.self_id": OWN_ID, "egress.standby.written": {}})
     earlier = EarlierRoutes({EVERYWHERE: OTHER_ID}, OWN_ID)

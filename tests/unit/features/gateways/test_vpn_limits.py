@@ -19,7 +19,7 @@ SHOP = Network(name="shop", subnet="10.65.0.0/24")
 
 async def test_a_gateway_cannot_write_lines_into_the_configuration() -> None:
     node, members = Mock(), Mock(**{"published.return_value": bytes(32), "view.ephemeral": {}})
-    node.mesh.routes.unicast_all, node.mesh.address_of.return_value = {}, None
+    node.hosts.connected.return_value = set()
     ask = AsyncMock(return_value="192.0.2.1:6783")
     gateways = VpnServers(node, Mock(), Mock(me=PeerName(1)), ask, 6783)
     assert [one.endpoint for one in (await gateways.choose(members, ["h2"])).values()] == ["192.0.2.1:6783"]
@@ -52,7 +52,7 @@ def test_a_client_has_an_address_of_its_network(address: str, network: str, coun
 
 async def test_a_silent_gateway_does_not_turn_off_ipv6() -> None:
     node, gateway = Mock(), PeerName(2)
-    node.mesh.routes.unicast_all = {gateway: gateway}
+    node.hosts.others.return_value = [gateway]
     ask = AsyncMock(side_effect=UserError("no response", 504))
     servers = VpnServers(node, Mock(), Mock(**{"name.return_value": "h2"}), ask, 6783)
     assert await servers.carry_ipv6([])

@@ -34,7 +34,7 @@ class Host:
             networks=SimpleNamespace(live={"1": shop}),
             settings=SettingsChannel(),
             mesh=SimpleNamespace(self_name=HERE),
-            versions=None,
+            hosts=SimpleNamespace(lacking=lambda _: []),
         )
         self.endpoints = [
             SimpleNamespace(index=7, ips=[ADDRESS], container=SimpleNamespace(reference="netns:web"))
@@ -106,7 +106,6 @@ async def test_a_network_gets_another_number() -> None:
 
 async def test_backends_beyond_the_limit_are_reported() -> None:
     host = Host()
-    host.node.mesh.routes = SimpleNamespace(unicast_all={})
     for number in range(MAX_BACKENDS + 1):
         key = Key(f"_8080-80._tcp.web.{DOMAIN}", HERE, f"web{number}", int(ADDRESS) + number)
         host.node.names.directory.add(Entry(key, 0, 0))

@@ -46,8 +46,10 @@ class Cluster:
     def start(self, name: str) -> Nodes:
         core = Mock(records=[])
         core.options.nickname, core.runner.saved, core.runner.node.members = name, AsyncMock(), None
-        mesh, allocator = core.runner.node.mesh, core.addresses.allocator
-        mesh.self_name, mesh.routes.unicast_all, allocator.ring = PEERS[name], self.reachable[name], RING
+        hosts, allocator = core.runner.node.hosts, core.addresses.allocator
+        hosts.me, allocator.ring = PEERS[name], RING
+        hosts.others = lambda: sorted(self.reachable[name])
+        hosts.connected = lambda: {hosts.me, *hosts.others()}
 
         async def takeover(text: str, force: bool) -> Mock:
             peer = parse_name(text)

@@ -1,10 +1,9 @@
 """What needs attention about leases. A missing ephemeral host does not."""
 
-from tulle.host_keys.ephemeral_hosts import GRANTS_LEASES
-from tulle.host_keys.lookup import shown_name
 from tulle.mesh.peername import format_name
 from tulle.names.short_names import some_of
 from tulle.node.node import Node
+from tulle.node.versions import Capability
 from tulle.problems import Code, Problem
 
 _FENCED = "the containers of this ephemeral host are cut off from other hosts"
@@ -21,13 +20,13 @@ def lease_problems(node: Node) -> list[Problem]:
         facts = f"{_FENCED} until none has an address of another host"
         return [Problem(Code.HOST_FENCED, facts, "if `tulle logs` lists one that keeps it, restart that one")]
     if missing := node.leases.expiry.waits_for():
-        names = some_of(view.hosts[view.keys[peer]].nickname or format_name(peer) for peer in missing)
+        names = some_of(node.hosts[peer].display_name for peer in missing)
         facts = f"ephemeral hosts that are gone cannot be removed without {names}"
         remedy = "every permanent host must be reachable, support ephemeral hosts and allocate addresses"
         return [Problem(Code.REMOVAL_BLOCKED, facts, remedy, tuple(map(format_name, missing)))]
-    described = view.present & view.descriptions.keys() if view.ephemeral else ()
-    if unable := [key for key in described if GRANTS_LEASES not in view.descriptions[key].values]:
-        names = some_of(sorted(shown_name(view, key) for key in unable))
+    described = (node.hosts[peer] for peer, key in view.keys.items() if key in view.descriptions)
+    if view.ephemeral and (unable := [host for host in described if not host.supports(Capability.LEASES)]):
+        names = some_of(sorted(host.display_name for host in unable))
         facts = f"ephemeral hosts are not supported by {names}, so containers there may not reach them"
         remedy = "all hosts need a version after 0.8, and address allocation"
         return [Problem(Code.EPHEMERAL_UNSUPPORTED, facts, remedy)]

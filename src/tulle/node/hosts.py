@@ -1,0 +1,188 @@
+"""The table of hosts: what the topology, the members, the IPAM ring and the versions know about each host.
+
+It is a read-only view. The sources keep their data, and each row is joined when it is read.
+"""
+
+from collections.abc import Callable, Mapping, Sequence, Set
+from contextlib import suppress
+from enum import StrEnum
+
+import msgspec
+
+from tulle.errors import UserError
+from tulle.host_keys.ephemeral_hosts import GRANTS_LEASES
+from tulle.host_keys.host_key import fingerprint
+from tulle.mesh.mesh_events import Address
+from tulle.mesh.peername import PeerName, called, format_name, label, parse_name
+from tulle.node.host_states import HostState, HostStates
+from tulle.node.parts import Parts
+from tulle.node.versions import Capability, capabilities_of
+from tulle.resources.channel import Drain
+
+
+class Role(StrEnum):
+    """``KEYLESS``: the cluster is unauthenticated, or the host runs Weave Net or has been removed."""
+
+    PERMANENT = "permanent"
+    EPHEMERAL = "ephemeral"
+    KEYLESS = "keyless"
+    EXPELLED = "expelled"
+
+
+class Host(msgspec.Struct, frozen=True):
+    """``state`` is about frames, and ``connected`` about gossip. They fail independently.
+
+    ``name`` and ``version`` are "" if unknown. Weave Net announces no version.
+    """
+
+    id: PeerName
+    name: str
+    role: Role
+    state: HostState
+    connected: bool
+    version: str
+    address: Address | None
+    key: bytes | None
+    capabilities: frozenset[Capability]
+
+    @property
+    def display_name(self) -> str:
+        """The host name, or else the peer ID."""
+        return self.name or format_name(self.id)
+
+    @property
+    def label(self) -> str:
+        """The peer ID and the host name."""
+        return label(self.id, self.name)
+
+    def supports(self, capability: Capability) -> bool:
+        return capability in self.capabilities
+
+
+class Hosts:
+    """All hosts, including this one (``me``). ``departed`` returns the hosts that have left for good."""
+
+    def __init__(self, parts: Parts, states: HostStates, departed: Callable[[], Set[PeerName]]) -> None:
+        self.me = parts.mesh.self_name
+        self._mesh, self._members, self._ipam = parts.mesh, parts.members, parts.ipam
+        self._versions, self._settings = parts.versions, parts.settings
+        self._states, self._departed = states, departed
+
+    def __getitem__(self, peer: PeerName) -> Host:
+        """Any peer ID has a row, because settings and DNS records can outlast their host."""
+        role, key, member_name = self._membership(peer)
+        name = self._mesh.nickname(peer) or member_name or self._stored_name(peer)
+        connected = self.is_connected(peer)
+        version = self._versions.version_of(peer)
+        capabilities = capabilities_of(version)
+        if self._members is not None and self._members.published(peer, GRANTS_LEASES):
+            capabilities |= {Capability.LEASES}
+        state = self._state(peer, role, connected)
+        address = self._mesh.address_of(peer)
+        return Host(peer, name, role, state, connected, version, address, key, capabilities)
+
+    def all(self) -> list[Host]:
+        """The hosts that take part in the cluster, own addresses or are dialled, ordered by peer ID."""
+        dialled = {target.peer for target in self._mesh.target_views() if target.peer is not None}
+        peers = dialled | self._states.reachable
+        if self._members is not None:
+            view = self._members.view
+            peers -= self._expelled().keys()
+            peers |= {*view.keys, *(peer for peer, host in view.ephemeral.items() if host.is_active)}
+        return [self[peer] for peer in sorted(peers.union(self._mesh.peers(), self._owners()))]
+
+    def is_connected(self, peer: PeerName) -> bool:
+        """Whether gossip and RPCs reach a host."""
+        return peer == self.me or peer in self._mesh.routes.unicast_all
+
+    def connected(self, role: Role | None = None) -> set[PeerName]:
+        """The hosts that gossip and RPCs reach, including this one."""
+        peers = {self.me, *self._mesh.routes.unicast_all}
+        return peers if role is None else {peer for peer in peers if self._membership(peer)[0] is role}
+
+    def others(self) -> list[PeerName]:
+        """The connected hosts except this one, ordered by peer ID."""
+        return sorted(self._mesh.routes.unicast_all.keys() - {self.me})
+
+    def routed(self) -> set[PeerName]:
+        """The connected hosts to which frames have a route as well, including this one."""
+        return {self.me, *self._mesh.routes.unicast}
+
+    def lacking(self, capability: Capability) -> list[Host]:
+        """The other connected hosts that have not announced this capability."""
+        return [host for host in map(self.__getitem__, self.others()) if not host.supports(capability)]
+
+    def find(self, text: str) -> Host:
+        """Like ``find_among``, for all known hosts. Current hosts take precedence over former ones."""
+        current = [host for host in self.all() if host.role is not Role.EXPELLED]
+        return find_among(text, _matching(text, current) or self._former())
+
+    def _former(self) -> list[Host]:
+        """Hosts that may be known only by their revocation, their ended lease or their drain."""
+        drained = (PeerName(drain.host) for drain in self._settings.of_kind(Drain))
+        peers = {*self._expelled(), *drained}
+        if self._members is not None:
+            peers |= self._members.view.ephemeral.keys()
+        return [self[peer] for peer in sorted(peers)]
+
+    def _owners(self) -> Set[PeerName]:
+        return self._ipam.ring.owners if self._ipam is not None else frozenset()
+
+    def _expelled(self) -> Mapping[PeerName, bytes]:
+        """The keys of the hosts that were revoked, or expelled with a revoked host."""
+        if self._members is None:
+            return {}
+        view = self._members.view
+        keys = view.sets.known - view.sets.members
+        return {view.hosts[key].name: key for key in sorted(keys) if key in view.hosts}
+
+    def _membership(self, peer: PeerName) -> tuple[Role, bytes | None, str]:
+        """The role, the public key, and the host name that belongs to the key."""
+        if self._members is None:
+            return Role.KEYLESS, None, ""
+        view = self._members.view
+        if key := view.keys.get(peer):
+            return Role.PERMANENT, key, view.hosts[key].nickname
+        if host := view.ephemeral.get(peer):
+            return Role.EPHEMERAL, host.lease.key, host.nickname
+        if key := self._expelled().get(peer):
+            return Role.EXPELLED, key, view.hosts[key].nickname
+        return Role.KEYLESS, None, ""
+
+    def _stored_name(self, peer: PeerName) -> str:
+        """The name of an absent host without a key."""
+        if self._ipam is not None and (name := self._ipam.nickname(peer)):
+            return name
+        return next((drain.nickname for drain in self._settings.of_kind(Drain) if drain.host == peer), "")
+
+    def _state(self, peer: PeerName, role: Role, connected: bool) -> HostState:
+        """``HostStates`` follows the routing tables, and drops a host a minute after it has failed."""
+        if peer == self.me:
+            return HostState.UP
+        if state := self._states.states.get(peer):
+            return state
+        if connected:
+            return HostState.CONNECTING
+        return HostState.LEFT if role is Role.EXPELLED or peer in self._departed() else HostState.FAILED
+
+
+def find_among(text: str, hosts: Sequence[Host]) -> Host:
+    """The host with this host name, peer ID or fingerprint. Raises UserError unless there is exactly one."""
+    matches = _matching(text, hosts)
+    if not matches:
+        raise UserError(f"there is no peer {text}; `tulle host ls` lists all names", 404)
+    if len(matches) > 1:
+        described = ", ".join(
+            f"{format_name(host.id)} ({'connected' if host.connected else 'unreachable'})" for host in matches
+        )
+        raise UserError(f"several hosts are called {text}: {described}; give the peer ID of one", 409)
+    return matches[0]
+
+
+def _matching(text: str, hosts: Sequence[Host]) -> list[Host]:
+    """A peer ID takes precedence over a host name that looks like it."""
+    with suppress(ValueError):  # it is no peer ID
+        peer = parse_name(text)
+        if by_id := [host for host in hosts if host.id == peer]:
+            return by_id
+    return called(text, {host: (host.name, fingerprint(host.key) if host.key else "") for host in hosts})

@@ -1,0 +1,79 @@
+"""The table of hosts joins the topology, the members and the IPAM ring, and finds hosts in one way."""
+
+from ipaddress import IPv4Network
+
+import pytest
+from node.host_rows import host_row
+
+from tulle.errors import UserError
+from tulle.host_keys.host_key import fingerprint
+from tulle.mesh.peername import PeerName, format_name
+from tulle.node.host_states import HostState
+from tulle.node.hosts import Hosts, Role, find_among
+from tulle.node.versions import Capability
+from tulle.sim.ephemeral import Fleet
+from tulle.sim.settings import Settings, name_of
+from tulle.sim.world import World
+
+
+def new_fleet() -> tuple[Fleet, Hosts]:
+    """Hosts 1 to 3 are permanent, and host 4 is ephemeral. The table is host 1's."""
+    universe = IPv4Network("10.32.0.0/16")
+    settings = Settings(hosts=4, universe=universe, targets=3, seeds=(1, 2, 3), password=b"secret")
+    fleet = Fleet(World(settings, "table"), range(4, 5))
+    fleet.world.start(4)
+    fleet.run(5)
+    return fleet, fleet.world.machines[1].daemon.node.hosts
+
+
+def test_roles_capabilities_and_names() -> None:
+    _, hosts = new_fleet()
+    assert [(host.name, host.role, host.supports(Capability.LEASES)) for host in hosts.all()] == [
+        ("h1", Role.PERMANENT, True),
+        ("h2", Role.PERMANENT, True),
+        ("h3", Role.PERMANENT, True),
+        ("h4", Role.EPHEMERAL, False),
+    ]
+    assert hosts.connected(Role.EPHEMERAL) == {name_of(4)}
+    assert hosts.others() == [name_of(2), name_of(3), name_of(4)]
+    assert [host.name for host in hosts.lacking(Capability.LEASES)] == ["h4"]
+    for host in hosts.all():
+        for text in (host.name, host.name.upper(), format_name(host.id), fingerprint(host.key)):
+            assert hosts.find(text) == host
+    for text in ("h9", "", "::99"):
+        with pytest.raises(UserError, match=f"there is no peer {text};") as caught:
+            hosts.find(text)
+        assert caught.value.status == 404
+
+
+def test_a_host_keeps_its_row_after_the_topology_has_forgotten_it() -> None:
+    fleet, hosts = new_fleet()
+    node = fleet.world.machines[1].daemon.node
+    fleet.world.crash(3, power=True)
+    for _ in range(30):
+        fleet.run(3)
+        others = [host for host in hosts.all() if host.id != hosts.me]
+        assert {host.id for host in others if host.state.is_reachable} == node.reachable
+        assert {host.id for host in others if not host.state.is_reachable} >= node.failed
+    assert name_of(3) not in node.mesh.peers().keys() | node.failed
+    assert (hosts.find("h3").state, hosts.find("h3").connected) == (HostState.FAILED, False)
+
+
+def test_a_current_host_takes_precedence_over_an_expelled_namesake(monkeypatch: pytest.MonkeyPatch) -> None:
+    fleet, hosts = new_fleet()
+    node = fleet.world.machines[1].daemon.node
+    node.members.revoke(hosts.find("h3").key, b"new secret")
+    fleet.run(10)
+    assert (hosts.find("h3").role, hosts.find("h3").state) == (Role.EXPELLED, HostState.LEFT)
+    monkeypatch.setattr(node.mesh, "nickname", lambda peer: "h3" if peer == name_of(2) else "")
+    assert hosts.find("h3").id == name_of(2)
+    with pytest.raises(UserError, match="several hosts are called h3"):  # as `host rm` searches
+        find_among("h3", hosts.all())
+
+
+def test_namesakes_need_a_peer_id() -> None:
+    hosts = [host_row(PeerName(2), "web"), host_row(PeerName(3), "web", connected=False)]
+    with pytest.raises(UserError, match=r":02 \(connected\), 00:00:00:00:00:03 \(unreachable\)") as caught:
+        find_among("web", hosts)
+    assert caught.value.status == 409
+    assert find_among("::3", hosts) == hosts[1]

@@ -1,0 +1,16 @@
+"""Rows of the table of hosts, for tests without a node."""
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from tulle.mesh.peername import PeerName
+from tulle.node.host_states import HostState
+from tulle.node.hosts import Host, Role
+from tulle.node.versions import Capability
+
+
+def host_row(peer: PeerName, name: str, **fields: Any) -> Host:
+    """A healthy host with all capabilities, except for ``fields``."""
+    host = Host(peer, name, Role.KEYLESS, HostState.UP, True, "0.9.0", None, None, frozenset(Capability))
+    return replace(host, **fields)
