@@ -78,6 +78,7 @@ nav:
       - Details and exceptions:
           - Installation: reference/install.md
           - Hosts: reference/hosts.md
+          - Downgrades to older versions: reference/downgrades.md
           - Docker: reference/docker.md
           - Kubernetes: reference/kubernetes.md
           - Networks: reference/networks.md
@@ -168,3 +169,8 @@ extra:
     simulate: dev/simulate
     troubleshooting#read-the-connection-status: reference/connections
     weave-commands: reference/weave
+    upgrades#downgrade-to-070: reference/downgrades#downgrade-to-070
+    upgrades#downgrade-to-060: reference/downgrades#downgrade-to-060
+    upgrades#downgrade-to-050: reference/downgrades#downgrade-to-050
+    upgrades#downgrade-to-033: reference/downgrades#downgrade-to-033
+    upgrades#downgrade-to-010: reference/downgrades#downgrade-to-010

@@ -81,7 +81,7 @@ def problems(host: Host, subnet: str) -> dict[str, str]:
 
 def go_back(host: Host) -> None:
     """Stop the daemon, and run the commands of the documentation for versions before 0.6."""
-    page = (ROOT / "docs" / "upgrades.md").read_text()
+    page = (ROOT / "docs" / "reference" / "downgrades.md").read_text()
     (commands,) = re.findall(r"```sh\n(for table .*?)```", page, re.DOTALL)
     host.stop()
     host.run("sh", "-ec", commands)

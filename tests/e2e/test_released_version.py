@@ -44,8 +44,8 @@ def released_host(lab: Lab, commit: str = RELEASED) -> ReleasedHost:
 
 
 def test_the_way_back_to_the_first_version(lab: Lab) -> None:
-    """With the commands of docs/upgrades.md, and a password, which that version has instead of keys."""
-    page = (ROOT / "docs" / "upgrades.md").read_text()
+    """With the documented commands, and a password, which that version has instead of keys."""
+    page = (ROOT / "docs" / "reference" / "downgrades.md").read_text()
     (commands,) = re.findall(r"```sh\n(ip -o link .*?)```", page, re.DOTALL)
     new, old = lab.host(), released_host(lab)
     old.upgraded = True

@@ -15,16 +15,18 @@ from tulle import __version__
 
 pytestmark = pytest.mark.timeout(3600)
 
-STEPS = CHANGELOG + (Path(__file__).parents[2] / "docs" / "upgrades.md").read_text()
+DOCS = Path(__file__).parents[2] / "docs"
+STEPS = CHANGELOG + (DOCS / "upgrades.md").read_text() + (DOCS / "reference" / "downgrades.md").read_text()
 KERNEL_STATE = """
 nft list tables; ip -brief link | cut -d ' ' -f 1
 for family in -4 -6; do ip $family rule; ip $family route show table all; done"""
+README_OPTIONS = "tulle set --container-ipv6 on-request"
 SOURCE_ROUTING = "ip rule add from {} table 100; ip route add 10.99.0.0/16 dev eth0 table 100"
 
 
 def follow(heading: str, machine: Debian, other: Debian) -> None:
     """Run the shell block of a section, in the directory that has the packages."""
-    section = STEPS.partition(f"\n### {heading}\n")[2].partition("\n##")[0]
+    section = STEPS.partition(f"## {heading}\n")[2].partition("\n##")[0]
     (block,) = re.findall(r"^```sh\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
     commands = block.replace(OTHER_HOST, other.address).replace("_amd64.deb", f"_{NATIVE}.deb")
     machine.sh(f"cd /mnt\n{commands}", timeout=900)
@@ -64,11 +66,18 @@ def test_upgrade_and_downgrade(new: str, old: str, lab: Lab, release: Path, tmp_
     lost = {"upgrade": pings.lost()}
     wait_until(lambda: one.sh("nft list table inet tulle-uplinks"), 60, "the rules for source routing")
 
+    if new != "0.8.0":  # that version lacks the option
+        for machine in machines:
+            machine.sh(README_OPTIONS)
+        check_cluster(new, one, two)
     pings = Pings(two, tmp_path / "downgrade")
     follow(f"Downgrade to {old}", one, two)
     follow(f"Downgrade to {old}", two, one)
     check_cluster(old, one, two)
     lost["downgrade"] = pings.lost()
+    for machine in machines:
+        machine.sh("tulle down && tulle up")
+    check_cluster(old, one, two)
 
     # The old version can remove all that the steps have left of the new version.
     for machine, state in zip(machines, before, strict=True):

@@ -18,6 +18,7 @@ ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 LABELS = {ingress.LABEL, policy.LABEL, labels.REPLICATED, labels.SINGLE_ADDRESS}
 MAX_GUIDE_WORDS = 1200
+MAX_RELEASE_WORDS = 400
 
 
 def blocks(page: Path, language: str) -> list[str]:
@@ -49,6 +50,13 @@ def test_guides_are_short() -> None:
     assert "docker.md" in guides
     words = {guide: len((ROOT / "docs" / guide).read_text().split()) for guide in guides}
     assert {guide: count for guide, count in words.items() if count > MAX_GUIDE_WORDS} == {}
+
+
+def test_each_release_in_the_changelog_is_short() -> None:
+    releases = (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1:]
+    words = {release.split()[0]: len(re.findall(r"\S*\w\S*", release)) for release in releases}
+    assert words
+    assert {release: count for release, count in words.items() if count > MAX_RELEASE_WORDS} == {}
 
 
 def test_postgres_examples_can_start() -> None:
