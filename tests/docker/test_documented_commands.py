@@ -28,7 +28,7 @@ OWN = (
 ELSEWHERE = re.compile(r"# on another|# on the other one")
 STAND_INS = {"apt install": "true", "tulle map": "tulle map --help", "docker compose": "docker-compose"}
 """What begins with these needs a whole system, a browser, or the newest compose."""
-IMAGES = "nginx", "alpine", "postgres:17", "my-application"
+IMAGES = "nginx", "alpine", "postgres:17", "adminer"
 
 
 def commands(page: str) -> Iterator[str]:

@@ -54,7 +54,7 @@ def curl(host: Host, *words: str) -> str:
 
 
 def configuration(host: Host) -> Any:
-    return json.loads(host.run("curl", "-sf", "http://127.0.0.1:6782/proxy/traefik").stdout)
+    return json.loads(host.run("curl", "-sf", "http://127.0.0.1:6780/proxy/traefik").stdout)
 
 
 def expect(host: Host, servers: dict[str, str]) -> None:
@@ -77,7 +77,7 @@ def expect(host: Host, servers: dict[str, str]) -> None:
 
 def test_sites_follow_their_containers() -> None:
     with Lab() as lab:
-        one, two = joined_engines(lab, 2, "--status-addr", "0.0.0.0:6782")
+        one, two = joined_engines(lab, 2, "--status-addr", "0.0.0.0:6780")
         host = one.host
         if PROGRAM:
             (command,) = re.findall(r"^traefik (.*)$", PAGE, re.MULTILINE)
@@ -97,7 +97,7 @@ def test_sites_follow_their_containers() -> None:
         expect(host, {"h1": first})
         two.host.tulle("drain", "--undo")
         expect(host, {"h1": first, "h2": second})
-        outside = two.host.run("curl", "-s", f"http://{host.address}:6782/proxy/traefik").stdout
+        outside = two.host.run("curl", "-s", f"http://{host.address}:6780/proxy/traefik").stdout
         assert "ask on the host itself" in outside
         router = configuration(host)["http"]["routers"]["shop"]
         assert (router["service"], router["middlewares"]) == ("shop", ["short", "marked"])

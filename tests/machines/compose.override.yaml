@@ -6,4 +6,4 @@ x-service: &service
 services:
   db: {<<: *service, command: [sh, /services.sh, db]}
   web: {<<: *service, command: [sh, /services.sh, web]}
-  intruder: {<<: *service, command: [sh, /services.sh, intruder], image: my-application}
+  intruder: {<<: *service, command: [sh, /services.sh, intruder], image: adminer}

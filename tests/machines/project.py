@@ -39,7 +39,7 @@ class Project:
             self.first.sh(command)
         self.first.sh(f"rm {package.name}")
         self.is_installed = True
-        self._run_on_both("docker import busybox.tar postgres:17; docker tag postgres:17 my-application")
+        self._run_on_both("docker import busybox.tar postgres:17; docker tag postgres:17 adminer")
         (compose_file,) = re.findall(r"^```yaml\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
         for machine, service in ((self.first, "db"), (self.second, "--no-deps web")):
             machine.write("shop/compose.yaml", compose_file.encode())

@@ -34,7 +34,7 @@ def test_the_package_is_purged(project: Project) -> None:
     for machine in project.machines:
         assert machine.sh("find / -xdev -iname '*tulle*'").stdout == ""
         assert "tulle" not in machine.sh("ip link; nft list ruleset; docker network ls").stdout
-        machine.sh("systemctl restart docker; docker run --rm my-application ping -c 1 192.0.2.254")
+        machine.sh("systemctl restart docker; docker run --rm adminer ping -c 1 192.0.2.254")
 
 
 def test_the_readme(without_tulle: Project, package: Path) -> None:

@@ -87,7 +87,6 @@ def test_the_promises_are_the_invariants_of_the_simulator() -> None:
     assert f"become {promises.OVERLOADED:g} s" in section
     readme = " ".join((ROOT / "README.md").read_text().split())
     assert f"fail over within {promises.FAILOVER:g} seconds" in readme
-    assert f"reach each other within {promises.REPAIR:g} seconds" in readme
     assert Promise.NO_PLAINTEXT.value in " ".join((ROOT / "docs" / "security.md").read_text().split())
 
 

@@ -53,7 +53,8 @@ def join(
     containers stay connected and keep their DNS names and networks. They also keep their addresses, unless
     one is in use there; the command lists those that change. An expelled host is admitted again.
 
-    The MTU, the address range and the DNS domain are taken from the cluster.
+    A new host takes the MTU, the address range, the DNS domain and --container-ipv6 from the cluster, instead
+    of the defaults below.
 
     If no host admits this host, the command fails and changes nothing.
     """
