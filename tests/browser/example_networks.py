@@ -4,11 +4,12 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
+from report.reports import with_problems
+
 from tulle.core.requests import NetworkReport
 from tulle.features.map.host_view import HostView, host_view, with_traffic
 from tulle.features.traffic.schema import HostTraffic, PeerTraffic
 from tulle.mesh.views import DialFailure
-from tulle.report.problem_list import with_all_problems
 from tulle.report.schema import (
     ConnectionAttrs,
     ConnectionReport,
@@ -131,7 +132,7 @@ class Example:
                 if box.host == host
             ],
         )
-        return with_all_problems(report)
+        return with_problems(report)
 
     def traffic(self, host: int = 0) -> HostTraffic:
         """The present traffic of one host: the less, the greater the sum of two numbers."""

@@ -1,6 +1,7 @@
 """The page with the map in a real browser."""
 
 import pytest
+from report.reports import with_problems
 
 from browser.browser import Browser
 from browser.conftest import Serve
@@ -8,6 +9,8 @@ from browser.example_networks import Box, Example, large, small
 from tulle.features.gateways.egress import GatewayReport
 from tulle.features.gateways.vpn import ClientReport
 from tulle.features.ingress.controller import PortReport
+from tulle.features.map.host_view import host_view
+from tulle.problems import Code, Problem
 
 MARKUP = "<img src=x onerror=document.title=1>"
 SUMMARY = "document.getElementById('summary').textContent"
@@ -89,10 +92,27 @@ def test_a_network_with_problems_and_strange_names(browser: Browser, serve: Serv
     daemon.show(small())
     browser.wait(f"{SUMMARY} === '3 hosts connected, 8 containers, no problems'")
     daemon.show(small(lossy={(0, 2)}))
-    lossy = "h1 – h3: the underlay between them loses many packets"
+    lossy = "h1 – h3: the underlay between them loses many packets [packet-loss]"
     browser.wait(f"document.getElementById('problems').innerText === '{lossy}'")
     assert browser.run("document.querySelector('img')") is None
     assert browser.console == []
+
+
+def test_problems_have_the_severities_and_codes_of_status(browser: Browser, serve: Serve) -> None:
+    address, daemon = serve(small())
+    drain = Problem(Code.HOST_DRAINED, "h2 is drained")
+    daemon.current = with_problems(daemon.current, drain)
+    daemon.host_views.told = dict.fromkeys(daemon.host_views.told, host_view(daemon.current))
+    browser.open(address)
+    browser.wait("document.getElementById('problems').innerText === 'h2 is drained [host-drained]'")
+    classes = "['summary', 'problems'].map((id) => document.getElementById(id).className).join()"
+    assert browser.run(classes) == "info,info"
+    daemon.current = with_problems(daemon.current, drain, Problem(Code.STATE_UNWRITABLE, "the disk is full"))
+    browser.wait(f"{classes} === 'error,error'")
+    assert browser.run("[...document.querySelectorAll('#problems li')].map((li) => li.className)") == [
+        "info",
+        "error",
+    ]
 
 
 def test_unhealthy_and_unreachable_containers_with_long_names(browser: Browser, serve: Serve) -> None:

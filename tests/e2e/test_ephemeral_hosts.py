@@ -63,6 +63,11 @@ def test_the_life_of_ephemeral_hosts(lab: Lab) -> None:
 
     worker.tulle("daemon", "stop")
     assert states(permanent)["h3"] == "ephemeral"
+    wait_until(lambda: all(peer["NickName"] != "h3" for peer in permanent.report()["Router"]["Peers"]), 60)
+    for command in (("trace", "h1", "h3"), ("host", "rm", "h3"), ("gateway", "add", "192.168.8.0/24", "h3")):
+        refusal = permanent.refuses(*command)
+        assert "is ephemeral" in refusal.stdout + refusal.stderr
+        assert "tulle up" not in refusal.stdout + refusal.stderr
     worker.launch(permanent)
     wait_until(lambda: client.pings(address.ip), 60, "a restart needs no token, and keeps the address")
 

@@ -32,6 +32,28 @@ def test_a_machine_that_responds_is_kept_and_tokens_are_named(lab: Lab) -> None:
     assert token in one.run(*tulle_program(), "cluster", "leave", "--force", env=one.environment()).stderr
 
 
+def test_all_commands_find_the_hosts_that_are_listed(lab: Lab) -> None:
+    one, two, three, heir = lab.make_hosts(4)
+    one.launch(*PASSWORD)
+    for host in (two, three):
+        host.launch(*PASSWORD, one)
+    wait_until(lambda: one.report()["Members"][2:] and len(one.report()["Router"]["Peers"]) == 3, 60)
+    three.stop()
+    one.tulle("host", "revoke", "h3")
+    heir.launch("--invitation", one.json("host", "invite")["invitation"], "--nickname", "h3", one)
+    wait_until(lambda: [host["State"] for host in one.report()["Hosts"]] == ["up"] * 3, 60)
+    for host in (two, heir):
+        host.stop()
+    wait_until(lambda: len(one.report()["Router"]["Peers"]) == 1, 60)
+    assert [host["name"] for host in one.json("host", "ls")["hosts"]] == ["h1", "h2", "h3"]
+
+    fingerprint = next(host["Key"] for host in one.report()["Hosts"] if host["NickName"] == "h2")
+    one.tulle("gateway", "add", "192.168.8.0/24", fingerprint, "h3")
+    assert one.json("gateway", "ls")["gateways"][0]["hosts"] == ["h2", "h3"]
+    one.tulle("host", "rm", "--force", "h2", "h3")
+    assert [host["name"] for host in one.json("host", "ls")["hosts"]] == ["h1"]
+
+
 def test_restoring_a_backup_as_the_manual_says(lab: Lab) -> None:
     first, lost, restored, new = (lab.host(name) for name in ("first", "lost", "restored", "new"))
     first.launch(*PASSWORD)

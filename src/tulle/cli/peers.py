@@ -254,14 +254,10 @@ def _remove_unreachable(client: Client, seconds: int, force: bool, as_json: bool
 def _checked_hosts(client: Client, peers: Sequence[str]) -> list[str]:
     """The hosts without duplicates. Raises UserError if any is unknown, so that none is removed."""
     report = client.get_json("report")
-    names: dict[str, set[str]] = {}
-    for entry in (report["IPAM"] or {}).get("Entries") or ():
-        names.setdefault(entry["Peer"], set()).add(entry["Nickname"])
-    for host in (*report["Router"]["Peers"], *report["Members"]):
-        names.setdefault(host["Name"], set()).add(host["NickName"])
+    names = _host_names(report)
     found: dict[str, str] = {}
     for peer in peers:
-        hosts = called(peer, {name: {name, *nicknames} for name, nicknames in names.items()})
+        hosts = called(peer, names)
         if len(hosts) != 1:
             which = f"several hosts are called {peer}" if hosts else f"there is no host {peer!r}"
             raise UserError(f"{which}; `status ipam` lists all with their names. Nothing was changed")
@@ -270,6 +266,17 @@ def _checked_hosts(client: Client, peers: Sequence[str]) -> list[str]:
             raise UserError(f"{peer} is this host, which only {how}. Nothing was changed")
         found.setdefault(hosts[0], peer)
     return [*found.values()]
+
+
+def _host_names(report: Any) -> dict[str, tuple[str, ...]]:
+    """The peer ID, host name and fingerprint of each host that can be removed, by peer ID."""
+    hosts = report.get("Hosts")
+    if hosts is None:  # a daemon before version 0.10
+        entries = (report["IPAM"] or {}).get("Entries") or ()
+        hosts = [{"Name": entry["Peer"], "NickName": entry["Nickname"]} for entry in entries]
+        hosts += report["Router"]["Peers"]
+        hosts += [member for member in report["Members"] if member["State"] not in ("revoked", "excluded")]
+    return {host["Name"]: (host["Name"], host["NickName"], host.get("Key", "")) for host in hosts}
 
 
 @click.command()

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from typing import NewType, TypeVar
 
 PeerName = NewType("PeerName", int)
@@ -49,6 +50,8 @@ def parse_name(text: str) -> PeerName:
 
 def called(text: str, hosts: Mapping[Host, Collection[str]]) -> list[Host]:
     """The hosts with ``text`` among their names. Case matters only if several hosts match."""
+    with suppress(ValueError):  # a peer ID may be shortened
+        text = format_name(parse_name(text))
     folded = text.casefold()
     matches = [host for host, names in hosts.items() if folded and folded in map(str.casefold, names)]
     return [host for host in matches if text in hosts[host]] or matches

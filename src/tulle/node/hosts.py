@@ -4,7 +4,6 @@ It is a read-only view. The sources keep their data, and each row is joined when
 """
 
 from collections.abc import Callable, Mapping, Sequence, Set
-from contextlib import suppress
 from enum import StrEnum
 
 import msgspec
@@ -13,7 +12,8 @@ from tulle.errors import UserError
 from tulle.host_keys.ephemeral_hosts import GRANTS_LEASES
 from tulle.host_keys.host_key import fingerprint
 from tulle.mesh.mesh_events import Address
-from tulle.mesh.peername import PeerName, called, format_name, label, parse_name
+from tulle.mesh.peername import PeerName, called, format_name, label
+from tulle.mesh.views import TargetState
 from tulle.node.host_states import HostState, HostStates
 from tulle.node.parts import Parts
 from tulle.node.versions import Capability, capabilities_of
@@ -83,8 +83,8 @@ class Hosts:
 
     def all(self) -> list[Host]:
         """The hosts that take part in the cluster, own addresses or are dialled, ordered by peer ID."""
-        dialled = {target.peer for target in self._mesh.target_views() if target.peer is not None}
-        peers = dialled | self._states.reachable
+        dialled = (target for target in self._mesh.target_views() if target.state is not TargetState.IGNORED)
+        peers = {target.peer for target in dialled if target.peer is not None} | self._states.reachable
         if self._members is not None:
             view = self._members.view
             peers -= self._expelled().keys()
@@ -180,9 +180,9 @@ def find_among(text: str, hosts: Sequence[Host]) -> Host:
 
 
 def _matching(text: str, hosts: Sequence[Host]) -> list[Host]:
-    """A peer ID takes precedence over a host name that looks like it."""
-    with suppress(ValueError):  # it is no peer ID
-        peer = parse_name(text)
-        if by_id := [host for host in hosts if host.id == peer]:
-            return by_id
-    return called(text, {host: (host.name, fingerprint(host.key) if host.key else "") for host in hosts})
+    names = {
+        host: (host.name, format_name(host.id), fingerprint(host.key) if host.key else "") for host in hosts
+    }
+    matches = called(text, names)
+    # A host cannot make another host's peer ID ambiguous by taking it as its name.
+    return [host for host in matches if format_name(host.id) == text.lower()] or matches

@@ -3,16 +3,14 @@
 from msgspec.structs import replace
 
 from tulle.names.short_names import some_of
-from tulle.report.schema import MemberReport, Report
-
-EPHEMERAL, REMOVING = "ephemeral", "removing"
-"""The states of ephemeral hosts among the members."""
+from tulle.report.hosts import listed_state
+from tulle.report.schema import HostReport, Report
 
 
-def ephemeral_hosts(report: Report) -> dict[str, MemberReport]:
+def ephemeral_hosts(report: Report) -> dict[str, HostReport]:
     """The other ephemeral hosts, by peer ID."""
-    others = (member for member in report.members if member.name != report.router.name)
-    return {member.name: member for member in others if member.state in (EPHEMERAL, REMOVING)}
+    others = (host for host in report.hosts if host.name != report.router.name)
+    return {host.name: host for host in others if host.role == "ephemeral"}
 
 
 def without_ephemeral_hosts(report: Report) -> Report:
@@ -37,6 +35,5 @@ def without_ephemeral_hosts(report: Report) -> Report:
 
 def missing_line(report: Report) -> str:
     """The line of the summary about missing ephemeral hosts; "" if there are none."""
-    reached = {route.dest for route in report.router.unicast_routes}
-    names = [host.nick_name for name, host in ephemeral_hosts(report).items() if name not in reached]
+    names = [host.nick_name for host in ephemeral_hosts(report).values() if listed_state(host) != "connected"]
     return f"Missing ephemeral hosts, which are removed automatically: {some_of(names)}" if names else ""

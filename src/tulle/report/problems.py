@@ -10,9 +10,11 @@ from tulle.mtu import fitting_mtu
 from tulle.names.catalog import Owner, owner_of
 from tulle.names.short_names import some_of
 from tulle.problems import Code, Problem
+from tulle.report.hosts import absence_code
 from tulle.report.schema import (
     ConnectionReport,
     DirectPathReport,
+    HostReport,
     IpamReport,
     Report,
     label,
@@ -309,20 +311,7 @@ def _main_reason(reasons: list[str]) -> str:
 
 def _about_addresses(report: Report, ipam: IpamReport) -> list[Problem]:
     lost = [share for share in shares(report) if not share.reachable]
-    nicknames = Counter(
-        [*{peer.nick_name for peer in report.router.peers}, *[share.nickname for share in lost]]
-    )
-    problems = [_missing(report, ipam, share, nicknames[share.nickname] == 1) for share in lost]
-    if others_lost := lost[MAX_LOST_HOSTS:]:
-        names = some_of(share.nickname or share.peer for share in others_lost)
-        problems[MAX_LOST_HOSTS:] = [
-            Problem(
-                Code.HOST_UNREACHABLE,
-                f"also unreachable: {names}",
-                "`tulle status ipam` lists all",
-                hosts=tuple(share.peer for share in others_lost),
-            )
-        ]
+    problems = _about_lost_owners(report, ipam, lost)
     if not ipam.entries and ipam.paxos is not None:
         problems.append(_no_ring(ipam))
     elif ipam.entries and ipam.pending_allocates:
@@ -358,6 +347,30 @@ def _about_addresses(report: Report, ipam: IpamReport) -> list[Problem]:
     return problems + _used_elsewhere(report, ipam)
 
 
+def _about_lost_owners(report: Report, ipam: IpamReport, lost: list[Share]) -> list[Problem]:
+    """A line for each of the first hosts. The others share a line for each code, so that codes stay exact."""
+    hosts = {host.name: host for host in report.hosts}
+    namesakes = Counter(host.nick_name for host in report.hosts)
+    problems: list[Problem] = []
+    others: dict[Code, list[HostReport]] = {}
+    for share in lost:
+        host = hosts[share.peer]
+        problem = _missing(report, ipam, share, host, namesakes[host.nick_name] == 1)
+        if len(problems) < MAX_LOST_HOSTS:
+            problems.append(problem)
+        else:
+            others.setdefault(problem.code, []).append(host)
+    return problems + [
+        Problem(
+            code,
+            f"also unreachable: {some_of(host.nick_name or host.name for host in group)}",
+            "`tulle status ipam` lists all",
+            hosts=tuple(host.name for host in group),
+        )
+        for code, group in others.items()
+    ]
+
+
 def _used_elsewhere(report: Report, ipam: IpamReport) -> list[Problem]:
     """Addresses that belong to containers here, but according to DNS also to a container on another host."""
     lost = {conflict.address for conflict in ipam.conflicts}
@@ -366,7 +379,7 @@ def _used_elsewhere(report: Report, ipam: IpamReport) -> list[Problem]:
         for container in report.containers
         for address in container.addresses
     }
-    nicknames = {peer.name: peer.nick_name for peer in report.router.peers}
+    names = nicknames(report)
     others = {
         (entry.address, entry.container_id, entry.origin)
         for entry in (report.dns.entries if report.dns is not None else ())
@@ -381,28 +394,28 @@ def _used_elsewhere(report: Report, ipam: IpamReport) -> list[Problem]:
         Problem(
             Code.ADDRESS_CONFLICT,
             f"{address} of {ours[address]} is used by {container} on"
-            f" {label(origin, nicknames.get(origin, ''))} too",
+            f" {label(origin, names.get(origin, ''))} too",
             "detach and attach that container to give it a new address",
         )
         for address, container, origin in sorted(others)
     ]
 
 
-def _missing(report: Report, ipam: IpamReport, share: Share, unique: bool) -> Problem:
+def _missing(report: Report, ipam: IpamReport, share: Share, host: HostReport, unique: bool) -> Problem:
     """An unreachable host. ``unique``: no other peer has its host name, as happens when a host has lost its
     state."""
-    who, hosts = label(share.peer, share.nickname), (share.peer,)
+    who, hosts, code = label(host.name, host.nick_name), (host.name,), absence_code(host)
     owned = f"{share.addresses * 100 / max(ipam.range_num_ips, 1):.1f}% of the addresses"
-    remedy = f"`tulle host rm --force {share.nickname if share.nickname and unique else share.peer}`"
-    state = next((member.state for member in report.members if member.name == share.peer), "")
-    if state == "revoked":
+    remedy = f"`tulle host rm --force {host.nick_name if host.nick_name and unique else host.name}`"
+    is_revoked = any(member.key == host.key and member.state == "revoked" for member in report.members)
+    if code is Code.ADDRESSES_STRANDED and is_revoked:
         return Problem(
             Code.ADDRESSES_STRANDED,
             f"{who} was revoked and still owns {owned}",
             f"run {remedy} on one host to free them",
             hosts=hosts,
         )
-    if state == "excluded":
+    if code is Code.ADDRESSES_STRANDED:
         return Problem(
             Code.ADDRESSES_STRANDED,
             f"{who} was expelled with a revoked host and still owns {owned}:",
@@ -414,11 +427,9 @@ def _missing(report: Report, ipam: IpamReport, share: Share, unique: bool) -> Pr
     rejected = next((connection for connection in failed if connection.failure == DialFailure.REJECTED), None)
     reason = next((f" ({connection.reason})" for connection in failed if connection.reason), "")
     start = f"For a node, see {DAEMON_PODS}" if report.kubernetes else "Start it with `tulle up`"
-    if any(connection.failure == DialFailure.HUNG for connection in failed):
+    if code is Code.DAEMON_HUNG or any(connection.failure == DialFailure.HUNG for connection in failed):
         return _hung(report, share.peer, who)
-    if unique and any(
-        unreachable.name == share.peer and unreachable.forwarding for unreachable in report.router.unreachable
-    ):
+    if code is Code.DAEMON_UNREACHABLE and unique:
         # Hosts with only a direct path lose their gossip with their last relay, although both daemons run.
         has_direct_path = any(
             path.peer == share.peer and path.state == "direct" and path.attrs.name == "sleeve"

@@ -407,6 +407,25 @@ class MemberReport(_Shape, frozen=True, kw_only=True):
     invited: bool = False
 
 
+class HostReport(_Shape, frozen=True, kw_only=True):
+    """New: a row of the table of hosts. ``name`` is the peer ID, and ``key`` the fingerprint.
+
+    ``role`` is "permanent", "ephemeral", "keyless" or "expelled". ``state`` says whether frames reach the
+    host: "connecting", "up", "suspect", "no daemon", "hung", "failed" or "left". ``connected``: gossip
+    reaches it.
+    """
+
+    name: str
+    nick_name: str
+    role: str
+    state: str
+    connected: bool
+    drained: bool = False
+    version: str = ""
+    address: str = ""
+    key: str = ""
+
+
 MAX_COUNTED = 100
 """Limits the number of metrics."""
 
@@ -440,7 +459,7 @@ class Report(_Shape, frozen=True, kw_only=True):
 
     - ``containers``, ``docker``, ``pid``, ``network_traffic``, and ``started`` (RFC 3339).
     - ``mtu``: the containers' MTU.
-    - ``members``: the hosts with a key.
+    - ``hosts``: all hosts of the cluster, including unreachable ones. ``members``: the hosts with a key.
     - ``kubernetes``: whether this host is a Kubernetes node, where remedies differ.
     - ``problems``: all current problems.
     - ``warnings``: the text of the problems that cannot be derived from the other keys.
@@ -460,6 +479,7 @@ class Report(_Shape, frozen=True, kw_only=True):
     ipam: IpamReport | None = field(name="IPAM", default=None)
     dns: DnsReport | None = field(name="DNS", default=None)
     containers: list[ContainerReport] = field(default_factory=list)
+    hosts: list[HostReport] = field(default_factory=list)
     members: list[MemberReport] = field(default_factory=list)
     docker: DockerReport | None = None
     pid: int = 0
@@ -481,12 +501,8 @@ class Report(_Shape, frozen=True, kw_only=True):
 
 
 def nicknames(report: Report) -> dict[str, str]:
-    """The host names of all known peers, by peer ID. For unreachable peers they come from the IPAM
-    entries."""
-    owners = report.ipam.entries if report.ipam is not None else ()
-    return {ipam_entry.peer: ipam_entry.nickname for ipam_entry in owners} | {
-        peer.name: peer.nick_name for peer in report.router.peers
-    }
+    """The host names of all hosts, by peer ID."""
+    return {host.name: host.nick_name for host in report.hosts}
 
 
 def label(name: str, nick_name: str) -> str:

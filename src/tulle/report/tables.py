@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from tulle.names.short_names import short_id
 from tulle.networks.container_reference import EXPOSED_HOST
-from tulle.report.ephemeral import ephemeral_hosts, missing_line
+from tulle.report.ephemeral import missing_line
 from tulle.report.openness import openness
 from tulle.report.problems import ipam_status
 from tulle.report.schema import (
@@ -64,9 +64,13 @@ def _problem_lines(problems: list[ProblemReport], cause: int | None = None) -> I
 
 def _overview(report: Report, has_problems: bool) -> str:
     """How many hosts and containers there are, in one line."""
-    connected = {report.router.name, *(peer.name for peer in report.router.peers)}
-    revoked = {member.name for member in report.members if member.state == "revoked"}
-    known = connected | {share.peer for share in shares(report)} - revoked - ephemeral_hosts(report).keys()
+    connected = {host.name for host in report.hosts if host.connected}
+    owners = {share.peer for share in shares(report)}
+    known = connected | {
+        host.name
+        for host in report.hosts
+        if host.role == "permanent" or (host.role == "keyless" and host.name in owners)
+    }
     hosts = f"{len(connected)} of {len(known)} hosts" if known > connected else f"{len(connected)} hosts"
     attached = len({container.container for container in report.containers} - {EXPOSED_HOST})
     words = [

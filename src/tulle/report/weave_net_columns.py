@@ -24,13 +24,10 @@ def table(view: Callable[[Report], str], report: Report) -> str:
     reduced = replace(
         router,
         connections=[_connection(connection) for connection in router.connections],
-        peers=[] if view is status_tables.dns else [_peer(peer) for peer in router.peers],
+        peers=[_peer(peer) for peer in router.peers],
         direct_paths=[],
     )
-    ipam = report.ipam
-    if ipam is not None and view is status_tables.dns:
-        ipam = replace(ipam, entries=[])  # host names come from there too
-    return view(replace(report, router=reduced, ipam=ipam))
+    return view(replace(report, router=reduced, hosts=[]))
 
 
 def ps(containers: Iterable[ContainerReport], bridge_mac: str) -> str:

@@ -59,6 +59,18 @@ def test_a_host_keeps_its_row_after_the_topology_has_forgotten_it() -> None:
     assert (hosts.find("h3").state, hosts.find("h3").connected) == (HostState.FAILED, False)
 
 
+def test_a_host_that_has_left_is_not_listed() -> None:
+    fleet, hosts = new_fleet()
+    machine = fleet.world.machines[3]
+    daemon = machine.daemon
+    machine.call(daemon.node.members.leave)
+    machine.call(lambda: daemon.node.leave(daemon.now))
+    machine.reset(force=False)
+    fleet.run(10)
+    assert [host.name for host in hosts.all()] == ["h1", "h2", "h4"]
+    assert hosts[name_of(3)].state is HostState.LEFT
+
+
 def test_a_current_host_takes_precedence_over_an_expelled_namesake(monkeypatch: pytest.MonkeyPatch) -> None:
     fleet, hosts = new_fleet()
     node = fleet.world.machines[1].daemon.node

@@ -76,7 +76,7 @@ async def test_only_what_has_changed_is_sent_when_it_changes(ask: Ask, daemon: F
     daemon.current = with_problems(daemon.current, Problem(Code.STATE_UNWRITABLE, "something is wrong"))
     after = await waiting
     assert not after["complete"]
-    assert [list(one) for one in after["sections"].values()] == [["problems", "paths", "containers"]]
+    assert [list(one) for one in after["sections"].values()] == [["problems", "codes", "paths", "containers"]]
     assert next(iter(after["sections"].values()))["problems"][0] == "something is wrong"
 
 

@@ -8,7 +8,7 @@ import msgspec
 
 from tulle.problems import Code, Problem
 from tulle.report.problem_list import problem_report, with_all_problems
-from tulle.report.schema import Report
+from tulle.report.schema import HostReport, Report
 
 DATA = Path(__file__).parents[2] / "data" / "api"
 
@@ -35,4 +35,32 @@ def troubled() -> Report:
 
 def with_problems(report: Report, *problems: Problem) -> Report:
     """The report of a daemon whose components have these problems."""
-    return with_all_problems(msgspec.structs.replace(report, problems=list(map(problem_report, problems))))
+    own = list(map(problem_report, problems))
+    return with_all_problems(msgspec.structs.replace(with_hosts(report), problems=own))
+
+
+_ROLES = {"member": "permanent", "outdated": "permanent", "revoked": "expelled", "excluded": "expelled"}
+
+
+def with_hosts(report: Report) -> Report:
+    """The report with a table of hosts that agrees with its other fields."""
+    router, members = report.router, {member.name: member for member in report.members}
+    peers = {peer.name: peer for peer in router.peers}
+    names = {connection.peer: "" for connection in router.connections if connection.peer}
+    names |= {entry.peer: entry.nickname for entry in (report.ipam.entries if report.ipam else ())}
+    names |= {host.name: host.nick_name for host in (*report.members, *router.peers)}
+    states = {host.name: "no daemon" for host in router.unreachable if host.forwarding}
+    states |= dict.fromkeys((router.name, *(route.dest for route in router.unicast_routes)), "up")
+    hosts = [
+        HostReport(
+            name=name,
+            nick_name=names[name],
+            role=_ROLES.get(members[name].state, "ephemeral") if name in members else "keyless",
+            state=states.get(name, "failed"),
+            connected=name in peers,
+            version=peers[name].tulle_version if name in peers else "",
+            key=members[name].key if name in members else "",
+        )
+        for name in sorted(names)
+    ]
+    return msgspec.structs.replace(report, hosts=hosts)

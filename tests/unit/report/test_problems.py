@@ -6,12 +6,13 @@ import msgspec
 import pytest
 
 from problem_codes import provoked, provoked_alone
-from report.reports import recorded, troubled
+from report.reports import recorded, troubled, with_hosts
 from tulle.mesh.views import DialFailure
 from tulle.networks.container_reference import EXTERNAL
-from tulle.problems import Code
+from tulle.problems import Code, Problem
+from tulle.report import problems
 from tulle.report.openness import openness
-from tulle.report.problems import find_problems, ipam_status, waiting_for
+from tulle.report.problems import ipam_status, waiting_for
 from tulle.report.schema import (
     ConnectionAttrs,
     ConnectionReport,
@@ -26,6 +27,10 @@ from tulle.report.schema import (
     UnreachableReport,
 )
 from tulle.report.tables import status
+
+
+def find_problems(report: Report) -> list[Problem]:
+    return problems.find_problems(with_hosts(report))
 
 
 def lines_of(report: Report) -> list[str]:
@@ -108,6 +113,19 @@ def test_many_lost_peers_share_a_line() -> None:
     *single, rest = lines_of(with_ipam(entries=entries))
     assert len(single) == 5
     assert rest.endswith("and 89 more; `tulle status ipam` lists all")
+
+
+def test_hosts_that_share_a_line_keep_their_codes() -> None:
+    peers = [f"02:00:00:00:01:{number:02}" for number in range(8)]
+    report = with_ipam(
+        entries=[msgspec.structs.replace(entry(peer, False), nickname=peer[-2:]) for peer in peers]
+    )
+    stopped = [UnreachableReport(name=peer, last_reached="", forwarding=True) for peer in peers[:7]]
+    report = msgspec.structs.replace(
+        report, router=msgspec.structs.replace(report.router, unreachable=stopped)
+    )
+    codes = {host: problem.code for problem in find_problems(report) for host in problem.hosts}
+    assert codes == dict.fromkeys(peers[:7], Code.DAEMON_UNREACHABLE) | {peers[7]: Code.HOST_UNREACHABLE}
 
 
 def test_a_host_that_only_lacks_its_daemon_is_not_removed() -> None:

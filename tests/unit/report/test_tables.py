@@ -8,7 +8,7 @@ import os
 import msgspec
 import pytest
 
-from report.reports import DATA, recorded, troubled, with_problems
+from report.reports import DATA, recorded, troubled, with_hosts, with_problems
 from tulle.report import tables as status_tables
 from tulle.report.schema import ConnectionAttrs, ConnectionReport, MemberReport, Report, Traffic
 
@@ -144,10 +144,10 @@ def test_the_first_line_counts_hosts_and_containers() -> None:
     )
     away = msgspec.structs.replace(report.router, peers=report.router.peers[:2])
     partly = msgspec.structs.replace(report, router=away)
-    assert status_tables.status(partly).startswith("2 of 3 hosts")
+    assert status_tables.status(with_hosts(partly)).startswith("2 of 3 hosts")
     revoked = MemberReport(name=report.router.peers[2].name, nick_name="h3", key="", state="revoked")
     without = msgspec.structs.replace(partly, members=[revoked])
-    assert status_tables.status(without).startswith("2 hosts connected")
+    assert status_tables.status(with_hosts(without)).startswith("2 hosts connected")
     alone = msgspec.structs.replace(report.router, peers=report.router.peers[:1])
     lonely = msgspec.structs.replace(report, router=alone, ipam=None)
-    assert status_tables.status(lonely).startswith("no other hosts, ")
+    assert status_tables.status(with_hosts(lonely)).startswith("no other hosts, ")

@@ -24,12 +24,12 @@ from tulle.mesh.wire_protocol.weave import session as weave
 from tulle.names.nameserver import Nameserver
 from tulle.node.node import Node
 from tulle.node.versions import PeerVersions
-from tulle.report.ephemeral import EPHEMERAL, REMOVING
 from tulle.report.schema import (
     AddressConflict,
     BroadcastRoute,
     DnsEntry,
     DnsReport,
+    HostReport,
     IpamEntry,
     IpamReport,
     MacReport,
@@ -168,6 +168,24 @@ def dns_report(
     )
 
 
+def host_reports(node: Node) -> list[HostReport]:
+    """The table of hosts."""
+    return [
+        HostReport(
+            name=format_name(host.id),
+            nick_name=host.name,
+            role=host.role.value,
+            state=host.state.value,
+            connected=host.connected,
+            drained=host.id in node.drained,
+            version=host.version,
+            address=host.address[0] if host.address else "",
+            key=fingerprint(host.key) if host.key else "",
+        )
+        for host in node.hosts.all()
+    ]
+
+
 def member_reports(members: MembersChannel | None) -> list[MemberReport]:
     """All hosts with a key; empty in a cluster without a password."""
     if members is None:
@@ -196,7 +214,7 @@ def member_reports(members: MembersChannel | None) -> list[MemberReport]:
             name=format_name(name),
             nick_name=host.nickname,
             key=fingerprint(host.lease.key),
-            state=EPHEMERAL if host.is_active else REMOVING,
+            state="ephemeral" if host.is_active else "removing",
             **_origin(view.hosts, Origin(host.lease.inviter, 0, invited=True)),
         )
         for name, host in view.ephemeral.items()

@@ -159,7 +159,7 @@ class EgressGateways:
         await self._runner.saved()
 
     def _able_host(self, text: str) -> PeerName:
-        host = self._node.hosts.find(text).id
+        host = self._hosts.find(text)
         if self._hosts.is_able(host) is False:
             raise UserError(
                 f"{self._hosts.name(host)} cannot be a gateway for other hosts: it runs a version before 0.6,"

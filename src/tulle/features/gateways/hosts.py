@@ -9,8 +9,11 @@ from ipaddress import IPv4Network
 
 from tulle.core.node.runner import now
 from tulle.datapath.tables import ShortId
+from tulle.errors import UserError
 from tulle.mesh.peername import PeerName, format_name
 from tulle.networks.network import Network
+from tulle.node.host_states import HostState
+from tulle.node.hosts import Role
 from tulle.node.node import Node
 from tulle.node.versions import Capability
 
@@ -67,6 +70,19 @@ class GatewayHosts:
     def has_synced(self) -> bool:
         """Whether another host has had the time to send the settings and networks of the cluster."""
         return now().mono >= self._synced_at
+
+    def find(self, text: str) -> PeerName:
+        """The host that a user has specified as a gateway. Raises UserError, also if it will not last."""
+        host = self._node.hosts.find(text)
+        if host.role is Role.EPHEMERAL:
+            raise UserError(
+                f"{host.display_name} is ephemeral, and a gateway would not follow its replacement; specify a"
+                " permanent host",
+                409,
+            )
+        if host.state is HostState.LEFT:
+            raise UserError(f"{host.display_name} is no longer in the cluster; specify another host", 409)
+        return host.id
 
     def id_of(self, host: PeerName) -> ShortId | None:
         """The short id of a host that can be a gateway; None if it cannot, or is not known yet."""

@@ -66,7 +66,7 @@ class VpnServers:
     async def choose(self, members: MembersChannel, named: Sequence[str]) -> dict[PeerName, VpnServer]:
         """The hosts ``named`` as HOST or HOST=ADDRESS, or else this host and another. Raises UserError."""
         wanted = [text.partition("=") for text in named]
-        addresses = {self._node.hosts.find(host).id: address for host, _, address in wanted}
+        addresses = {self._hosts.find(host): address for host, _, address in wanted}
         found = {}
         for host, address in (addresses or {self._hosts.me: ""}).items():
             gateway = await self._describe(members, host)

@@ -4,6 +4,7 @@
 let sections = {}; // as the daemon sends them
 let map = { hosts: [], paths: [], networks: [], containers: [], clients: [], problems: [] }; // what they mean together
 const FEW = 8; // hosts that are drawn with lines between them
+const SEVERITIES = ["error", "warning", "info"]; // as in `tulle status`, worst first
 const MUCH = 0.01, TOO_MUCH = 0.15; // loss that people notice, and that is a problem
 const SHOWN = 60; // containers of a network, before "show more"
 const LONG = 19; // characters of a container's name that fit into the card of its host
@@ -82,11 +83,13 @@ function understand() {
     host.containers = view.containers.map((row) => container(row, host, networks, avoided)).sort((one, other) =>
       byName(one.name, other.name));
     host.paths = [];
-    for (const text of view.problems) {
+    view.problems.forEach((text, index) => {
       const what = text.replace(/ \([^()]*\)/g, ""); // hosts may give other details of the same problem
-      if (!problems.has(what)) problems.set(what, [text, []]);
-      problems.get(what)[1].push(host);
-    }
+      if (!problems.has(what)) problems.set(what, { text, code: "", severity: "error", hosts: [] });
+      const problem = problems.get(what);
+      problem.hosts.push(host);
+      if (view.codes[index]) [problem.code, problem.severity] = view.codes[index]; // older hosts report none
+    });
     for (const row of view.paths) {
       const other = places.get(row[0]);
       if (other === undefined) continue;
@@ -224,32 +227,38 @@ function showSummary() {
     [state, map.containers.filter((one) => trouble(one) === state).length]).filter(([, several]) => several);
   const troubled = troubles.length ? ` (${troubles.map(([state, several]) => `${written(several)} ${state}`).join(", ")})` : "";
   say(find("summary"), `${hosts}, ${count(map.containers.length, "container")}${troubled}, ${problems}`);
-  find("summary").className = number || troubled ? "bad" : "good";
+  const hasFailures = troubles.some(([state]) => state !== "drained");
+  find("summary").className = hasFailures ? "error" : find("problems").className || "good";
   document.title = `${number ? `(${number}) ` : ""}${map.hosts[0].name} – tulle`;
 }
 
 function showProblems() {
   const most = map.hosts.filter((host) => host.state === "here" || host.state === "connected").length / 2;
-  const told = map.problems.map(([text, hosts]) => // what most hosts say is a problem of none of them
-    make("li", {}, hosts.length > most ? withCommands(sentence(text))
-      : [make("b", {}, named(hosts)), ": ", ...withCommands(text)]));
+  const told = map.problems.map((problem) => // what most hosts say is a problem of none of them
+    problemLine(problem.hosts.length > most ? "" : named(problem.hosts), problem));
   const reasons = new Map(); // one line for each reason, however many connections it affects
   for (const path of map.paths) {
-    const text = pathProblem(path);
-    if (text) reasons.set(text, [...(reasons.get(text) ?? []), path]);
+    const problem = pathProblem(path);
+    if (problem) reasons.set(problem.text, [problem, [...(reasons.get(problem.text)?.[1] ?? []), path]]);
   }
-  const paths = [...reasons].map(([text, paths]) =>
-    make("li", { class: paths[0].state === "broken" ? "broken" : "slower" }, make("b", {}, ends(paths)), ": ", withCommands(text)));
+  const paths = [...reasons.values()].map(([problem, paths]) => problemLine(ends(paths), problem));
   find("open").hidden = !sections.open;
   fill(find("open"), withCommands(sections.open ?? ""));
   find("problems").hidden = !told.length && !paths.length;
   fill(find("problems"), make("ul", {}, told, paths));
+  find("problems").className = SEVERITIES.find((severity) => find("problems").querySelector(`li.${severity}`)) ?? "";
+}
+
+function problemLine(where, { text, code, severity }) {
+  return make("li", { class: SEVERITIES.includes(severity) ? severity : "error" },
+    where ? [make("b", {}, where), ": "] : "", withCommands(text), code && make("small", { class: "quiet" }, ` [${code}]`));
 }
 
 function pathProblem(path) {
-  if (path.state === "broken") return pathText(path);
-  if (path.loss >= TOO_MUCH) return "the underlay between them loses many packets";
-  return path.state === "slower" ? `uses ${path.transport}, which is slower; ${path.reason}` : "";
+  if (path.state === "broken") return { text: pathText(path), code: "path-blocked", severity: "error" };
+  if (path.loss >= TOO_MUCH) return { text: "the underlay between them loses many packets", code: "packet-loss", severity: "warning" };
+  if (path.state !== "slower") return undefined;
+  return { text: `uses ${path.transport}, which is slower; ${path.reason}`, code: "transport-degraded", severity: "warning" };
 }
 
 function named(hosts) {
@@ -342,7 +351,7 @@ function isShown(host) {
 
 function hostClass(host) {
   const troubled = host.paths.filter((path) => path.state === "broken" || path.state === "slower").length;
-  const alone = map.problems.some(([, hosts]) => hosts.length === 1 && hosts[0] === host);
+  const alone = map.problems.some(({ severity, hosts }) => severity !== "info" && hosts.length === 1 && hosts[0] === host);
   const warned = alone || troubled > host.paths.length / 2;
   const state = { unreachable: "unreachable", "no daemon": "warned" }[host.state] ?? (warned ? "warned" : "");
   return `host ${state} ${host.id === chosenHost ? "chosen" : ""} ${isShown(host) ? "" : "faded"}`;
@@ -454,7 +463,8 @@ function portRow({ port, name, containers, problem }) {
 function gatewayRow({ subnet, network, hosts, through, problems }) {
   const chips = hosts.map((name) => {
     const problem = Object.hasOwn(problems, name) ? problems[name] : "";
-    const state = problem ? "unhealthy" : name === through ? "used" : "spare";
+    const isDrained = map.hosts.some((host) => host.full === name && host.drained && host.state !== "unreachable");
+    const state = problem && !isDrained ? "unhealthy" : name === through ? "used" : "spare";
     return make("button", { class: `chip ${state}`, "data-key": `${subnet} ${network} ${name}`,
       onclick: (event) => choose({ host: hostCalled(name)?.id }, event) },
     shortName(name), make("small", {}, ` ${problem || (name === through ? "in use" : "on standby")}`));
@@ -619,7 +629,7 @@ function traceDetails() {
   });
   return make("div", {}, make("p", { role: "status", class: error || (steps && !reached) ? "bad" : "" }, state),
     make("ul", { class: "advice" }, [...advice].map(([text, status]) =>
-      make("li", { class: status }, withCommands(sentence(text))))),
+      make("li", { class: status }, withCommands(text)))),
     make("ol", {}, (steps ?? []).map((step) => make("li", { class: step.status }, make("b", {}, step.place),
       ` ${step.detail} `, make("span", {}, step.text)))), form);
 }

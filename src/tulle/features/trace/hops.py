@@ -13,10 +13,10 @@ from tulle.host.firewall.drops import find_drops
 from tulle.host.probes import packets
 from tulle.host.threads import run_in_new_thread
 from tulle.kubernetes_remedies import DAEMON_PODS, RESET_NODE
-from tulle.mesh.mesh import Mesh
 from tulle.mesh.mesh_events import Address
 from tulle.mesh.peername import format_name, parse_name
 from tulle.mesh.views import DialFailure
+from tulle.node.hosts import Host, Hosts, Role
 from tulle.node.nat_traversal.rendezvous import NO_COMMON_FAMILY
 from tulle.report.schema import ConnectionAttrs, Report, nicknames
 from tulle.trace.facts import Hop, PortAnswer
@@ -32,8 +32,8 @@ class Hops:
     ``trace-drops``.
     """
 
-    def __init__(self, rpc: Rpc, mesh: Mesh, report: Callable[[], Awaitable[Report]]) -> None:
-        self._mesh = mesh
+    def __init__(self, rpc: Rpc, hosts: Hosts, report: Callable[[], Awaitable[Report]]) -> None:
+        self._hosts = hosts
         self._report = report
         rpc.serve("trace-hop", self.hop)
         rpc.serve("trace-host", self.host)
@@ -99,7 +99,8 @@ class Hops:
         ``reason``: what its connection says. ``rejected``: one of the two daemons does not accept the other.
         """
         here, states = report.router.nick_name, {member.name: member.state for member in report.members}
-        address = self._mesh.address_of(parse_name(peer))
+        host = self._hosts[parse_name(peer)]
+        address = host.address
         out = next((name for name in (peer, report.router.name) if states.get(name) in NOT_MEMBERS), None)
         if out is not None:
             name = there if out == peer else here
@@ -111,7 +112,7 @@ class Hops:
             problem, advice = f"{there} answers, but the two do not connect: {reason}", ""
         elif address is None:
             problem = f"{there} cannot be reached, and its address is not known"
-            advice = _start(report, there)
+            advice = _start(report, host)
         else:
             pinged, state = await _knock(address)
             if state == "open" or (_is_connected(report, peer) and state == "closed"):  # behind NAT
@@ -119,7 +120,7 @@ class Hops:
                 why = reason or "it may hang, or have too much to do"
                 advice = f"see `tulle status` on {there}, and its log: {why}"
             elif state == "closed":
-                problem, advice = f"no daemon runs on {there}", _start(report, there)
+                problem, advice = f"no daemon runs on {there}", _start(report, host)
             elif pinged:
                 port = f"TCP port {address[1]}"
                 problem = f"{there} answers ping, but not on {port}: a firewall drops it"
@@ -134,10 +135,13 @@ class Hops:
         return Hop(at=here, to=there, problem=problem, advice=advice)
 
 
-def _start(report: Report, host: str) -> str:
+def _start(report: Report, host: Host) -> str:
     """How to start the daemon of a host. Where hosts have keys, none can run Weave Net."""
-    on_host = f"run `tulle up` on {host}" + ("" if report.members else ", or `weave launch` for Weave Net")
-    return f"if {host} is a node, see {DAEMON_PODS}" if report.kubernetes else on_host
+    name = host.display_name
+    if host.role is Role.EPHEMERAL:
+        return f"{name} is ephemeral, and is removed automatically unless it returns"
+    on_host = f"run `tulle up` on {name}" + ("" if report.members else ", or `weave launch` for Weave Net")
+    return f"if {name} is a node, see {DAEMON_PODS}" if report.kubernetes else on_host
 
 
 async def _knock(address: Address) -> tuple[bool, PortAnswer]:
