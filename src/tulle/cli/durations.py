@@ -7,9 +7,14 @@ from tulle.errors import UserError
 _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
+def seconds_of(text: str) -> int | None:
+    """The seconds of a duration like 90s, 30m, 1h or 7d; None for any other text."""
+    match = re.fullmatch(r"([0-9]{1,9})([smhd])", text)
+    return None if match is None else int(match[1]) * _SECONDS[match[2]]
+
+
 def parse_duration(text: str) -> int:
-    """The seconds of a duration like 90s, 30m, 1h or 7d. Raises UserError."""
-    match = re.fullmatch(r"([1-9][0-9]{0,8})([smhd])", text)
-    if match is None:
+    """The same for a duration that is required and not zero. Raises UserError."""
+    if not (seconds := seconds_of(text)):
         raise UserError(f"{text[:40]!r} is not a duration; write it like 90s, 30m, 1h or 7d")
-    return int(match[1]) * _SECONDS[match[2]]
+    return seconds

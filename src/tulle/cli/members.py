@@ -10,11 +10,10 @@ from typing import Any
 
 import click
 
+from tulle.cli.durations import seconds_of
 from tulle.cli.password_file import read_new_password, read_password
 from tulle.cli.session import Session, checked, inform, json_option, note, pass_session, say, say_result
 from tulle.errors import UserError
-
-_UNITS = {"m": 60, "h": 3600, "d": 86_400}
 
 
 def _common(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -142,9 +141,8 @@ def _confirm(preview: dict[str, Any]) -> None:
 
 def _parse_time(text: str) -> float:
     """The Unix time of a date, a time, or a duration before now. Raises UserError."""
-    number, unit = text[:-1], _UNITS.get(text[-1:])
-    if unit is not None and number.isdecimal():
-        return time.time() - int(number) * unit
+    if (seconds := seconds_of(text)) is not None:
+        return time.time() - seconds
     try:
         return datetime.fromisoformat(text).timestamp()
     except (ValueError, OverflowError, OSError):
