@@ -107,7 +107,7 @@ class Kernel:
         self.wireguard_listeners: list[Callable[[str], None]] = []
         """Called with the reason why the WireGuard device is missing, and with "" when it exists again."""
         self._wireguard_missing = ""
-        self.ephemeral = not bridge.adopted
+        self.remove_on_close = not bridge.adopted
         """Whether everything is removed after ``close``: after a reset, and while the daemon starts unless an
         earlier one left a bridge."""
         self.was_gateway = bool(firewall.routed.networks)

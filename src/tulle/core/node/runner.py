@@ -180,7 +180,7 @@ class NodeRunner:
 
     async def close(self) -> None:
         """Write all records, and stop the timer, background tasks and connections."""
-        if self._kernel.ephemeral or (self.node.ipam is not None and self.node.ipam.leaving):
+        if self._kernel.remove_on_close or (self.node.ipam is not None and self.node.ipam.leaving):
             await self._leave()
         if self.node.names is not None:
             self.node.names.save_others(now())

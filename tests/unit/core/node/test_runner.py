@@ -43,7 +43,7 @@ class FakeKernel:
 
     def __init__(self) -> None:
         self.path = self.tap = self.groups = self.sleeve = self.reannouncer = self
-        self.ephemeral = False
+        self.remove_on_close = False
         self.tables: list[Tables] = []
         self.group_tables: list[GroupTables] = []
         self.sent: list[bytes] = []
