@@ -252,7 +252,6 @@ class Nodes:
         registration = registry.Registration(self._hosts.me, own.metadata.uid)
         if registration != self._registration:
             self._runner.node.keep(stored.record(stored.REGISTRATION, registration))
-            self._runner.pump()
             await self._runner.saved()
             self._registration = registration
 

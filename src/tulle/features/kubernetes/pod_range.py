@@ -140,7 +140,6 @@ class PodRange:
     async def _start_afresh(self, reason: str) -> None:
         runner = self._core.runner
         runner.node.keep(stored.record(stored.DISCARD, reason))
-        runner.pump()
         await runner.saved()
         self._restart()
 

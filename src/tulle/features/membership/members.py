@@ -119,7 +119,6 @@ class Members:
         tokens = [token.id for token in self.join_tokens() if token.id == token_id(public)]
         if not preview:
             members.revoke_ephemeral(name)
-            self._runner.pump()
             await self._runner.saved()
         return PasswordChange(password_file="", outdated=[], disconnected=[], tokens=tokens)
 
@@ -161,7 +160,6 @@ class Members:
             raise UserError("this token is for permanent hosts; expel each with `tulle host revoke`", 409)
         revoked = self._ephemeral_users(ident) if revoke else []
         members.cancel_token(public, revoke)
-        self._runner.pump()
         await self._runner.saved()
         reachable = self._runner.node.hosts.connected()
         return Cancelled(
@@ -179,7 +177,6 @@ class Members:
         if len(key) != PUBLIC_SIZE:
             raise UserError("the public part of an owner key has 32 bytes, in Base64")
         self.channel.set_owner(key)
-        self._runner.pump()
         await self._runner.saved()
 
     async def forget_key(self, host: str) -> None:
@@ -192,7 +189,6 @@ class Members:
         if key not in members.view.present:
             raise UserError(f"the key of {host} is not valid any more, and its name is free", 409)
         members.remove(members.view.hosts[key].name)
-        self._runner.pump()
         await self._runner.saved()
 
     async def leave(self) -> None:
@@ -247,7 +243,6 @@ class Members:
 
     async def _distribute(self, members: MembersChannel, disconnected: list[str]) -> PasswordChange:
         """Save the change, and wait a moment until all reachable hosts have it."""
-        self._runner.pump()
         await self._runner.saved()
         await self.write_file()
         await wait_until(lambda: not self._is_pending(members), MAX_WAIT, _PAUSE)
