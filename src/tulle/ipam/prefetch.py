@@ -71,32 +71,30 @@ class Prefetch:
         self._is_growing = False
         """Whether the starter share is about to be replaced by the fair share."""
         self.due = math.inf
+        """When ``tick`` has something to do."""
         self._retry_delay = MIN_RETRY
-        self._share_check = 0.0 if fair else math.inf
-        """When to check our share; 0 until we know any owners, infinite once it was checked."""
-        self._lacking_since = self._delay_fraction = math.inf
-        """When we were found to lack space, and our random fraction of the maximum delay; infinite once we
-        have asked."""
+        self._must_check_share = fair
+        self._share_check_at: float | None = None
+        """When to check our share; None until we know any owners, and after the check."""
+        self._lacking_since: float | None = None
+        self._delay_fraction: float | None = None
+        """Our random fraction of the maximum delay; None once we have asked."""
 
     def update(self, now: Instant) -> None:
         """Start or stop asking, depending on whether we lack space now."""
-        if self._owned.has_ring and not self._share_check:
-            self._share_check = now.mono + SHARE_CHECK
+        if self._must_check_share and self._owned.has_ring:
+            self._must_check_share, self._share_check_at = False, now.mono + SHARE_CHECK
         if self._waits_for_container and self._has_containers:
             self._waits_for_container, self._is_growing = False, not self._lacks
         if not self._lacks:
-            self.due, self._retry_delay = self._share_check or math.inf, MIN_RETRY
-            self._lacking_since = math.inf
-            if self._is_growing:
-                self.due = now.mono
+            self._retry_delay, self._lacking_since = MIN_RETRY, None
+            self.due = now.mono if self._is_growing else self._share_check_at or math.inf
             return
-        if self._lacking_since == math.inf:
+        if self._lacking_since is None:
             self._lacking_since, self._delay_fraction = now.mono, self._rng.random()
-        if self._delay_fraction < math.inf:  # the number of peers grows while a cluster starts
-            self.due = (
-                self._lacking_since
-                + self._delay_fraction * DELAY_FACTOR * len(self._space_requests.reachable) ** 3
-            )
+        if self._delay_fraction is not None:  # the number of peers grows while a cluster starts
+            max_delay = DELAY_FACTOR * len(self._space_requests.reachable) ** 3
+            self.due = self._lacking_since + self._delay_fraction * max_delay
 
     def tick(self, now: Instant) -> None:
         """Ask if it is time to, and if a peer has plenty."""
@@ -104,15 +102,15 @@ class Prefetch:
             return
         is_growing, self._is_growing = self._is_growing, False
         if self._lacks:
-            self._delay_fraction = math.inf
+            self._delay_fraction = None
             self.due = now.mono + self._retry_delay
             self._retry_delay = min(2 * self._retry_delay, MAX_RETRY)
         elif is_growing:
-            self.due = self._share_check or math.inf
+            self.due = self._share_check_at or math.inf
             if self._owned.space.free_in(self._subnet) > self._share // 2:
                 return
         else:
-            self.due = self._share_check = math.inf
+            self.due, self._share_check_at = math.inf, None
             if self._owned.space.free_in(self._subnet) >= self._share // SMALL_SHARE:
                 return
         pieces = self._candidates(self._preferred) or self._candidates(self._subnet)

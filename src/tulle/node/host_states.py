@@ -1,6 +1,7 @@
 """One state for each remote host. It decides about failover, and each transition is logged with its reason.
 
-A state follows from the current evidence, so no missed event can leave it wrong.
+A state follows from the current evidence, so no missed event can leave it wrong. The timing of failover is in
+``datapath.watch``, which sends the echoes.
 """
 
 from collections.abc import Callable, Set

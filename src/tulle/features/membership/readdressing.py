@@ -98,14 +98,15 @@ class Readdressing:
 
     def _find(self, holder: str, address: IPv4Address) -> tuple[Endpoint, IPv4Interface] | None:
         """The endpoint that has an address, and what its container sees of it."""
-        networks, held = self._containers.networks.addresses, self._addresses.held_by(holder)
-        for network, there in networks.by_network(held):
-            behind = networks.held_for(network, held) if network.isolated else there
-            if address in (interface.ip for interface in behind):
-                shown = next((interface for interface in there if interface.ip == address), there[0])
+        networks, allocated = self._containers.networks.addresses, self._addresses.held_by(holder)
+        for network, in_container in networks.by_network(allocated):
+            # On an isolated network, the container's address stands for an allocation in the reserve.
+            allocations = networks.held_for(network, allocated) if network.isolated else in_container
+            if address in (interface.ip for interface in allocations):
+                visible = next((own for own in in_container if own.ip == address), in_container[0])
                 for endpoint in self._containers.endpoints.on(network):
-                    if shown in endpoint.addresses:
-                        return endpoint, shown
+                    if visible in endpoint.addresses:
+                        return endpoint, visible
         return None
 
     async def _change(self, endpoint: Endpoint, former: IPv4Interface) -> IPv4Interface:
