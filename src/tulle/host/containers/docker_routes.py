@@ -11,10 +11,12 @@ import re
 import socket
 from collections.abc import Callable, Collection
 from ipaddress import IPv4Network, IPv6Network, ip_network
+from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
 
+from tulle.host.containers import sandbox_files
 from tulle.host.containers.namespace import enter, identity_here
 from tulle.host.containers.veth import OWN_ADDRESSES
 from tulle.host.netlink import requests as netlink
@@ -113,7 +115,7 @@ async def _inside(sandbox: str, work: Callable[[Rtnl], Result], otherwise: Resul
     """Run ``work`` in a container; returns ``otherwise`` if the container does not run."""
 
     def enter_and_work() -> Result:
-        space = os.open(sandbox, os.O_RDONLY | os.O_CLOEXEC)
+        space = os.open(sandbox_files.mounted(Path(sandbox)), os.O_RDONLY | os.O_CLOEXEC)
         try:
             enter(space)  # the thread ends with the work, so it need not leave
         finally:

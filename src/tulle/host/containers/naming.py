@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from tulle.errors import UserError
-from tulle.host.containers import namespace
+from tulle.host.containers import namespace, sandbox_files
 from tulle.host.threads import run_in_new_thread
 from tulle.networks.container_reference import parse_container
 from tulle.networks.endpoints import Container
@@ -27,7 +27,7 @@ def parse_reference(text: str) -> Path:
         raise UserError(
             f"{text!r} does not name a network namespace; write netns:NAME, the path of its file, or pid:N"
         )
-    return Path(found.netns_path)
+    return sandbox_files.mounted(Path(found.netns_path))
 
 
 def is_reference(text: str) -> bool:
