@@ -225,6 +225,17 @@ def test_podman_with_netavark(lab: Lab) -> None:
     wait_until(lambda: "tulle" not in one.run("nft", "list", "tables").stdout, what="nothing is left")
 
 
+def test_the_socket_of_podman_docker_is_not_docker(lab: Lab) -> None:
+    host = lab.host(kind=NewPodmanHost)
+    host.start(
+        "podman", "system", "service", "--time=0", f"unix://{host.docker_socket}", env=host.environment()
+    )
+    wait_until(host.docker_socket.exists, what="Podman listens")
+    host.launch()
+    wait_until(lambda: "is Podman's socket" in host.tulle("report"), what="Podman is recognized")
+    assert "Docker" not in host.tulle("status").partition("Attention:")[2].partition("Version:")[0]
+
+
 def test_rules_and_ports_stay_when_a_user_attaches_it_too(lab: Lab) -> None:
     """And when its interface is removed while no daemon runs."""
     one, two = lab.host(kind=NewPodmanHost), lab.host()

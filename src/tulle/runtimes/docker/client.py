@@ -6,6 +6,7 @@ versions.
 
 import asyncio
 import json
+import os
 import re
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
@@ -29,6 +30,7 @@ LIST_TIMEOUT = 1.0
 
 _DISABLES_IPV6 = re.compile(r"\s*net[./]ipv6[./]conf[./](.+)[./]disable_ipv6\s*=\s*[1-9]")
 _ENDPOINT_SYSCTLS = "com.docker.network.endpoint.sysctls"
+_PODMAN_HEADER = "Libpod-Api-Version"
 _MAX_EVENT_SIZE = 1 << 20
 """Bytes; an event contains all labels of its container."""
 
@@ -45,6 +47,13 @@ class EngineStopped(EngineUnreachable):
 
     def __init__(self) -> None:
         UserError.__init__(self, "Docker is not running; `systemctl start docker` starts it", 503)
+
+
+class EngineIsPodman(EngineUnreachable):
+    """The socket is Podman's, as with the package podman-docker. Podman has its own plugins."""
+
+    def __init__(self, socket: str) -> None:
+        UserError.__init__(self, f"{socket} is Podman's socket, not Docker's", 503)
 
 
 class EngineRefused(UserError):
@@ -263,6 +272,8 @@ class DockerClient:
         self.socket = socket
         self._activation = SocketActivation(socket)
         self._session: aiohttp.ClientSession | None = None
+        self._podman_socket: tuple[int, int] | None = None
+        """The socket file on which Podman has responded. Further requests would keep its service running."""
 
     async def close(self) -> None:
         """Cancel all requests. The next one connects again."""
@@ -362,6 +373,9 @@ class DockerClient:
         The caller limits the time. An aiohttp timeout hides a cancellation that comes at the same moment, and
         a caller that then retries cannot be stopped.
         """
+        socket_file = _file_identity(self.socket)
+        if socket_file is not None and socket_file == self._podman_socket:
+            raise EngineIsPodman(self.socket)
         if await self._activation.would_start_service():
             raise EngineStopped
         if self._session is None:
@@ -370,6 +384,10 @@ class DockerClient:
                 "http://docker", connector=connector, timeout=aiohttp.ClientTimeout()
             )
         response = await self._session.request(method, path, params=query, json=body)
+        if _PODMAN_HEADER in response.headers:
+            response.close()
+            self._podman_socket = socket_file
+            raise EngineIsPodman(self.socket)
         if response.status < 400:
             return response
         async with response:
@@ -384,6 +402,15 @@ class DockerClient:
             raise EngineUnreachable(self.socket, "no answer in time", Kind.SILENT) from error
         except (aiohttp.ClientError, LineTooLong, OSError) as error:
             raise EngineUnreachable(self.socket, _reason(error)) from error
+
+
+def _file_identity(path: str) -> tuple[int, int] | None:
+    """Changes when the file is replaced, even if its inode is reused. None if it cannot be read."""
+    try:
+        status = os.stat(path)
+    except OSError:
+        return None
+    return status.st_ino, status.st_ctime_ns
 
 
 def _decoded(data: bytes, kind: type[T]) -> T:

@@ -1,12 +1,13 @@
-"""The client of the engine, when that hangs."""
+"""The client of the engine, when that hangs or is not Docker."""
 
 import asyncio
 import socket
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from tulle.runtimes.docker.client import DockerClient
+from tulle.runtimes.docker.client import DockerClient, EngineIsPodman
 
 LIMIT = 3600.0
 
@@ -30,3 +31,24 @@ async def test_a_request_can_be_cancelled_at_the_moment_of_its_timeout(
             await asyncio.wait([request])
             await engine.close()
     assert request.cancelled()
+
+
+async def test_podman_is_not_docker_and_is_asked_once(tmp_path: Path) -> None:
+    """Each request would keep Podman's service running. Docker may replace it later."""
+    engine, requests = DockerClient(str(tmp_path / "socket")), []
+
+    async def respond(header: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        requests.append(await reader.readuntil(b"\r\n\r\n"))
+        writer.write(b"HTTP/1.1 200 OK\r\n" + header + b"\r\nConnection: close\r\n\r\n[]")
+        writer.close()
+
+    async with await asyncio.start_unix_server(partial(respond, b"Libpod-Api-Version: 5.4.2"), engine.socket):
+        for _ in range(2):
+            with pytest.raises(EngineIsPodman):
+                await engine.containers()
+    assert len(requests) == 1
+    replacement = tmp_path / "new"
+    async with await asyncio.start_unix_server(partial(respond, b"Server: Docker/28.5.2"), replacement):
+        replacement.rename(engine.socket)
+        assert await engine.containers() == []
+    await engine.close()
