@@ -124,6 +124,50 @@ def test_a_client_reaches_containers_through_each_host(hosts: list[Host]) -> Non
         one.close()
 
 
+def test_ipv6_clients_reach_only_backends_with_ipv6(hosts: list[Host]) -> None:
+    """Without one they are refused, even by a host whose firewall drops what is not open."""
+    client, entry = hosts[0].client, hosts[0]  # type: ignore[attr-defined]
+
+    def families() -> list[str]:
+        return next(
+            port["families"] for port in entry.json("port", "ls")["ports"] if port["port"] == "7443/tcp"
+        )
+
+    def backend(name: str, has_ipv6: bool) -> Answering:
+        box = hosts[1].container(name)
+        box.run("sysctl", f"net.ipv6.conf.default.disable_ipv6={int(not has_ipv6)}")
+        hosts[1].attach(box, "--hostname", "mixed")
+        return Answering(box, name, 8443)
+
+    def request(kind: socket.SocketKind) -> None:
+        with client.socket(socket.AF_INET6, kind) as end:
+            end.settimeout(10)
+            end.connect(("fd99::1", 7443))
+            end.send(b"?")
+            end.recv(1)
+
+    ports = "7443", "7443/udp", "[::]:7444"
+    with closing(backend("four", has_ipv6=False)):
+        for port in ports:
+            entry.tulle("port", "add", port, "mixed:8443")
+        wait_until(lambda: ask(client, entry.address, 7443) == f"four {CLIENT}")
+        assert families() == ["IPv4"]
+        assert "mixed has no IPv6 address" in entry.tulle("status")
+        chain = "chain input { type filter hook input priority 0; th dport 7443 drop; }"
+        entry.run("nft", "-f", "-", text=f"table ip6 deny {{\n{chain}\n}}\n")
+        for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
+            with pytest.raises(ConnectionRefusedError):
+                request(kind)
+        entry.run("nft", "delete", "table", "ip6", "deny")
+        with closing(backend("dual", has_ipv6=True)):
+            wait_until(lambda: families() == ["IPv4", "IPv6"])
+            wait_until(lambda: {ask(client, "fd99::1", 7443) for _ in range(16)} == {f"dual {CLIENT_6}"})
+            wait_until(lambda: ask(client, entry.address, 7443) == f"four {CLIENT}")
+            assert "no IPv6 address" not in entry.tulle("status")
+    for port in ports:
+        entry.tulle("port", "rm", port)
+
+
 def test_programs_of_a_host_keep_their_ports(hosts: list[Host]) -> None:
     client = hosts[0].client  # type: ignore[attr-defined]
     box = hosts[1].container("shop")

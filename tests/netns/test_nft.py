@@ -52,11 +52,16 @@ def test_the_rules_are_those_that_nft_makes(
     host: Namespace, make_container: Callable[[], Space], mode: str
 ) -> None:
     config, wanted = MODES[mode]
+    ipv4_only = frozenset(backend._replace(ipv4_only=True) for backend in REPLICAS)
+    forwards = [Forward(Port("tcp", 443), REPLICAS, ANY[4])]
+    forwards += [Forward(Port(protocol, 53), ipv4_only, ANY[4]) for protocol in ("tcp", "udp")]
     commands = [
         *whole_table(config, PEERS, wanted),
         *missing_routes.commands("tulle"),
         *(one for version in ADDRESSES for one in published_ports.commands("tl1", version, ADDRESSES, PORTS)),
-        *cluster_table(rules_of(Forward(Port("tcp", 443), REPLICAS, ANY[4])), (), spares_listeners=True),
+        *cluster_table(
+            [rule for forward in forwards for rule in rules_of(forward)], (), spares_listeners=True
+        ),
     ]
     other = make_container()
     for space in (host, other):

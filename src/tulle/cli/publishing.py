@@ -129,9 +129,15 @@ def _list(session: Session, as_json: bool) -> None:
     if as_json:
         say_json(response)
         return
-    rows = [("PORT", "NAME", "CONTAINERS", "HERE")]
+    rows = [("PORT", "NAME", "CONTAINERS", "FAMILIES", "HERE")]
     rows += [
-        (port["port"], port["name"], ", ".join(port["containers"]) or "-", _state(port))
+        (
+            port["port"],
+            port["name"],
+            ", ".join(port["containers"]) or "-",
+            ",".join(port.get("families", ())) or "-",  # an older daemon does not report this
+            _state(port),
+        )
         for port in response["ports"]
     ]
     say_table(rows)

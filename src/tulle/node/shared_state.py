@@ -100,6 +100,9 @@ class SharedState:
             drained = frozenset(PeerName(drain.host) for drain in self._settings.of_kind(Drain))
             drained |= {name for name, host in (ephemeral or {}).items() if host.is_shutting_down}
             self.names.directory.set_drained(drained)
+        if self._networks.hosts.ipv6_changes != self._ipv6_seen:
+            self._ipv6_seen = self._networks.hosts.ipv6_changes
+            self.names.directory.generation += 1  # DNS answers and published ports depend on it
         services = (
             self._settings.generation,
             self.names.generation,
@@ -110,9 +113,6 @@ class SharedState:
             self._events.append(ServicesChanged())
         if blocks := self._networks.hosts.changed_blocks():
             self._events.append(AddressesGiven(blocks))
-        if self._networks.hosts.ipv6_changes != self._ipv6_seen:
-            self._ipv6_seen = self._networks.hosts.ipv6_changes
-            self.names.directory.generation += 1  # its DNS answers depend on it
 
     # -- peers ---------------------------------------------------------------------------------------------
 

@@ -45,6 +45,7 @@ from tulle.resources.ingress import (
     overridden,
     parts_outside,
     port_of,
+    reachable_over,
 )
 from tulle.resources.port_forms import MAX_PORT
 
@@ -55,6 +56,7 @@ MAX_PORTS = 1024
 _TOO_MANY = f"only the first {MAX_PORTS} ports are published"
 _CLOSED = "this host does not let others publish it (--published-ports)"
 _OTHER_ADDRESS = "this host does not publish ports on that address (--published-addresses)"
+_NO_IPV6 = "no backend has an IPv6 address"
 _MAX_SHOWN = 5
 """Maximum number of problems with one code in the status."""
 CHECK_INTERVAL = 2.0
@@ -90,13 +92,15 @@ class OpenPorts(msgspec.Struct, frozen=True):
 @dataclass(frozen=True, slots=True)
 class PortStatus:
     """A published port on this host. ``problem``: why connections to it do not reach the containers; ""
-    if they do. ``parts``: what is open of it. ``gaps``: why the rest of a range is not."""
+    if they do. ``parts``: what is open of it. ``gaps``: why the rest of a range is not. ``ip_versions``: the
+    clients that it serves."""
 
     port: Port
     service: Service
     problem: str = ""
     parts: tuple[Port, ...] = ()
     gaps: str = ""
+    ip_versions: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,13 +116,15 @@ class _Plan:
 
 class PortReport(msgspec.Struct, frozen=True):
     """A published port, for the HTTP API. ``problem``: why it, or a part of its range, does not work on this
-    host. ``firewalls``: the chains of this host whose default deny it passes."""
+    host. ``firewalls``: the chains of this host whose default deny it passes. ``families``: the clients that
+    it serves, "IPv4" and "IPv6"."""
 
     port: str
     name: str
     containers: list[str]
     problem: str
     firewalls: list[str] = []
+    families: list[str] = []
 
 
 class IngressController:
@@ -151,6 +157,9 @@ class IngressController:
         self._failed = FailedBackends()
         self._served: set[int] = set()
         """The addresses of containers that may have connections."""
+        self._ipv4_only: set[int] = set()
+        """The served addresses whose containers lack IPv6."""
+        self._names_generation = 0
         self._index: BackendIndex | None = None
         self._plans: dict[Port, _Plan] = {}
         self._planned_for: object = None
@@ -249,7 +258,30 @@ class IngressController:
         zones = self._zones() if settings or names.directory.services else {}
         for port in self._index.refresh(zones, settings, self._can_serve_remote_clients):
             self._plans.pop(port, None)
+        if names.generation != self._names_generation:
+            self._names_generation = names.generation
+            self._follow_ipv6(self._index)
         return self._index
+
+    def _follow_ipv6(self, index: BackendIndex) -> None:
+        """Discard the plans whose backends have gained or lost IPv6. Hosts gossip that apart from names."""
+        ipv4_only = {address for address in self._served if not self._has_ipv6(IPv4Address(address))}
+        changed, self._ipv4_only = ipv4_only ^ self._ipv4_only, ipv4_only
+        for port, backends in index.running.items() if changed else ():
+            if any(int(backend.address) in changed for backend in backends):
+                self._plans.pop(port, None)
+
+    def _has_ipv6(self, address: IPv4Address) -> bool:
+        return self._node.names is not None and self._node.names.has_ipv6(address)
+
+    def _with_families(self, backends: Collection[Backend]) -> frozenset[Backend]:
+        """The backends with ``ipv4_only`` set. ``_follow_ipv6`` watches them from now on."""
+        found = frozenset(
+            backend._replace(ipv4_only=not self._has_ipv6(backend.address)) for backend in backends
+        )
+        self._served.update(int(backend.address) for backend in found)
+        self._ipv4_only.update(int(backend.address) for backend in found if backend.ipv4_only)
+        return found
 
     def _isolated(self) -> dict[str, Network]:
         """The isolated networks, by their label in DNS."""
@@ -302,6 +334,7 @@ class IngressController:
                 ],
                 problem=self._problem_of(port_status) or port_status.gaps,
                 firewalls=[] if self._problem_of(port_status) else self._firewalls,
+                families=[f"IPv{version}" for version in port_status.ip_versions],
             )
             for port_status in self.status
         ]
@@ -320,8 +353,18 @@ class IngressController:
                 f" here: {problem}",
             )
             for port_status in self.status
-            if (problem := self._problem_of(port_status)) not in ("", _CLOSED, _OTHER_ADDRESS)
+            if (problem := self._problem_of(port_status)) not in ("", _CLOSED, _OTHER_ADDRESS, _NO_IPV6)
             and port_status.service.targets
+        ]
+        problems += [
+            Problem(
+                Code.PORT_UNAVAILABLE,
+                f"port {port_status.port} is not open, because {port_status.service.name} has no IPv6"
+                " address",
+                "connect it to a network with IPv6, or publish an IPv4 address",
+            )
+            for port_status in self.status
+            if port_status.problem == _NO_IPV6
         ]
         problems += [
             Problem(
@@ -455,18 +498,18 @@ class IngressController:
         for port in {*found, *index.running} - self._plans.keys():
             status, open_parts = None, {}
             if (service := found.get(port)) is not None:
+                service = replace(service, targets=self._with_families(service.targets))
                 gaps = self._gaps(port, service, closed, taken, rivals.get(port, {}))
                 status = self._status(port, service, gaps)
                 open_parts = {
                     part: _shifted(service.targets, part.number - port.number) for part in status.parts
                 }
-            running = index.running.get(port, set())
+            running = self._with_families(index.running.get(port, ()))
             is_lost = status is not None and bool(status.problem and status.service.targets)
             keeps_connections = not is_lost and parts_outside(port, closed)
             draining = frozenset(running - open_parts.get(port, frozenset()) if keeps_connections else ())
             neighbours = self._neighbours(draining.union(*open_parts.values()), networks)
             self._plans[port] = _Plan(status, open_parts, draining, neighbours)
-            self._served.update(int(target.address) for target in running)
         return self._plans
 
     async def find_firewalls(self) -> None:
@@ -490,6 +533,7 @@ class IngressController:
             in_kernel = (*self._published.ports.values(), *self._published.draining.values())
             ended -= {int(target.address) for targets in in_kernel for target in targets}
         self._served -= ended
+        self._ipv4_only -= ended
         if ended:
             await asyncio.to_thread(forget_connections, in_both_families(ended), marks.PUBLISHED, marks.MASK)
 
@@ -516,7 +560,7 @@ class IngressController:
         """The MAC addresses of the containers on isolated networks, which answer only their own network."""
         return {
             address: self._networks.mac(networks[zone], address)
-            for address, _, zone in sorted(targets)
+            for address, _, zone, _ in sorted(targets)
             if zone in networks and address in networks[zone].range
         }
 
@@ -552,7 +596,10 @@ class IngressController:
             return PortStatus(port, service, reasons[0] if reasons else "other ports of this name cover it")
         if problem := self._problem(port, service):
             return PortStatus(port, service, problem)
-        return PortStatus(port, service, "", tuple(parts), reasons[-1] if reasons else "")
+        versions = tuple(version for version in port.ip_versions if reachable_over(version, service.targets))
+        if not versions:
+            return PortStatus(port, service, _NO_IPV6)
+        return PortStatus(port, service, "", tuple(parts), reasons[-1] if reasons else "", versions)
 
     def _problem(self, port: Port, service: Service) -> str:
         if self._waits() and not self._published.has_adopted(port):

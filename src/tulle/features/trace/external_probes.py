@@ -68,6 +68,8 @@ class ExternalProbes:
         if not listening:
             return IngressState(problem=f"it listens on no address that {client} can reach")
         found, address = listening[0]
+        if address.version not in found.ip_versions:
+            return IngressState(problem="no backend has an IPv6 address, so IPv6 clients are refused")
         return IngressState(
             containers=len(found.service.targets),
             has_route=True,

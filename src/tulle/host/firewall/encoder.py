@@ -130,7 +130,7 @@ _SET_CHANGES = {"update": 1, "delete": 2}
 _NAT = {"snat": 0, "dnat": 1}
 _REJECT = {"tcp reset": 1, "icmpx": 2}
 """How to reject a packet; "icmpx" is the error of its IP version."""
-_NO_ROUTE = 0
+_REJECT_CODES = {"no-route": 0, "port-unreachable": 1}
 _SECONDS = {"minute": 60}
 _WITHOUT_DATA = {"masquerade": "masq", "notrack": "notrack"}
 
@@ -179,7 +179,8 @@ class _Rule:
         elif kind in _NAT:
             self._translate(kind, content)
         elif kind == "reject":
-            self._append("reject", number(1, _REJECT[content["type"]]) + attribute(2, bytes([_NO_ROUTE])))
+            code = _REJECT_CODES[content.get("expr", "no-route")]
+            self._append("reject", number(1, _REJECT[content["type"]]) + attribute(2, bytes([code])))
         elif kind == "counter":
             self._append("counter", attribute(1, bytes(8)) + attribute(2, bytes(8)))
         elif kind == "jump":

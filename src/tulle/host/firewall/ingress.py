@@ -20,7 +20,7 @@ import logging
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 from typing import NamedTuple, TypeVar
 
@@ -54,7 +54,7 @@ from tulle.host.reconcile.objects import KernelObject, Route, Sysctl, restore
 from tulle.host.reconcile.reconciler import Difference
 from tulle.networks.ipv6 import with_prefix
 from tulle.resources.balancing import hash_buckets, share_count
-from tulle.resources.ingress import Backend, Port
+from tulle.resources.ingress import Backend, Port, reachable_over
 
 log = logging.getLogger(__name__)
 
@@ -75,10 +75,12 @@ ANY: Mapping[int, IPv4Address | IPv6Address] = {4: IPv4Address(0), 6: IPv6Addres
 _UNREACHABLE = IPv6Network("::1"), IPv6Network("fe80::/10")
 """Addresses of the host whose connections the kernel does not always forward. They are refused, so that
 clients of "localhost" or the host's name continue with IPv4."""
+_REFUSALS = {"tcp": {"type": "tcp reset"}, "udp": {"type": "icmpx", "expr": "port-unreachable"}}
+"""For IPv6 clients of a port without IPv6 backends. The host's firewall might drop them silently."""
 
 BackendsByPort = Mapping[Port, frozenset[Backend]]
 """The backends of each port."""
-_Similar = tuple[Port, frozenset[IPv4Address]]
+_Similar = tuple[Port, frozenset[tuple[IPv4Address, bool]]]
 """What ports have in common that can be a group."""
 
 
@@ -193,12 +195,13 @@ class IngressTable:
         similar, before, after = _regrouped(self._similar, self.ports, ports)
         comments = dict(self._comments)
         outdated = [comments.pop(forward) for forward in before - after]
-        new = {forward: rules_of(forward) for forward in sorted(after - before, key=_comment)}
+        rules_for = partial(rules_of, refuses=_kernel_can_reject())
+        new = {forward: rules_for(forward) for forward in sorted(after - before, key=_comment)}
         comments.update((forward, rules[0][1]) for forward, rules in new.items())
         if not ports:
             self._table.remove()
         elif not self._change_rules(outdated, list(new.values())):
-            every = (new.get(forward) or rules_of(forward) for forward in comments)
+            every = (new.get(forward) or rules_for(forward) for forward in comments)
             whole = partial(cluster_table, [rule for rules in every for rule in rules], self.addresses)
             try:
                 self._table.write(whole(spares_listeners=True))
@@ -268,7 +271,7 @@ def _comment(forward: Forward) -> str:
 
 def _similarity(port: Port, targets: frozenset[Backend]) -> _Similar:
     if port.size == 1 and len({target.port for target in targets}) == 1:
-        return port._replace(number=0), frozenset(target.address for target in targets)
+        return port._replace(number=0), frozenset((target.address, target.ipv4_only) for target in targets)
     return port, frozenset()
 
 
@@ -305,10 +308,25 @@ def _forwards(similar: BackendsByPort) -> list[Forward]:
     return [Forward(first, similar[first], ANY[4], tuple(group))]
 
 
-def rules_of(forward: Forward) -> list[nft.Rule]:
-    """Its rules in each IP version. The digest includes the chains, which are kept with the rules."""
+@cache
+def _kernel_can_reject() -> bool:
+    """Whether it has ``nft_reject_inet``. The trial changes nothing. Blocking. Raises OSError."""
+    name, rule = f"{TABLE}-probe", (_PORTS, "", [{"reject": _REFUSALS["udp"]}])
+    try:
+        nft.apply_here([*nft.whole_table(name, [nft.Chain(_PORTS)], [rule]), *nft.removal(name, "inet")])
+    except FileNotFoundError:
+        return False
+    return True
+
+
+def rules_of(forward: Forward, refuses: bool = True) -> list[nft.Rule]:
+    """Its rules in each IP version. The digest includes the chains, which are kept with the rules.
+
+    Without ``refuses``, clients of an IP version that no backend has find a closed port of the host.
+    """
     addresses = [ip_address(forward.port.address)] if forward.port.address else ANY.values()
-    rules = [rule for at in addresses for rule in _rules(forward._replace(at=at))]
+    handled = [at for at in addresses if refuses or reachable_over(at.version, forward.targets)]
+    rules = [rule for at in handled for rule in _rules(forward._replace(at=at))]
     digest = hashlib.shake_128(msgspec.json.encode([_CHAINS, retry.CHAINS, retry.SET, rules])).hexdigest(8)
     return [(chain, f"{comment}{_DIGEST}{digest}", expressions) for chain, comment, expressions in rules]
 
@@ -336,6 +354,7 @@ async def move_udp_clients(ports: Mapping[Port, Iterable[Backend]], also_others:
             and inside.address in (target.address, with_prefix(target.address))
             for port in published
             for target in ports[port]
+            if inside.address.version == 4 or not target.ipv4_only
         )
 
     def work() -> None:
@@ -440,27 +459,29 @@ def _rules(forward: Forward, is_inet: bool = True) -> Iterable[nft.Rule]:
         arriving.append(match(field(family, "daddr"), str(forward.at)))
     elif forward.at.version == 6:
         arriving += [match(field(family, "daddr"), prefix(subnet), "!=") for subnet in _UNREACHABLE]
+    targets = reachable_over(forward.at.version, forward.targets)
+    if not targets:
+        yield _PORTS, _comment(forward), [*arriving, {"reject": _REFUSALS[protocol]}]
+        return
     client = hashed(
         [field(family, "saddr"), *([] if published.affinity else [field(protocol, "sport")])],
-        share_count(len(forward.targets)),
+        share_count(len(targets)),
     )
     by_port: dict[int, dict[int, str]] = {}
-    for target, numbers in hash_buckets(
-        forward.targets, published.is_extended or bool(forward.group)
-    ).items():
+    for target, numbers in hash_buckets(targets, published.is_extended or bool(forward.group)).items():
         address = str(target.address if family == "ip" else with_prefix(target.address))
         by_port.setdefault(target.port, {}).update(dict.fromkeys(numbers, address))
     for port, addresses in by_port.items():
         to = {
             "family": family,
-            "addr": mapped(client, addresses) if len(forward.targets) > 1 else addresses[0],
+            "addr": mapped(client, addresses) if len(targets) > 1 else addresses[0],
         }
         yield (
             _PORTS,
             _comment(forward),
             [*arriving, *marks.publish(), {"dnat": to | _new_port(forward, port)}],
         )
-    if protocol == "tcp" and len(forward.targets) > 1 and (forward.at.version == 4 or published.address):
+    if protocol == "tcp" and len(targets) > 1 and (forward.at.version == 4 or published.address):
         yield retry.rule_for(_numbers(forward), _comment(forward))  # for both IP versions
 
 

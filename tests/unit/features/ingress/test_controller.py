@@ -30,7 +30,9 @@ class Host:
             directory.add(Entry(Key(f"{name}.{DOMAIN}", HERE, "web", int(ADDRESS)), 0, 0))
         shop = SimpleNamespace(name="shop", internal=False, range=IPv4Network("10.5.0.0/24"))
         self.node = SimpleNamespace(
-            names=SimpleNamespace(directory=directory, domain=DOMAIN, is_learning=False),
+            names=SimpleNamespace(
+                directory=directory, domain=DOMAIN, is_learning=False, generation=0, has_ipv6=lambda _: True
+            ),
             networks=SimpleNamespace(live={"1": shop}),
             settings=SettingsChannel(),
             mesh=SimpleNamespace(self_name=HERE),
