@@ -8,7 +8,7 @@ MINUTES ?= 5
 INSTALL ?= tests/install
 KERNELS ?=
 
-.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-long test-docker test-compose test-install test-lowest test-kernels test-faults test-histories unit lint format docs openapi screenshot bench \
+.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-long test-docker test-compose test-nomad test-install test-lowest test-kernels test-faults test-histories unit lint format docs openapi screenshot bench \
   kubernetes demo-kubernetes test-kubernetes test-kubernetes-wireguard deb wheel image plugin release test-release test-machines fuzz lock clean
 
 help: ## this text
@@ -76,6 +76,12 @@ test-compose: ## a project on two hosts with the current Docker Compose and engi
 	@scripts/setup test
 	@scripts/docker-compose >/dev/null
 	@TESTS=tests/compose scripts/test-docker sid
+
+test-nomad: ## jobs of a real Nomad on its bridge and on tulle; needs Nomad or micromamba (as root)
+	@scripts/setup test
+	@command -v nomad >/dev/null || test -x build/nomad/bin/nomad || \
+	  micromamba create --quiet --yes --prefix "$$PWD/build/nomad" --channel conda-forge nomad
+	@PATH="$$PATH:$$PWD/build/nomad/bin" $(VENV_PYTHON) -m pytest -q tests/nomad
 
 test-install: ## the Debian package, the Python package and the image on fresh Debian systems (as root)
 	@scripts/setup systems

@@ -22,7 +22,7 @@ _SMOKE = {test for tests in SMOKE_TESTS.values() for test in tests}
 _TESTS = Path(__file__).parent
 _SMOKE_FILES = {_TESTS / test.partition("::")[0] for test in _SMOKE}
 _SLOW_DIRECTORIES = {_TESTS / "e2e", _TESTS / "docker"}
-_KERNEL_DIRECTORIES = {"netns", "e2e", "docker", "compose"}
+_KERNEL_DIRECTORIES = {"netns", "e2e", "docker", "compose", "nomad"}
 
 collect_ignore = ["kubernetes"]  # see make test-kubernetes
 

@@ -126,6 +126,41 @@ def test_groups_of_nomad(hosts: list[PluginHost]) -> None:
     wait_until(lambda: not two.knows("cache"), what="the name is gone")
 
 
+def test_a_group_name_belongs_to_its_job(hosts: list[PluginHost]) -> None:
+    """Nomad passes a bare namespace for tasks of the driver exec. tests/nomad runs the real Nomad."""
+    one, two = hosts
+
+    def allocate(host: PluginHost, namespace: str, job: str, group: str) -> Container:
+        box = host.container(f"{namespace}-{job}-{group}")
+        box.ip("link set lo down")
+        arguments = f"NOMAD_NAMESPACE={namespace};NOMAD_JOB_ID={job};NOMAD_GROUP_NAME={group}"
+        Runtime(host).call("ADD", box, box.name, ARGS=arguments)
+        return box
+
+    def resolved(client: Container, name: str) -> set[str]:
+        lines = client.run("getent", "ahostsv4", name, check=False).stdout.splitlines()
+        return {line.split()[0] for line in lines}
+
+    jobs = ("default", "shop"), ("default", "blog"), ("test", "shop")
+    servers = [allocate(two, *job, "web") for job in jobs]
+    clients = [allocate(one, *job, "proxy") for job in jobs]
+    addresses = [str(server.addresses()[0].ip) for server in servers]
+    assert clients[0].pings("127.0.0.1")
+    wait_until(lambda: len(one.knows("web")) == len(jobs), what="all groups are known")
+    wait_until(lambda: [resolved(client, "web") for client in clients] == [{ip} for ip in addresses])
+    assert resolved(clients[0], "test-shop-web") == {addresses[2]}
+    one.stop()
+    one.launch()
+    wait_until(lambda: resolved(clients[0], "web") == {addresses[0]}, what="a new daemon knows the job")
+    wait_until(lambda: len(one.knows("web")) == len(jobs), what="all groups are known again")
+    Runtime(two).call("DEL", servers[0], servers[0].name)
+    wait_until(lambda: len(one.knows("web")) == len(jobs) - 1, what="the group has stopped")
+    assert resolved(clients[0], "web") == set(), "other jobs do not stand in for it"
+    stranger = allocate(one, "default", "backup", "cron")
+    assert resolved(stranger, "web") == set(addresses[1:])
+    wait_until(lambda: "the projects blog" in one.tulle("status"), what="the mixed name is reported")
+
+
 def test_chosen_addresses_aliases_and_isolated_networks(hosts: list[PluginHost]) -> None:
     """As Podman 4 and nerdctl pass them."""
     one, two = hosts

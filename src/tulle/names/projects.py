@@ -1,11 +1,11 @@
-"""The names that a Compose project has defined. For its containers, they never resolve to other containers.
+"""The names that a Compose project or Nomad job has defined. For its containers, they resolve to no others.
 
 DNS records do not have the project of a container. So hosts gossip words for each project: its service names
 and aliases, and after ``@`` a name by which the records of its containers are recognized.
 """
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 
 import msgspec
 
@@ -45,3 +45,8 @@ def words_for(
     is_replica = stem in (f"{project}-{service}", f"{project}_{service}") and "." not in stem
     member = stem if is_replica else short_id(container_id)
     return frozenset(word.lower() for word in (service, *aliases, _MEMBER + member))
+
+
+def words_for_allocation(names: Sequence[str]) -> frozenset[str]:
+    """The words for an allocation of Nomad with these DNS names, of which the first is its group."""
+    return frozenset([names[0].lower(), *(_MEMBER + name for name in names[1:] if is_short_id(f"{name}."))])

@@ -26,7 +26,7 @@ def names_after_start(
     node, inventory = Mock(), Mock(__iter__=lambda _: iter(containers), of=lambda _: WEB)
     node.networks.hosts.project_words.return_value = advertised
     records = [Record(KIND, key, value) for key, value in disk.items() if value]
-    projects = ProjectNames(node, inventory, Mock(), "tulle", records, keep)
+    projects = ProjectNames(node, inventory, Mock(), Mock(), "tulle", records, keep)
     projects.start()
     return projects.project_of(Mock()).names
 

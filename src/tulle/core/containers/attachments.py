@@ -58,6 +58,7 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     rewrite_hosts: bool = False
     extra_hosts: tuple[tuple[str, IPv4Address], ...] = ()
     allow: str | None = None
+    project: str = ""
 
     @classmethod
     def of(cls, endpoint: Endpoint) -> "Attachment":
@@ -107,6 +108,7 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             published=request.published,
             rewrite_hosts=request.rewrite_hosts,
             extra_hosts=request.extra_hosts or known.extra_hosts,
+            project=request.project,
         )
 
     @property

@@ -1,14 +1,15 @@
-"""Follows the names that the Compose projects of this host have defined, here and on other hosts."""
+"""Follows the names that this host's Compose projects and Nomad jobs have defined, on any host."""
 
 from collections.abc import Callable, Iterable
 
 import msgspec
 
+from tulle.core.containers.attachments import Attachments
 from tulle.core.containers.inventory import ContainerInfo, Inventory
 from tulle.events import Save
 from tulle.host.store import Record
 from tulle.mesh.peername import PeerName
-from tulle.names.projects import Project, words_for
+from tulle.names.projects import Project, words_for, words_for_allocation
 from tulle.networks.endpoints import Endpoint
 from tulle.networks.host_advertisements import Fact, project_has
 from tulle.node.node import Node
@@ -24,13 +25,14 @@ class ProjectNames:
         self,
         node: Node,
         inventory: Inventory,
+        attachments: Attachments,
         advertise: Callable[[str, Iterable[Fact]], None],
         shared: str,
         records: Iterable[Record],
         keep: Callable[[Save], None],
     ) -> None:
         """``shared`` is what engines call the shared network. ``keep`` saves a record soon."""
-        self._keep = keep
+        self._keep, self._attachments = keep, attachments
         self._node, self._inventory, self._advertise, self._shared = node, inventory, advertise, shared
         self._local: dict[str, dict[str, frozenset[str]]] = {}
         """The words by project and container ID."""
@@ -39,6 +41,10 @@ class ProjectNames:
         }
         """The words by project and host. A failed host's words stay: its services are only stopped."""
         self._projects: dict[str, Project] = {}
+        self._jobs: dict[str, str] = {}
+        """The project of each Nomad allocation, by container ID. They are not in the inventory."""
+        self._groups: dict[str, frozenset[str]] = {}
+        """The groups that each job has had while it ran here. Nomad leaves no trace of a stopped group."""
 
     def start(self) -> None:
         for container in self._inventory:
@@ -51,21 +57,41 @@ class ProjectNames:
         changed = after or before
         if changed is None or not (project := changed.labels.project):
             return []
-        local = self._local.setdefault(project, {})
         words = words_for(project, changed.labels.service, changed.aliases, changed.name, changed.id)
-        if after is None:
-            local.pop(changed.id, None)
+        is_advertised = after is not None and self._uses_tulle(after)
+        affected = self._set_words(project, changed.id, words if after is not None else None, is_advertised)
+        return list(filter(None, map(self._inventory.get, affected)))
+
+    def update_allocation(self, ident: str, is_connected: bool) -> list[str]:
+        """Follow the allocations of Nomad. Returns the IDs of those whose ``project_of`` has changed."""
+        if not is_connected:
+            project = self._jobs.pop(ident, "")
+            return self._set_words(project, ident, None, is_advertised=False) if project else []
+        for record in self._attachments.of(ident) if ident not in self._jobs else ():
+            if record.project:
+                self._jobs[ident] = record.project
+                self._groups.setdefault(record.project, frozenset())
+                return self._set_words(record.project, ident, words_for_allocation(record.names), True)
+        return []
+
+    def _set_words(
+        self, project: str, ident: str, words: frozenset[str] | None, is_advertised: bool
+    ) -> list[str]:
+        """``words`` None: the container was removed. Returns the project's containers if it has changed."""
+        local = self._local.setdefault(project, {})
+        if words is None:
+            local.pop(ident, None)
         else:
-            local[changed.id] = words
-        advertised = words if after is not None and self._uses_tulle(after) else ()
-        self._advertise(changed.id, [project_has(project, word) for word in advertised])
+            local[ident] = words
+        self._advertise(ident, [project_has(project, word) for word in words or () if is_advertised])
         known = self._projects.pop(project, None)
         if not local:
             del self._local[project]
+            self._groups.pop(project, None)
             self._set_remote(project, {})
             return []
         self._merge(project)
-        return [] if known == self._projects[project] else list(filter(None, map(self._inventory.get, local)))
+        return [] if known == self._projects[project] else list(local)
 
     def networks_changed(self) -> None:
         """Other hosts may have advertised other names."""
@@ -74,6 +100,8 @@ class ProjectNames:
 
     def project_of(self, endpoint: Endpoint) -> Project:
         """Without the client's own aliases: it shares these on purpose, as in a database cluster."""
+        if (job := self._jobs.get(endpoint.container.id)) is not None:
+            return self._projects[job]
         client = self._inventory.of(endpoint)
         if client is None or (project := self._projects.get(client.labels.project)) is None:
             return Project()
@@ -90,9 +118,10 @@ class ProjectNames:
         }
         remote = {host: set(words) for words, host in absent.items()} | advertised
         self._set_remote(project, {host: words for host, words in remote.items() if words})
-        self._projects[project] = Project.of(
-            set[str]().union(*self._local[project].values(), *remote.values())
-        )
+        groups = self._groups.get(project, frozenset())
+        self._projects[project] = Project.of(groups.union(*self._local[project].values(), *remote.values()))
+        if project in self._groups:
+            self._groups[project] = self._projects[project].names
 
     def _set_remote(self, project: str, remote: WordsByHost) -> None:
         """They are stored, because this host may start again before the others, as after a power failure."""

@@ -30,6 +30,7 @@ from tulle.host.containers import naming
 from tulle.host.containers.veths import Veths
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.tasks import Tasks, uncancelled
+from tulle.names.catalog import Kind
 from tulle.networks.container_reference import is_engine_id
 from tulle.networks.endpoints import Change, Container, Endpoint
 from tulle.networks.network import SHARED, Network
@@ -159,6 +160,9 @@ class AttachmentReconciler:
             self.names.put(ident, hostname + zone, ips)
             return
         named = {address for _, address in self.names.records_of(ident)}
+        if record.project and self.names.domain:  # first: no host is to see a name without its project
+            project = f"{record.project}{(zone or f'.{self.names.domain}').rstrip('.')}."
+            self.names.add_internal(ident, Kind.PROJECT, [project], ips)
         for name in record.names:
             self.names.add_derived(ident, name + zone, [ip for ip in ips if ip not in named])
 

@@ -162,8 +162,8 @@ class DnsViews:
         of_docker = [endpoint for endpoint in endpoints if endpoint.engine.moves_interface]
         is_unknown = labels.pending or (container is None and bool(of_docker))
         bridged = self._bridged((described or of_docker)[0]) if of_docker else frozenset()
-        meets_others = bool(labels.project) and not all(
-            _belongs_to(network, labels.project) for network in networks
+        meets_others = any(
+            not labels.project or not _belongs_to(network, labels.project) for network in networks
         )
         return View(
             zones=frozenset(self._zone(network, project) for network in networks if network.isolated),
@@ -174,7 +174,7 @@ class DnsViews:
             undecided=is_unknown and (len(networks) > 1 or bool(bridged)),
             starting=is_unknown and any(endpoint.veth in self._starting for endpoint in of_docker),
             bridged=bridged,
-            project=self._project_of(described[0]) if meets_others else Project(),
+            project=self._project_of((described or endpoints)[0]) if meets_others else Project(),
             links=container.links if container is not None else (),
         )
 

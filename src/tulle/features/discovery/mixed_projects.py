@@ -30,15 +30,19 @@ def shared_service_names(
     for address in directory.named_addresses():
         records = [record for record in catalog.at(address) if record.kind is Kind.NAME]
         if len(records) > 1:
-            for name, project in _services(records, local(records[0].ip)):
+            announced = catalog.project_of(records[0].origin, records[0].container, address)
+            for name, project in _services(records, local(records[0].ip), announced):
                 projects[name].add(project)
     return {name: found for name, found in projects.items() if len(found) > 1}
 
 
-def _services(records: Sequence[Record], container: ContainerInfo | None) -> Iterator[tuple[str, str]]:
+def _services(
+    records: Sequence[Record], container: ContainerInfo | None, announced: str
+) -> Iterator[tuple[str, str]]:
     """The service names among the records of a container, each with its project.
 
-    Of containers on other hosts, only names are known. Compose calls them PROJECT-SERVICE-NUMBER.
+    Of containers on other hosts, only names are known. Compose calls them PROJECT-SERVICE-NUMBER. The
+    allocations of Nomad are called JOB-GROUP, and have ``announced`` their project.
     """
     by_label = {record.name.lower().partition(".")[0]: record.name.lower() for record in records}
     if container is not None:
@@ -46,6 +50,9 @@ def _services(records: Sequence[Record], container: ContainerInfo | None) -> Ite
         if project and service in by_label:
             yield by_label[service], project
         return
+    for group in by_label if announced else ():
+        if f"{announced}-{group}".replace("_", "-") in (label.replace("_", "-") for label in by_label):
+            yield by_label[group], announced
     for replica in filter(None, map(_REPLICA.fullmatch, by_label)):
         services = [label for label in by_label if replica[1].endswith((f"-{label}", f"_{label}"))]
         if service := max(services, key=len, default=""):

@@ -18,6 +18,7 @@ from tulle.errors import UserError
 from tulle.networks.container_reference import parse_container
 from tulle.networks.endpoints import CNI, COPY, Endpoint
 from tulle.runtimes.cni.files import VERSIONS
+from tulle.runtimes.cni.nomad import allocation_of
 from tulle.runtimes.connecting import Connecting
 from tulle.runtimes.engine_files import second_name
 
@@ -180,6 +181,8 @@ def connect_request(environment: Mapping[str, str], asked: Configuration) -> Con
     aliases = [alias for names in asked.runtime.aliases.values() for alias in names]
     is_id = _NAMELESS.match(name) and name in ident
     names = aliases if is_id else [name, *aliases]
+    if (allocation := allocation_of(given, ident)) is not None:
+        names += allocation.names
     return ConnectRequest(
         container=parse_container(visible_namespace(environment)),
         engine=CNI,
@@ -187,6 +190,7 @@ def connect_request(environment: Mapping[str, str], asked: Configuration) -> Con
         network=asked.network,
         attachment=ident,
         names=tuple(dict.fromkeys(filter(None, names))),
+        project=allocation.project if allocation is not None else "",
         addresses=tuple(asked.runtime.ips or filter(None, [given.get("IP")])),
         mac=asked.runtime.mac or given.get("MAC", ""),
         pod=f"{given['K8S_POD_NAMESPACE']}/{name}" if "K8S_POD_NAMESPACE" in given else "",

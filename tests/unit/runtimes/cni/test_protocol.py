@@ -1,6 +1,7 @@
 import msgspec
 import pytest
 
+from tulle.names.hostname import is_hostname
 from tulle.runtimes.cni.protocol import Configuration, connect_request, parse
 
 PLACE = {"CNI_NETNS": "/run/netns/a", "CNI_IFNAME": "eth0"}
@@ -11,7 +12,7 @@ LONG = "0123456789ab" + "c" * 52
     ("ident", "arguments", "names"),
     [
         ("7f3a", "IgnoreUnknown=1;K8S_POD_NAMESPACE=x;K8S_POD_NAME=web-0", ["web-0"]),
-        ("7f3a", "NOMAD_GROUP_NAME=cache;NOMAD_JOB_ID=shop", ["cache"]),
+        ("7f3a", "NOMAD_GROUP_NAME=cache", ["cache"]),
         ("default-web", "", ["default-web"]),
         (f"default-{LONG}", "IgnoreUnknown=1", []),
         (LONG, "", []),
@@ -22,6 +23,19 @@ LONG = "0123456789ab" + "c" * 52
 def test_names_of_containers(ident: str, arguments: str, names: list[str]) -> None:
     environment = {**PLACE, "CNI_CONTAINERID": ident, "CNI_ARGS": arguments}
     assert list(connect_request(environment, Configuration()).names) == names
+
+
+def test_each_job_of_nomad_is_a_project() -> None:
+    jobs = [("default", "shop"), ("test", "shop"), ("default", "test-shop"), ("default", "test_shop")]
+    jobs += [("default", "Shop"), ("default", "shop/periodic-1"), ("default", "x" * 99), ("x" * 99, "x")]
+    arguments = (f"NOMAD_GROUP_NAME=web;NOMAD_NAMESPACE={space};NOMAD_JOB_ID={job}" for space, job in jobs)
+    requests = [
+        connect_request({**PLACE, "CNI_CONTAINERID": "7f3a", "CNI_ARGS": text}, Configuration())
+        for text in arguments
+    ]
+    assert [request.names[:2] for request in requests[:2]] == [("web", "shop-web"), ("web", "test-shop-web")]
+    assert len({request.project.lower() for request in requests}) == len(jobs)
+    assert all(is_hostname(f"{name}.") for request in requests for name in (*request.names, request.project))
 
 
 def test_null_is_an_empty_list() -> None:
