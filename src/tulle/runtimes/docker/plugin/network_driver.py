@@ -114,6 +114,8 @@ class Driver:
         self._background = Tasks()
         self._routing: asyncio.Task[None] | None = None
         """The last call of ``route`` that a network has caused."""
+        self._shared_routes: dict[str, IPv4Network] = {}
+        """The routes to the host that starting interfaces share with another one, by host-side veth."""
         self._naming = InterfaceNaming(networks, wire.prefix)
         self.mapped_addresses = MappedAddresses(containers.inventory)
         containers.veths.move_listeners.append(self._interface_moved)
@@ -258,6 +260,7 @@ class Driver:
         endpoint = self.containers.endpoints.at(veth_of(request.endpoint_id))
         if endpoint is not None:
             self._naming.forget(endpoint.veth)
+            self._shared_routes.pop(endpoint.veth, None)
             await self.containers.disconnect(endpoint)
             record = self.networks.find(endpoint.engine_network)
             if record is None or not record.own_ipam:
@@ -292,7 +295,10 @@ class Driver:
         to_host = self._route_to_host(record, sandbox, others)
         routes = [MULTICAST] if record.multicast and not others else []
         routes += [to_host] if to_host is not None else []
-        gateway = self._gateway(record, request) if to_host is not None else ""
+        shared = self._shared_route(record, sandbox) if to_host is None else None
+        if shared is not None:
+            self._shared_routes[endpoint.veth] = shared
+        gateway = self._gateway(record, request) if to_host or shared else ""
         removed = None
         if len(others) < len(there):  # `tulle attach` has connected it, too
             subnet = endpoint.addresses[0].network
@@ -327,6 +333,15 @@ class Driver:
     def _interface_moved(self, endpoint: Endpoint) -> None:
         self._correct_hosts_file(endpoint)
         self._background.spawn(self._naming.finish(endpoint, wait=True))
+        if (shared := self._shared_routes.pop(endpoint.veth, None)) is not None:
+            self._background.spawn(self._add_shared_route(endpoint, shared))
+
+    async def _add_shared_route(self, endpoint: Endpoint, route: IPv4Network) -> None:
+        """Docker would refuse the duplicate. It takes over when the container leaves the other networks."""
+        await self.containers.veths.complete(endpoint.veth)
+        await self.containers.veths.send_inside(
+            endpoint, partial(netlink.on_link_route, network=route, yielding=True)
+        )
 
     def _correct_hosts_file(self, endpoint: Endpoint) -> None:
         record = self.networks.find(endpoint.engine_network)
@@ -403,11 +418,8 @@ class Driver:
         interface with the best route to the gateway. So each interface has a prefix of its own, and routed
         networks have the longest prefixes.
         """
-        resolver = self._wire.resolver
-        if resolver is None:
+        if not (prefixes := self._host_prefixes(network)):
             return None
-        lengths = _ROUTED_PREFIXES if network.routed else _OTHER_PREFIXES
-        prefixes = [IPv4Network((resolver, length), strict=False) for length in lengths]
         if not others:
             return prefixes[0]
         records = (self.networks.find(endpoint.engine_network) for endpoint in others)
@@ -416,6 +428,18 @@ class Driver:
             return None
         # While the container starts, its namespace may not have the routes of the others yet.
         return next((prefix for prefix in prefixes[alike:] if prefix not in sandbox.destinations), None)
+
+    def _shared_route(self, network: NetworkRecord, sandbox: docker_routes.Sandbox) -> IPv4Network | None:
+        """The last prefix, if another interface has it. All further interfaces share it, so Docker reaches
+        their gateway, and ``use_as_gateway`` moves the default route to the chosen one."""
+        prefixes = self._host_prefixes(network)
+        return prefixes[-1] if prefixes and prefixes[-1] in sandbox.destinations else None
+
+    def _host_prefixes(self, network: NetworkRecord) -> list[IPv4Network]:
+        if (resolver := self._wire.resolver) is None:
+            return []
+        lengths = _ROUTED_PREFIXES if network.routed else _OTHER_PREFIXES
+        return [IPv4Network((resolver, length), strict=False) for length in lengths]
 
     async def _claim(self, address: IPv4Address, record: NetworkRecord, network: Network) -> None:
         """Allocate an address that Docker chose, if it is in our range. Raises UserError if it is in use."""
