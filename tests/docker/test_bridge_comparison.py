@@ -12,7 +12,7 @@ import pytest
 from comparison import dns_server, questions
 from comparison.sites import Cli, Site
 
-from lab import Host, Lab, podman, wait_until
+from lab import Container, Host, Lab, podman, wait_until
 from lab.engines import CLIENT, joined_engines
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "docker.md"
@@ -44,15 +44,17 @@ def documented(*engine_names: str) -> dict[str, Difference]:
     return found
 
 
-def add_outside(lab: Lab, hosts: Sequence[Host]) -> None:
+def add_outside(lab: Lab, hosts: Sequence[Host]) -> Container:
     """The hosts' router, which is a DNS server too."""
     router = lab.container("outside")
     lab.switch.plug(router, "eth0", "poutside")
+    router.ip(f"address add {questions.OUTSIDE_6}/64 dev eth0 nodad")
     for address in (OUTSIDE, questions.OTHER_SERVER):
         router.ip(f"address add {address}/24 dev eth0", "link set lo up")
         router.start(sys.executable, dns_server.__file__, questions.EXTERNAL_NAME, address)
     for host in hosts:
-        host.ip(f"route add default via {OUTSIDE}")
+        host.ip(f"route add default via {OUTSIDE}", f"address add fd99::{host.number}/64 dev eth0 nodad")
+    return router
 
 
 def answers(site: Site, accepted: Callable[[str, str], bool]) -> dict[str, str]:
@@ -70,9 +72,11 @@ def answers(site: Site, accepted: Callable[[str, str], bool]) -> dict[str, str]:
     return found
 
 
-def compare(first: Cli, second: Cli, differences: dict[str, Difference], is_current_docker: bool) -> None:
+def compare(
+    first: Cli, second: Cli, outside: Container, differences: dict[str, Difference], is_current_docker: bool
+) -> None:
     def site(title: str, number: int, driver: str, here: Cli, there: Cli) -> Site:
-        return Site(title, number, driver, here, there, first, OUTSIDE, is_current_docker)
+        return Site(title, number, driver, here, there, first, OUTSIDE, outside, is_current_docker)
 
     def accepted_on_bridge(title: str, answer: str) -> bool:
         """A question whose answer is negative everywhere would compare nothing."""
@@ -93,12 +97,12 @@ def compare(first: Cli, second: Cli, differences: dict[str, Difference], is_curr
 
 def test_docker(lab: Lab) -> None:
     engines = joined_engines(lab, 2)
-    add_outside(lab, lab.hosts)
+    outside = add_outside(lab, lab.hosts)
     is_current = int(engines[0].api("GET", "/version")[1]["Version"].partition(".")[0]) >= 28
     client = "docker" if is_current else CLIENT  # scripts/test-docker puts the engine's own first in PATH
     first, second = (Cli(engine.host, client) for engine in engines)
     differences = documented("Docker", "Docker 28") if is_current else documented("Docker")
-    compare(first, second, differences, is_current)
+    compare(first, second, outside, differences, is_current)
     ignored = "the ip_range 10.60.32.16/28 of the network range3 is ignored"
     wait_until(lambda: ignored in second.host.view("status"), what=ignored)
     assert "ip_range" not in first.host.view("status")
@@ -111,9 +115,9 @@ def test_docker(lab: Lab) -> None:
 @pytest.mark.skipif(bool(podman.missing()), reason=podman.missing())
 def test_podman(lab: Lab) -> None:
     hosts = [lab.host(kind=podman.NewPodmanHost) for _ in range(2)]
-    add_outside(lab, hosts)
+    outside = add_outside(lab, hosts)
     hosts[0].launch()
     hosts[1].launch(hosts[0])
     lab.wait_connected(hosts)
     first, second = (Cli(host, "podman") for host in hosts)
-    compare(first, second, documented("Podman"), is_current_docker=False)
+    compare(first, second, outside, documented("Podman"), is_current_docker=False)

@@ -3,6 +3,8 @@
 An empty answer means "not yet". Answers contain nothing that is particular to a site.
 """
 
+import errno
+import socket
 from collections.abc import Callable, Iterator
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 
@@ -15,6 +17,7 @@ Question = tuple[str, Callable[[], str]]
 EXTERNAL_NAME = "outside.example"
 OTHER_SERVER = "10.99.0.54"
 """A DNS server that is in no container's resolv.conf."""
+OUTSIDE_6 = "fd99::53"
 _GATEWAY = "$(ip route | awk '/default/ {print $3; exit}')"
 _MAC = "02:00:00:00:00:07"
 
@@ -243,6 +246,38 @@ def ipv6_network(site: Site) -> Iterator[Question]:
     yield "`ipv6_address`", _fixed(answer)
 
 
+def ipv6_clients(site: Site) -> Iterator[Question]:
+    """An external IPv6 client of published ports."""
+    if not site.is_docker:
+        return
+    client, address = site.outside_client, f"fd99::{site.here.host.number}"
+
+    def connect(port: int, family: int = socket.AF_INET6) -> str:
+        with client.socket(family, socket.SOCK_STREAM) as end:
+            end.settimeout(5)
+            error = end.connect_ex(
+                (address if family == socket.AF_INET6 else str(site.here.host.address), port)
+            )
+        return {0: "served", errno.ECONNREFUSED: "refused"}.get(error, "")
+
+    port, is_bridge = 8090 + site.number, site.driver == "bridge"
+    options = ["--subnet", f"{site.prefix(7)}.0/24", *([] if is_bridge else ["--opt", "tulle.ipv6=false"])]
+    publishing = f"--publish={port}:80" if is_bridge else f"--label=tulle.publish={port}:80"
+    site.here.start(site.name("four"), "--network", site.network("four", *options), publishing)
+    yield "IPv4 clients of a published port", lambda: connect(port, socket.AF_INET).replace("refused", "")
+    yield "IPv6 clients of `tulle.publish` without IPv6", lambda: connect(port)
+    if site.is_current_docker:  # older engines hide IPv6 clients on their bridges, too
+        port = 8100 + site.number
+        script = r"printf '#!/bin/sh\necho; echo $REMOTE_ADDR' >/cgi-bin/who; chmod +x /cgi-bin/who"
+        settings = "--name", site.name("mail"), "--network", site.name("dual"), "--publish", f"{port}:80"
+        site.here("run", "--detach", *settings, IMAGE, "sh", "-c", f"mkdir /cgi-bin; {script}; httpd -f -h /")
+        fetch = "busybox", "wget", "-qO-", f"http://[{address}]:{port}/cgi-bin/who"
+        yield (
+            "IPv6 clients of `ports`",
+            lambda: client.run(*fetch, check=False).stdout.count(OUTSIDE_6) * "seen",
+        )
+
+
 def bridge_options(site: Site) -> Iterator[Question]:
     """Docker's ``driver_opts`` for bridges."""
     if site.is_docker:
@@ -271,6 +306,24 @@ def endpoint_settings(site: Site) -> Iterator[Question]:
         yield "`gw_priority`", ask(f"ip route get {site.outside} | grep -o 'dev [a-z0-9]*'")
         yield "Sysctls of an endpoint", ask("cat /proc/sys/net/ipv4/conf/eth0/log_martians")
         yield from _beside_a_bridge(site, second)
+        yield from _on_many_networks(site)
+
+
+def _on_many_networks(site: Site) -> Iterator[Question]:
+    """The seventh and the eighth network have the highest priorities, and remain when the others go."""
+    prefixes = [f"10.61.{site.number}{number}" for number in range(8)]
+    networks = [site.network(f"many{prefix[-1]}-", "--subnet", f"{prefix}.0/24") for prefix in prefixes]
+    client = site.name("many")
+    site.here.start(client, *(f"--network={network}" for network in networks[:6]))
+    for priority, network in enumerate(networks[6:], 1):
+        site.here("network", "connect", f"--gw-priority={priority}", network, client)
+    ask, source = _asker(site, client), f"ip route get {site.outside} | grep -c 'src {{}}\\.'"
+    yield "`gw_priority` of the eighth network", ask(source.format(prefixes[7]))
+    site.here("restart", client)
+    yield "`gw_priority` of eight networks after a restart", ask(source.format(prefixes[7]))
+    for network in (*networks[:6], networks[7]):
+        site.here("network", "disconnect", network, client)
+    yield "Egress with only the seventh network", ask(_pings(site.outside))
 
 
 def _beside_a_bridge(site: Site, network: str) -> Iterator[Question]:
@@ -291,6 +344,7 @@ ALL = (
     unusual_addresses,
     internal_network,
     ipv6_network,
+    ipv6_clients,
     bridge_options,
     endpoint_settings,
 )

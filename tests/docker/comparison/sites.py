@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from lab import Host, wait_until
+from lab import Container, Host, wait_until
 from lab.engines import IMAGE
 from lab.namespace import CommandFailed
 
@@ -40,7 +40,8 @@ class Cli:
 @dataclass(frozen=True)
 class Site:
     """Clients run ``here`` and peers ``there``; ``creator`` creates the networks. All sites share the
-    hosts, so their names and subnets contain ``number``. ``outside``: a DNS server beyond the hosts.
+    hosts, so their names and subnets contain ``number``. ``outside``: a DNS server beyond the hosts, which
+    runs in ``outside_client``.
     """
 
     title: str
@@ -50,6 +51,7 @@ class Site:
     there: Cli
     creator: Cli
     outside: str
+    outside_client: Container
     is_current_docker: bool = False
 
     @property

@@ -15,6 +15,7 @@ from ipaddress import IPv4Address
 
 import msgspec
 
+from tulle.core.requests import Published
 from tulle.events import Save
 from tulle.host.store import Record
 from tulle.names.readiness import Reason
@@ -53,6 +54,8 @@ class Interface(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The names of its ``--driver-opt`` values."""
     disables_ipv6: bool = False
     gw_priority: int = 0
+    has_ipv6: bool = False
+    """Whether Docker has given it an IPv6 address: its network has ``enable_ipv6``."""
 
 
 class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -67,6 +70,7 @@ class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     each with that container's name. ``has_chosen_dns``: it has Docker's ``--dns``. ``networks``: the
     names of its Docker networks, and ``aliases``: its further names there, even while it is stopped.
     ``has_port_bindings``: it has Docker's ``ports``. ``interfaces_without_ipv6``: by named sysctls.
+    ``ipv6_ports``: the ``ports`` at the host's IPv6 addresses, if it has an IPv6 address from Docker.
     """
 
     id: str
@@ -90,6 +94,7 @@ class ContainerInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     has_port_bindings: bool = False
     interfaces_without_ipv6: tuple[str, ...] = ()
     links: tuple[tuple[str, str], ...] = ()
+    ipv6_ports: tuple[Published, ...] = ()
 
     @property
     def attachment_id(self) -> str:

@@ -32,6 +32,8 @@ FORMER = "published-ports"
 """The kind of the records of earlier versions."""
 TABLE = "tulle-ports-"
 """The prefix of the table name. The name of the host-side veth follows."""
+OF_DOCKER = "docker"
+"""Stands for the veth in the name of the table of ``features.ingress.docker_ports``."""
 _PRIORITY = -101
 """Before the port mappings of other processes."""
 _PROTOCOLS = ("tcp", "udp")
@@ -72,7 +74,7 @@ class PortMappings:
                 self._there[veth] = self._reachable(endpoint), ports
                 for version, owned_table in self._tables_of(veth).items():
                     owned_table.expect(commands(veth, version, *self._there[veth]))
-        await remove_tables(but=self._there)
+        await remove_tables(but={*self._there, OF_DOCKER})
         for veth in self.former:
             self._keep(Save(FORMER, veth, None))
         self.former.clear()
@@ -176,7 +178,7 @@ def commands(
     """The commands that replace a table of the container with this host-side veth; empty if it needs none."""
     if version not in addresses:
         return []
-    forwards = [found for port in ports for found in _forwards(port, addresses[version], version)]
+    forwards = [found for port in ports for found in forwards_of(port, addresses[version], version)]
     return table(forwards, TABLE + container, FAMILIES[version], _PRIORITY)
 
 
@@ -198,7 +200,7 @@ def _check(port: Published, versions: Container[int]) -> None:
         )
 
 
-def _forwards(port: Published, address: IPv4Address, version: int) -> Iterator[Forward]:
+def forwards_of(port: Published, address: IPv4Address, version: int) -> Iterator[Forward]:
     """A range with the same ports inside needs one rule, also for thousands of ports, as for telephony."""
     at = ip_address(port.host_ip) if port.host_ip else ANY[version]
     number = port.range if port.host_port == port.container_port else 1

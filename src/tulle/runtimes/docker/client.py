@@ -153,6 +153,7 @@ class EndpointSettings(msgspec.Struct, frozen=True, rename="pascal"):
     network_id: str = msgspec.field(name="NetworkID", default="")
     endpoint: str = msgspec.field(name="EndpointID", default="")
     address: str = msgspec.field(name="IPAddress", default="")
+    ipv6_address: str = msgspec.field(name="GlobalIPv6Address", default="")
     mac: str = msgspec.field(name="MacAddress", default="")
     aliases: list[str] | None = None
     links: list[str] | None = None
@@ -171,10 +172,18 @@ class EndpointSettings(msgspec.Struct, frozen=True, rename="pascal"):
         return self.ipam_config.ipv4_address if self.ipam_config is not None else ""
 
 
+class PortBinding(msgspec.Struct, frozen=True, rename="pascal"):
+    """An address and port of the host."""
+
+    host_ip: str = ""
+    host_port: str = ""
+
+
 class NetworkSettings(msgspec.Struct, frozen=True, rename="pascal"):
-    """The networks of a container, by name."""
+    """The networks of a container by name, and its published ports by its own port, such as "80/tcp"."""
 
     networks: dict[str, EndpointSettings] | None = None
+    ports: dict[str, list[PortBinding] | None] | None = None
 
 
 class Mount(msgspec.Struct, frozen=True, rename="pascal"):

@@ -28,6 +28,7 @@ from tulle.runtimes.docker.client import (
     Summary,
 )
 from tulle.runtimes.docker.engine_settings import STOP_TIMEOUT, default_stop_timeout
+from tulle.runtimes.docker.ipv6_ports import ipv6_ports
 from tulle.runtimes.docker.plugin.network_driver import veth_of
 from tulle.runtimes.docker.rechecks import Rechecks
 from tulle.runtimes.docker.stopping import SIGNAL, hides_signals, stop_deadline
@@ -203,6 +204,7 @@ def describe(found: Inspected, labels: Labels) -> ContainerInfo:
         aliases=tuple(sorted(aliases - {name, labels.service})),
         has_port_bindings=bool(found.host_config.port_bindings),
         interfaces_without_ipv6=tuple(found.host_config.interfaces_without_ipv6),
+        ipv6_ports=ipv6_ports(found.network_settings),
     )
 
 
@@ -256,6 +258,7 @@ def _interfaces(networks: Mapping[str, EndpointSettings], created_with: str) -> 
             driver_options=tuple(settings.driver_opts or ()),
             disables_ipv6=settings.disables_ipv6,
             gw_priority=settings.gw_priority,
+            has_ipv6=bool(settings.ipv6_address),
         )
         for settings in (networks[name] for name in names)
         if settings.endpoint or settings.address

@@ -1,0 +1,129 @@
+"""Forwards the IPv6 clients of Docker's ``ports`` to containers on tulle networks with ``enable_ipv6``.
+
+Docker publishes these ports through ``docker_gwbridge``, which has no IPv6. Its proxy would serve IPv6
+clients from that bridge's private address, which servers often trust. With DNAT, the container sees them.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from ipaddress import IPv4Address
+
+from tulle.core.containers import port_mappings
+from tulle.core.containers.inventory import ContainerInfo, Inventory
+from tulle.core.core import Core
+from tulle.core.feature import Feature
+from tulle.core.requests import Published
+from tulle.host.checks import Check
+from tulle.host.firewall.ingress import move_udp_clients, table
+from tulle.host.firewall.owned_table import OwnedTable
+from tulle.host.reconcile.reconciler import Difference
+from tulle.networks.endpoints import Change, Endpoint
+from tulle.resources.ingress import Backend, Port
+from tulle.resources.policy import ALLOW_ALL, OUTSIDE, NoPolicy, Rules
+from tulle.resources.unapplied import Unapplied
+
+_TABLE = port_mappings.TABLE + port_mappings.OF_DOCKER
+_PRIORITY = -98
+"""After Docker's own DNAT, which a container on a bridge with IPv6 has."""
+_POLICY_INTERVAL = 2.0
+"""Seconds between checks while containers have such ports: a command may change their allow rules."""
+
+Mappings = Mapping[IPv4Address, Sequence[Published]]
+
+
+class DockerIpv6Ports(Feature):
+    """Allow rules do not apply to ``ports``, but would to this path. So ports that they do not open to
+    ``outside`` stay with Docker's proxy."""
+
+    def __init__(self, core: Core, rules_at: Callable[[Endpoint], Rules | NoPolicy]) -> None:
+        self._core, self._rules_at = core, rules_at
+        self._table = OwnedTable(_TABLE, "ip6")
+        self._check = Check("the list of Docker's IPv6 ports", self._reconcile)
+        self._in_kernel: Mappings | None = None
+        self._has_ports = False
+        self._proxied: list[Unapplied] = []
+
+    async def start(self) -> None:
+        self._core.kernel.reconciler.add(self)
+        self._core.runner.spawn(self._check.run())
+
+    def container_changed(self, before: ContainerInfo | None, after: ContainerInfo | None) -> None:
+        if any(container is not None and container.ipv6_ports for container in (before, after)):
+            self._check.request()
+
+    def endpoint_changed(self, change: Change) -> None:
+        if self._has_ports:
+            self._check.request()
+
+    def unapplied(self) -> list[Unapplied]:
+        return self._proxied
+
+    async def differences(self, complete: bool) -> list[Difference]:
+        """See ``reconciler.Part``."""
+        return await self._table.differences(complete, self._restore)
+
+    async def _restore(self) -> None:
+        self._in_kernel = None
+        await self._check.catch_up()
+
+    async def _reconcile(self) -> float | None:
+        wanted: dict[IPv4Address, list[Published]] = {}
+        self._has_ports, self._proxied = False, []
+        for container in self._core.inventory.active():
+            self._has_ports |= bool(container.ipv6_ports)
+            if (endpoint := _ipv6_endpoint(container, self._core.inventory)) is None:
+                continue
+            for port in container.ipv6_ports:
+                if _admits_outside(self._rules_at(endpoint), port):
+                    wanted.setdefault(endpoint.addresses[0].ip, []).append(port)
+                else:
+                    self._proxied.append(_hidden_clients(container, port))
+        if wanted != self._in_kernel:
+            await self._write(wanted)
+        return _POLICY_INTERVAL if self._has_ports else None
+
+    async def _write(self, wanted: Mappings) -> None:
+        forwards = [
+            forward
+            for address, ports in wanted.items()
+            for port in ports
+            for forward in port_mappings.forwards_of(port, address, 6)
+        ]
+        commands = table(forwards, _TABLE, "ip6", _PRIORITY) if forwards else []
+        await asyncio.to_thread(self._table.write, commands)
+        before, self._in_kernel = self._in_kernel or {}, wanted
+        withdrawn: dict[Port, list[Backend]] = {port: [] for port, _ in _backends(before)}
+        await move_udp_clients(withdrawn | {port: [backend] for port, backend in _backends(wanted)})
+
+
+def _ipv6_endpoint(container: ContainerInfo, inventory: Inventory) -> Endpoint | None:
+    """Its first endpoint with egress and ``enable_ipv6``. Without that, a server may listen on IPv4 only."""
+    requested = {interface.veth for interface in container.interfaces if interface.has_ipv6}
+    endpoints = inventory.endpoints_of(container) if container.ipv6_ports else ()
+    usable = (endpoint for endpoint in endpoints if endpoint.ipv6 and endpoint.has_egress)
+    return next((endpoint for endpoint in usable if endpoint.veth in requested), None)
+
+
+def _admits_outside(rules: Rules | NoPolicy, port: Published) -> bool:
+    if rules is ALLOW_ALL:
+        return True
+    outside = [rule for rule in rules if rule.who == OUTSIDE]
+    numbers = range(port.container_port, port.container_port + port.range)
+    return all(any(rule.covers(port.protocol, number) for rule in outside) for number in numbers)
+
+
+def _hidden_clients(container: ContainerInfo, port: Published) -> Unapplied:
+    last = f"-{port.container_port + port.range - 1}" if port.range > 1 else ""
+    inside = f"{port.container_port}{last}/{port.protocol}"
+    return Unapplied(
+        f"port {inside} of {container.shown}",
+        "sees its IPv6 clients as the gateway of docker_gwbridge, because its allow rules do not admit them",
+        f"allow {OUTSIDE}:{inside}, or publish the port at 0.0.0.0 only",
+    )
+
+
+def _backends(mappings: Mappings) -> Iterator[tuple[Port, Backend]]:
+    for address, ports in mappings.items():
+        for port in ports:
+            published = Port(port.protocol, port.host_port, port.range, port.host_ip)
+            yield published, Backend(address, port.container_port)

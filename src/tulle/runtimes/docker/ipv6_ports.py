@@ -1,0 +1,43 @@
+"""Reads the ports that Docker has published at the host's IPv6 addresses."""
+
+from ipaddress import IPv6Address
+
+import msgspec
+
+from tulle.core.requests import Published
+from tulle.runtimes.docker.client import NetworkSettings
+
+
+def ipv6_ports(settings: NetworkSettings) -> tuple[Published, ...]:
+    """The ports of a container with IPv6. Docker lists each port of a range, so they are joined again."""
+    if not any(network.ipv6_address for network in (settings.networks or {}).values()):
+        return ()
+    bindings = sorted(
+        (protocol, str(IPv6Address(binding.host_ip)), int(binding.host_port), int(number))
+        for port, bound in (settings.ports or {}).items()
+        for number, _, protocol in [port.partition("/")]
+        for binding in bound or ()
+        if protocol in ("tcp", "udp") and _is_forwardable(binding.host_ip) and binding.host_port.isdigit()
+    )
+    ports: list[Published] = []
+    for protocol, address, host_port, container_port in bindings:
+        port = Published(container_port, host_port, address, protocol)
+        if ports and _next_after(ports[-1]) == port:
+            ports[-1] = msgspec.structs.replace(ports[-1], range=ports[-1].range + 1)
+        else:
+            ports.append(port)
+    return tuple(ports)
+
+
+def _next_after(ports: Published) -> Published:
+    size = ports.range
+    return Published(ports.container_port + size, ports.host_port + size, ports.host_ip, ports.protocol)
+
+
+def _is_forwardable(text: str) -> bool:
+    """Whether it is an IPv6 address whose connections the kernel can forward."""
+    try:
+        address = IPv6Address(text)
+    except ValueError:
+        return False
+    return not (address.is_loopback or address.is_link_local or address.ipv4_mapped)
