@@ -16,6 +16,7 @@ import pytest
 
 from lab import Lab, machine, probe
 from smoke import SMOKE_TESTS
+from tulle.host import failures
 
 _CI = os.environ.get("CI") == "true"
 _SMOKE = {test for tests in SMOKE_TESTS.values() for test in tests}
@@ -86,3 +87,9 @@ def lab(request: pytest.FixtureRequest) -> Generator[Lab]:
     """A lab of its own for the test; everything in it is gone afterwards. See ``also_over_ipv6``."""
     with Lab(families=getattr(request, "param", "4")) as made:
         yield made
+
+
+@pytest.fixture(autouse=True)
+def _no_earlier_failures() -> None:
+    """The list belongs to the process."""
+    failures.clear()

@@ -10,7 +10,9 @@ from lab.machine import AS_NOBODY
 from lab.plugin_host import CNI_PROGRAM, PluginHost
 from lab.podman import ContainerdHost
 from lab.reach import ANSWERED, Echo, attempt, is_allowed
+from problem_codes import provoked
 from tulle.networks.ipv6 import interface_with_prefix
+from tulle.problems import Code
 
 
 class Runtime:
@@ -261,6 +263,10 @@ def test_a_new_daemon_finds_containers_whatever_their_names_are(one: PluginHost)
     """Names of groups in Nomad may have spaces, and those of networks may be long."""
     group, pod = one.container("group"), one.container("pod")
     runtime = Runtime(one)
+    runtime.call("ADD", group, "a" * 64, ARGS="NOMAD_GROUP_NAME=web app")
+    assert "gets no name" in provoked(Code.SETTING_UNAPPLIED, one.report())
+    runtime.call("DEL", group, "a" * 64)
+    assert "gets no name" not in one.tulle("status")
     runtime.call("ADD", group, "a" * 64, ARGS="NOMAD_GROUP_NAME=web app")
     runtime.description["name"] = "n" * 150
     runtime.call("ADD", pod, "b" * 64)

@@ -302,8 +302,7 @@ class Kernel:
 
     async def rejoin(self) -> None:
         """Connect all containers to the bridge again, with its current settings."""
-        for error in await self.veths.rejoin():
-            log.warning("a container could not be connected to the bridge again: %s", error)
+        await self.veths.rejoin()
 
     async def close(self) -> None:
         """Stop, and leave everything in place: containers stay connected."""

@@ -8,12 +8,16 @@ import logging
 import math
 from collections.abc import Awaitable, Callable
 
+from tulle.host import failures
 from tulle.host.tasks import log_error
+from tulle.problems import Code
 
 log = logging.getLogger(__name__)
 
 RETRY_DELAY = 2.0
 """Seconds until what has failed or is unfinished is checked again."""
+REPORT_DELAY = 30.0
+"""Seconds for which a check fails before it is a problem in ``status``."""
 _LONG = 2.0
 """Pauses of at least so many seconds are rounded down to a whole second of the clock."""
 
@@ -29,6 +33,7 @@ class Check:
     ``RETRY_DELAY`` up to ``longest``.
 
     ``what`` names the check in the log. A repeated error is logged once, ``expected`` ones at debug level.
+    Other errors that last are reported in ``status``.
     """
 
     phase = 0.0
@@ -56,6 +61,7 @@ class Check:
         """Whether a request has caused the present call, and not only a timer."""
         self.error = ""
         """Why the last call failed; "" if it succeeded."""
+        self._failing_since: float | None = None
 
     def request(self, *_cause: object) -> None:
         """Something may have changed."""
@@ -87,7 +93,14 @@ class Check:
 
     async def finish(self) -> None:
         """Check now, and again until that has succeeded and nothing more is due."""
+        try:
+            await self._repeat()
+        finally:
+            failures.cured(self)
+
+    async def _repeat(self) -> None:
         failure, retry = "", RETRY_DELAY
+        self._failing_since = None
         while True:
             self.was_requested, self._requested = self._requested, False
             self._due.clear()
@@ -96,10 +109,13 @@ class Check:
                 result = self._work()
                 pause = await result if isinstance(result, Awaitable) else result
                 failure, retry, self.error = "", RETRY_DELAY, ""
+                self._failing_since = None
+                failures.cured(self)
             except Exception as error:
                 self.error = str(error) or repr(error)
                 if repr(error) != failure:
                     self._log(error)
+                self._report(error)
                 failure, pause, retry = repr(error), retry, min(2 * retry, self._longest)
             self._wake(served, succeeded=not failure)
             if pause is None and not self._requested:
@@ -126,6 +142,16 @@ class Check:
                 timer.cancel()
         if self._requested and not self._waiting:
             await asyncio.sleep(max(self._debounce, now + self._pace - loop.time()))
+
+    def _report(self, error: Exception) -> None:
+        now = asyncio.get_running_loop().time()
+        if isinstance(error, self._expected):
+            self._failing_since = None
+            failures.cured(self)
+        elif self._failing_since is None:
+            self._failing_since = now
+        elif now - self._failing_since >= REPORT_DELAY:
+            failures.report(self, Code.REPAIR_FAILED, f"{self._what} cannot be updated", self.error)
 
     def _log(self, error: Exception) -> None:
         if isinstance(error, self._expected):

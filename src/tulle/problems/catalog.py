@@ -72,7 +72,7 @@ class Code(Enum):
     )
     REPAIR_FAILED = (
         Severity.ERROR,
-        "A link, route, sysctl or firewall rule is wrong or blocked, and the daemon cannot restore it.",
+        "A link, route, sysctl, firewall rule or file is wrong or blocked, and the daemon cannot restore it.",
         "Remove the cause in the message. The daemon keeps trying.",
     )
     REPAIR_PAUSED = (

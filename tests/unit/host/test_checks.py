@@ -6,7 +6,8 @@ from collections.abc import Callable, Coroutine, Sequence
 import pytest
 from virtual_clock import VirtualLoop
 
-from tulle.host.checks import RETRY_DELAY, Check
+from tulle.host import failures
+from tulle.host.checks import REPORT_DELAY, RETRY_DELAY, Check
 
 
 class Work:
@@ -113,3 +114,23 @@ def test_catch_up_waits_for_a_call_that_began_after_it() -> None:
 
     play(check, 10, run=run)
     assert results == [(False, 2.0), (True, 3.5), (False, 4.0)]
+
+
+@pytest.mark.parametrize(("expected", "counts"), [((), [0, 1, 0]), ((OSError,), [0, 0, 0])])
+def test_a_lasting_error_is_a_problem_until_the_work_succeeds(
+    expected: tuple[type[Exception], ...], counts: list[int]
+) -> None:
+    attempts = int(2 * REPORT_DELAY / RETRY_DELAY)
+    check = Check("the table", Work(*[OSError("no memory")] * attempts), expected=expected)
+    seen = []
+
+    async def run(check: Check) -> None:
+        for factor in (0.5, 1.5, 2.5):
+            asyncio.get_running_loop().call_at(
+                factor * REPORT_DELAY, lambda: seen.append(failures.problems())
+            )
+        await check.run()
+
+    play(check, 3 * REPORT_DELAY, run=run)
+    assert list(map(len, seen)) == counts
+    assert all(str(problem) == "the table cannot be updated: no memory" for problem in seen[1])

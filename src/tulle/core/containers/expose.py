@@ -5,7 +5,6 @@ container gets it too.
 """
 
 import asyncio
-import logging
 from collections.abc import Callable, Iterable, Sequence
 from ipaddress import IPv4Address, IPv4Interface
 
@@ -13,13 +12,12 @@ from tulle.core.dns.names import Names
 from tulle.core.ipam.addresses import Addresses
 from tulle.core.requests import ExposeRequest
 from tulle.errors import UserError
-from tulle.host import route_conflicts
+from tulle.host import failures, route_conflicts
 from tulle.host.containers.expose import Exposure
 from tulle.host.tasks import uncancelled
 from tulle.networks.address_arguments import AddressSpec, AutoAddress, ManualAddress
 from tulle.networks.container_reference import EXPOSED_HOST
-
-log = logging.getLogger(__name__)
+from tulle.problems import Code
 
 
 class Exposures:
@@ -112,7 +110,11 @@ class Exposures:
                 if interface in self._unconfirmed and not self._is_wanted(interface):
                     await self._withdraw(interface)
             except (UserError, OSError) as error:
-                log.error("%s remains an address of this host: %s", interface, error)
+                effect, remedy = (
+                    f"{interface} remains an address of this host",
+                    f"run `tulle daemon hide {interface}`",
+                )
+                failures.report(interface, Code.REPAIR_FAILED, effect, error, remedy)
 
     async def _remove_unwanted(self) -> None:
         """After a request has failed, also release what the bridge does not have and no request wants."""
@@ -182,5 +184,6 @@ class Exposures:
 
     def _release(self, interface: IPv4Interface) -> None:
         self._unconfirmed.discard(interface)
+        failures.cured(interface)
         self._names.address_gone(EXPOSED_HOST, interface.ip)
         self._addresses.release(EXPOSED_HOST, interface.ip)

@@ -10,12 +10,15 @@ from pathlib import Path
 
 from tulle.core.requests import AttachRequest, DnsService
 from tulle.errors import UserError
+from tulle.host import failures
 from tulle.host.dns import resolv_conf
 from tulle.host.dns.resolv_conf import NETNS_DIRECTORY, ResolvConfFile
 from tulle.networks.container_reference import namespace_name
+from tulle.problems import Code
 
 log = logging.getLogger(__name__)
 
+_WORK = "files in /etc/netns"
 _HOSTS_MARK = "# Written by tulle, and removed by it when this namespace is detached.\n"
 
 
@@ -27,7 +30,7 @@ class ContainerFiles:
         self._host_conf = ResolvConfFile(Path(host_conf))
 
     def write(self, request: AttachRequest, addresses: Sequence[IPv4Interface]) -> None:
-        """Write the files that the request asks for. Errors are only logged."""
+        """Write the files that the request asks for. Errors are only reported."""
         name = namespace_name(request.container.id)
         if name is None:
             return
@@ -39,7 +42,9 @@ class ContainerFiles:
                 own = [(names, address.ip) for address in addresses if request.rewrite_hosts]
                 _write_hosts(name, [*own, *request.extra_hosts])
         except (OSError, UserError) as error:
-            log.warning("%s: the files for its names could not be written: %s", request.container.id, error)
+            _report(request.container.id, error)
+        else:
+            failures.cured(_WORK, of=request.container.id)
 
     def search_domains(self) -> list[str]:
         """For runtimes that write resolv.conf themselves: the cluster's domain, then the host's domains."""
@@ -58,7 +63,7 @@ class ContainerFiles:
             else:
                 self._write_resolv_conf(name, self._dns)
         except (OSError, UserError) as error:
-            log.warning("%s: its resolv.conf could not be updated: %s", container_id, error)
+            _report(container_id, error)
 
     def readdress(self, container_id: str, former: IPv4Address, new: IPv4Address) -> None:
         """Replace an address of a container in its hosts file. Raises OSError."""
@@ -105,11 +110,16 @@ class ContainerFiles:
             log.warning("/etc/netns/%s/resolv.conf was not written by tulle; it stays as it is", name)
 
 
+def _report(container_id: str, error: Exception) -> None:
+    effect = f"the resolv.conf or hosts file of {container_id} could not be written"
+    remedy = "remove the cause, and attach it again"
+    failures.report(_WORK, Code.SETTING_UNAPPLIED, effect, error, remedy, of=container_id)
+
+
 def _write_hosts(name: str, entries: Iterable[tuple[str, IPv4Address]]) -> None:
     path = NETNS_DIRECTORY / name / "hosts"
     if path.exists() and not _is_ours(path):
-        log.warning("%s was not written by tulle; it stays as it is", path)
-        return
+        raise UserError(f"{path} was not written by tulle, so it stays as it is")
     path.parent.mkdir(parents=True, exist_ok=True)
     lines = ["127.0.0.1\tlocalhost", "::1\tlocalhost", *(f"{ip}\t{host}" for host, ip in entries)]
     path.write_text(_HOSTS_MARK + "\n".join(lines) + "\n")

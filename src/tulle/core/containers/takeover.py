@@ -13,6 +13,7 @@ from msgspec import structs
 from tulle.core.containers.attachments import Attachment
 from tulle.core.containers.reconcile import AttachmentReconciler
 from tulle.core.containers.renumbering import renumber
+from tulle.core.networks.anti_spoofing import report_unprotected
 from tulle.errors import UserError
 from tulle.host.containers import naming
 from tulle.host.containers.applied_settings import AppliedSettings
@@ -129,7 +130,7 @@ async def _find_network(containers: AttachmentReconciler, endpoint: Endpoint) ->
     try:
         containers.networks.guard.protect(found)
     except (UserError, OSError) as error:
-        log.warning("the container at %s could use addresses of others: %s", found.veth, error)
+        report_unprotected(found, error)
     containers.veths.put(found)
     if not found.engine.moves_interface:
         known = containers.attachments.get(found.container.id, network)

@@ -4,26 +4,25 @@ Callers use plain names. While a container is not ready, its names are stored an
 ``names.catalog`` describes.
 """
 
-import logging
 from collections.abc import Callable, Collection, Iterable, Sequence
 from ipaddress import IPv4Address
 
 from tulle.core.node.runner import NodeRunner, now
 from tulle.core.requests import NameRequest
 from tulle.errors import StorageError, UserError
+from tulle.host import failures
 from tulle.host.store import Record
 from tulle.names.catalog import Kind, decode_name, encode_name, resolvable, when_not_ready, when_ready
 from tulle.names.hostname import complete_inside, is_hostname, of_container
 from tulle.names.nameserver import Nameserver
-from tulle.names.short_names import short_name
+from tulle.names.short_names import short_id, short_name
 from tulle.node.node import Node
 from tulle.node.records import saved_values
+from tulle.problems import Code
 from tulle.resources.channel import PublishedPort
 from tulle.resources.ingress import claim_of_name, name_of, queued
 
-log = logging.getLogger(__name__)
-
-
+_NAME, _GIVE_NAME = "default name", "rename it, or give it a name with `tulle dns add`"
 _KIND, _KEY = "daemon", "names-off"
 
 
@@ -96,6 +95,7 @@ class Names:
             if nameserver.generation != before:
                 new.append(address)
         self.unnamed.pop(container, None)
+        failures.cured(_NAME, of=container)
         self._runner.pump()
         return new
 
@@ -174,7 +174,9 @@ class Names:
             self.put(container, of_container(hostname, self.nameserver.domain), addresses)
         except UserError as error:
             self.unnamed[container] = f"{error}; give it one with --hostname"
-            log.warning("%s gets no name: %s", container, self.unnamed[container])
+            if not self.records_of(container):
+                effect = f"{short_id(container)} gets no name in DNS"
+                failures.report(_NAME, Code.SETTING_UNAPPLIED, effect, error, _GIVE_NAME, of=container)
 
     def remove_derived(self, container: str, hostname: str) -> None:
         """Remove the default name of a container."""
@@ -239,6 +241,7 @@ class Names:
     def container_gone(self, container: str) -> None:
         """Remove every name of a container."""
         self.unnamed.pop(container, None)
+        failures.cured(_NAME, of=container)
         if self._runner.node.names is not None:
             self._runner.node.names.container_gone(container, now())
             self._runner.pump()

@@ -4,17 +4,16 @@ The allowed addresses of each host-side veth are written before the veth is up.
 """
 
 import asyncio
-import logging
 import socket
 from collections.abc import Callable, Mapping
 
 from tulle.errors import UserError
+from tulle.host import failures
 from tulle.host.userspace.path import DataPath
 from tulle.host.vxlan.device import KernelPath
 from tulle.networks.endpoints import Change, Endpoint, Endpoints
 from tulle.networks.host_advertisements import AddressBlock
-
-log = logging.getLogger(__name__)
+from tulle.problems import Code
 
 
 class AntiSpoofing:
@@ -28,7 +27,7 @@ class AntiSpoofing:
     def protect(self, endpoint: Endpoint) -> None:
         """Let a container use only its own MAC and IP addresses, before its veth is up. Raises OSError.
 
-        On the shared network, errors are only logged.
+        On the shared network, errors are only reported.
         """
         path, network = self._path(), endpoint.network
         if isinstance(path, KernelPath):
@@ -38,7 +37,7 @@ class AntiSpoofing:
             except OSError as error:
                 if network.isolated:
                     raise
-                log.warning("the container at %s could use addresses of others: %s", endpoint.veth, error)
+                report_unprotected(endpoint, error)
         elif network.isolated:
             raise UserError(f"this host cannot isolate the network {network.name}: {path.reason}", 503)
 
@@ -61,7 +60,9 @@ class AntiSpoofing:
             try:
                 self._permit(path, endpoint, tuple(ours.values()))
             except OSError as error:
-                log.warning("a container could use addresses of others: the kernel says %s", error)
+                report_unprotected(endpoint, error, work="own addresses")
+            else:
+                failures.cured("own addresses", of=endpoint.veth)
 
     @staticmethod
     def _permit(path: KernelPath, endpoint: Endpoint, owners: tuple[Endpoint, ...]) -> None:
@@ -87,6 +88,7 @@ class AntiSpoofing:
         if isinstance(path, KernelPath):
             path.guard.set_owned(blocks)
             path.guard.keep_blocks(blocks.keys())
+            failures.cured("owned addresses")
 
     def set_owned(self, blocks: Mapping[int, AddressBlock]) -> None:
         """Prevent containers from using the addresses of others, on this or another host."""
@@ -95,4 +97,12 @@ class AntiSpoofing:
             try:
                 path.guard.set_owned(blocks)
             except OSError as error:
-                log.warning("containers could use addresses of others: the kernel says %s", error)
+                effect = "containers could use addresses of others"
+                failures.report("owned addresses", Code.REPAIR_FAILED, effect, error)
+
+
+def report_unprotected(endpoint: Endpoint, error: Exception, work: str = "anti-spoofing") -> None:
+    """The kernel has not accepted the checks for a container."""
+    effect = f"the container at {endpoint.veth} could use addresses of others"
+    remedy = "remove the cause, and restart the container"
+    failures.report(work, Code.REPAIR_FAILED, effect, error, remedy, of=endpoint.veth)

@@ -5,7 +5,6 @@ Docker chooses none of them.
 """
 
 import asyncio
-import logging
 from collections.abc import Callable, Collection
 from contextlib import closing
 from functools import partial
@@ -14,7 +13,7 @@ from itertools import filterfalse
 
 from tulle.core.networks.advertiser import Advertiser
 from tulle.errors import UserError
-from tulle.host import route_conflicts
+from tulle.host import failures, route_conflicts
 from tulle.host.checks import Check
 from tulle.host.containers.bridge import bridge_index
 from tulle.host.netlink.notifications import ROUTES, ROUTING, Notifications
@@ -22,8 +21,7 @@ from tulle.host.netlink.requests import KernelRefused
 from tulle.host.netlink.reserved_subnets import reserve
 from tulle.networks.subnets import private_part
 from tulle.node.node import Node
-
-log = logging.getLogger(__name__)
+from tulle.problems import Code
 
 INTERVAL, PAUSE = 30.0, 1.0
 """Seconds until the next check of this host's routes without changes, and at least between two checks."""
@@ -60,7 +58,10 @@ class HostRoutes:
         try:
             reserve(bridge_index(self._bridge), taken, self._routes)
         except (UserError, KernelRefused) as error:
-            log.warning("Docker may choose subnets that other hosts use: %s", error)
+            effect = "Docker may choose subnets that other hosts use"
+            failures.report("reserved subnets", Code.REPAIR_FAILED, effect, error)
+        else:
+            failures.cured("reserved subnets")
 
     async def watch(self) -> None:
         """Follow the routes of this host forever.

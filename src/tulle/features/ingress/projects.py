@@ -3,17 +3,16 @@
 Only containers that publish a port by their label, or whose name has a port, get this record.
 """
 
-import logging
 import re
 
 from tulle.core.containers import Containers
 from tulle.core.containers.inventory import ContainerInfo
 from tulle.errors import UserError
+from tulle.host import failures
 from tulle.names.catalog import Kind
+from tulle.problems import Code
 from tulle.resources.channel import PublishedPort, SettingsChannel
 from tulle.resources.ingress import LABEL
-
-log = logging.getLogger(__name__)
 
 _MAX_LABEL = 63
 
@@ -58,5 +57,8 @@ class ProjectRecords:
             try:
                 self._names.add_internal(holder, Kind.PROJECT, names, addresses)
             except UserError as error:
-                log.warning("other hosts do not know the project of %s: %s", container.shown, error)
+                effect = f"the published ports of {container.shown} may mix it with other projects"
+                failures.report("project", Code.SETTING_UNAPPLIED, effect, error, of=endpoint.veth)
+            else:
+                failures.cured("project", of=endpoint.veth)
             self._names.remove_internal(holder, Kind.PROJECT, addresses, keep=names)

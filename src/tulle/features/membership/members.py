@@ -5,7 +5,6 @@ until all reachable hosts have it. The current password is also written to the s
 """
 
 import asyncio
-import logging
 import random
 from base64 import b64decode
 from binascii import Error
@@ -18,6 +17,7 @@ from tulle.core.node.runner import NodeRunner, now
 from tulle.core.requests import PasswordChange, RevokeTerms
 from tulle.errors import UserError
 from tulle.features.membership.invitations import Cancelled, JoinToken, expiring_tokens
+from tulle.host import failures
 from tulle.host.atomic_files import write_private
 from tulle.host.waiting import wait_until
 from tulle.host_keys.channel import NOT_JOINED, MembersChannel
@@ -30,8 +30,6 @@ from tulle.host_keys.weak_password import COMMENT_AS_PASSWORD, is_comment
 from tulle.mesh.peername import PeerName
 from tulle.node.node_events import NewPassword
 from tulle.problems import Code, Problem
-
-log = logging.getLogger(__name__)
 
 FILE = "password"
 """In the state directory: the password in force, for new hosts."""
@@ -207,7 +205,11 @@ class Members:
             async with self._writing:
                 await asyncio.to_thread(write_private, self._file, password + b"\n")
         except OSError as error:
-            log.warning("the password could not be written to %s: %s", self._file, error.strerror)
+            effect = f"the current password is not in {self._file}"
+            remedy = "make its directory writable, and run `systemctl restart tulle`"
+            failures.report("password file", Code.SAFEGUARD_UNWRITABLE, effect, error.strerror, remedy)
+        else:
+            failures.cured("password file")
 
     def problems(self) -> list[Problem]:
         """Problems with the membership of this host."""

@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection
 from typing import Any
 
 from tulle.errors import UserError
+from tulle.host import failures
 from tulle.host.containers import naming
 from tulle.host.containers.veth import MAX_INTERFACES, waiting_name
 from tulle.host.netlink import requests as netlink
@@ -18,6 +19,7 @@ from tulle.host.netlink.links import find_link
 from tulle.host.netlink.requests import KernelRefused, Rtnl
 from tulle.host.threads import run_in_new_thread
 from tulle.networks.endpoints import Endpoint
+from tulle.problems import Code
 
 _NAME = re.compile(r"(?!\.\.?\Z)[^/:%\s\0]+\Z")
 _MAX_LENGTH = 15
@@ -65,7 +67,9 @@ async def rename(endpoint: Endpoint, name: str) -> bool:
         except KernelRefused as error:
             if error.errno != errno.EBUSY:
                 raise
-            log.warning("%s is only an altname of %s: renaming an active link needs Linux 6.2", name, former)
+            effect = f"the interface_name {name} is only an altname of {former}"
+            cause, remedy = "renaming an active link needs Linux 6.2", "choose a name that ends with 0"
+            failures.report("interface name", Code.SETTING_UNAPPLIED, effect, cause, remedy, of=endpoint.veth)
             inside.send([netlink.add_altname(index, name)])
         else:
             inside.send([netlink.add_altname(index, former)])

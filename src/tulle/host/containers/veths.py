@@ -16,6 +16,7 @@ from dataclasses import replace
 from ipaddress import IPv4Interface
 
 from tulle.errors import UserError
+from tulle.host import failures
 from tulle.host.containers import alias, ipv6_addresses, naming, veth
 from tulle.host.containers.alias import FindNetwork
 from tulle.host.containers.applied_settings import INTERFACES, AppliedSettings
@@ -33,6 +34,7 @@ from tulle.host.netlink.requests import Request, Rtnl
 from tulle.host.tasks import Tasks, uncancelled
 from tulle.host.threads import run_in_new_thread
 from tulle.networks.endpoints import Change, Container, Endpoint, Endpoints
+from tulle.problems import Code
 
 _SETUP_CHECKS, _SETUP_PAUSE = 100, 0.05
 """How often, and after how many seconds, to check whether an engine has set up an interface."""
@@ -255,6 +257,13 @@ class Veths:
                 await self._connect_again(endpoint)
             except (UserError, OSError) as error:
                 failed.append(error)
+                if not (isinstance(error, UserError) and naming.means_gone(error)):
+                    effect = f"the container at {endpoint.veth} lacks the bridge's current settings"
+                    failures.report(
+                        "rejoin", Code.REPAIR_FAILED, effect, error, "restart it", of=endpoint.veth
+                    )
+            else:
+                failures.cured("rejoin", of=endpoint.veth)
 
         await self.each([endpoint.veth for endpoint in self.endpoints], connect)
         if not failed:

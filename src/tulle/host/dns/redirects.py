@@ -13,6 +13,7 @@ from functools import partial
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 
 from tulle.errors import StorageError, UserError
+from tulle.host import failures
 from tulle.host.checks import Check
 from tulle.host.containers import naming
 from tulle.host.containers.applied_settings import DNS, AppliedSettings
@@ -33,6 +34,7 @@ from tulle.host.tasks import Tasks
 from tulle.host.upgrade import from_0_1
 from tulle.networks.endpoints import Change, Container, Endpoint
 from tulle.networks.ipv6 import link_local_address
+from tulle.problems import Code
 
 log = logging.getLogger(__name__)
 
@@ -200,7 +202,16 @@ class Redirects:
 
     def _redirect(self, endpoint: Endpoint) -> bool:
         """Install the rules in the calling thread's container."""
-        return redirect_setup.install(self._resolver, self._interface(endpoint), self._servers_here(endpoint))
+        try:
+            interface, servers = self._interface(endpoint), self._servers_here(endpoint)
+            is_installed = redirect_setup.install(self._resolver, interface, servers)
+        except OSError as error:
+            effect = f"{endpoint.container.shown or f'the container at {endpoint.veth}'} lacks the DNS rules"
+            remedy = "remove the cause, and restart the container"
+            failures.report(TABLE, Code.REPAIR_FAILED, effect, error, remedy, of=endpoint.veth)
+            raise
+        failures.cured(TABLE, of=endpoint.veth)
+        return is_installed
 
     def _servers_here(self, endpoint: Endpoint) -> Servers | None:
         """The known resolvers of the calling thread's container, which all its interfaces share."""

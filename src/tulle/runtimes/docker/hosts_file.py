@@ -3,15 +3,14 @@
 Docker writes the file whenever the container starts, and mounts it as a file, so it is changed in place.
 """
 
-import logging
 from collections.abc import Sequence
 from ipaddress import IPv4Interface
 from pathlib import Path
 
 from tulle.core.containers.attachments import Attachment
+from tulle.host import failures
+from tulle.problems import Code
 from tulle.runtimes.docker.client import Inspected
-
-log = logging.getLogger(__name__)
 
 
 def rewritten_hosts(
@@ -53,14 +52,17 @@ def rewrite_own_names(
 
 
 def write_attached_hosts(found: Inspected, record: Attachment) -> None:
-    """Write the entries that a container should have. A failure is logged."""
+    """Write the entries that a container should have. A failure is reported."""
     try:
         if record.rewrite_hosts and found.hosts_path:
             rewrite_own_names(found, record.addresses, record.hostname or next(iter(record.names), None))
         for name, address in record.extra_hosts:
             rewrite_hosts(Path(found.hosts_path), [name], [IPv4Interface(address)])
     except OSError as error:
-        log.warning("%s: its hosts file could not be rewritten: %s", found.id[:12], error)
+        effect, remedy = f"the hosts file of {found.id[:12]} lacks its entries", "restart the container"
+        failures.report("hosts file", Code.SETTING_UNAPPLIED, effect, error, remedy, of=found.id)
+    else:
+        failures.cured("hosts file", of=found.id)
 
 
 def _is_entry_of(line: str, names: Sequence[str]) -> bool:

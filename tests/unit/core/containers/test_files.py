@@ -6,11 +6,14 @@ from typing import Any
 
 import pytest
 
+from problem_codes import provoked_alone
 from tulle.core.containers import files as module
 from tulle.core.containers.files import ContainerFiles
 from tulle.core.requests import AttachRequest, DnsService
+from tulle.host import failures
 from tulle.host.dns import resolv_conf
 from tulle.networks.container_reference import parse_container
+from tulle.problems import Code
 
 DNS = DnsService("tulle.internal.", IPv4Address("169.254.53.53"), 53)
 ADDRESS = IPv4Interface("10.40.0.1/16")
@@ -96,10 +99,8 @@ def test_what_is_no_named_namespace_has_no_files(etc: Etc, ident: str) -> None:
     assert list(etc.root.iterdir()) == [etc.host_conf]
 
 
-def test_a_directory_that_cannot_be_written_is_a_line_in_the_log(
-    etc: Etc, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_directory_that_cannot_be_written_is_reported(etc: Etc) -> None:
     (etc.root / "box").write_text("a file in the way")
     etc.write()
     etc.files().remove("netns:box")
-    assert "could not be written" in caplog.text
+    assert "could not be written" in provoked_alone(Code.SETTING_UNAPPLIED, failures.problems())

@@ -15,7 +15,8 @@ from typing import Any
 
 from tulle.errors import UserError
 from tulle.networks.endpoints import Endpoints
-from tulle.runtimes.docker.client import DockerClient, EngineRefused, Inspected, Summary
+from tulle.problems import Code, Problem
+from tulle.runtimes.docker.client import DockerClient, EngineRefused, Event, Inspected, Summary
 from tulle.runtimes.docker.plugin.engine_networks import inspect_network
 from tulle.runtimes.docker.plugin.network_driver import veth_of
 from tulle.runtimes.docker.plugin.responder import NOT_READY
@@ -47,10 +48,31 @@ class ContainerRepair:
         self._removed: dict[str, float] = {}
         """Since when each host-side veth has been without its interface, on the monotonic clock."""
         self._is_first = True
+        self._failed: dict[tuple[str, str], Problem] = {}
+        """By container ID and network name; without a name for a failed start."""
         self._caused_by_us = re.compile(
             rf'{re.escape(NOT_READY)}|{_FORMER}|plugin "{re.escape(driver)}" not found'
             rf"|{re.escape(driver)}\.sock\b|network [0-9a-f]{{64}} not found"
         )
+
+    def problems(self) -> list[Problem]:
+        """The containers that Docker has refused to connect or start again."""
+        return list(self._failed.values())
+
+    def on_event(self, event: Event) -> None:
+        """A user may have connected, started or removed such a container."""
+        details = event.actor.attributes
+        if event.action == "connect":
+            self._failed.pop((details.get("container", ""), details.get("name", "")), None)
+        elif event.action == "start":
+            self._failed.pop((event.actor.id, ""), None)
+        elif event.action == "destroy":
+            self._failed = {key: problem for key, problem in self._failed.items() if key[0] != event.actor.id}
+
+    def _report(self, container: Summary, network: str, facts: str, command: str) -> None:
+        log.warning("%s", facts)
+        remedy = f"remove the cause, and run `docker {command} {container.name}`"
+        self._failed[container.id, network] = Problem(Code.DOCKER_NETWORK_REFUSED, facts, remedy)
 
     async def reconcile(self, networks: Mapping[str, str]) -> bool:
         """Give each container its connections, and start those that failed without tulle.
@@ -78,6 +100,8 @@ class ContainerRepair:
                     await self._connect_again(summary, name, leave=True)
                 remains |= is_replaced and summary.state == "restarting"
         self._is_first = False
+        existing = {summary.id for summary in containers}
+        self._failed = {key: problem for key, problem in self._failed.items() if key[0] in existing}
         limit = asyncio.Semaphore(PARALLEL)
         await asyncio.gather(*(self._start(container, limit) for container in stopped.values()))
         return remains
@@ -128,8 +152,10 @@ class ContainerRepair:
                 )
             await self._engine.request("POST", f"/networks/{network}/connect", body=body, timeout=None)
         except EngineRefused as error:
-            log.warning("%s cannot be connected to the network %s again: %s", container.name, network, error)
+            facts = f"{container.name} cannot be connected to the network {network} again: {error}"
+            self._report(container, network, facts, f"network connect {network}")
         else:
+            self._failed.pop((container.id, network), None)
             log.info("connected %s to the network %s again", container.name, network)
 
     async def _start(self, container: Summary, limit: asyncio.Semaphore) -> None:
@@ -140,7 +166,7 @@ class ContainerRepair:
                     return
                 await self._engine.request("POST", f"/containers/{container.id}/start", timeout=START_TIMEOUT)
             except EngineRefused as error:
-                log.warning("%s cannot be started: %s", container.name, error)
+                self._report(container, "", f"{container.name} cannot be started: {error}", "start")
             else:
                 log.info("started %s, which Docker could not start without tulle", container.name)
 

@@ -46,6 +46,7 @@ class DriverServer:
         self._calls = dict(calls(driver, driver.ipam))
         if isinstance(driver.isolated, SwarmNetworks):
             self._calls["NetworkDriver.AllocateNetwork"] = (NetworkAllocation, driver.isolated.allocate)
+            self._calls["NetworkDriver.FreeNetwork"] = (NetworkRemoval, driver.isolated.free)
         self._http: HttpListener | None = None
 
     async def listen(self, listener: socket.socket) -> None:

@@ -7,7 +7,6 @@ calls ``EndpointOperInfo`` after that and before the container's process starts,
 """
 
 import asyncio
-import logging
 import re
 from collections.abc import Sequence
 from dataclasses import replace
@@ -20,6 +19,7 @@ import msgspec
 from tulle.core.containers import Containers
 from tulle.core.routed_networks import RoutedNetworks
 from tulle.errors import UserError
+from tulle.host import failures
 from tulle.host.containers import docker_routes, interface_names
 from tulle.host.containers.bridge import RESOLVER_6
 from tulle.host.containers.veth import MULTICAST, Wiring, container_mtu, waiting_name
@@ -28,6 +28,7 @@ from tulle.host.tasks import Tasks
 from tulle.networks.endpoints import DOCKER_NETWORK, Container, Endpoint
 from tulle.networks.ipv6 import subnet_with_prefix, with_prefix
 from tulle.networks.network import SHARED, Network
+from tulle.problems import Code
 from tulle.runtimes.docker.plugin import ipv6_addresses, plugin_messages
 from tulle.runtimes.docker.plugin.interface_naming import InterfaceNaming
 from tulle.runtimes.docker.plugin.ipam_driver import HOW_TO_FREE, Ipam
@@ -49,8 +50,6 @@ from tulle.runtimes.docker.plugin.plugin_messages import (
 )
 from tulle.runtimes.docker.plugin.pools import Pool
 from tulle.runtimes.docker.plugin.swarm_networks import SwarmNetworks
-
-log = logging.getLogger(__name__)
 
 Response = dict[str, Any]
 NOBODY = Container("", "", "")
@@ -150,10 +149,13 @@ class Driver:
         try:
             await self._routed.reconcile()
         except (UserError, OSError) as error:
-            log.warning("containers reach other networks through a bridge of Docker: %s", error)
+            effect = "new Docker containers reach other networks through docker_gwbridge"
+            remedy = "remove the cause, and run `systemctl restart tulle`"
+            failures.report("gateway for Docker", Code.DOCKER_SERVICE_FAILED, effect, error, remedy)
             self._is_gateway = False
         else:
             self._is_gateway = True
+            failures.cured("gateway for Docker")
 
     async def stop(self) -> None:
         """Finish pending tasks."""

@@ -101,6 +101,7 @@ class Plugin:
         self._server = DriverServer(self._driver)
         self._names = EndpointNames(engine, containers, self._ipam, refresh)
         self.release_if_unused = self._ipam.release_if_unused
+        self._unusable: list[Problem] = []
         self._repair = ContainerRepair(engine, options.name, containers.endpoints)
         self._leftovers = Leftovers(self._driver, engine.is_busy)
         self._lease: Lease | None = None
@@ -150,6 +151,7 @@ class Plugin:
 
     def on_event(self, event: Event) -> None:
         """See Listener. Our default network is created again if it was deleted."""
+        self._repair.on_event(event)
         if event.kind == "network" and event.action in ("create", "destroy"):
             self._rechecks.request(self._reconcile)
         elif event.action == "destroy":
@@ -223,6 +225,7 @@ class Plugin:
         for ident in self._former - {docker_network.id for docker_network in listed}:
             self._networks.remove(ident)
         self._former.clear()
+        self._unusable.clear()
         for listed_network in listed:
             self._adopt(listed_network)
         subnet = self._containers.addresses.default_subnet
@@ -272,6 +275,7 @@ class Plugin:
     def problems(self) -> list[Problem]:
         """What keeps Docker containers from joining networks."""
         problems = self._isolated.problems() if self._isolated is not None else []
+        problems = [*problems, *self._unusable, *self._repair.problems()]
         if self._refusal:
             facts = f"Docker refuses to create the network {self._options.name}: {self._refusal}"
             remedy = f"remove a Docker network that conflicts with it, or let Docker connect to {self.path}"
@@ -328,7 +332,11 @@ class Plugin:
                 network = self._isolated.link_listed(listed, network)
             self._networks.add(network)
         except UserError as error:
-            log.warning("Docker's network %s cannot be used: %s", listed.name, error)
+            facts = f"Docker's network {listed.name} cannot be used: {error}"
+            log.warning("%s", facts)
+            self._unusable.append(
+                Problem(Code.DOCKER_NETWORK_REFUSED, facts, "remove it, and create it again")
+            )
 
     async def _create_network(self, subnet: IPv4Network) -> None:
         name = self._options.name

@@ -5,19 +5,17 @@ task there needs it. A manager asks the driver once for each new network (``allo
 response to all nodes as the options of the network. So all of them isolate the same networks.
 """
 
-import logging
-
 import msgspec
 
 from tulle.core.networks.isolated import IsolatedNetworks
 from tulle.errors import UserError
+from tulle.host import failures
 from tulle.networks.network import SHARED, SWARM_ENGINE, Network
+from tulle.problems import Code
 from tulle.runtimes.docker.client import DockerClient
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork
 from tulle.runtimes.docker.plugin.network_records import SWARM, NetworkRecord
-from tulle.runtimes.docker.plugin.plugin_messages import NetworkAllocation
-
-log = logging.getLogger(__name__)
+from tulle.runtimes.docker.plugin.plugin_messages import NetworkAllocation, NetworkRemoval
 
 TIMEOUT = 5.0
 """Seconds for the manager's response. It may be just starting."""
@@ -43,11 +41,16 @@ class SwarmNetworks:
             response = await self._engine.request("GET", f"/networks/{request.network_id}", timeout=TIMEOUT)
             found = msgspec.json.decode(response, type=ListedNetwork)
         except (UserError, msgspec.MsgspecError) as error:
-            log.warning(
-                "a network of the swarm is not isolated, because Docker did not describe it: %s", error
-            )
+            effect = f"the swarm network {request.network_id[:12]} is not isolated"
+            remedy = "remove it, and create it again"
+            failures.report(request.network_id, Code.SETTING_UNAPPLIED, effect, error, remedy)
             return {"Options": {}}
         return {"Options": {} if found.driver else {**options, SWARM: found.name}}  # no driver: it is new
+
+    async def free(self, request: NetworkRemoval) -> dict[str, str]:
+        """A network was removed from the swarm."""
+        failures.cured(request.network_id)
+        return {}
 
     def link_created(self, record: NetworkRecord) -> NetworkRecord:
         """The record of a network that the engine is creating, linked to ours."""

@@ -18,9 +18,11 @@ from tulle.api.listen import ListenAddress, TcpAddress, UnixAddress
 from tulle.api.sockets import accept_connections, keep_socket_file, listen, remove_socket
 from tulle.core.requests import AttachRequest
 from tulle.errors import UserError
+from tulle.host import failures
 from tulle.host.client_limit import ClientLimit
 from tulle.host.tasks import Tasks
 from tulle.networks.container_reference import ContainerRef
+from tulle.problems import Code
 from tulle.runtimes.docker.client import DockerClient, Event, Summary
 from tulle.runtimes.docker.daemon_api import DaemonApi
 from tulle.runtimes.docker.proxy.create_request import JoinOptions, addresses_wanted
@@ -31,6 +33,7 @@ from tulle.runtimes.docker.start_gate import StartGate
 
 log = logging.getLogger(__name__)
 
+_RESTART = "remove the cause, and run `systemctl restart tulle`"
 MAX_CLIENTS = 1024
 
 
@@ -96,8 +99,10 @@ class Proxy:
         try:
             own_users = await self._engine.remaps_users()
         except UserError as error:
-            log.warning("the Docker API proxy cannot see the options of the engine: %s", error)
+            effect = "the Docker API proxy cannot see the options of the engine"
+            failures.report("engine options", Code.DOCKER_SERVICE_FAILED, effect, error, _RESTART)
             return
+        failures.cured("engine options")
         self._handler = replace(self._handler, joining=replace(self._joining, own_users=own_users))
 
     def _open_to_users_of_engine(self) -> None:
@@ -108,7 +113,10 @@ class Proxy:
                     os.chown(address.path, engine.st_uid, engine.st_gid)
                     os.chmod(address.path, stat.S_IMODE(engine.st_mode))
         except OSError as error:
-            log.warning("only root may use the Docker API proxy: %s", error)
+            effect = "only root may use the Docker API proxy"
+            failures.report("proxy users", Code.DOCKER_SERVICE_FAILED, effect, error, _RESTART)
+        else:
+            failures.cured("proxy users")
 
     def _open(self, address: ListenAddress) -> int:
         """Listen on an address. Returns the inode of its socket file; 0 without one."""

@@ -6,9 +6,19 @@ from typing import Any
 import pytest
 from core.fakes import FakeVeths
 
+from problem_codes import provoked_alone
 from tulle.host.containers.veth import Wiring
 from tulle.networks.endpoints import DOCKER_NETWORK, Endpoints
-from tulle.runtimes.docker.client import DockerClient, EndpointSettings, NetworkSettings, Summary
+from tulle.problems import Code
+from tulle.runtimes.docker.client import (
+    Actor,
+    DockerClient,
+    EndpointSettings,
+    EngineRefused,
+    Event,
+    NetworkSettings,
+    Summary,
+)
 from tulle.runtimes.docker.plugin import container_repair
 from tulle.runtimes.docker.plugin.container_repair import ContainerRepair
 from tulle.runtimes.docker.plugin.network_driver import veth_of
@@ -99,3 +109,17 @@ async def test_a_missing_endpoint_is_replaced_only_after_a_start_of_the_daemon(r
     for _ in range(2):
         await repair.reconcile({"shop": NEW})
     assert running.requests.count("POST /networks/shop/connect") == 1
+
+
+async def test_a_refused_start_is_a_problem_until_the_container_starts() -> None:
+    class Refusing(FakeEngine):
+        async def request(self, method: str, path: str, **_: Any) -> bytes:
+            if method == "POST":
+                raise EngineRefused("port is already allocated", 500)
+            return await super().request(method, path)
+
+    repair = ContainerRepair(Refusing(), "tulle", Endpoints())
+    await repair.reconcile({"shop": NEW})
+    assert "docker start web" in provoked_alone(Code.DOCKER_NETWORK_REFUSED, repair.problems())
+    repair.on_event(Event("container", "start", Actor("web")))
+    assert repair.problems() == []
