@@ -1,16 +1,19 @@
 """The page with the map in a real browser."""
 
 import pytest
+from msgspec.structs import replace
 from report.reports import with_problems
 
 from browser.browser import Browser
 from browser.conftest import Serve
-from browser.example_networks import Box, Example, large, small
+from browser.example_networks import Box, Example, large, name_of, small
 from tulle.features.gateways.egress import GatewayReport
 from tulle.features.gateways.vpn import ClientReport
 from tulle.features.ingress.controller import PortReport
+from tulle.features.map.host_list import host_rows
 from tulle.features.map.host_view import host_view
 from tulle.problems import Code, Problem
+from tulle.report.schema import MemberReport
 
 MARKUP = "<img src=x onerror=document.title=1>"
 SUMMARY = "document.getElementById('summary').textContent"
@@ -113,6 +116,17 @@ def test_problems_have_the_severities_and_codes_of_status(browser: Browser, serv
         "info",
         "error",
     ]
+
+
+def test_a_missing_ephemeral_host_is_no_error(browser: Browser, serve: Serve) -> None:
+    address, daemon = serve(small(gone=(2,)))
+    member = MemberReport(name=name_of(2), nick_name="h3", key="", state="ephemeral")
+    daemon.current = with_problems(replace(daemon.current, members=[member]))
+    daemon.host_views.told = {}
+    browser.open(address)
+    browser.wait("document.querySelector('.host.away')?.innerText.includes('missing')")
+    assert browser.run("document.getElementById('summary').className") == "good"
+    assert host_rows(daemon.current, {})[-1].state == "missing"
 
 
 def test_unhealthy_and_unreachable_containers_with_long_names(browser: Browser, serve: Serve) -> None:

@@ -271,7 +271,7 @@ def _checked_hosts(client: Client, peers: Sequence[str]) -> list[str]:
 def _host_names(report: Any) -> dict[str, tuple[str, ...]]:
     """The peer ID, host name and fingerprint of each host that can be removed, by peer ID."""
     hosts = report.get("Hosts")
-    if hosts is None:  # a daemon before version 0.10
+    if not hosts:  # a daemon before version 0.10
         entries = (report["IPAM"] or {}).get("Entries") or ()
         hosts = [{"Name": entry["Peer"], "NickName": entry["Nickname"]} for entry in entries]
         hosts += report["Router"]["Peers"]

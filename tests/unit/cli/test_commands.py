@@ -32,7 +32,7 @@ from tulle.networks.address_arguments import AutoAddress, ManualAddress
 from tulle.networks.container_reference import EXTERNAL, ContainerRef
 from tulle.problems import Code, Problem
 from tulle.report import tables as status_tables
-from tulle.report.schema import ConnectionReport, ContainerReport
+from tulle.report.schema import ConnectionReport, ContainerReport, MemberReport
 
 WEB = ContainerRef("netns:web", "/run/netns/web", "web")
 MANUAL = ManualAddress(IPv4Interface("10.2.1.1/24"))
@@ -146,6 +146,18 @@ def test_several_peers_are_removed_one_by_one(tulle: Run, daemon: FakeDaemon) ->
     got = tulle("rmpeer", "h3", "partly")
     assert daemon.calls == [("takeover", "h3", False), ("takeover", "partly", False)]
     assert len(got.out.splitlines()) == 3
+
+
+@pytest.mark.parametrize("has_table", [True, False], ids=["current daemon", "older daemon"])
+def test_a_revoked_namesake_does_not_stop_the_removal_of_several_hosts(
+    tulle: Run, daemon: FakeDaemon, has_table: bool
+) -> None:
+    revoked = MemberReport(name="02:00:00:00:00:09", nick_name="h3", key="", state="revoked")
+    daemon.current = msgspec.structs.replace(daemon.current, members=[revoked])
+    if not has_table:
+        daemon.current = msgspec.structs.replace(daemon.current, hosts=[])
+    assert tulle("host", "rm", "--force", "h3", "02::2").err == ""
+    assert daemon.calls[0] == ("takeover", "h3", True)
 
 
 @pytest.mark.parametrize(

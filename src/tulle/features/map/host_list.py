@@ -11,7 +11,6 @@ from tulle.names.catalog import resolvable
 from tulle.names.readiness import Readiness
 from tulle.names.short_names import container_name
 from tulle.report.dns_records import records_of
-from tulle.report.ephemeral import ephemeral_hosts
 from tulle.report.schema import Report
 
 Avoided = Mapping[tuple[str, str], Readiness]
@@ -68,13 +67,6 @@ def host_rows(report: Report, responses: network_map.Views) -> list[HostRow]:
         _row(host, paths.get(host.id) or PathView(peer=host.id), views.get(host.id), avoided, host.id in idle)
         for host in network_map.hosts(report, views, {})
     ]
-    ephemeral = ephemeral_hosts(report)
-    rows = [
-        msgspec.structs.replace(row, state="missing")
-        if row.id in ephemeral and row.state == "unreachable"
-        else row
-        for row in rows
-    ]
     return sorted(rows, key=lambda row: (row.id != report.router.name, row.name))
 
 
@@ -89,7 +81,7 @@ def _row(
         id=host.id,
         name=host.name,
         address=host.address,
-        state=host.state,
+        state="missing" if host.ephemeral and host.state == "unreachable" else host.state,
         version=host.version,
         transport=path.transport,
         encrypted=path.encrypted,

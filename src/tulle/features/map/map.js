@@ -192,7 +192,7 @@ function ago(time) {
 
 function hostState(host) {
   const seen = host.last_reached ? `, last reached ${ago(host.last_reached)}` : "";
-  if (host.state === "unreachable") return `unreachable${seen}`;
+  if (host.state === "unreachable") return `${host.ephemeral ? "missing" : "unreachable"}${seen}`;
   return host.state === "no daemon" ? `daemon unreachable${seen}; containers keep running` : "";
 }
 
@@ -353,7 +353,8 @@ function hostClass(host) {
   const troubled = host.paths.filter((path) => path.state === "broken" || path.state === "slower").length;
   const alone = map.problems.some(({ severity, hosts }) => severity !== "info" && hosts.length === 1 && hosts[0] === host);
   const warned = alone || troubled > host.paths.length / 2;
-  const state = { unreachable: "unreachable", "no daemon": "warned" }[host.state] ?? (warned ? "warned" : "");
+  const absent = host.ephemeral ? "away" : "unreachable"; // ephemeral hosts are expected to vanish
+  const state = { unreachable: absent, "no daemon": "warned" }[host.state] ?? (warned ? "warned" : "");
   return `host ${state} ${host.id === chosenHost ? "chosen" : ""} ${isShown(host) ? "" : "faded"}`;
 }
 
