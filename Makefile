@@ -108,11 +108,12 @@ test-kubernetes-wireguard: ## Services and a NetworkPolicy between nodes with ke
 	@scripts/setup systems
 	@$(VENV_PYTHON) scripts/test-kernels --pods $(or $(KERNELS),bullseye)
 
-test-kernels: ## the data path under the kernels 5.10, 6.1, 6.12 and the newest, and the table of docs/dev/kernels.md
+test-kernels: ## the data path under the kernels 5.10, 6.1, 6.12, the newest and one without BTF, and the table of docs/dev/kernels.md
 	@scripts/setup systems
 	@$(VENV_PYTHON) scripts/test-kernels $(KERNELS)
 	@$(if $(KERNELS),,$(VENV_PYTHON) scripts/test-kernels --encrypted bookworm)
 	@$(if $(KERNELS),,$(VENV_PYTHON) scripts/test-kernels --fast-path trixie sid)
+	@$(if $(KERNELS),,$(VENV_PYTHON) scripts/test-kernels --without-btf trixie)
 
 # An hour unless MINUTES says otherwise; PASSWORD= is without one, and left out it is half of the time with one.
 test-faults: ## random faults on a partial mesh of seven daemons for an hour, MINUTES=60 SEED=1 PASSWORD= MESH=full (as root)

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from tulle.datapath.tables import Hop, ShortId, Tree
-from tulle.host.bpf import layout
+from tulle.host.bpf import btf, layout
 from tulle.host.bpf.layout import Counter, MacEntry
 from tulle.host.bpf.libbpf import BpfUnavailable
 from tulle.host.vxlan.programs import BpfObject
@@ -87,4 +87,11 @@ def test_an_object_the_kernel_refuses_is_explained() -> None:
     broken = data.replace(b"\x85\x00\x00\x00\x15\x00\x00\x00", b"\x85\x00\x00\x00\xff\x7f\x00\x00")
     assert broken != data
     with BpfObject(broken) as opened, pytest.raises(BpfUnavailable, match="does not take"):
+        opened.load({})
+
+
+def test_the_programs_load_with_static_functions(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The verifier has more to check then. ``make test-kernels`` uses a kernel that really has no BTF."""
+    monkeypatch.setattr(btf, "is_in_kernel", lambda: False)
+    with BpfObject() as opened:
         opened.load({})

@@ -15,6 +15,7 @@ from types import TracebackType
 
 import msgspec
 
+from tulle.host.bpf import btf
 from tulle.host.bpf.libbpf import BpfUnavailable, MapInfo, ProgramInfo, TestRun, libbpf
 from tulle.host.bpf.map import K, Layout, Map, PerCpuMap, RawMap, V
 
@@ -48,6 +49,8 @@ class BpfObject:
         self._lib = libbpf()
         self.data = data or (files("tulle.host.bpf") / "tulle.bpf.o").read_bytes()
         self._object = self._lib.pointer("bpf_object__open_mem", self.data, len(self.data), None)
+        if not btf.is_in_kernel():
+            btf.make_packet_functions_static(self._object)
 
     def __enter__(self) -> "BpfObject":
         return self
