@@ -18,6 +18,7 @@ from tulle.host.netlink.netlink_socket import (
     name_bytes,
 )
 from tulle.host.netlink.notifications import NETFILTER, attributes
+from tulle.host.socket_buffers import set_buffer_size
 
 NEWTABLE, DELTABLE, NEWCHAIN, GETCHAIN, DELCHAIN = 0, 2, 3, 4, 5
 NEWRULE, GETRULE, DELRULE, NEWSET, NEWSETELEM, GETSETELEM, DELSETELEM = 6, 7, 8, 9, 12, 13, 14
@@ -35,7 +36,7 @@ ECHO = 0x8
 
 _ELEMENTS_PER_MESSAGE = 1000
 """An element has up to 48 bytes."""
-_SO_SNDBUFFORCE, _SO_RCVBUFFORCE = 32, 33
+_MIN_BUFFER_SIZE = 1 << 17
 _ECHO_SIZE = 1 << 14
 """Bytes of the receive queue that one echo may take."""
 _ERROR = 2
@@ -94,9 +95,13 @@ class NftSocket(NetlinkSocket):
             dict(attributes(message.body)).get(1, b"") for message in self._get(_GETGEN, ACK, 0, b"")
         )
 
+    def reserve_echoes(self, count: int) -> bool:
+        """Make room for the replies to so many requests with ``ECHO``. Returns False if there is none."""
+        return set_buffer_size(self._socket, socket.SO_RCVBUF, _MIN_BUFFER_SIZE + count * _ECHO_SIZE)
+
     def change(self, messages: Sequence[Message]) -> list[Attributes]:
-        """Execute all requests or none. Returns the rules that were added with ``ECHO``. Raises OSError with
-        the first error."""
+        """Execute all requests or none. Returns the rules that were added with ``ECHO``, which needs
+        ``reserve_echoes``. Raises OSError with the first error."""
         if not messages:
             return []
         begin = self._sequence + 1
@@ -110,9 +115,12 @@ class NftSocket(NetlinkSocket):
         requests.append(encode(_END, 0, last + 1, batch))
         self._sequence = last + 1
         data = b"".join(requests)
-        self._socket.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, max(1 << 17, 2 * len(data)))
-        if echoes := sum(bool(message.flags & ECHO) for message in messages):
-            self._socket.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, (1 << 17) + echoes * _ECHO_SIZE)
+        if not set_buffer_size(self._socket, socket.SO_SNDBUF, _MIN_BUFFER_SIZE + len(data)):
+            raise OSError(
+                errno.EMSGSIZE,
+                f"{len(data)} bytes of nftables rules are too many for an unprivileged container; raise the"
+                " sysctl net.core.wmem_max on its host",
+            )
         self._socket.send(data)
         errors: list[int] = []
         echoed: list[Attributes] = []

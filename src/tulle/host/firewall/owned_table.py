@@ -145,7 +145,8 @@ class OwnedTable:
 
     def change_rules(self, comments: Collection[str], rules: Iterable[nft.Rule]) -> bool:
         """Remove the rules with these comments, and append others. Returns False instead if the table is not
-        as it was written. It is read only if some table has changed since the last comparison."""
+        as it was written, or the change is too large. The table is read only if some table has changed since
+        the last comparison."""
         with self._lock, NftSocket() as kernel:
             if not self._rules or self._compare(kernel) or (listing := self._listing) is None:
                 return False
@@ -160,9 +161,12 @@ class OwnedTable:
             ]
             if not removals and not additions:
                 return True
+            new_rules = sum(message.kind == NEWRULE for message in additions)
+            if not kernel.reserve_echoes(new_rules):
+                return False
             compared, self._compared = self._compared, b""
             added = kernel.change([*removals, *additions])
-            self._rules += sum(message.kind == NEWRULE for message in additions) - len(removals)
+            self._rules += new_rules - len(removals)
             listing.remove(comments)
             listing.add(added)
             listing.frame = kernel.frame(self._number, self._name, listing.chains)

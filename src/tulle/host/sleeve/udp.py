@@ -19,10 +19,10 @@ from tulle.host.sleeve.control_messages import SPACE, UDP_GRO, Source, send_from
 from tulle.host.sleeve.msghdr import Vectors
 from tulle.host.sleeve.sendmsg import QueuedData, Received, Receiving, Sending
 from tulle.host.socket_addresses import bound_socket, for_socket, from_socket
+from tulle.host.socket_buffers import set_buffer_size
 
 _IP_MTU_DISCOVER, _IPV6_MTU_DISCOVER, _NEVER, _PROBE = 10, 23, 0, 3
 _SO_MEMINFO, _MEMINFO, _DROPS = 55, struct.Struct("=9I"), 8
-_SO_SNDBUFFORCE, _SO_RCVBUFFORCE = 32, 33
 
 RECEIVE_BUFFER = 8 << 20
 """Bytes that may wait while the daemon is busy: 10 ms at 6 Gbit/s."""
@@ -194,11 +194,6 @@ class UdpSocket:
         finally:
             self._socket.setsockopt(socket.IPPROTO_IP, _IP_MTU_DISCOVER, _PROBE)
 
-    def _set_buffer_size(self, option: int, size: int) -> None:
-        """Set a buffer's size beyond the limit for unprivileged users, if permitted."""
-        with contextlib.suppress(PermissionError):
-            self._socket.setsockopt(socket.SOL_SOCKET, option, size)
-
     def _send_failed(self, problem: int, post: QueuedData) -> None:
         """Send the datagrams one by one if the interface cannot split them, or the source address is gone."""
         size = sum(map(len, post.pieces.pieces[post.first : post.first + post.number]))
@@ -222,8 +217,8 @@ class UdpSocket:
         seconds, rest = divmod(SEND_TIMEOUT, 1)
         timeout = struct.pack("@ll", int(seconds), int(rest * 1e6))
         own.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, timeout)
-        self._set_buffer_size(_SO_SNDBUFFORCE, SEND_BUFFER)
-        self._set_buffer_size(_SO_RCVBUFFORCE, RECEIVE_BUFFER)
+        set_buffer_size(own, socket.SO_SNDBUF, SEND_BUFFER)
+        set_buffer_size(own, socket.SO_RCVBUF, RECEIVE_BUFFER)
 
 
 _SEND_ERRORS = {errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EMSGSIZE}
