@@ -29,6 +29,7 @@ from tulle.host.bpf.filters import Direction
 from tulle.host.bpf.layout import Counter, Traffic
 from tulle.host.fast_path import tcx
 from tulle.host.netlink.netlink_socket import NetlinkSocket
+from tulle.host.vxlan import device
 from tulle.host.vxlan.device import remove_device
 from tulle.host.vxlan.programs import BpfObject
 from tulle.host.wireguard.device import is_available as has_wireguard
@@ -630,3 +631,25 @@ def test_a_new_daemon_replaces_the_programs_and_reset_removes_them(lab: Lab) -> 
     host.inside(lambda: asyncio.run(remove_device(BRIDGE)))
     assert not programs(host)
     assert "clsact" not in host.run("tc", "qdisc", "show", "dev", "eth0").stdout
+
+
+@pytest.mark.parametrize("has_range", [True, False])
+def test_both_paths_use_the_same_source_port(
+    lab: Lab, monkeypatch: pytest.MonkeyPatch, has_range: bool
+) -> None:
+    """Up to version 0.9, the VXLAN device had no range of its own, and an upgrade keeps the device."""
+    first, last = (49152, 49407) if has_range else (32768, 60999)
+    if not has_range:
+        monkeypatch.setattr(device, "SOURCE_PORTS", (0, 0))
+    nodes, conversation = pair(lab)
+    marker = os.urandom(16)
+    with Wiretap(lab.switch, nodes[0].host.switch_port) as wiretap:
+        conversation.talk(marker=marker)
+        nodes[0].host.inside(tcx.detach_everywhere)
+        wait_until(lambda: min(shares_of_stacks(nodes[:1], conversation)) >= 1, what="the regular path")
+        conversation.talk(marker=marker)
+    sent = [
+        frame for frame in wiretap.frames if marker in frame and frame[26:30] == nodes[0].host.address.packed
+    ]
+    (source_port,) = {int.from_bytes(frame[34:36]) for frame in sent}
+    assert first <= source_port <= last

@@ -58,9 +58,17 @@ class FastPath:
     """The fast path of one data path. ``close`` leaves it working."""
 
     def __init__(
-        self, programs: BpfObject, bridge: str, port: int, invalidate: Callable[[], None], undo: ExitStack
+        self,
+        programs: BpfObject,
+        bridge: str,
+        port: int,
+        source_ports: tuple[int, int] | None,
+        invalidate: Callable[[], None],
+        undo: ExitStack,
     ) -> None:
-        """``invalidate`` makes the kernel forget what it has cached. ``undo`` closes this object."""
+        """``source_ports``: the VXLAN device's own range, if it has one. ``invalidate`` makes the kernel
+        forget what it has cached. ``undo`` closes this object."""
+        self._source_ports = source_ports
         self._bridge, self._port, self._invalidate = bridge, port, invalidate
         self._settings = programs.map(SETTINGS)
         undo.callback(self._settings.close)
@@ -208,7 +216,7 @@ class FastPath:
         return survey
 
     def _write_settings(self) -> None:
-        first, last = map(int, (sysctl.read("ipv4/ip_local_port_range") or _DEFAULT_SOURCE_PORTS).split())
+        first, last = self._source_ports or _ephemeral_ports()
         wanted, present = Settings(self._port, first, last), self._settings.get(0)
         if present is None or present._replace(uses_last_port=0) != wanted:
             self._settings.set(0, wanted)
@@ -220,6 +228,11 @@ class FastPath:
         for direction, name in tcx.PROGRAMS.items():
             tcx.attach_last(index, direction, self._programs[name])
         return uplink
+
+
+def _ephemeral_ports() -> tuple[int, int]:
+    first, last = (sysctl.read("ipv4/ip_local_port_range") or _DEFAULT_SOURCE_PORTS).split()
+    return int(first), int(last)
 
 
 def _failure(error: OSError) -> str:
