@@ -23,6 +23,8 @@ STRICT = """
 sed -i 's/^StrictForwardPorts=.*/StrictForwardPorts={}/' /etc/firewalld/firewalld.conf
 firewall-cmd --reload
 """
+ZONE_OF_OPENSUSE = '<zone target="ACCEPT"><interface name="docker0"/></zone>'
+"""Its firewalld has this zone even without Docker."""
 RESTRICTED = 'rule family="ipv4" source address="{}" port port="6783-6784" protocol="{}" accept'
 
 
@@ -33,6 +35,7 @@ def test_it_works_as_installed_and_respects_restrictions(
     machine, other = Debian(lab, "trixie", packages=["firewalld", "dbus"]), lab.host()
     client = outside_client(lab)
     wait_until(lambda: machine.sh("firewall-cmd --state", check=False).returncode == 0, 120, "firewalld runs")
+    machine.sh(f"echo '{ZONE_OF_OPENSUSE}' >/usr/lib/firewalld/zones/docker.xml; firewall-cmd --reload")
     before = machine.sh("firewall-cmd --list-all-zones").stdout
     machine.sh("rm /usr/bin/busctl")  # the image has none
     machine.sh(f"dpkg --install {machine.put(debian_packages[0])}; tulle enable")

@@ -9,7 +9,7 @@ from typing import Any
 from tulle.errors import UserError
 from tulle.host.firewall import protected_tables
 from tulle.host.firewall.firewalld import OWN_RULE, TABLE, TRUSTED, Change, Settings, Zone, own_rules
-from tulle.host.firewall.other_bridges import local_bridges
+from tulle.host.firewall.other_bridges import absent_bridges, local_bridges
 
 log = logging.getLogger(__name__)
 
@@ -72,7 +72,8 @@ def read_settings() -> Settings:
             if "HOST" in egress[name]
             for rule in client.settings("policy.getPolicySettings", name).get("rich_rules", ())
         ]
-    return Settings(default, zones, tuple(rules), local_bridges(), frozenset().union(*egress.values()))
+    local = local_bridges() | absent_bridges(name for zone in zones.values() for name in zone.interfaces)
+    return Settings(default, zones, tuple(rules), local, frozenset().union(*egress.values()))
 
 
 def apply(changes: Iterable[Change]) -> None:

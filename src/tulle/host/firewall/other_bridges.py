@@ -6,14 +6,21 @@ bridges are copied to a table that comes first (``marks.rules``). The kernel als
 of replies.
 """
 
+import re
+from collections.abc import Iterable
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Any
 
 from tulle.host.firewall.marks import OTHER_BRIDGES
 from tulle.host.netlink import requests as netlink
-from tulle.host.netlink.interfaces import has_ipv6
+from tulle.host.netlink.interfaces import has_ipv6, index_of
 from tulle.host.netlink.links import list_links
 from tulle.host.netlink.requests import Rtnl
+
+_USUAL_NAMES = re.compile(
+    r"docker_gwbridge|br-[0-9a-f]{12}|(docker|(cni-)?podman|cni|(vir|lx[cd]|incus)br)\d+"
+)
+"""The names that container engines and hypervisors give their own bridges."""
 
 
 def route_to_other_bridges(own: str) -> tuple[str, ...]:
@@ -53,6 +60,14 @@ def local_bridges() -> set[str | IPv4Network | IPv6Network]:
         uplinks = _uplinks(routes)
         bridges = {link.index: link.name for link in list_links(rtnl, "bridge") if link.index not in uplinks}
     return {*bridges.values(), *(_network(route) for route in routes if route.get_attr("RTA_OIF") in bridges)}
+
+
+def absent_bridges(names: Iterable[str]) -> set[str]:
+    """The names among these that no interface has now, and that belong to such bridges.
+
+    Any other absent interface may be an uplink or a VPN that appears later.
+    """
+    return {name for name in names if _USUAL_NAMES.fullmatch(name) and index_of(name) is None}
 
 
 def forget_other_bridges() -> None:
