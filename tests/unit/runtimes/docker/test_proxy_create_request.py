@@ -21,7 +21,7 @@ from tulle.runtimes.docker.proxy.create_request import (
 )
 
 DNS = DnsService("tulle.internal.", IPv4Address("10.99.0.2"), 53)
-BIND = f"/state/wait:{INSIDE}:ro"
+BIND = f"/state/wait:{INSIDE}:ro,z"
 
 
 def joining(dns: DnsService | None = DNS, **options: Any) -> JoinOptions:

@@ -136,7 +136,8 @@ def _own_domain(body: Json) -> str:
 def _add_mount_and_dns(host: Json, joining: JoinOptions, own_domain: str = "") -> None:
     """Mount the helper and set the DNS server. The container's own domain is searched first."""
     binds = [bind for bind in words(host, "Binds") or () if f":{INSIDE}" not in bind]
-    put(host, "Binds", [*binds, f"{joining.directory}:{INSIDE}:ro"])
+    # Under SELinux, "z" labels the directory so that all containers may execute the helper.
+    put(host, "Binds", [*binds, f"{joining.directory}:{INSIDE}:ro,z"])
     resolver = joining.resolver
     if resolver is None:
         return
