@@ -79,15 +79,7 @@ def test_tunnels_and_the_container_network_are_told_apart(
 ) -> None:
     address = IPv4Interface("100.64.0.1/24")
     cables.ip("link add tulle type bridge", f"link add {vpn}", f"address add {address} dev vpn")
-    told: list[Mapping[Interface, Reach]] = []
-
-    async def read() -> None:
-        async def nothing() -> None: ...
-
-        await OwnAddresses(told.append, "tulle", nothing).read()
-
-    run(read())
-    assert [one[address] is Reach.TUNNEL for one in told] == [tunnel]
+    assert (reach_of_addresses(run)[address] is Reach.TUNNEL) == tunnel
 
 
 def test_changes_are_told_and_nothing_else_is(cables: Namespace, run: Run) -> None:
@@ -118,3 +110,53 @@ def test_changes_are_told_and_nothing_else_is(cables: Namespace, run: Run) -> No
     first, *_, last = run(watch())
     assert first == [HOME, OFFICE, LOOPBACK, LOOPBACK_6]
     assert set(last) == {moved, OFFICE, LOOPBACK, LOOPBACK_6}
+
+
+def reach_of_addresses(run: Run) -> Mapping[Interface, Reach]:
+    told: list[Mapping[Interface, Reach]] = []
+
+    async def nothing() -> None: ...
+
+    run(OwnAddresses(told.append, "tulle", nothing).read())
+    return told[0]
+
+
+@pytest.mark.parametrize(
+    ("added", "is_floating"),
+    [
+        ("192.168.1.2/32 dev outer", True),
+        ("192.168.1.2/24 dev outer", True),
+        ("192.168.1.2/32 dev inner", True),  # as on the macvlan of keepalived's use_vmac
+        ("203.0.113.9/32 dev outer", True),
+        ("2001:db8:1::2/128 dev outer nodad", True),
+        ("2001:db8:1::2/64 dev outer nodad preferred_lft 0", True),
+        ("203.0.113.9/24 dev outer", False),
+        ("203.0.113.9/32 dev inner", False),
+        ("2001:db8:1::6/64 dev outer nodad", False),
+    ],
+)
+def test_floating_addresses_are_recognized(
+    cables: Namespace, run: Run, added: str, is_floating: bool
+) -> None:
+    own_6 = IPv6Interface("2001:db8:1::5/64")
+    cables.ip(
+        f"address add {own_6} dev outer nodad", "route add default via 2001:db8:1::1", f"address add {added}"
+    )
+    found = reach_of_addresses(run)
+    floating = [str(address) for address, reach in found.items() if reach is Reach.FLOATING]
+    assert floating == ([added.split()[0]] if is_floating else [])
+    if is_floating:
+        assert [next(at for at in found if at.version == version) for version in (4, 6)] == [HOME, own_6]
+
+
+def test_the_only_address_is_not_floating(host: Namespace, run: Run) -> None:
+    """Some clouds give each machine a /32."""
+    own, added = IPv4Interface("203.0.113.9/32"), IPv4Interface("203.0.113.2/32")
+    host.ip(
+        "link add outer up type veth peer name outer-end",
+        "link set outer-end up",
+        *(f"address add {address} dev outer" for address in (own, added)),
+        "route add default via 172.31.1.1 dev outer onlink",
+    )
+    found = reach_of_addresses(run)
+    assert (found[own], found[added]) == (Reach.NETWORK, Reach.FLOATING)

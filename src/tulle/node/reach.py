@@ -19,8 +19,10 @@ class Reach(IntEnum):
     """What an interface reaches, the most useful kind first."""
 
     NETWORK = 0
-    INSIDE = 1
-    TUNNEL = 2
+    FLOATING = 1
+    """An additional address on such an interface, which may move to another host, as with keepalived."""
+    INSIDE = 2
+    TUNNEL = 3
 
 
 def outside(interfaces: Iterable[Interface]) -> dict[Interface, Reach]:

@@ -58,7 +58,10 @@ class VpnServers:
         if self._kernel.client_tunnels.dns is None:
             raise UserError("its DNS server is off (--no-dns)")
         own = await asyncio.to_thread(own_addresses, self._kernel.bridge.name)
-        for ip in (self._node.mesh.public_address(), *(str(address.ip) for address in own)):
+        public = self._node.mesh.public_address()
+        if any(str(address.ip) == public for address in own):  # it may be floating; ``own`` has those last
+            public = next(str(address.ip) for address in own if address.ip.is_global)
+        for ip in (public, *(str(address.ip) for address in own)):
             if parse_host_address(address := format_address((ip, self._port))):
                 return address
         raise UserError("it has no IP address")

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from tulle.host.checks import Check
 from tulle.host.netlink import requests as netlink
+from tulle.host.netlink.floating_addresses import floating_addresses
 from tulle.host.netlink.link_reach import reach_of_links
 from tulle.host.netlink.links import list_links
 from tulle.host.netlink.notifications import ADDRESSES, IPV6_ADDRESSES, ROUTING, Notifications
@@ -21,6 +22,8 @@ DEBOUNCE = 0.1
 
 _INTERNET = ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1"))
 """A public address of each family."""
+_NEVER_A_SOURCE = {socket.AF_INET: 0x01, socket.AF_INET6: 0x20}
+"""IFA_F_SECONDARY and IFA_F_DEPRECATED."""
 
 Listener = Callable[[Mapping[Interface, Reach]], None]
 
@@ -58,10 +61,12 @@ class OwnAddresses:
 
 
 class _Found(NamedTuple):
-    """The addresses with the indexes of their interfaces, and the source addresses for the internet."""
+    """The addresses with the indexes of their interfaces, the source addresses for the internet, and the
+    secondary or deprecated addresses."""
 
     addresses: dict[Interface, int]
     sources: list[str]
+    secondary: set[Interface]
 
 
 def own_addresses(without: str) -> list[Interface]:
@@ -69,7 +74,7 @@ def own_addresses(without: str) -> list[Interface]:
 
     IPv4 addresses come first, then the IPv6 addresses that are valid on more than one link. In each family,
     the source address for packets to the internet is the first one. Addresses that other hosts can reach
-    follow, then addresses on container bridges, and on tunnels.
+    follow, then floating addresses, and addresses on container bridges and on tunnels.
     """
     return list(_in_order(_read_addresses(), without))
 
@@ -88,7 +93,12 @@ def _read_addresses() -> _Found:
         for address, index in found.items()
         if address.version == 4 or not address.ip.is_link_local
     }
-    return _Found(usable, [_source_address(family, there) for family, there in _INTERNET])
+    secondary = {
+        _address_of(response)
+        for response in responses
+        if response["flags"] & _NEVER_A_SOURCE.get(response["family"], 0)
+    }
+    return _Found(usable, [_source_address(family, there) for family, there in _INTERNET], secondary)
 
 
 def _in_order(found: _Found, without: str) -> Mapping[Interface, Reach]:
@@ -98,9 +108,12 @@ def _in_order(found: _Found, without: str) -> Mapping[Interface, Reach]:
     own = [link.index for link in links.values() if link.name in (without, device_name(without))]
     reach = reach_of_links(links, own)
     behind = {address: reach[at] for address, at in found.addresses.items() if at in links and at not in own}
+    underlay = {address: found.addresses[address] for address in behind if behind[address] is Reach.NETWORK}
+    floating = floating_addresses(underlay, found.secondary, found.sources)
+    behind |= dict.fromkeys(floating, Reach.FLOATING)
+    first = {address for address in behind.keys() - floating if str(address.ip) in found.sources}
     in_order = sorted(
-        behind,
-        key=lambda address: (address.version, str(address.ip) not in found.sources, behind[address], address),
+        behind, key=lambda address: (address.version, address not in first, behind[address], address)
     )
     return {address: behind[address] for address in in_order}
 

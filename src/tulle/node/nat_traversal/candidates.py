@@ -2,7 +2,7 @@
 
 An offer makes us send some packets to each of its addresses. So the number is limited, and addresses are
 ignored if they have several receivers, do not leave this host, or are inside the overlay network. Tunnel
-addresses are ignored too; see ``Reach``.
+addresses are ignored too, and our floating addresses are not announced; see ``Reach``.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -33,6 +33,7 @@ class LocalAddresses:
         self._overlay = overlay
         self._local: tuple[Interface, ...] = ()
         self._tunnels: tuple[Interface, ...] = ()
+        self._floating: frozenset[str] = frozenset()
         self._seen: tuple[UdpAddress, ...] = ()
 
     def set_local(self, interfaces: Mapping[Interface, Reach]) -> bool:
@@ -41,6 +42,7 @@ class LocalAddresses:
         """
         before = self.candidates()
         self._tunnels = tuple(address for address, reach in interfaces.items() if reach is Reach.TUNNEL)
+        self._floating = frozenset(str(at.ip) for at, reach in interfaces.items() if reach is Reach.FLOATING)
         self._local = tuple(interface for interface in interfaces if self._is_usable(interface.ip))
         return self.candidates() != before
 
@@ -55,9 +57,17 @@ class LocalAddresses:
 
     def candidates(self) -> tuple[Candidate, ...]:
         """The addresses to announce."""
-        local = _some([UdpAddress(str(address.ip), self._port) for address in self._local], MAX_LOCAL)
+        ips = [str(address.ip) for address in self._local]
+        local = _some([UdpAddress(ip, self._port) for ip in ips if ip not in self._floating], MAX_LOCAL)
         outside = [udp_address for udp_address in self._seen if self._is_usable(ip_address(udp_address.ip))]
-        seen = _some([udp_address for udp_address in outside if udp_address not in local], MAX_SEEN)
+        seen = _some(
+            [
+                udp_address
+                for udp_address in outside
+                if udp_address not in local and udp_address.ip not in self._floating
+            ],
+            MAX_SEEN,
+        )
         return (
             *(Candidate(Origin.LOCAL, endpoint) for endpoint in local),
             *(Candidate(Origin.SEEN, endpoint) for endpoint in seen),

@@ -120,3 +120,13 @@ def test_nothing_is_sent_through_a_vpn(here: LocalAddresses) -> None:
     here.set_seen([UdpAddress("100.64.0.1", 6783)])
     assert here.candidates() == (local("192.168.1.5"),)
     assert here.valid_candidates([local("100.64.0.2"), local("192.168.1.6")]) == (local("192.168.1.6"),)
+
+
+def test_a_floating_address_is_neither_announced_nor_tried() -> None:
+    addresses, floating = LocalAddresses(6783, None), local("192.0.2.50")
+    addresses.set_local(
+        {IPv4Interface("192.0.2.1/24"): Reach.NETWORK, IPv4Interface("192.0.2.50/32"): Reach.FLOATING}
+    )
+    addresses.set_seen([floating.endpoint])
+    assert addresses.candidates() == (local("192.0.2.1"),)
+    assert addresses.valid_candidates([floating]) == ()
