@@ -11,6 +11,7 @@ from lab.debian import Debian
 from tulle import __version__
 from tulle.deploy.ssh import Shell
 from tulle.deploy.workplace import workplace
+from tulle.host.wireguard.device import is_available as has_wireguard
 
 LEFT = "find / -xdev -iname '*tulle*' ! -path '/mnt/*'"
 PASSWORD = "correct horse"
@@ -71,7 +72,9 @@ def test_one_command_adds_and_upgrades_hosts(
     hosts = f"root@{second.address} alice@{third.address}"
     watch = "while sleep 0.05; do cat /proc/[0-9]*/cmdline; done >/run/seen 2>/dev/null"
     third.sh(f"systemd-run --quiet --unit=watch sh -c '{watch}'")
-    said = first.sh(f"tulle add {hosts}", timeout=900).stdout
+    added = first.sh(f"tulle add {hosts}", timeout=900)
+    assert (f"root@{second.address}: note: WireGuard is missing" in added.stderr) != has_wireguard()
+    said = added.stdout
     assert sorted(said.splitlines()) == sorted(
         [f"root@{second.address}: connected, as h2", f"alice@{third.address}: connected, as h3"]
     )

@@ -1,6 +1,7 @@
 """The kernel_features of the machine, on this one and on ones that are made to lack something."""
 
 import ctypes
+import errno
 import os
 import subprocess
 import sys
@@ -10,9 +11,11 @@ import pytest
 from netns.support import Run
 from tulle.errors import UserError
 from tulle.host import kernel_features
-from tulle.host.firewall import nfnetlink
+from tulle.host.firewall import encoder, nfnetlink, nft
 from tulle.host.kernel_features import MissingFeature
 from tulle.host.netlink import requests as netlink
+from tulle.host.vxlan import programs
+from tulle.host.wireguard import device as wireguard
 
 
 def lacking(found: list[MissingFeature]) -> set[str]:
@@ -71,3 +74,81 @@ def test_somebody_else_than_root_is_told_so() -> None:
     )
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
     assert done.stdout.startswith("root is missing: start as root"), done.stderr
+
+
+@pytest.mark.parametrize(
+    ("restriction", "refusal"),
+    [
+        (
+            "exec setpriv --bounding-set=-net_admin",
+            "root is missing: start as root, or with the capabilities",
+        ),
+        ("echo 0 >/proc/sys/user/max_net_namespaces; exec", "raise the sysctl user.max_net_namespaces"),
+        ("mount -t tmpfs none /dev/net; exec", "/dev/net/tun is missing"),
+    ],
+)
+def test_a_refusal_in_a_container_has_its_real_cause(restriction: str, refusal: str) -> None:
+    script = "import asyncio; from tulle.host.kernel_features import missing; print(*asyncio.run(missing()))"
+    inside = ["unshare", "--map-root-user", "--net", "--mount", "sh", "-ec", f'{restriction} "$@"', "sh"]
+    said = subprocess.check_output([*inside, sys.executable, "-c", script], text=True)
+    assert refusal in said
+    assert "nf_tables" not in said
+
+
+@pytest.mark.parametrize("code", [errno.EACCES, errno.ENOMEM])
+def test_other_errors_are_not_blamed_on_a_module(
+    run: Run, monkeypatch: pytest.MonkeyPatch, code: int
+) -> None:
+    def refuse(_commands: object) -> None:
+        raise OSError(code, os.strerror(code))
+
+    monkeypatch.setattr(nft, "apply_here", refuse)
+    with pytest.raises(UserError, match=rf"nftables cannot be used \({os.strerror(code)}\)") as refused:
+        run(kernel_features.require())
+    assert "nf_tables" not in str(refused.value)
+
+
+def without_expression(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    """The kernel is asked for an nftables expression that it really does not have."""
+    text = encoder.text
+    monkeypatch.setattr(encoder, "text", lambda kind, value: text(kind, "absent" if value == name else value))
+
+
+@pytest.mark.parametrize(("expression", "module"), [("fib", "nft_fib_inet"), ("masq", "nft_masq")])
+def test_a_required_nftables_module_is_named(
+    run: Run, monkeypatch: pytest.MonkeyPatch, expression: str, module: str
+) -> None:
+    without_expression(monkeypatch, expression)
+    with pytest.raises(UserError, match=module):
+        run(kernel_features.require())
+    assert run(kernel_features.notes()) == []
+
+
+def test_notes_have_the_remedy_and_the_cost(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    without_expression(monkeypatch, "hash")
+    notes = run(kernel_features.notes())
+    assert (
+        "note: nft_hash is missing: load that kernel module. Without it, a published port cannot have several"
+        " backends"
+    ) in notes
+    assert any(note.startswith("note: WireGuard") for note in notes) != wireguard.is_available()
+    assert not any("eBPF" in note for note in notes)
+
+
+def test_fips_mode_is_the_reason_for_no_wireguard(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    def absent() -> None:
+        raise OSError(errno.ENOENT, "no such netlink family")
+
+    monkeypatch.setattr(wireguard, "WireguardSocket", absent)
+    monkeypatch.setattr(kernel_features, "_in_fips_mode", lambda: True)
+    assert "WireGuard is missing: FIPS mode turns it off" in run(kernel_features.notes())[0]
+
+
+def test_programs_that_the_kernel_refuses_are_noted(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    with programs.BpfObject() as shipped:
+        broken = shipped.data.replace(b"\x85\0\0\0\x15\0\0\0", b"\x85\0\0\0\xff\x7f\0\0")  # no such helper
+    monkeypatch.setattr(kernel_features, "BpfObject", lambda: programs.BpfObject(broken))
+    first, *others = run(kernel_features.notes())
+    assert "does not take the data path's programs" in first
+    assert first.endswith("no isolated networks, network policy or WireGuard")
+    assert not any("WireGuard" in note for note in others)

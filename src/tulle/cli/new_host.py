@@ -15,7 +15,7 @@ import click
 from tulle.cli import service
 from tulle.cli.admission import wait_for_admission
 from tulle.cli.service_options import configured_path
-from tulle.cli.session import DEFAULT_STATE_DIR, Session, inform, option_words
+from tulle.cli.session import DEFAULT_STATE_DIR, Session, inform, note, option_words
 from tulle.cli.settings_file import SETTINGS
 from tulle.errors import UserError
 from tulle.host import safeguards
@@ -42,6 +42,7 @@ def start(
     uses_service = service.manages(session)
     if uses_service:
         _check_state_dir(session)
+    _note_missing_features()
     with _undone_on_failure(session):
         if password is not None:
             _write_password(Path(session.state_dir, "password"), password)
@@ -60,6 +61,15 @@ def start(
     if invitation is not None:
         service.change_settings({"TULLE_INVITATION": None})
     inform(service.RUNNING)
+
+
+def _note_missing_features() -> None:
+    import asyncio
+
+    from tulle.host import kernel_features
+
+    for line in asyncio.run(kernel_features.notes()):
+        note(line)
 
 
 def _check_state_dir(session: Session) -> None:

@@ -153,8 +153,7 @@ def install(
             f"a daemon that this service did not start is running (process {pid}); {how} first "
             "(containers stay connected)"
         )
-    for missing in asyncio.run(kernel_features.require()):
-        note(f"container traffic will be slower: {missing}")
+    asyncio.run(kernel_features.require())
     if program != str(PACKAGED):
         for name, text in units_for(program).items():
             (WRITTEN_UNITS / name).write_text(text)

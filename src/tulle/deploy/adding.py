@@ -148,6 +148,8 @@ def _join(
         shell.put(package.file(), f"{place}/new.{package.format}")
         report_step("installs it")
         shell.run(f"keep_package {place}; install_package {place}/new.{package.format}")
+    for line in shell.run("missing_features").splitlines():
+        report_step(line)
     cluster.check()
     report_step("starts, and connects")
     _change_settings(shell, cluster.invite(host.caller))

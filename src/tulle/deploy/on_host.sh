@@ -50,9 +50,14 @@ install_package() { # FILE
 	esac
 }
 
+# rpm 6 demands a signature whose key the host has. dnf does not for a local file, unless it is configured to.
+signature_option() {
+	grep -Eqsi '^localpkg_gpgcheck *= *(1|yes|true|on)' /etc/dnf/dnf.conf || echo --nosignature
+}
+
 rpm_install() { # as soon as no other program installs anything: without a terminal, rpm does not wait
 	tries=0
-	until said=$(rpm --upgrade --oldpackage --replacepkgs "$1" 2>&1); do
+	until said=$(rpm --upgrade --oldpackage --replacepkgs $(signature_option) "$1" 2>&1); do
 		case $said in *"transaction lock"*"temporarily unavailable"*) tries=$((tries + 1)) ;; *) tries=1000 ;; esac
 		if [ $tries -gt 150 ]; then
 			echo "rpm: $(echo "$said" | tail -n 3 | tr -s '\n\t' ' ')" >&2
@@ -147,6 +152,10 @@ remove_program() { # settings and state stay
 
 change_settings() { # of the service, given as JSON on standard input
 	$python -I -c 'import json, sys; from tulle.cli.service import change_settings; change_settings(json.load(sys.stdin))'
+}
+
+missing_features() { # one line for each; up to 0.9, nothing
+	$python -I -m tulle.host.kernel_features
 }
 
 is_connected() { [ "$(tulle report -f '{{len .Router.Peers}}' 2>/dev/null || echo 0)" -gt 1 ]; } # to other hosts

@@ -1,40 +1,67 @@
 """Tests which kernel features this machine has, by using them.
 
-The kernel's version and configuration are not enough: modules or capabilities may be missing.
+The kernel's version and configuration are not enough: modules or capabilities may be missing. Run as a
+module, it prints the ``notes``.
 """
 
+import asyncio
 import ctypes
+import errno
 import fcntl
 import os
 import platform
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
 from tulle.errors import UserError
+from tulle.host.bpf.libbpf import BpfUnavailable
 from tulle.host.containers import namespace
+from tulle.host.fast_path import controller as fast_path
 from tulle.host.firewall import nft
+from tulle.host.firewall.expressions import (
+    HAS_SOCKET,
+    IS_LOCAL,
+    MASQUERADE,
+    Expression,
+    connection,
+    field,
+    hashed,
+    match,
+)
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Rtnl
 from tulle.host.threads import run_in_new_thread
+from tulle.host.vxlan.programs import BpfObject
+from tulle.host.wireguard import device as wireguard
 
 
 class MissingFeature(msgspec.Struct, frozen=True):
     """A feature that this machine lacks, and what to do about it.
 
-    ``needed``: the daemon cannot run without it. Otherwise it has a slower alternative.
+    ``cost``: what the host does without it; "" if the daemon cannot run. ``error``: why using the feature
+    failed, if the reason is not that it is absent.
     """
 
     name: str
     remedy: str
-    needed: bool
+    cost: str = ""
+    error: str = ""
+
+    @property
+    def needed(self) -> bool:
+        return not self.cost
 
     def __str__(self) -> str:
-        return f"{self.name} is missing: {self.remedy}"
+        state = f"cannot be used ({self.error})" if self.error else "is missing"
+        return f"{self.name} {state}: {self.remedy}"
 
 
 async def missing() -> list[MissingFeature]:
+    """What the daemon or the kernel data path needs, and this machine lacks."""
     return await run_in_new_thread(_missing)
 
 
@@ -47,21 +74,87 @@ async def require() -> list[MissingFeature]:
     return found
 
 
+async def notes() -> list[str]:
+    """One line for each missing feature without which the daemon still runs: the remedy, and the cost.
+
+    Empty if the daemon cannot run at all, which ``require`` explains.
+    """
+    found = await missing()
+    if any(feature.needed for feature in found):
+        return []
+    found = found or await run_in_new_thread(_refused_programs)
+    optional = _OPTIONAL if found else (*_WITH_KERNEL_PATH, *_OPTIONAL)
+    found += await run_in_new_thread(lambda: _probe(optional))
+    return [f"note: {feature}. Without it, {feature.cost}" for feature in found]
+
+
+class _Probe(NamedTuple):
+    """``attempt`` raises OSError if the feature cannot be used."""
+
+    feature: MissingFeature
+    attempt: Callable[[], None]
+
+
 def _missing() -> list[MissingFeature]:
+    found = _probe(_BASIC)
+    return found if any(feature.needed for feature in found) else found + _probe(_NFT_MODULES)
+
+
+def _probe(probes: Sequence[_Probe]) -> list[MissingFeature]:
     """Moves the calling thread into a new namespace, so it must be a new thread."""
     try:
         namespace.enter_new()
-    except OSError:
-        return [_ROOT]
-    return [feature for feature, attempt in _ATTEMPTS if not _works(attempt)]
+        with Rtnl() as rtnl:
+            rtnl.send([netlink.set_link(_LOOPBACK, up=True)])
+    except OSError as error:
+        if error.errno in _DENIED:
+            return [_ROOT]
+        return [msgspec.structs.replace(_NAMESPACES, error=error.strerror or "")]
+    found = []
+    for feature, attempt in probes:
+        try:
+            attempt()
+        except OSError as error:
+            found.append(_explained(feature, error))
+    return found
 
 
-def _works(attempt: Callable[[], None]) -> bool:
+def _explained(feature: MissingFeature, error: OSError) -> MissingFeature:
+    """The feature, with the remedy that fits the error and the machine."""
+    changes = {}
+    if feature is _EBPF and _in_user_namespace():
+        changes = {"remedy": "an unprivileged container cannot have it; use a VM or a privileged container"}
+    elif feature is _EBPF and platform.machine() not in _BPF_SYSCALL:
+        changes = {"remedy": f"tulle uses it only on amd64 and arm64, not on {platform.machine()}"}
+    elif feature is _WIREGUARD and _in_fips_mode():
+        changes = {"remedy": "FIPS mode turns it off, and tulle's own encryption is not FIPS-approved either"}
+    elif error.errno in _DENIED and feature is not _EBPF:
+        remedy = "allow it in the container's or the security module's settings"
+        changes = {"remedy": remedy, "error": os.strerror(error.errno or 0)}
+    elif error.errno not in _ABSENT and feature is not _EBPF:
+        changes = {"remedy": "see the kernel's log (dmesg)", "error": error.strerror or str(error)}
+    return msgspec.structs.replace(feature, **changes)
+
+
+def _in_user_namespace() -> bool:
+    uid_map = Path("/proc/self/uid_map")
+    return uid_map.exists() and uid_map.read_text().split() != ["0", "0", str(2**32 - 1)]
+
+
+def _in_fips_mode() -> bool:
+    setting = Path("/proc/sys/crypto/fips_enabled")
+    return setting.exists() and setting.read_text().strip() == "1"
+
+
+def _refused_programs() -> list[MissingFeature]:
+    """Load tulle's eBPF programs, without attaching them."""
     try:
-        attempt()
-    except (OSError, UserError):
-        return False
-    return True
+        with BpfObject() as programs:
+            programs.leave_out(fast_path.unusable_programs())
+            programs.load({})
+    except (BpfUnavailable, OSError) as error:
+        return [MissingFeature("eBPF", "use Linux 5.10 or later, or report this", _USER_SPACE, str(error))]
+    return []
 
 
 def _link(kind: str, *data: tuple[str, object]) -> Callable[[], None]:
@@ -85,6 +178,21 @@ def _nft() -> None:
     nft.apply_here([nft.table("add", "probe")])
 
 
+def _nft_rule(*expressions: Expression, hook: str = "prerouting") -> Callable[[], None]:
+    chain = nft.Chain(hook, hook, "nat")
+    return lambda: nft.apply_here(
+        [nft.table("add", "probe"), *nft.contents("probe", [chain], [(hook, "", list(expressions))])]
+    )
+
+
+def _present(is_present: Callable[[], bool]) -> Callable[[], None]:
+    def attempt() -> None:
+        if not is_present():
+            raise OSError(errno.ENOENT, os.strerror(errno.ENOENT))
+
+    return attempt
+
+
 def _clsact() -> None:
     with Rtnl() as rtnl:
         rtnl.send([netlink.filter_hooks(_LOOPBACK)])
@@ -94,7 +202,7 @@ def _bpf() -> None:
     """Load a program that only returns 0."""
     number = _BPF_SYSCALL.get(platform.machine())
     if number is None:
-        raise OSError("unknown architecture")
+        raise OSError(errno.ENOSYS, "unknown architecture")
     program = ctypes.create_string_buffer(_RETURN_ZERO)
     licence = ctypes.create_string_buffer(b"GPL")
     attributes = struct.pack(
@@ -119,31 +227,81 @@ _BPF_SYSCALL = {"x86_64": 321, "aarch64": 280}
 _PROG_LOAD, _SCHED_CLS = 5, 3
 _RETURN_ZERO = struct.pack("=BBhiBBhi", 0xB7, 0, 0, 0, 0x95, 0, 0, 0)
 
-_ROOT = MissingFeature(
-    "root", "start as root, or with the capabilities SYS_ADMIN, NET_ADMIN and NET_RAW", True
+_DENIED = errno.EPERM, errno.EACCES
+_ABSENT = (
+    *(errno.ENOENT, errno.ENODEV, errno.ENXIO, errno.ENOSYS),
+    *(errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT),
+    None,  # a library that is not found
 )
-_ATTEMPTS: tuple[tuple[MissingFeature, Callable[[], None]], ...] = (
-    (MissingFeature("the bridge driver", "load the kernel module bridge", True), _link("bridge")),
-    (MissingFeature("the veth driver", "load the kernel module veth", True), _link("veth")),
-    (
-        MissingFeature("/dev/net/tun", "load the kernel module tun, or give the container that device", True),
-        _tun,
+
+_USER_SPACE = (
+    "the daemon forwards all traffic, which is slower, and this host has no isolated networks, network policy"
+    " or WireGuard"
+)
+_ROOT = MissingFeature("root", "start as root, or with the capabilities SYS_ADMIN, NET_ADMIN and NET_RAW")
+_NAMESPACES = MissingFeature(
+    "network namespaces", "raise the sysctl user.max_net_namespaces, or use a kernel with CONFIG_NET_NS"
+)
+_EBPF = MissingFeature("eBPF", "allow the bpf system call (CAP_BPF or CAP_SYS_ADMIN)", _USER_SPACE)
+_WIREGUARD = MissingFeature(
+    "WireGuard",
+    "load the kernel module wireguard",
+    "the daemon encrypts, which is slower and stops with the daemon, and this host cannot be a VPN endpoint",
+)
+
+_BASIC = (
+    _Probe(MissingFeature("the bridge driver", "load the kernel module bridge"), _link("bridge")),
+    _Probe(MissingFeature("the veth driver", "load the kernel module veth"), _link("veth")),
+    _Probe(
+        MissingFeature("/dev/net/tun", "load the kernel module tun, or give the container that device"), _tun
     ),
-    (
-        MissingFeature("nftables", "load the kernel module nf_tables", True),
-        _nft,
-    ),
-    (
-        MissingFeature("the vxlan driver", "load the kernel module vxlan", False),
+    _Probe(MissingFeature("nftables", "load the kernel module nf_tables"), _nft),
+    _Probe(
+        MissingFeature("the vxlan driver", "load the kernel module vxlan", _USER_SPACE),
         _link("vxlan", ("IFLA_VXLAN_COLLECT_METADATA", 1)),
     ),
-    (
-        MissingFeature("eBPF", "allow the bpf system call (CAP_BPF or CAP_SYS_ADMIN)", False),
-        _bpf,
+    _Probe(_EBPF, _bpf),
+    _Probe(
+        MissingFeature("the clsact scheduler", "load the kernel module sch_ingress", _USER_SPACE), _clsact
     ),
-    (
-        MissingFeature("the clsact scheduler", "load the kernel module sch_ingress", False),
-        _clsact,
-    ),
-    (MissingFeature("libbpf.so.1", "install the package libbpf1", False), _libbpf),
+    _Probe(MissingFeature("libbpf.so.1", "install the package libbpf1", _USER_SPACE), _libbpf),
 )
+_NFT_MODULES = (
+    _Probe(
+        MissingFeature("NAT in nftables", "load the kernel modules nft_chain_nat, nft_ct and nft_masq"),
+        _nft_rule(match(connection("mark"), 0), MASQUERADE, hook="postrouting"),
+    ),
+    _Probe(MissingFeature("nft_fib_inet", "load that kernel module"), _nft_rule(IS_LOCAL)),
+)
+_WITH_KERNEL_PATH = (
+    _Probe(_WIREGUARD, _present(wireguard.is_available)),
+    _Probe(
+        MissingFeature(
+            "the fast path",
+            "use Linux 6.6 or later, with CONFIG_XFRM",
+            "tunnel packets pass the IP stack, which takes more CPU time",
+        ),
+        _present(lambda: not fast_path.unusable_programs()),
+    ),
+)
+"""Optional features that are of no use without the kernel data path."""
+_OPTIONAL = (
+    _Probe(
+        MissingFeature(
+            "nft_hash", "load that kernel module", "a published port cannot have several backends"
+        ),
+        _nft_rule(match(hashed([field("ip", "saddr")], 2), 0)),
+    ),
+    _Probe(
+        MissingFeature(
+            "nft_socket",
+            "load that kernel module",
+            "a process that starts to listen on a published port gets it only when the daemon notices",
+        ),
+        _nft_rule(HAS_SOCKET),
+    ),
+)
+
+if __name__ == "__main__":
+    for line in asyncio.run(notes()):
+        print(line)

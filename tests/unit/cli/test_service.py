@@ -178,7 +178,7 @@ def test_a_machine_that_cannot_run_the_daemon(
     machine: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The command says what is missing, instead of sending people to the journal of a service that fails."""
-    lack = kernel_features.MissingFeature("nftables", "load the kernel module nf_tables", True)
+    lack = kernel_features.MissingFeature("nftables", "load the kernel module nf_tables")
     monkeypatch.setattr(service, "SYSTEMD", machine)
     monkeypatch.setattr(service, "_systemctl", answering(""))
     monkeypatch.setattr(kernel_features, "_missing", lambda: [lack])
