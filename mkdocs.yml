@@ -42,6 +42,7 @@ nav:
       - Networks and IPAM: networks.md
       - DNS and service discovery: dns.md
       - Published ports (ingress): published-ports.md
+      - A floating address: floating-address.md
       - Reverse proxies and HTTPS: reverse-proxy.md
       - Network policy: network-policy.md
       - Egress gateways: gateways.md

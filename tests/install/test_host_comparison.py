@@ -21,6 +21,15 @@ FILES = {
     "/etc/systemd/network/10-spare.network": "[Match]\nName=spare*\n[Network]\nLinkLocalAddressing=no\n",
     "/etc/systemd/system/systemd-networkd-wait-online.service": "",
 }
+PATTERNS = {
+    "Interfaces": {"te": "te*@if*"},
+    "Routing": {"6783": "table 678?", "lookup": "lookup 678?"},
+    "Name resolution": {"tulle": "(tulle*)", "te": "(te*)", "fe80::/64": "fe80::*"},
+    "Sysctls": {"tulle": ".tulle*.", "te": ".te*."},
+    "nftables": {"tulle": "table * tulle*", "tulle:": 'comment "tulle: *"'},
+    "Listening ports": {"6783": ":678?"},
+}
+"""By aspect: the code spans of the manual that stand for a glob pattern. The others stand for themselves."""
 
 
 def documented_differences() -> list[tuple[str, str]]:
@@ -28,7 +37,8 @@ def documented_differences() -> list[tuple[str, str]]:
     page = (REPOSITORY / "docs/host.md").read_text()
     table = page.partition("## What changes\n")[2].partition("\n#")[0]
     rows = re.findall(r"^\| (.+?) \| (.+?) \|", table, re.MULTILINE)
-    return [(aspect, pattern) for aspect, cell in rows for pattern in re.findall("`(.+?)`", cell)]
+    spans = [(aspect, span) for aspect, cell in rows for span in re.findall("`(.+?)`", cell)]
+    return [(aspect, PATTERNS.get(aspect, {}).get(span, span)) for aspect, span in spans]
 
 
 def assert_as_documented(differences: set[Fact]) -> bool:
