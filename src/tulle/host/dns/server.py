@@ -77,6 +77,10 @@ class DnsServer:
         self._ports.append(await serve(bound, self._resolver, self._forward, self._forward_over_tcp))
         try:
             await self.resolver_port.forward(address, private_port)
+        except PermissionError:  # recent kernels let nftables rewrite no headers in a user namespace
+            await self.resolver_port.remove()
+            bound = bind(address, PORT)
+            self._ports.append(await serve(bound, self._resolver, self._forward, self._forward_over_tcp))
         except OSError as problem:
             raise _explain(address, PORT, problem) from problem
 
