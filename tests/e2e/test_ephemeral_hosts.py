@@ -98,6 +98,27 @@ def test_the_life_of_ephemeral_hosts(lab: Lab) -> None:
     wait_until(lambda: forgotten.pings(client_address), 120, "it has a lease again")
 
 
+@pytest.mark.timeout(300)
+def test_a_returning_host_gives_up_a_fixed_address_that_was_taken(lab: Lab) -> None:
+    permanent, worker = lab.make_hosts(2)
+    permanent.launch(*PASSWORD, *IN_KERNEL)
+    permanent.tulle("network", "create", "--subnet", "10.9.0.0/24", "shop")
+    worker.launch("--invitation", invite(permanent), *IN_KERNEL, permanent)
+    wait_until(lambda: worker.http("GET", "/networks/shop")[0] == 200)
+    web, heir = worker.container("web"), permanent.container("heir")
+    fixed = worker.attach(web, "--network", "shop", "--hostname", "web", "10.9.0.5/24")
+    wait_until(lambda: fixed.ip in permanent.knows("web.shop"), 60)
+    stop_service(worker, "stopping")
+    wait_until(lambda: worker.short not in states(permanent), 60, "a shutdown removes it")
+    permanent.attach(heir, "--network", "shop", fixed)
+    worker.launch(*IN_KERNEL, permanent)
+    resolved = wait_until(lambda: permanent.knows("web.shop"), 60, "the name returns")
+    (address,) = web.addresses()
+    assert address != fixed
+    assert list(resolved) == [address.ip]
+    wait_until(lambda: heir.pings(address.ip), 60, "the fence opens")
+
+
 def test_an_older_version_is_named(lab: Lab) -> None:
     current, old = lab.host(), released_host(lab, VERSION_0_7)
     current.launch(*PASSWORD)

@@ -27,6 +27,14 @@ class NamesDigest:
         """Add this entry to its bucket, or remove it."""
         self._buckets[_bucket(entry.key)] ^= _mark(entry)
 
+    def without(self, entries: Iterable[Entry]) -> "NamesDigest":
+        """A copy from which these entries are removed."""
+        digest = NamesDigest()
+        digest._buckets = self._buckets.copy()
+        for entry in entries:
+            digest.toggle(entry)
+        return digest
+
     def whole(self) -> bytes:
         """A hash of all buckets."""
         return blake2b(self.fine(), digest_size=16).digest()

@@ -77,6 +77,10 @@ class RecordTable:
             return self.directory.named(name)
         if address is not None:
             return self.directory.at(int(address))
+        return self.own_keys()
+
+    def own_keys(self) -> list[Key]:
+        """The live keys of this host."""
         return [key for keys in self._of_container.values() for key in keys]
 
     def _unlist(self, key: Key) -> None:

@@ -183,6 +183,7 @@ class HostAdvertisements:
         self._changed_blocks: set[int] = set()
         self._with_ipv6 = defaultdict[int, set[PeerName]](set)
         """The hosts with a note about IPv6 for each block."""
+        self._is_fenced = False
 
     # -- notes of this host
 
@@ -208,6 +209,25 @@ class HostAdvertisements:
         if news:
             self.outbox.append(Broadcast(frozenset(AdvertisementKey(self._me, part) for part in news)))
 
+    def set_fenced(self, is_fenced: bool) -> None:
+        """While this ephemeral host is fenced, its notes about addresses are sent as empty notes."""
+        if is_fenced == self._is_fenced:
+            return
+        self._is_fenced = is_fenced
+        notes = [note for note in self._notes.get(self._me, {}).values() if note.part >= _WITH_IPV6]
+        for note in notes:
+            self._renew(note)
+
+    def _as_sent(self, note: Advertisement) -> Advertisement:
+        is_withdrawn = self._is_fenced and note.peer == self._me and note.part >= _WITH_IPV6
+        return Advertisement(note.peer, note.part, note.version) if is_withdrawn else note
+
+    def _renew(self, note: Advertisement) -> None:
+        """Send a note of this host with a higher version."""
+        self._version = next_version(self._version)
+        self._put(msgspec.structs.replace(note, version=self._version))
+        self.outbox.append(Broadcast(frozenset((note.key,))))
+
     def _content(self, part: int) -> tuple[tuple[str, ...], bytes]:
         """The words and bits of a note of this host."""
         content = self._contents[part]
@@ -226,14 +246,12 @@ class HostAdvertisements:
 
     def _correct_own(self, received: Advertisement) -> None:
         """Replace a note of an earlier run of this host, with a higher version."""
-        own = self._latest(received.key)
+        own = self._as_sent(self._latest(received.key))
         self._version = max(self._version, received.version)
         if received.version < own.version or received == own:
             return
         if (received.words, received.bits) != (own.words, own.bits):
-            self._version = next_version(self._version)
-            self._put(msgspec.structs.replace(own, version=self._version))
-            self.outbox.append(Broadcast(frozenset((received.key,))))
+            self._renew(self._latest(received.key))
         elif not own.is_empty:
             self._put(received)
 
@@ -313,6 +331,13 @@ class HostAdvertisements:
         part, bit = _part_on_network(network.id, address), int(address) % _BLOCK
         others = ((name, notes.get(part)) for name, notes in self._notes.items() if name != self._me)
         holders = (name for name, note in others if note and int.from_bytes(note.bits, "little") >> bit & 1)
+        return next(holders, None)
+
+    def shared_holder(self, address: IPv4Address) -> PeerName | None:
+        """Another host with a container that has this address on the shared network."""
+        block, bit = divmod(int(address), _BLOCK)
+        keys = sorted(key for key in self._notes_of_block.get(block, ()) if key.peer != self._me)
+        holders = (key.peer for key in keys if int.from_bytes(self._latest(key).bits, "little") >> bit & 1)
         return next(holders, None)
 
     def held_elsewhere(self, network: Network) -> set[IPv4Address]:
@@ -409,13 +434,15 @@ class HostAdvertisements:
 
     def encode_some(self, dialect: str, keys: Keys, now: Instant) -> list[bytes]:
         known = sorted(key for key in keys if isinstance(key, AdvertisementKey) and key in self)
-        notes = [self._latest(key) for key in known]
+        notes = [self._as_sent(self._latest(key)) for key in known]
         return [_encode(notes[at : at + PER_MESSAGE]) for at in range(0, len(notes), PER_MESSAGE)]
 
     def digest(self, fine: bool, now: Instant) -> bytes:
         """See ``mesh.channel.Comparable``. Empty notes are left out."""
         names = sorted(name for name in self._notes if name not in self._early)
         notes = [self._notes[name][part] for name in names for part in sorted(self._notes[name])]
+        if self._is_fenced:
+            notes = [note for note in notes if not self._as_sent(note).is_empty]
         return blake2b(_encode(notes), digest_size=16).digest()
 
     def compare(self, theirs: bytes, fine: bool, sender: PeerName, now: Instant) -> Keys | None:

@@ -108,7 +108,7 @@ class Node:
         self.leases: Leases | None = None
         if self.members is not None and self.ipam is not None:
             self.leases = Leases(
-                self.mesh, self.members, self.ipam, self._write_ahead, self._events, self.forget_host
+                self.mesh, self.members, self.ipam, self._state, self._events, self.forget_host
             )
         timed = (self.mesh, self.rpc, self._departures, self._state, self._routing, self.leases)
         self._timed = [part for part in timed if part is not None]

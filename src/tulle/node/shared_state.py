@@ -36,7 +36,7 @@ class SharedState:
         self._mesh = mesh = parts.mesh
         self._ipam, self._settings = parts.ipam, parts.settings
         self.names = parts.names or Nameserver(mesh.self_name, "invalid.")
-        self._networks = parts.networks or NetworkChannel(mesh.self_name)
+        self.networks = parts.networks or NetworkChannel(mesh.self_name)
         self._values, self._pods = parts.values, parts.starting_pods
         self._versions, self._versions_seen = parts.versions, -1
         self._reachable: frozenset[PeerName] = frozenset()
@@ -49,7 +49,7 @@ class SharedState:
         self._timed = [channel for channel in (parts.ipam, *by_peer) if channel]
         self.write_ahead = WriteAhead(write, parts.ipam, parts.names, parts.settings)
         self._events = events
-        self._networks_seen = () if parts.networks else self._networks.generation
+        self._networks_seen = () if parts.networks else self.networks.generation
         self._services_seen = -1, -1, -1
         self._ipv6_seen = 0
         self._members = parts.members
@@ -81,7 +81,7 @@ class SharedState:
         """Save the new records of all parts, and pass on the responses whose records are on disk."""
         if self._versions.generation != self._versions_seen:
             self._update_ipam_peers(now)
-        for ident, entry in self._networks.collect().items():
+        for ident, entry in self.networks.collect().items():
             self.write_ahead.keep(network_record(ident, entry))
         for record in self._settings.collect():
             self.write_ahead.keep(record)
@@ -89,19 +89,19 @@ class SharedState:
 
     def report_changes(self) -> None:
         """Tell the daemon what has changed since the last call."""
-        if self._networks.generation != self._networks_seen:
-            self._networks_seen = self._networks.generation
+        if self.networks.generation != self._networks_seen:
+            self._networks_seen = self.networks.generation
             self._events.append(NetworksChanged())
             if self._ipam is not None:
-                self._ipam.set_isolated(self._networks.subnets)
+                self._ipam.set_isolated(self.networks.subnets)
         ephemeral = self._members.view.ephemeral if self._members is not None else None
         if self._settings.generation != self._services_seen[0] or ephemeral is not self._ephemeral:
             self._ephemeral = ephemeral
             drained = frozenset(PeerName(drain.host) for drain in self._settings.of_kind(Drain))
             drained |= {name for name, host in (ephemeral or {}).items() if host.is_shutting_down}
             self.names.directory.set_drained(drained)
-        if self._networks.hosts.ipv6_changes != self._ipv6_seen:
-            self._ipv6_seen = self._networks.hosts.ipv6_changes
+        if self.networks.hosts.ipv6_changes != self._ipv6_seen:
+            self._ipv6_seen = self.networks.hosts.ipv6_changes
             self.names.directory.generation += 1  # DNS answers and published ports depend on it
         services = (
             self._settings.generation,
@@ -111,7 +111,7 @@ class SharedState:
         if services != self._services_seen:
             self._services_seen = services
             self._events.append(ServicesChanged())
-        if blocks := self._networks.hosts.changed_blocks():
+        if blocks := self.networks.hosts.changed_blocks():
             self._events.append(AddressesGiven(blocks))
 
     # -- peers ---------------------------------------------------------------------------------------------
@@ -144,7 +144,7 @@ class SharedState:
         if self._ipam is not None:
             self._ipam.peers_gone(names, now)
         self.names.peers_gone(names, now)
-        self._networks.hosts.peers_gone(names)
+        self.networks.hosts.peers_gone(names)
         if self._pods is not None:
             self._pods.peers_gone(names)
         for values in self._values:

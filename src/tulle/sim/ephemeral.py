@@ -1,10 +1,11 @@
-"""Ephemeral hosts in a simulated cluster: what their daemons do outside the node, and their invariant."""
+"""Ephemeral hosts in a simulated cluster: what their daemons do outside the node, and their invariants."""
 
 import math
 from collections.abc import Collection
 from itertools import pairwise
 
 from tulle.ipam.ring import Range
+from tulle.sim.ephemeral_names import InheritedAddresses
 from tulle.sim.machine import Machine
 from tulle.sim.promises import Promise
 from tulle.sim.world import World
@@ -27,6 +28,7 @@ class Fleet:
         self.permanent = sorted(world.machines.keys() - ephemeral)
         self._claims: dict[int, list[Range]] = {}
         self._checked: dict[int, object] = {}
+        self._inherited = InheritedAddresses(world, self.is_fenced)
         world.invariants.excuse = "fenced hosts keep their addresses"
         world.invariants.after_event = self._check
         for number in self.permanent:
@@ -69,6 +71,10 @@ class Fleet:
         self.world.crash(number, power=True)
 
     def _check(self, machine: Machine) -> None:
+        self._check_addresses(machine)
+        self._inherited.check(machine)
+
+    def _check_addresses(self, machine: Machine) -> None:
         assert machine.daemon is not None
         ring = machine.daemon.ipam.ring
         used = {int(address) for container in machine.containers.values() for address in container.addresses}
@@ -76,6 +82,7 @@ class Fleet:
         if state == self._checked.get(machine.number):
             return
         self._checked[machine.number] = state
+        self._inherited.record(machine)
         foreign = [Range(address, address + 1) for address in used if ring.owner(address) != machine.name]
         self._claims[machine.number] = ring.owned_ranges(machine.name) + foreign
         hosts = [number for number in self._claims if not self.is_fenced(number)]
@@ -86,11 +93,16 @@ class Fleet:
 
 
 def _readdress(machine: Machine) -> None:
-    """Like ``features.membership.readdressing``."""
+    """Like ``features.membership.readdressing``: a container keeps its address until another is free."""
     daemon = machine.daemon
     if daemon is None or machine.fence > -math.inf or not daemon.ipam.uses_foreign_addresses:
         return
     for conflict in daemon.ipam.status().conflicts:
         if conflict.denied and (container := machine.containers.get(conflict.ident)):
-            machine.end(conflict.ident)
-            machine.launch(conflict.ident, container.hostname)
+            subnet, spare = next(iter(container.addresses)).network, f"spare-{conflict.ident}"
+            if spare in machine.containers:
+                machine.end(spare)
+                machine.end(conflict.ident)
+                machine.launch(conflict.ident, container.hostname, subnet=subnet)
+            elif all(request.ident != spare for request in machine.waiting.values()):
+                machine.launch(spare, "", subnet=subnet)

@@ -2,8 +2,10 @@
 
 import math
 from dataclasses import dataclass, replace
+from ipaddress import IPv4Network
 from random import Random
 
+from tulle.names.catalog import Kind, encode_name
 from tulle.sim.ephemeral import LEASE, Fleet
 from tulle.sim.histories import FORMED_AT, History, random_history
 from tulle.sim.operations import CpuDelay, Crash, Heal, Partition, Stall, Start
@@ -12,6 +14,8 @@ from tulle.sim.promises import Promise
 from tulle.sim.world import World
 
 _RECOVERY = 10 * LEASE
+_SMALL_NETWORK_USERS = 4
+"""Ephemeral hosts with a container on a small network, whose six addresses are soon all taken."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,11 +27,16 @@ class EphemeralHistory(History):
         for number, machine in world.machines.items():
             world.start(number)
             machine.launch(f"web{number}", f"web{number}")
+        small = IPv4Network((int(self.settings.universe.network_address) + 1024, 29))
+        for number in Random(self.seed).sample(fleet.ephemeral, len(fleet.ephemeral))[:_SMALL_NETWORK_USERS]:
+            name = encode_name(f"job{number}", Kind.IDENTITY if number % 2 else Kind.NAME)
+            world.machines[number].launch(f"job{number}", name, subnet=small)
         for index, step in enumerate(self.steps):
             fleet.run(step.at - world.clock.mono)
             world.log.add(None, str(step.do))
             for number in fleet.permanent:  # these get the reclaimed addresses
                 world.machines[number].launch(f"heir{index}", "")
+                world.machines[number].launch(f"heir{index}-small", "", subnet=small)
             if isinstance(step.do, Crash) and step.do.power and step.do.host % 2:
                 fleet.shut_down(step.do.host)
             else:
@@ -43,13 +52,22 @@ class EphemeralHistory(History):
         for host in sorted({*fleet.permanent, *running}):
             for operation in (CpuDelay(host, 0), Stall(host, 0), Start(host)):
                 operation.apply(world)
-        for _ in range(_RECOVERY):
+        for second in range(_RECOVERY):
             fleet.run(1)
+            if second >= LEASE:  # a returning host stays fenced while the small network is full
+                _end_heirs(fleet)
             fenced = sorted(filter(fleet.is_fenced, running))
             wrong = [number for number in fleet.permanent if fleet.known_by(number) != running]
             if not fenced and not wrong:
                 return
         raise Promise.AGREEMENT.broken(f"hosts {fenced} are fenced, and {wrong} know the wrong hosts")
+
+
+def _end_heirs(fleet: Fleet) -> None:
+    for number in fleet.permanent:
+        machine = fleet.world.machines[number]
+        for ident in [ident for ident in machine.containers if ident.endswith("-small")]:
+            machine.end(ident)
 
 
 def ephemeral_history(seed: int) -> History:

@@ -18,6 +18,7 @@ from tulle.host_keys.invitation import Invitation
 from tulle.ipam.allocator_events import Done, Failed
 from tulle.ipam.handover import HandoverResult
 from tulle.mesh.peername import PeerName
+from tulle.names.hostname import of_container
 from tulle.names.nameserver import Nameserver
 from tulle.networks.host_advertisements import has_shared_address, uses_network
 from tulle.networks.network import Network as IsolatedNetwork
@@ -331,7 +332,7 @@ class Machine:
             self.memberships[ident] = joined
         self._describe_networks(daemon)
         if asked.hostname:
-            daemon.names.add(ident, asked.hostname, interface.ip, daemon.now)
+            daemon.names.add(ident, of_container(asked.hostname, DOMAIN), interface.ip, daemon.now)
             self._name_on_network(daemon, ident, asked.hostname)
             self._network.clock.call_after(0, self._confirm, daemon, ident, asked.hostname, interface.ip)
 

@@ -45,6 +45,8 @@ class Promise(Enum):
         "No address has two owners, unless a host was removed by force or has lost its stored state."
     )
     ISOLATED_NAMES = "A container resolves only the names of its own networks."
+    NAME_OWNER = "A name never resolves to a container that has inherited its address from an ephemeral host."
+    POLICY_OWNER = "An allow rule for that name never admits such a container."
     NO_PLAINTEXT = (
         "In an encrypted cluster, no third host can read unicast between two hosts with keys, even while a "
         "daemon is down."

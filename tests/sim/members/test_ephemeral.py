@@ -1,7 +1,7 @@
 """Ephemeral hosts come and go. ``Fleet`` checks after every event that no address has two owners."""
 
 from collections import Counter
-from ipaddress import IPv4Network
+from ipaddress import IPv4Interface, IPv4Network
 
 import pytest
 
@@ -10,6 +10,9 @@ from tulle.features.membership.ephemeral.problems import lease_problems
 from tulle.host_keys.ephemeral_hosts import GRANTS_LEASES
 from tulle.ipam.ephemeral_blocks import MAX_BLOCK
 from tulle.mesh.peername import format_name
+from tulle.names.nameserver import Nameserver
+from tulle.networks.host_advertisements import has_isolated_address, has_shared_address
+from tulle.networks.network import Network
 from tulle.node.leases import expiry
 from tulle.node.node import Node
 from tulle.problems import Code
@@ -69,6 +72,80 @@ def test_it_is_fenced_and_removed_and_joins_again(is_taken: bool) -> None:
     fleet.run(90)
     assert not fleet.is_fenced(3)
     assert (machines[3].containers["job"].addresses != {address}) == is_taken
+
+
+def return_to_full_network(name: str) -> Fleet:
+    """Host 3 returns after its removal, and the only addresses of a network have gone to host 1."""
+    fleet, subnet = new_fleet(), IPv4Network("10.32.9.0/30")
+    machines = fleet.world.machines
+    machines[3].launch("web", name, subnet=subnet)
+    fleet.run(2)
+    Partition(((3,),)).apply(fleet.world)
+    fleet.run(3 * LEASE)
+    for ident in ("heir", "other"):
+        machines[1].launch(ident, ident, subnet=subnet)
+    fleet.run(2)
+    assert machines[1].containers.keys() == {"heir", "other"}
+    Heal().apply(fleet.world)
+    fleet.run(70)
+    return fleet
+
+
+def test_its_names_resolve_only_on_itself_until_the_fence_opens() -> None:
+    fleet = return_to_full_network("web")
+    first, returned = node(fleet, 1), node(fleet, 3)
+    now = fleet.world.clock.now
+    assert fleet.is_fenced(3)
+    assert name_of(3) in first.mesh.routes.unicast_all
+    assert [bool(host.names.lookup("web")) for host in (first, returned)] == [False, True]
+    assert first.names.digest(True, now) == returned.names.digest(True, now), "gossip is idle"
+    assert first.networks.hosts.digest(True, now) == returned.networks.hosts.digest(True, now)
+    (job,) = fleet.world.machines[3].containers["job"].addresses
+    assert first.networks.hosts.shared_holder(job.ip) is None
+
+    fleet.world.machines[1].end("other")
+    fleet.run(10)
+    assert not fleet.is_fenced(3)
+    assert first.names.lookup("web") == returned.names.lookup("web") != ()
+    assert first.names.lookup("job") == (job.ip,)
+    assert first.networks.hosts.shared_holder(job.ip) == name_of(3)
+
+
+@pytest.mark.parametrize(("name", "promise"), [("web", "name-owner"), ("_oneoff.web", "policy-owner")])
+def test_the_invariants_notice_the_names_of_a_fenced_host(
+    name: str, promise: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Nameserver, "set_fenced", lambda *_: None)
+    with pytest.raises(Violation, match=promise):
+        return_to_full_network(name)
+
+
+@pytest.mark.parametrize("is_isolated", [False, True])
+def test_it_stays_fenced_while_another_host_has_its_fixed_address(is_isolated: bool) -> None:
+    fleet, fixed = new_fleet(), IPv4Interface("192.168.7.5/24")
+    machines, fact = fleet.world.machines, has_shared_address(fixed)
+    if is_isolated:
+        network = Network(name="shop", subnet=str(fixed.network))
+        machines[1].call(lambda: node(fleet, 1).networks.create(network, fleet.world.clock.now))
+        fact = has_isolated_address(network.id, fixed.ip)
+
+    def take(number: int) -> None:
+        host = node(fleet, number)
+        machines[number].call(lambda: host.ipam.claim(0, "db", fixed.ip, 24, fleet.world.clock.now))
+        machines[number].call(lambda: host.networks.tell("db", None, [fact]))
+
+    take(3)
+    Partition(((3,),)).apply(fleet.world)
+    fleet.run(LEASE + 1)
+    take(2)
+    Heal().apply(fleet.world)
+    fenced = set()
+    fleet.world.invariants.after_event = lambda _: fenced.add(fleet.is_fenced(3))
+    fleet.run(70)
+    assert fenced == {True}
+    assert node(fleet, 3).leases.holder.taken_addresses() == [("db", fixed.ip)]
+    machines[3].call(lambda: node(fleet, 3).ipam.release("db", None, fleet.world.clock.now))
+    assert not fleet.is_fenced(3)
 
 
 def test_after_the_loss_of_its_state_its_containers_get_new_addresses() -> None:

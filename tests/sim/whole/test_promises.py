@@ -246,7 +246,12 @@ BUGS: dict[Promise, Callable[[Cluster, pytest.MonkeyPatch], None]] = {
     Promise.IDLE_COST: _exceed_idle_budget,
     Promise.OUTAGE_COST: _exceed_outage_budget,
 }
-IN_TEST_INTENTIONAL_FAULTS = (Promise.UNIQUE_ADDRESSES, Promise.ISOLATED_NAMES)
+IN_TEST_INTENTIONAL_FAULTS = (
+    Promise.UNIQUE_ADDRESSES,
+    Promise.ISOLATED_NAMES,
+    Promise.NAME_OWNER,
+    Promise.POLICY_OWNER,
+)
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from tulle.errors import StorageError, UserError
 from tulle.names.short_names import container_name
 from tulle.networks.container_reference import EXPOSED_HOST
 from tulle.networks.endpoints import CNI, Endpoint
-from tulle.networks.network import Network
+from tulle.networks.network import SHARED, Network
 from tulle.runtimes.docker.runtime import Docker
 
 log = logging.getLogger(__name__)
@@ -45,6 +45,8 @@ class Readdressing:
         self._exposures = exposures
         self._by_engine = by_engine
         self._stored = stored
+        self._failures: set[str] = set()
+        """The logged failures. An ephemeral host repeats the attempt until an address is free."""
 
     async def reconcile(self) -> list[str]:
         """Wait until each address in use here is ours or replaced. Returns a line for each replaced
@@ -61,11 +63,11 @@ class Readdressing:
             for conflict in conflicts:
                 if conflict.denied or time.monotonic() - began > OWNER_TIMEOUT:
                     tried.add(conflict.address)
-                    lines += await self._try(conflict.ident, conflict.address)
+                    lines += await self.replace(conflict.ident, conflict.address)
             await asyncio.sleep(PAUSE)
         return lines
 
-    async def _try(self, holder: str, address: IPv4Address) -> list[str]:
+    async def replace(self, holder: str, address: IPv4Address) -> list[str]:
         """Replace an address; returns a message for the user."""
         try:
             async with asyncio.timeout(ALLOCATION_TIMEOUT):
@@ -73,6 +75,9 @@ class Readdressing:
         except (UserError, StorageError, OSError) as error:
             reason = str(error) or "no address could be had in time"
             lines = [f"{holder}: {address} is used twice, and could not be replaced: {reason}"]
+            if self._failures.issuperset(lines):
+                return lines
+            self._failures.update(lines)
         for line in lines:
             log.info("new address: %s", line)
         return lines
@@ -80,11 +85,14 @@ class Readdressing:
     async def _replace(self, holder: str, address: IPv4Address) -> list[str]:
         if holder == EXPOSED_HOST:
             return [f"this host: {address} -> {new.ip}" for new in await self._exposures.replace(address)]
-        found = self._find(holder, address)
-        if found is None:  # nobody uses it now
+        on_network, shown = self._as_shown(holder, address)
+        endpoints = self._containers.endpoints.on(on_network)
+        endpoint = next((endpoint for endpoint in endpoints if shown in endpoint.addresses), None)
+        if endpoint is None:  # nobody uses it now
+            self._names.address_gone(holder, shown.ip)  # first, because the release can open the fence
+            self._addresses.release(holder, shown.ip)
             self._addresses.release(holder, address)
             return []
-        endpoint, shown = found
         names, network = self._names.of(holder), endpoint.network.name
         name = container_name(endpoint.container.id or holder, "", names, self._names.domain, network)
         if endpoint.engine.moves_interface:
@@ -96,18 +104,15 @@ class Readdressing:
         restart = "; restart it if it publishes ports" if endpoint.engine == CNI else ""
         return [f"{name}: {shown.ip} -> {new}{restart}"]
 
-    def _find(self, holder: str, address: IPv4Address) -> tuple[Endpoint, IPv4Interface] | None:
-        """The endpoint that has an address, and what its container sees of it."""
+    def _as_shown(self, holder: str, address: IPv4Address) -> tuple[Network, IPv4Interface]:
+        """The network of an address, and what its container sees of it."""
         networks, allocated = self._containers.networks.addresses, self._addresses.held_by(holder)
         for network, in_container in networks.by_network(allocated):
             # On an isolated network, the container's address stands for an allocation in the reserve.
             allocations = networks.held_for(network, allocated) if network.isolated else in_container
             if address in (interface.ip for interface in allocations):
-                visible = next((own for own in in_container if own.ip == address), in_container[0])
-                for endpoint in self._containers.endpoints.on(network):
-                    if visible in endpoint.addresses:
-                        return endpoint, visible
-        return None
+                return network, next((own for own in in_container if own.ip == address), in_container[0])
+        return SHARED, IPv4Interface(address)
 
     async def _change(self, endpoint: Endpoint, former: IPv4Interface) -> IPv4Interface:
         """Give a container a free address in place of this one, while it runs. Its names follow."""

@@ -20,7 +20,7 @@ from tulle.node.leases.grantor import Grantor
 from tulle.node.leases.holder import Holder
 from tulle.node.leases.messages import Grant, Renewal, decode
 from tulle.node.node_events import NodeEvent
-from tulle.node.write_ahead import WriteAhead
+from tulle.node.shared_state import SharedState
 
 
 class Leases(OnlyUnicasts):
@@ -34,14 +34,14 @@ class Leases(OnlyUnicasts):
         mesh: Mesh,
         members: MembersChannel,
         ipam: Allocator,
-        write_ahead: WriteAhead,
+        state: SharedState,
         events: list[NodeEvent],
         forget: Callable[[PeerName], None],
     ) -> None:
         super().__init__()
         self._mesh, self._members, self._ipam = mesh, members, ipam
-        self._write_ahead, self._events, self._forget = write_ahead, events, forget
-        self.holder = Holder(members, ipam, self.outbox) if members.is_ephemeral else None
+        self._state, self._events, self._forget = state, events, forget
+        self.holder = Holder(members, ipam, state.networks, self.outbox) if members.is_ephemeral else None
         """None on a permanent host."""
         self.expiry = Expiry(members, ipam)
         self._grantor = Grantor(members, ipam, self.expiry, self.outbox, self._is_saved)
@@ -59,7 +59,7 @@ class Leases(OnlyUnicasts):
         """Raises BadMessage."""
         message = decode(payload)
         if isinstance(message, Grant) and self.holder is not None:
-            self.holder.receive(message)
+            self.holder.receive(message, now)
         elif isinstance(message, Renewal) and self.holder is None:
             self._grantor.receive(message, src)
 
@@ -79,6 +79,8 @@ class Leases(OnlyUnicasts):
             self._observe(view, now)
         if self.holder is not None:
             self._events += self.holder.update(self._reachable, now)
+            self._state.names.set_fenced(self.holder.is_fenced, now)
+            self._state.networks.hosts.set_fenced(self.holder.is_fenced)
         else:
             if ring is not self._advanced and self._ipam.is_saved and self._is_saved():
                 self._advanced = ring
@@ -92,6 +94,8 @@ class Leases(OnlyUnicasts):
         active = frozenset(name for name, host in view.ephemeral.items() if host.is_active)
         self._ipam.set_ephemeral_peers(EphemeralPeers(frozenset(view.ephemeral), active, view.coordinator))
         self._forget_removed(view, now)
+        for name in sorted(view.ephemeral.keys() - active):  # its addresses are about to be reclaimed
+            self._state.names.forget_host(name)
         if self.holder is None:
             self.expiry.observe(self._reachable, now)
         else:
@@ -115,4 +119,4 @@ class Leases(OnlyUnicasts):
     def _is_saved(self, place: Slot | None = None) -> bool:
         """Whether this statement is on disk; None: all statements."""
         key = None if place is None else statement_record(place, None).key
-        return not self._members.has_events and self._write_ahead.is_saved(STATEMENT, key)
+        return not self._members.has_events and self._state.write_ahead.is_saved(STATEMENT, key)

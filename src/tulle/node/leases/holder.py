@@ -3,6 +3,7 @@
 import math
 from collections import deque
 from collections.abc import Set
+from ipaddress import IPv4Address
 from typing import NamedTuple
 
 from tulle.events import Log
@@ -15,6 +16,8 @@ from tulle.instant import Instant
 from tulle.ipam.allocator import Allocator
 from tulle.mesh.channel import Outgoing, Unicast
 from tulle.mesh.peername import PeerName
+from tulle.networks.channel import NetworkChannel
+from tulle.node.leases.fixed_addresses import ADVERTISEMENT_WAIT, fixed_addresses, is_used_elsewhere
 from tulle.node.leases.messages import GRANT_CONTEXT, NONCE_SIZE, Grant, Renewal, encode
 from tulle.node.node_events import Fence
 
@@ -32,12 +35,16 @@ class _Request(NamedTuple):
 
 
 class Holder:
-    def __init__(self, members: MembersChannel, ipam: Allocator, outbox: list[Outgoing]) -> None:
-        self._members, self._ipam, self._outbox = members, ipam, outbox
+    def __init__(
+        self, members: MembersChannel, ipam: Allocator, networks: NetworkChannel, outbox: list[Outgoing]
+    ) -> None:
+        self._members, self._ipam, self._networks, self._outbox = members, ipam, networks, outbox
         self._me = ipam.config.peer
         self.expires_at = -math.inf
         """The end of the lease on the monotonic clock; -inf: there is none."""
         self.fence: Fence | None = None
+        self._waits_until: float | None = None
+        """The end of ``ADVERTISEMENT_WAIT``, while it lasts."""
         self._was_cut_off = False
         self.has_left = False
         """Whether a permanent host has confirmed that this host leaves."""
@@ -51,18 +58,29 @@ class Holder:
     def has_lease(self) -> bool:
         return self.expires_at > -math.inf
 
+    @property
+    def is_fenced(self) -> bool:
+        return self.fence is not None and self.fence.is_closed
+
+    def taken_addresses(self) -> list[tuple[str, IPv4Address]]:
+        """The addresses outside the ring that keep the fence closed, each after its holder."""
+        fixed = fixed_addresses(self._ipam) if self.is_fenced else ()
+        return [(ident, address.ip) for ident, address in fixed if is_used_elsewhere(address, self._networks)]
+
     def shorten(self, seconds: float) -> None:
         """The machine was suspended for this long, which the monotonic clock has not counted."""
         self.expires_at -= seconds
         self._start_again()
 
-    def receive(self, grant: Grant) -> None:
+    def receive(self, grant: Grant, now: Instant) -> None:
         request = next((sent for sent in self._open if sent.renewal.nonce == grant.nonce), None)
         host = self._own_entry()
         if request is None or host is None:
             return
         if not verify(request.grantor, GRANT_CONTEXT, encode(request.renewal), grant.signature):
             return
+        if not self.has_lease and any(fixed_addresses(self._ipam)):
+            self._waits_until = now.mono + ADVERTISEMENT_WAIT
         self._open.clear()
         self._attempts -= 1  # stay with the host that responds
         self._renew_at = request.sent_at + min(host.lease.seconds / RENEWALS, MAX_INTERVAL)
@@ -87,11 +105,15 @@ class Holder:
             signed = self._signed(write(description), host.lease.description, now)
             if now.mono >= self._renew_at:
                 self._ask(signed, host, reachable, now)
+        if self._waits_until is not None and now.mono >= self._waits_until:
+            self._waits_until = None
         self._ipam.set_lease(self.expires_at, now)
         return self._fence_events(description.gone)
 
     def next_deadline(self) -> float:
-        return min(self._renew_at, self.expires_at if self.has_lease else math.inf)
+        return min(
+            self._renew_at, self.expires_at if self.has_lease else math.inf, self._waits_until or math.inf
+        )
 
     def _own_entry(self) -> EphemeralHost | None:
         host = self._members.view.ephemeral.get(self._me)
@@ -131,7 +153,9 @@ class Holder:
 
     def _fence_events(self, is_leaving: bool) -> list[Fence | Log]:
         """The host also stays fenced while a container has an address that may be in use elsewhere."""
-        fence = Fence(-math.inf if self._ipam.uses_foreign_addresses else self.expires_at)
+        is_current = self.has_lease and self._waits_until is None
+        may_open = is_current and not self._ipam.uses_foreign_addresses and not self.taken_addresses()
+        fence = Fence(self.expires_at if may_open else -math.inf)
         before, self.fence = self.fence, fence
         if fence == before:
             return []

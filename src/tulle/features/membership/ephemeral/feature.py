@@ -24,7 +24,8 @@ class Ephemeral(Feature):
     """It must exist before the node runs, so that no frame passes without a lease."""
 
     def __init__(self, core: Core, docker: Docker | None) -> None:
-        self._core, self._docker, self._node = core, docker, core.runner.node
+        self._core, self._node = core, core.runner.node
+        self._readdressing = readdressing_of(core, docker)
         self._holder = self._node.leases.holder if self._node.leases is not None else None
         self._fence = None if self._holder is None else KernelFence(core.kernel, core.runner, self._holder)
         if self._fence is None:
@@ -40,8 +41,10 @@ class Ephemeral(Feature):
         assert self._fence is not None
         self._fence.check_clock()
         self._fence.start()
-        if self._holder.has_lease and self._core.addresses.allocator.uses_foreign_addresses:
-            await readdressing_of(self._core, self._docker).reconcile()
+        if self._holder.has_lease and self._holder.is_fenced:
+            await self._readdressing.reconcile()
+            for holder, address in self._holder.taken_addresses():
+                await self._readdressing.replace(holder, address)
 
     async def stopping(self) -> None:
         """Leave the cluster if the machine shuts down, but not if only the daemon stops."""

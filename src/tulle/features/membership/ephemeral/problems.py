@@ -16,7 +16,7 @@ def lease_problems(node: Node) -> list[Problem]:
     if holder is not None and not holder.has_lease:
         remedy = "it needs a connection to a permanent host, see `tulle status connections`"
         return [Problem(Code.HOST_FENCED, f"{_FENCED}, because it has no lease", remedy)]
-    if holder is not None and holder.fence is not None and holder.fence.is_closed:
+    if holder is not None and holder.is_fenced:
         facts = f"{_FENCED} until none has an address of another host"
         return [Problem(Code.HOST_FENCED, facts, "if `tulle logs` lists one that keeps it, restart that one")]
     if missing := node.leases.expiry.waits_for():

@@ -1,0 +1,30 @@
+"""Finds the addresses outside the ring that other hosts have taken while this ephemeral host was fenced.
+
+The ring does not protect an address in the lower half of an isolated network, or outside the shared range.
+Other hosts know it only from this host's advertisements, which end with its lease.
+"""
+
+from collections.abc import Iterator
+from ipaddress import IPv4Interface
+
+from tulle.ipam.allocator import Allocator
+from tulle.networks.channel import NetworkChannel
+from tulle.networks.container_reference import CLIENT
+
+ADVERTISEMENT_WAIT = 3.0
+"""Seconds after a new lease in which the advertisements of other hosts arrive. A grant can overtake them."""
+
+
+def fixed_addresses(ipam: Allocator) -> Iterator[tuple[str, IPv4Interface]]:
+    """Each address outside the ring, after its holder. All VPN endpoints share a VPN client's address."""
+    for ident, held in ipam.held().items():
+        if not ident.startswith(CLIENT):
+            yield from (
+                (ident, address) for address in held if address.ip not in ipam.config.allocation_range
+            )
+
+
+def is_used_elsewhere(interface: IPv4Interface, networks: NetworkChannel) -> bool:
+    if isolated := networks.with_subnet(interface.network):
+        return any(networks.hosts.holder(network, interface.ip) is not None for network in isolated)
+    return networks.hosts.shared_holder(interface.ip) is not None
