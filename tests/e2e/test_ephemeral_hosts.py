@@ -1,6 +1,8 @@
 """Ephemeral hosts with real daemons. ``sim/members/test_ephemeral.py`` has the cases that take hours."""
 
+from collections import Counter
 from contextlib import ExitStack
+from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
@@ -11,11 +13,15 @@ from e2e.test_released_version import VERSION_0_7, released_host
 from lab import Host, Lab, wait_until
 from lab.host import tulle_program
 from problem_codes import provoked
+from tulle.ipam.config import network_range
+from tulle.ipam.ring import Range
+from tulle.networks.address_choice import reserve_of
 from tulle.problems import Code
 
 pytestmark = pytest.mark.slow
 
 PASSWORD = ("--password", "a long enough password")
+NETWORKS = ("shop", "blog", "mail", "wiki")
 IN_KERNEL = ("--trusted-subnets", "10.99.0.0/16")
 """Frames then pass without a daemon, even in a kernel without WireGuard."""
 
@@ -27,6 +33,16 @@ def invite(host: Host, *words: str) -> str:
 
 def states(host: Host) -> dict[str, str]:
     return {member["NickName"]: member["State"] for member in host.report()["Members"]}
+
+
+def reserve_owners(host: Host) -> Counter[str]:
+    """How many of the addresses that stand for isolated networks each host owns."""
+    ipam, owners = host.report()["IPAM"], Counter[str]()
+    reserve = network_range(reserve_of(IPv4Network(ipam["Range"])))
+    for entry in ipam["Entries"]:
+        start = int(IPv4Address(entry["Token"]))
+        owners[entry["Nickname"]] += max(0, Range(start, start + entry["Size"]).clip(reserve).size)
+    return +owners
 
 
 def problems(host: Host) -> list[str]:
@@ -117,6 +133,29 @@ def test_a_returning_host_gives_up_a_fixed_address_that_was_taken(lab: Lab) -> N
     assert address != fixed
     assert list(resolved) == [address.ip]
     wait_until(lambda: heir.pings(address.ip), 60, "the fence opens")
+
+
+@pytest.mark.timeout(300)
+def test_it_gets_addresses_on_all_networks_while_a_permanent_host_is_down(lab: Lab) -> None:
+    first, second = lab.cluster(2, *PASSWORD)
+    token = invite(first)
+    first.attach(first.container("db"))
+    for name in NETWORKS:
+        first.tulle("network", "create", name)
+    wait_until(lambda: second.http("GET", f"/networks/{NETWORKS[-1]}")[0] == 200)
+    wait_until(lambda: len(reserve_owners(second)) == 2, 60, "both hosts own a part of the reserve")
+    lost, left = (first, second) if reserve_owners(second).most_common()[0][0] == "h1" else (second, first)
+    lab.switch.unplug(lost.switch_port)
+    lost.kill()
+    worker = lab.host()
+    worker.launch("--invitation", token, left)
+    wait_until(lambda: worker.http("GET", f"/networks/{NETWORKS[-1]}")[0] == 200)
+    for name in NETWORKS:
+        hosts = (worker, worker, left)
+        addresses = {
+            host.attach(host.container(f"{name}{n}"), "--network", name) for n, host in enumerate(hosts)
+        }
+        assert len(addresses) == len(hosts)
 
 
 def test_an_older_version_is_named(lab: Lab) -> None:

@@ -10,7 +10,7 @@ records are on disk, call ``written``, which puts the messages that depend on th
 """
 
 import math
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from random import Random
 
@@ -24,6 +24,7 @@ from tulle.ipam.election import Election
 from tulle.ipam.ephemeral_blocks import EphemeralPeers
 from tulle.ipam.handover import Handover
 from tulle.ipam.journal import Journal
+from tulle.ipam.lent_pieces import LentPieces
 from tulle.ipam.owned_ranges import OwnedRanges
 from tulle.ipam.pending_requests import PendingRequests, check_subnet
 from tulle.ipam.prefetch import Prefetch
@@ -84,6 +85,7 @@ class Allocator:
         self._election, self._messages, self._space_requests = election, messages, space_requests
         self._pending = PendingRequests(owned, space_requests, journal, directory)
         self._reclaimer = Reclaimer(owned, space_requests, journal, directory)
+        self._lent_pieces = LentPieces(owned, messages, rng)
         self._prefetches = _prefetches(config, owned, space_requests, rng)
         self._takeovers = Takeovers(
             owned, journal, messages.request_ring, self._ownership_changed, directory.label, self._in_use
@@ -257,6 +259,21 @@ class Allocator:
             self._owned.valid_until = until
             self._pending.retry(now)
 
+    @property
+    def borrowed_pieces(self) -> Set[Range]:
+        """The pieces of the reserve whose shares this ephemeral host may allocate."""
+        return self._owned.borrowed_pieces
+
+    def ranges_of_lenders(self) -> list[Range]:
+        """The ranges of the permanent hosts that are reachable."""
+        ring, requests = self._owned.ring, self._space_requests
+        lenders = sorted((ring.owners & requests.reachable) - requests.ephemeral)
+        return [owned for peer in lenders for owned in ring.owned_ranges(peer)]
+
+    def request_piece(self, pieces: Sequence[Range], now: Instant) -> bool:
+        """See ``LentPieces.request``."""
+        return self._lent_pieces.request(pieces, now)
+
     def _lendable(self, wanted: Range) -> Range:
         """Blocks for the shared network avoid the reserve, where they would use up a small isolated network.
 
@@ -364,7 +381,12 @@ class Allocator:
                 self._messages.handle_space_request(wanted, src, now)
             case weave.BlockRequest(wanted):
                 self._messages.handle_block_request(wanted, self._lendable(wanted), src, now)
+            case weave.PieceRequest(piece):
+                self._lent_pieces.lend(piece, src, now)
+            case weave.PieceGrant(piece):
+                self._lent_pieces.granted(piece)
             case weave.SpaceDenied(wanted):
+                self._lent_pieces.denied(wanted, now)
                 self._space_requests.denied(src, wanted)
                 self._pending.retry(now)
             case weave.RingUpdate(state):

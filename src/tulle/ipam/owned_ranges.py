@@ -6,7 +6,7 @@ requested from the new owner.
 """
 
 import math
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from itertools import chain
@@ -43,6 +43,8 @@ class OwnedRanges:
         self.ephemeral_peers = EphemeralPeers()
         self.valid_until = -math.inf if is_ephemeral else math.inf
         """The end of this peer's lease on the monotonic clock. Afterwards it allocates nothing."""
+        self.borrowed_pieces: set[Range] = set()
+        """On an ephemeral host: see ``lent_pieces``."""
         self.allocation_range = network_range(allocation_range)
         self.ring = Ring(*self.allocation_range)
         self.space = Space()
@@ -107,6 +109,7 @@ class OwnedRanges:
             self.conflicts.difference_update(self.space.used_in(piece))
         for piece in lost:
             self.conflicts.update(self.space.used_in(piece))
+            self.borrowed_pieces = {kept for kept in self.borrowed_pieces if kept.clip(piece).size <= 0}
         return lost
 
     def divide(self, peers: tuple[PeerName, ...]) -> None:
@@ -145,10 +148,19 @@ class OwnedRanges:
     def lend(self, wanted: Range, to: PeerName) -> Range | None:
         """Give an ephemeral host a block of this range, or else one address; None if nothing is free."""
         address = self.first_free(wanted) if wanted.size > 0 else None
-        if address is None or len(self.ring.entries) >= MAX_OWN_SPLIT or self.is_ephemeral:
+        if address is None:
             return None
-        runs = (run for piece in self._without_isolated(wanted) for run in self._untouched.free_runs(piece))
-        block = first_block(runs, wanted) or Range(address, address + 1)
+        block = first_block(self.lendable_runs(wanted), wanted) or Range(address, address + 1)
+        return block if self.lend_block(block, to) else None
+
+    def lendable_runs(self, within: Range) -> Iterator[Range]:
+        """Runs of free addresses that were not released recently, ascending."""
+        return (run for piece in self._without_isolated(within) for run in self._untouched.free_runs(piece))
+
+    def lend_block(self, block: Range, to: PeerName) -> bool:
+        """Give an ephemeral host these free addresses. False if this peer may not split its ranges."""
+        if len(self.ring.entries) >= MAX_OWN_SPLIT or self.is_ephemeral:
+            return False
         ring = self.ring.grant(block, to)
         # Without free addresses in its entries, no peer asks it for space.
         self.adopt(
@@ -157,7 +169,7 @@ class OwnedRanges:
             )
         )
         self.report_free()
-        return block
+        return True
 
     def free_subnet(self, subnet: IPv4Network) -> IPv4Network | None:
         """Find a subnet of the same size of which every address is ours and free."""

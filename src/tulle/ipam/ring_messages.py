@@ -90,18 +90,22 @@ class MessageHandler:
         if not self.is_about_ring(wanted) and not self._owned.startup_grace.is_over(now):
             return
         is_permanent = to not in self._owned.ephemeral_peers.known
-        self._respond(wanted, self._owned.donate(wanted, to) if is_permanent else None, to, now)
+        self.respond(wanted, self._owned.donate(wanted, to) if is_permanent else None, to, now)
 
     def handle_block_request(self, wanted: Range, usable: Range, to: PeerName, now: Instant) -> None:
-        """The same for an ephemeral host, once its lease is known here. Its block is from ``usable``."""
-        owned = self._owned
-        if owned.has_ring and to in owned.ephemeral_peers.active and owned.startup_grace.is_over(now):
-            self._respond(wanted, owned.lend(usable, to), to, now)
+        """The same for an ephemeral host. Its block is from ``usable``."""
+        if self.may_lend(to, now):
+            self.respond(wanted, self._owned.lend(usable, to), to, now)
 
-    def _respond(self, wanted: Range, given: Range | None, to: PeerName, now: Instant) -> None:
+    def may_lend(self, to: PeerName, now: Instant) -> bool:
+        """Whether the lease of this ephemeral host is known here, and our ring is current."""
+        owned = self._owned
+        return owned.has_ring and to in owned.ephemeral_peers.active and owned.startup_grace.is_over(now)
+
+    def respond(self, wanted: Range, given: Range | None, to: PeerName, now: Instant) -> None:
         if given is None:
             self._owned.report_free()
-            self._direct(to, weave.SpaceDenied(wanted), now)
+            self.send(to, weave.SpaceDenied(wanted), now)
         else:
             self._journal.log("debug", f"gave {given} to {self._directory.label(to)}")
             self._journal.send(Broadcast(STATE))
@@ -110,7 +114,7 @@ class MessageHandler:
     def request_space(self, peer: PeerName, wanted: Range, now: Instant) -> None:
         """Ask a peer for free addresses of this range."""
         request = weave.BlockRequest if self._owned.is_ephemeral else weave.SpaceRequest
-        self._direct(peer, request(wanted), now)
+        self.send(peer, request(wanted), now)
 
     def request_ring(self, peer: PeerName, now: Instant) -> None:
         """Ask a peer for its ring, by requesting space outside the range: the denial comes with the ring."""
@@ -124,7 +128,7 @@ class MessageHandler:
     def send_in_use(self, to: PeerName, addresses: Iterable[int], now: Instant) -> None:
         """Tell a tulle peer which addresses we use without owning them, as it may be taking them over."""
         if to in self.space_requests.natives and (batch := tuple(sorted(addresses)[: weave.MAX_IN_USE])):
-            self._direct(to, weave.InUse(batch), now)
+            self.send(to, weave.InUse(batch), now)
 
     def exchange_rings(self, peer: PeerName, now: Instant) -> None:
         """Send a peer our ring and ask for its ring."""
@@ -133,9 +137,9 @@ class MessageHandler:
 
     def send_ring(self, to: PeerName, now: Instant) -> None:
         """Send a peer our ring."""
-        self._direct(to, weave.RingUpdate(self._state(self._nicknames())), now)
+        self.send(to, weave.RingUpdate(self._state(self._nicknames())), now)
 
-    def _direct(self, to: PeerName, message: weave.Direct, now: Instant) -> None:
+    def send(self, to: PeerName, message: weave.Direct, now: Instant) -> None:
         self._journal.send(Unicast(to, weave.encode_direct(message, self._owned.me, now.wall)))
 
     def _state(self, nicknames: Mapping[PeerName, str]) -> weave.State:

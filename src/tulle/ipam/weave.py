@@ -1,6 +1,6 @@
 """Encodes and decodes address messages in Weave Net's format.
 
-Gossip and broadcasts contain a State. Unicasts begin with a byte for their kind; InUse and BlockRequest are
+Gossip and broadcasts contain a State. Unicasts begin with a byte for their kind; kinds from 0x80 on are
 only for tulle peers. Functions that decode raise BadMessage and nothing else.
 """
 
@@ -78,6 +78,18 @@ class BlockRequest(msgspec.Struct, frozen=True):
     wanted: Range
 
 
+class PieceRequest(msgspec.Struct, frozen=True):
+    """An ephemeral host requests the shares of this piece of the reserve: see ``lent_pieces``."""
+
+    piece: Range
+
+
+class PieceGrant(msgspec.Struct, frozen=True):
+    """The response to a ``PieceRequest``, unless that is ``SpaceDenied``."""
+
+    piece: Range
+
+
 class RingUpdate(msgspec.Struct, frozen=True):
     """The sender's state, as a response."""
 
@@ -102,9 +114,16 @@ class UnknownKind(msgspec.Struct, frozen=True):
     kind: int
 
 
-Direct = SpaceRequest | RingUpdate | SpaceDenied | InUse | BlockRequest
+Direct = SpaceRequest | RingUpdate | SpaceDenied | InUse | BlockRequest | PieceRequest | PieceGrant
 
-_IN_USE, _BLOCK_REQUEST = 0x80, 0x81
+_IN_USE, _BLOCK_REQUEST, _PIECE_REQUEST, _PIECE_GRANT = 0x80, 0x81, 0x82, 0x83
+_WITH_RANGE: dict[int, Callable[[Range], Direct]] = {
+    0: SpaceRequest,
+    2: SpaceDenied,
+    _BLOCK_REQUEST: BlockRequest,
+    _PIECE_REQUEST: PieceRequest,
+    _PIECE_GRANT: PieceGrant,
+}
 
 
 def encode_state(state: State, me: PeerName, wall: float) -> bytes:
@@ -134,6 +153,10 @@ def encode_direct(message: Direct, me: PeerName, wall: float) -> bytes:
             return b"\x02" + encode_range(wanted)
         case BlockRequest(wanted):
             return bytes([_BLOCK_REQUEST]) + encode_range(wanted)
+        case PieceRequest(piece):
+            return bytes([_PIECE_REQUEST]) + encode_range(piece)
+        case PieceGrant(piece):
+            return bytes([_PIECE_GRANT]) + encode_range(piece)
         case InUse(addresses):
             return struct.pack(f">B{len(addresses)}I", _IN_USE, *addresses)
 
@@ -143,16 +166,12 @@ def decode_direct(payload: bytes) -> Direct | UnknownKind:
     if not payload:
         raise BadMessage("empty message about address space")
     kind, body = payload[0], payload[1:]
-    if kind == 0:
-        return SpaceRequest(decode_range(body))
+    if kind in _WITH_RANGE:
+        return _WITH_RANGE[kind](decode_range(body))
     if kind == 1:
         return RingUpdate(decode_state(body))
-    if kind == 2:
-        return SpaceDenied(decode_range(body))
     if kind == _IN_USE:
         return InUse(_read_addresses(body))
-    if kind == _BLOCK_REQUEST:
-        return BlockRequest(decode_range(body))
     return UnknownKind(kind)
 
 

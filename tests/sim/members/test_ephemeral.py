@@ -8,7 +8,9 @@ import pytest
 from problem_codes import provoked
 from tulle.features.membership.ephemeral.problems import lease_problems
 from tulle.host_keys.ephemeral_hosts import GRANTS_LEASES
+from tulle.ipam.config import network_range
 from tulle.ipam.ephemeral_blocks import MAX_BLOCK
+from tulle.ipam.space import subtract
 from tulle.mesh.peername import format_name
 from tulle.names.nameserver import Nameserver
 from tulle.networks.host_advertisements import has_isolated_address, has_shared_address
@@ -294,6 +296,36 @@ def test_it_gets_an_address_from_a_host_that_owns_only_the_reserve() -> None:
     fleet.run(10)
     assert len(worker.containers) == MAX_BLOCK + 1
     assert [piece.size for piece in node(fleet, 2).ipam.ring.owned_ranges(worker.name)] == [MAX_BLOCK, 1]
+
+
+def borrow(fleet: Fleet, number: int, piece: IPv4Network) -> bool:
+    ipam = node(fleet, number).ipam
+    fleet.world.machines[number].call(
+        lambda: ipam.request_piece([network_range(piece)], fleet.world.clock.now)
+    )
+    fleet.run(1)
+    return network_range(piece) in ipam.borrowed_pieces
+
+
+def test_a_piece_is_lent_to_one_host_and_only_if_its_shares_are_unused() -> None:
+    fleet = new_fleet(2)
+    machines, ring = fleet.world.machines, node(fleet, 1).ipam.ring
+    pieces = IPv4Network("10.32.128.0/17").subnets(new_prefix=23)
+    owned = ring.owned_ranges(name_of(2))
+    free, used, *_ = (piece for piece in pieces if not subtract([network_range(piece)], owned))
+    machines[2].launch("stand-in", "", subnet=used)
+    assert not borrow(fleet, 3, used)
+    assert borrow(fleet, 3, free)
+    assert not borrow(fleet, 4, free)
+    lent = [part.clip(network_range(free)).size for part in node(fleet, 2).ipam.ring.owned_ranges(name_of(3))]
+    assert max(lent) == MAX_BLOCK
+
+    Partition(((3,),)).apply(fleet.world)
+    fleet.run(3 * LEASE)
+    Heal().apply(fleet.world)
+    fleet.run(70)
+    assert not fleet.is_fenced(3)
+    assert not node(fleet, 3).ipam.borrowed_pieces, "they end with the removal"
 
 
 @pytest.mark.slow

@@ -6,10 +6,11 @@ Their container holds two addresses: its own, and the address that represents it
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from ipaddress import IPv4Address, IPv4Interface
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 
 from tulle.core.ipam.addresses import Addresses
 from tulle.errors import UserError
+from tulle.ipam.config import network_range
 from tulle.mesh.peername import PeerName
 from tulle.networks.address_choice import Shares, Window, stand_ins
 from tulle.networks.channel import NetworkChannel
@@ -24,6 +25,8 @@ RELEASE_TRIES, RELEASE_PAUSE = 10, 0.3
 SHARE_TRIES, SHARE_PAUSE = 20, 0.5
 """How often to ask for a share if a network's window belongs to unreachable hosts, and the seconds
 between."""
+BORROW_PAUSE = 0.2
+"""Seconds between two checks whether a permanent host has lent a piece."""
 
 
 class NetworkAddresses:
@@ -48,10 +51,11 @@ class NetworkAddresses:
         """A free address of a network; ``ident`` holds it until it releases all that it has."""
         await self._addresses.prime()
         window, had = self._window(network), self._addresses.held_by(ident)
-        if not self._addresses.allocator.has_free(window.ring) and self._has_shares:
+        if not self._addresses.allocator.has_free(window.ring):
             share = await self._allocate_share(network, ident)
             if share is None and self._addresses.allocator.is_out_of_reach(window.ring):
-                share = await self._obtain_share(network, ident)
+                is_ephemeral = self._addresses.allocator.config.is_ephemeral
+                share = await (self._borrow_share if is_ephemeral else self._obtain_share)(network, ident)
             if share is not None:
                 return share
         while True:
@@ -74,7 +78,7 @@ class NetworkAddresses:
         if network.isolated:
             window = self._window(network)
             if not window.contains(wanted.ip):
-                return self._has_shares and await self._allocate_share(network, ident, wanted.ip) is not None
+                return await self._allocate_share(network, ident, wanted.ip) is not None
             held = window.in_ring(wanted.ip)
         is_ours = allocator.ring.owner(int(held.ip)) == allocator.config.peer
         if not is_ours or allocator.holder(held.ip) or allocator.holder(wanted.ip):
@@ -82,11 +86,6 @@ class NetworkAddresses:
         await self._addresses.claim(ident, held)
         await self._note(ident, held, wanted, had=())
         return True
-
-    @property
-    def _has_shares(self) -> bool:
-        """Not on an ephemeral host: after a removal, it could not tell whether a share is still free."""
-        return not self._addresses.allocator.config.is_ephemeral
 
     async def _obtain_share(self, network: Network, ident: str) -> IPv4Interface | None:
         """Get another share from a reachable host, and return its address; None if there is none to get."""
@@ -101,34 +100,59 @@ class NetworkAddresses:
                 return address
         return None
 
+    async def _borrow_share(self, network: Network, ident: str) -> IPv4Interface | None:
+        """Like ``_obtain_share``, on an ephemeral host. It asks as long as the window is out of reach."""
+        allocator = self._addresses.allocator
+        shares = Shares.of(network, allocator.config.allocation_range)
+        while allocator.is_out_of_reach(self._window(network).ring):
+            offered = shares.of_owner(allocator.ranges_of_lenders())
+            unused = (piece for address, piece in offered if self._is_unused(network, address))
+            if not self._addresses.request_piece(unused):
+                break
+            await asyncio.sleep(BORROW_PAUSE)
+            if (address := await self._allocate_share(network, ident)) is not None:
+                return address
+        return None
+
     async def _allocate_share(
         self, network: Network, ident: str, wanted: IPv4Address | None = None
     ) -> IPv4Interface | None:
         """An address from this host's shares of the network, or only ``wanted``; None if none is free."""
-        allocator = self._addresses.allocator
-        shares = Shares.of(network, allocator.config.allocation_range)
-        reserved = {*network.shared_addresses, *map(IPv4Address, filter(None, [network.gateway]))}
-        owned = shares.of_owner(allocator.ring.owned_ranges(allocator.config.peer))
-        for address in allocator.released_last(address for address, _ in owned if wanted in (None, address)):
-            piece = shares.piece(address)
-            if (
-                piece is None
-                or address in reserved
-                or allocator.holder(address)
-                or not allocator.has_free(piece)
-            ):
+        allocator, own = self._addresses.allocator, self._own_shares(network)
+        for address in allocator.released_last(address for address in own if wanted in (None, address)):
+            if not self._is_unused(network, address) or not allocator.has_free(own[address]):
                 continue
-            if self._networks().hosts.holder(network, address) is not None:
-                continue
-            found = IPv4Interface((address, network.range.prefixlen))
+            found, had = IPv4Interface((address, network.range.prefixlen)), self._addresses.held_by(ident)
             await self._addresses.claim(ident, found)
             try:
-                await self._addresses.allocate(ident, piece)
+                stand_in = await self._addresses.allocate(ident, own[address])
             except BaseException:
                 self._addresses.release(ident, address)
                 raise
-            return found
+            if address in self._own_shares(network):  # the piece can be lost until the stand-in is held
+                return found
+            self._addresses.release(ident, address)
+            if stand_in not in had:
+                self._addresses.release(ident, stand_in.ip)
         return None
+
+    def _own_shares(self, network: Network) -> dict[IPv4Address, IPv4Network]:
+        """The addresses that this host may allocate outside the window, with their pieces."""
+        allocator = self._addresses.allocator
+        shares = Shares.of(network, allocator.config.allocation_range)
+        if not allocator.config.is_ephemeral:
+            return dict(shares.of_owner(allocator.ring.owned_ranges(allocator.config.peer)))
+        borrowed = allocator.borrowed_pieces  # the lender keeps the smaller pieces inside them
+        inside = shares.of_owner(sorted(borrowed))
+        return {address: piece for address, piece in inside if network_range(piece) in borrowed}
+
+    def _is_unused(self, network: Network, address: IPv4Address) -> bool:
+        return (
+            address not in network.shared_addresses
+            and str(address) != network.gateway
+            and not self._addresses.holder(address)
+            and self._networks().hosts.holder(network, address) is None
+        )
 
     async def claim(self, network: Network, ident: str, address: IPv4Address) -> IPv4Interface:
         """Allocate exactly this address of a network. Raises UserError if another host is known to use it."""

@@ -1,0 +1,80 @@
+"""Lets an ephemeral host allocate shares of isolated networks (``networks.address_choice.Shares``).
+
+A share needs a whole piece of the reserve. An ephemeral host never gives space away, so a whole piece would
+keep other hosts from the windows in it. It gets only a small block of the piece instead, from the owner of
+all of it. Then no host owns the whole piece, and its shares belong to the ephemeral host while it has that
+block. The ring does not show this, so a restarted daemon asks for other pieces.
+"""
+
+import math
+from collections.abc import Sequence
+from random import Random
+
+from tulle.instant import Instant
+from tulle.ipam import weave
+from tulle.ipam.config import network_range
+from tulle.ipam.ephemeral_blocks import MAX_BLOCK
+from tulle.ipam.owned_ranges import OwnedRanges
+from tulle.ipam.ring import Range
+from tulle.ipam.ring_messages import MessageHandler
+from tulle.ipam.space import subtract
+from tulle.ipam.space_requests import TULLE_TIMEOUT
+from tulle.mesh.peername import PeerName
+
+RETRY_DENIED = 60.0
+"""Seconds until a piece is requested again."""
+
+
+class LentPieces:
+    """Requests pieces on an ephemeral host, one at a time, and lends them on a permanent host."""
+
+    def __init__(self, owned: OwnedRanges, messages: MessageHandler, rng: Random) -> None:
+        self._owned, self._messages, self._rng = owned, messages, rng
+        self._asked: Range | None = None
+        self._asked_at = -math.inf
+        self._denied_at: dict[Range, float] = {}
+
+    def request(self, pieces: Sequence[Range], now: Instant) -> bool:
+        """Ask for one of these pieces if it is time to. False if all were denied.
+
+        The choice is random, because many hosts start together. A slow response must not cost a second piece.
+        """
+        self._denied_at = {piece: at for piece, at in self._denied_at.items() if now.mono < at + RETRY_DENIED}
+        candidates = [piece for piece in pieces if piece not in self._denied_at]
+        if candidates and (self._asked is None or now.mono >= self._asked_at + TULLE_TIMEOUT):
+            piece = self._asked if self._asked in candidates else self._rng.choice(candidates)
+            owner = self._owned.ring.owner(piece.start)
+            assert owner is not None
+            self._asked, self._asked_at = piece, now.mono
+            self._messages.send(owner, weave.PieceRequest(piece), now)
+        return bool(candidates)
+
+    def granted(self, piece: Range) -> None:
+        self._owned.borrowed_pieces.add(piece)
+        self._asked = None
+
+    def denied(self, piece: Range, now: Instant) -> None:
+        if piece == self._asked:
+            self._asked, self._denied_at[piece] = None, now.mono
+
+    def lend(self, piece: Range, to: PeerName, now: Instant) -> None:
+        """Respond to a request."""
+        if not self._messages.may_lend(to, now):
+            return
+        block = self._block_of(piece)
+        is_lent = block is not None and self._owned.lend_block(block, to)
+        self._messages.respond(piece, block if is_lent else None, to, now)
+        if is_lent:
+            self._messages.send(to, weave.PieceGrant(piece), now)
+
+    def _block_of(self, piece: Range) -> Range | None:
+        """Free addresses of a piece that this host owns completely, and whose shares it does not use."""
+        owned = self._owned
+        if piece.size <= 2 or subtract([piece], owned.ring.owned_ranges(owned.me)):
+            return None
+        holders = {owned.allocations.holder(address) or "" for address in owned.space.used_in(piece)}
+        held = (interface for ident in holders for interface in owned.allocations.of(ident))
+        if any(network_range(interface.network) == piece for interface in held):
+            return None
+        run = next(owned.lendable_runs(Range(piece.start + 1, piece.end - 1)), None)
+        return None if run is None else Range(run.start, min(run.end, run.start + MAX_BLOCK))
