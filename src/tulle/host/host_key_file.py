@@ -10,6 +10,7 @@ from pathlib import Path
 from random import Random
 
 from tulle.errors import StorageError
+from tulle.events import Save
 from tulle.host.atomic_files import write_private
 from tulle.host.store import Record
 from tulle.host_keys.host_key import SEED_SIZE, HostKey
@@ -42,6 +43,16 @@ def own_key(
         raise StorageError(f"the key of this host, {path}, cannot be used: {error.strerror}") from error
     key = HostKey.from_seed(seed)
     return key, [] if seed == saved else [Record(*_RECORD, seed)], notes
+
+
+def remove_key(directory: Path) -> Save:
+    """Delete the file, and return the change that deletes the copy. Raises StorageError."""
+    path = directory / FILE
+    try:
+        path.unlink(missing_ok=True)
+    except OSError as error:
+        raise StorageError(f"the key of this host, {path}, cannot be removed: {error.strerror}") from error
+    return Save(*_RECORD, None)
 
 
 def _notes(path: Path, data: bytes | None, seed: bytes | None, saved: bytes | None) -> list[str]:
