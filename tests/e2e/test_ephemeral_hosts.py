@@ -1,7 +1,8 @@
 """Ephemeral hosts with real daemons. ``sim/members/test_ephemeral.py`` has the cases that take hours."""
 
+import shutil
 from collections import Counter
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from ipaddress import IPv4Address, IPv4Network
 
 import pytest
@@ -13,6 +14,8 @@ from e2e.test_released_version import VERSION_0_7, released_host
 from lab import Host, Lab, wait_until
 from lab.host import tulle_program
 from problem_codes import provoked
+from tulle.daemon.state.identity import machine_record
+from tulle.host.store import STATE_FILE, Store
 from tulle.ipam.config import network_range
 from tulle.ipam.ring import Range
 from tulle.networks.address_choice import reserve_of
@@ -156,6 +159,33 @@ def test_it_gets_addresses_on_all_networks_while_a_permanent_host_is_down(lab: L
             host.attach(host.container(f"{name}{n}"), "--network", name) for n, host in enumerate(hosts)
         }
         assert len(addresses) == len(hosts)
+
+
+@pytest.mark.timeout(300)
+def test_a_clone_joins_as_a_new_host_and_no_token_changes_its_role(lab: Lab) -> None:
+    permanent, original, clone = lab.make_hosts(3)
+    permanent.launch(*PASSWORD)
+    token = invite(permanent)
+    original.launch("--invitation", token, permanent)
+    first = original.attach(original.container("first"))
+    original.tulle("daemon", "stop")
+    shutil.copytree(original.state, clone.state, dirs_exist_ok=True)
+    with closing(Store(clone.state / STATE_FILE)) as store:  # the hosts of a lab are one machine
+        store.commit([machine_record(b"the machine of the image")])
+    for host in (original, clone):
+        host.launch(permanent)
+    addresses = {host.attach(host.container("job")) for host in (original, clone)}
+    assert len({first, *addresses}) == 3
+    assert states(permanent) == {"h1": states(permanent)["h1"], "h2": "ephemeral", "h3": "ephemeral"}
+    assert len({member["Key"] for member in permanent.report()["Members"]}) == 3
+
+    other = permanent.json("host", "invite", "--reusable")["invitation"]
+    for flags in ((), ("--if-needed",)):
+        refusal = clone.refuses("join", *flags, "--invitation", other, permanent.address)
+        assert "this host is ephemeral, and a host cannot change" in str(refusal)
+    refusal = permanent.refuses("join", "--if-needed", "--invitation", token, clone.address)
+    assert "this host is permanent" in str(refusal)
+    clone.tulle("join", "--if-needed", "--invitation", token, permanent.address)
 
 
 def test_an_older_version_is_named(lab: Lab) -> None:

@@ -13,7 +13,13 @@ from tulle.cli.flags import shared_options
 from tulle.cli.password_file import note_mistakes, read_password
 from tulle.cli.peers import PEER, is_connected_to
 from tulle.cli.readmission import is_refused_by_own_cluster, readmit, require_usable_key
-from tulle.cli.running_cluster import differing_options, how_to_set, is_in_cluster_of, require_same_cluster
+from tulle.cli.running_cluster import (
+    differing_options,
+    how_to_set,
+    is_in_cluster_of,
+    require_same_cluster,
+    require_same_role,
+)
 from tulle.cli.session import Session, if_needed_option, inform, json_option, say_result, text_output
 from tulle.errors import UserError
 from tulle.host_keys.invitation import bare_token
@@ -69,8 +75,10 @@ def join(
     is_done = if_needed and is_in_cluster_of(session, peers)
     with text_output(as_json):
         if is_done:
+            require_same_role(session, password, invitation)
             require_same_cluster(session, shared, encrypted=bool(password or invitation), password=password)
         elif session.client.is_running():
+            require_same_role(session, password, invitation)
             if invitation:
                 require_usable_key(session)
             if not _connected_peer(session.client, peers):

@@ -10,7 +10,9 @@ from tulle.cli.password_file import read_password
 from tulle.cli.peers import is_connected_to, refusal_by
 from tulle.cli.session import Session, option_words
 from tulle.errors import UserError
+from tulle.host_keys.invitation import NEEDS_NEW_HOST, parse_invitation
 from tulle.mesh.peer_addresses import parse_target
+from tulle.problems import Code
 
 
 def differing_options(report: Mapping[str, Any], shared: Mapping[str, str | None]) -> list[str]:
@@ -68,6 +70,18 @@ def own_states(report: Mapping[str, Any]) -> set[str]:
 def is_expelled(report: Mapping[str, Any]) -> bool:
     states = own_states(report)
     return bool(states) and states <= {"revoked", "excluded"}
+
+
+def require_same_role(session: Session, password: str | None, invitation: str | None) -> None:
+    """Raise UserError if the running host is ephemeral and the credentials are permanent, or vice versa."""
+    if not (password or invitation):
+        return
+    report = session.client.get_json("report")
+    # A host that was removed is not among the members, but fenced.
+    is_fenced = any(problem["Code"] == str(Code.HOST_FENCED) for problem in report.get("Problems", ()))
+    is_ephemeral = is_fenced or bool(own_states(report) & {"ephemeral", "removing"})
+    if is_ephemeral != bool(invitation and parse_invitation(invitation).is_ephemeral):
+        raise UserError(f"this host is {'ephemeral' if is_ephemeral else 'permanent'}, and {NEEDS_NEW_HOST}")
 
 
 def require_same_cluster(

@@ -30,6 +30,9 @@ _ID_SIZE = 6
 _KEY_SIZE = 32
 _EPHEMERAL = b"eph"
 """Follows the secret. Versions up to 0.8, which cannot fence themselves, reject the longer token."""
+NEEDS_NEW_HOST = (
+    "a host cannot change between permanent and ephemeral; run `tulle cluster leave`, and then `tulle join`"
+)
 _SIZE = _NAME_SIZE + _KEY_SIZE + SECRET_SIZE + _CHECK_SIZE
 
 

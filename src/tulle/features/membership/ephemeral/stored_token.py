@@ -7,14 +7,13 @@ from tulle.config.options import LaunchOptions
 from tulle.core.record_kinds import RecordKind, unchanged
 from tulle.errors import NoCredentials, UserError
 from tulle.host.store import Record, Store
-from tulle.host_keys.invitation import parse_invitation
+from tulle.host_keys.invitation import NEEDS_NEW_HOST, parse_invitation
 from tulle.host_keys.records import STATEMENT
 from tulle.ipam.stored_addresses import RING
 from tulle.node.records import saved_values
 
 _KIND, _KEY = "daemon", "ephemeral-token"
 _START_AGAIN = "run `tulle cluster leave`, and then `tulle join`"
-NEEDS_NEW_HOST = f"a host cannot change between permanent and ephemeral; {_START_AGAIN}"
 
 TOKEN_RECORD = RecordKind(
     _KIND, lambda record: parse_invitation(record.value.decode()), _START_AGAIN, _KEY, substitute=unchanged
