@@ -16,6 +16,7 @@ from tulle.names.nameserver import Nameserver
 from tulle.networks.host_advertisements import has_isolated_address, has_shared_address
 from tulle.networks.network import Network
 from tulle.node.leases import expiry
+from tulle.node.leases.fixed_addresses import is_used_elsewhere
 from tulle.node.node import Node
 from tulle.problems import Code
 from tulle.sim.ephemeral import LEASE, Fleet
@@ -148,6 +149,19 @@ def test_it_stays_fenced_while_another_host_has_its_fixed_address(is_isolated: b
     assert node(fleet, 3).leases.holder.taken_addresses() == [("db", fixed.ip)]
     machines[3].call(lambda: node(fleet, 3).ipam.release("db", None, fleet.world.clock.now))
     assert not fleet.is_fenced(3)
+
+
+def test_a_shared_address_of_a_network_is_not_taken() -> None:
+    fleet, address = new_fleet(), IPv4Interface("192.168.7.5/24")
+    network = Network(name="shop", subnet=str(address.network), shared=(str(address.ip),))
+    other = node(fleet, 1).networks
+    fleet.world.machines[1].call(
+        lambda: other.tell("vip", network, [has_isolated_address(network.id, address.ip)])
+    )
+    fleet.run(1)
+    networks = node(fleet, 3).networks
+    assert networks.hosts.holder(network, address.ip) == name_of(1)
+    assert not is_used_elsewhere(address, networks)
 
 
 def test_after_the_loss_of_its_state_its_containers_get_new_addresses() -> None:

@@ -47,6 +47,7 @@ class Readdressing:
         self._stored = stored
         self._failures: set[str] = set()
         """The logged failures. An ephemeral host repeats the attempt until an address is free."""
+        self._kept: set[tuple[str, IPv4Address]] = set()
 
     async def reconcile(self) -> list[str]:
         """Wait until each address in use here is ours or replaced. Returns a line for each replaced
@@ -96,13 +97,21 @@ class Readdressing:
         names, network = self._names.of(holder), endpoint.network.name
         name = container_name(endpoint.container.id or holder, "", names, self._names.domain, network)
         if endpoint.engine.moves_interface:
-            new = await self._by_engine(endpoint)
+            new = await self._reconnect(endpoint, shown.ip)
         else:
             new = str((await self._change(endpoint, shown)).ip)
             self._addresses.release(holder, address)  # on an isolated network, it stood for the other
         name += f" on {network}" if endpoint.network.isolated else ""
         restart = "; restart it if it publishes ports" if endpoint.engine == CNI else ""
         return [f"{name}: {shown.ip} -> {new}{restart}"]
+
+    async def _reconnect(self, endpoint: Endpoint, former: IPv4Address) -> str:
+        """An engine that allocates addresses itself may choose the same. Then it is not asked again."""
+        if (endpoint.container.id, former) not in self._kept:
+            if (new := await self._by_engine(endpoint)) != str(former):
+                return new
+            self._kept.add((endpoint.container.id, former))
+        raise UserError("Docker gave the container the same address again")
 
     def _as_shown(self, holder: str, address: IPv4Address) -> tuple[Network, IPv4Interface]:
         """The network of an address, and what its container sees of it."""

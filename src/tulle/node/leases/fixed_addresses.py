@@ -26,5 +26,6 @@ def fixed_addresses(ipam: Allocator) -> Iterator[tuple[str, IPv4Interface]]:
 
 def is_used_elsewhere(interface: IPv4Interface, networks: NetworkChannel) -> bool:
     if isolated := networks.with_subnet(interface.network):
-        return any(networks.hosts.holder(network, interface.ip) is not None for network in isolated)
+        exclusive = (network for network in isolated if interface.ip not in network.shared_addresses)
+        return any(networks.hosts.holder(network, interface.ip) is not None for network in exclusive)
     return networks.hosts.shared_holder(interface.ip) is not None

@@ -18,7 +18,13 @@ def lease_problems(node: Node) -> list[Problem]:
         return [Problem(Code.HOST_FENCED, f"{_FENCED}, because it has no lease", remedy)]
     if holder is not None and holder.is_fenced:
         facts = f"{_FENCED} until none has an address of another host"
-        return [Problem(Code.HOST_FENCED, facts, "if `tulle logs` lists a container that keeps it, stop that container")]
+        return [
+            Problem(
+                Code.HOST_FENCED,
+                facts,
+                "if `tulle logs` lists a container that keeps it, stop that container",
+            )
+        ]
     if missing := node.leases.expiry.waits_for():
         names = some_of(node.hosts[peer].display_name for peer in missing)
         facts = f"ephemeral hosts that are gone cannot be removed without {names}"
