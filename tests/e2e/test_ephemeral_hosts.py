@@ -142,11 +142,14 @@ def test_a_returning_host_gives_up_a_fixed_address_that_was_taken(lab: Lab) -> N
 def test_it_gets_addresses_on_all_networks_while_a_permanent_host_is_down(lab: Lab) -> None:
     first, second = lab.cluster(2, *PASSWORD)
     token = invite(first)
-    first.attach(first.container("db"))
+    for host in (first, second):
+        host.attach(host.container("db"))
     for name in NETWORKS:
         first.tulle("network", "create", name)
     wait_until(lambda: second.http("GET", f"/networks/{NETWORKS[-1]}")[0] == 200)
-    wait_until(lambda: len(reserve_owners(second)) == 2, 60, "both hosts own a part of the reserve")
+    wait_until(
+        lambda: all(reserve_owners(second)[name] >= 512 for name in ("h1", "h2")), 60, "both have shares"
+    )
     lost, left = (first, second) if reserve_owners(second).most_common()[0][0] == "h1" else (second, first)
     lab.switch.unplug(lost.switch_port)
     lost.kill()
@@ -169,7 +172,7 @@ def test_a_clone_joins_as_a_new_host_and_no_token_changes_its_role(lab: Lab) -> 
     original.launch("--invitation", token, permanent)
     first = original.attach(original.container("first"))
     original.tulle("daemon", "stop")
-    shutil.copytree(original.state, clone.state, dirs_exist_ok=True)
+    shutil.copytree(original.state, clone.state, ignore=shutil.ignore_patterns("wait"), dirs_exist_ok=True)
     with closing(Store(clone.state / STATE_FILE)) as store:  # the hosts of a lab are one machine
         store.commit([machine_record(b"the machine of the image")])
     for host in (original, clone):

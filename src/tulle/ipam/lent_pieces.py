@@ -23,6 +23,8 @@ from tulle.mesh.peername import PeerName
 
 RETRY_DENIED = 60.0
 """Seconds until a piece is requested again."""
+CHOICES = 16
+"""A host asks for one of so many highest pieces. Reusing them keeps the ring small."""
 
 
 class LentPieces:
@@ -42,7 +44,7 @@ class LentPieces:
         self._denied_at = {piece: at for piece, at in self._denied_at.items() if now.mono < at + RETRY_DENIED}
         candidates = [piece for piece in pieces if piece not in self._denied_at]
         if candidates and (self._asked is None or now.mono >= self._asked_at + TULLE_TIMEOUT):
-            piece = self._asked if self._asked in candidates else self._rng.choice(candidates)
+            piece = self._asked if self._asked in candidates else self._rng.choice(candidates[-CHOICES:])
             owner = self._owned.ring.owner(piece.start)
             assert owner is not None
             self._asked, self._asked_at = piece, now.mono

@@ -50,14 +50,33 @@ class NetworkAddresses:
     async def allocate(self, network: Network, ident: str) -> IPv4Interface:
         """A free address of a network; ``ident`` holds it until it releases all that it has."""
         await self._addresses.prime()
+        allocator, found = self._addresses.allocator, None
+        if not allocator.has_free(self._window(network).ring):
+            obtain_share = self._borrow_share if allocator.config.is_ephemeral else self._obtain_share
+            found = (
+                await self._allocate_share(network, ident)
+                or await self._allocate_within_reach(network, ident)
+                or await obtain_share(network, ident)
+            )
+        return found or await self._allocate_in_window(network, ident)
+
+    async def _allocate_within_reach(self, network: Network, ident: str) -> IPv4Interface | None:
+        """Allocate in the window; None as soon as its owners are unreachable, which can take a while to
+        notice."""
+        ring = self._window(network).ring
+        if self._addresses.allocator.is_out_of_reach(ring):
+            return None
+        allocation = asyncio.ensure_future(self._allocate_in_window(network, ident))
+        try:
+            while not allocation.done() and not self._addresses.allocator.is_out_of_reach(ring):
+                await asyncio.wait({allocation}, timeout=SHARE_PAUSE)
+        finally:
+            allocation.cancel()
+            await asyncio.wait({allocation})  # until it has released what it got
+        return None if allocation.cancelled() else allocation.result()
+
+    async def _allocate_in_window(self, network: Network, ident: str) -> IPv4Interface:
         window, had = self._window(network), self._addresses.held_by(ident)
-        if not self._addresses.allocator.has_free(window.ring):
-            share = await self._allocate_share(network, ident)
-            if share is None and self._addresses.allocator.is_out_of_reach(window.ring):
-                is_ephemeral = self._addresses.allocator.config.is_ephemeral
-                share = await (self._borrow_share if is_ephemeral else self._obtain_share)(network, ident)
-            if share is not None:
-                return share
         while True:
             try:
                 held = await self._addresses.allocate(ident, window.ring)
