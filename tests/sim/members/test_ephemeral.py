@@ -151,6 +151,29 @@ def test_it_stays_fenced_while_another_host_has_its_fixed_address(is_isolated: b
     assert not fleet.is_fenced(3)
 
 
+@pytest.mark.parametrize("reported_at", [1.5 * LEASE, 2.9 * LEASE])
+def test_names_that_others_reported_do_not_wait_for_its_return(
+    reported_at: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fleet = new_fleet()
+    first, clock = node(fleet, 1), fleet.world.clock
+    (address,) = fleet.world.machines[3].containers["job"].addresses
+    (outdated,) = first.names.encode_all("weave", clock.now)
+    fleet.world.crash(3, power=False)
+    Partition(((3,),)).apply(fleet.world)
+    fleet.run(reported_at)
+    fleet.world.machines[1].call(lambda: first.names.merge("weave", outdated, name_of(2), False, clock.now))
+    fleet.run(3 * LEASE - reported_at)
+    fleet.world.machines[1].launch("heir", "heir", address)
+    Heal().apply(fleet.world)
+    fleet.world.start(3)
+    for encode in ("encode_all", "encode_some"):  # its tombstones are late
+        monkeypatch.setattr(node(fleet, 3).names, encode, lambda *_: [])
+    fleet.run(5)
+    assert name_of(3) in first.mesh.peers()
+    assert not first.names.lookup("job")
+
+
 def test_a_shared_address_of_a_network_is_not_taken() -> None:
     fleet, address = new_fleet(), IPv4Interface("192.168.7.5/24")
     network = Network(name="shop", subnet=str(address.network), shared=(str(address.ip),))

@@ -1,5 +1,6 @@
 """Connects the leases of ephemeral hosts with the other parts of a node."""
 
+from collections import deque
 from collections.abc import Callable, Mapping
 
 from tulle.events import Log
@@ -7,6 +8,7 @@ from tulle.host_keys.channel import MembersChannel
 from tulle.host_keys.ephemeral_hosts import GRANTS_LEASES, EphemeralHost
 from tulle.host_keys.members import View
 from tulle.host_keys.records import STATEMENT, statement_record
+from tulle.host_keys.sponsor import MAX_HOSTS
 from tulle.host_keys.statement import Slot
 from tulle.instant import Instant
 from tulle.ipam.allocator import Allocator
@@ -49,6 +51,9 @@ class Leases(OnlyUnicasts):
         self._hosts: Mapping[PeerName, EphemeralHost] = members.view.ephemeral
         self._removed: set[PeerName] = set()
         """Removed hosts that are still in the topology, and would seem lost when they drop out of it."""
+        self._active: frozenset[PeerName] = frozenset()
+        self._ended = deque[PeerName](maxlen=MAX_HOSTS)
+        """The last hosts whose leases have ended."""
         self._observed: View | None = None
         self._advanced: Ring | None = None
         members.sponsor.owns_addresses = lambda name: name in ipam.ring.owners
@@ -94,12 +99,20 @@ class Leases(OnlyUnicasts):
         active = frozenset(name for name, host in view.ephemeral.items() if host.is_active)
         self._ipam.set_ephemeral_peers(EphemeralPeers(frozenset(view.ephemeral), active, view.coordinator))
         self._forget_removed(view, now)
-        for name in sorted(view.ephemeral.keys() - active):  # its addresses are about to be reclaimed
-            self._state.names.forget_host(name)
+        self._forget_names(active, view)
         if self.holder is None:
             self.expiry.observe(self._reachable, now)
         else:
             self.holder.peers_changed()
+
+    def _forget_names(self, active: frozenset[PeerName], view: View) -> None:
+        """Drop a host's names before its addresses are reclaimed, and again when it returns: a host that has
+        missed the removal may have reported them meanwhile."""
+        ended, returned = self._active - active, (active - self._active).intersection(self._ended)
+        self._active = active
+        self._ended += sorted(ended)
+        for name in sorted(ended | returned | (view.ephemeral.keys() - active)):
+            self._state.names.forget_lease(name)
 
     def _forget_removed(self, view: View, now: Instant) -> None:
         before, self._hosts = self._hosts, view.ephemeral
