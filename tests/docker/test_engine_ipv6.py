@@ -10,15 +10,16 @@ from lab import Container, Lab, wait_until
 from lab.engines import Engine, joined_engines
 from tulle.networks.ipv6 import with_prefix
 
+DEFAULT_SUBNET = "--ipalloc-default-subnet", "10.32.0.0/16"
+
 
 @pytest.fixture(scope="module")
 def engine_and_far() -> Generator[tuple[Engine, Container]]:
     """An engine, and a container on another host."""
     with Lab() as lab:
-        subnet = ("--ipalloc-default-subnet", "10.32.0.0/16")
-        (engine,) = joined_engines(lab, 1, *subnet)
+        (engine,) = joined_engines(lab, 1, *DEFAULT_SUBNET)
         other = lab.host()
-        other.launch(*subnet, engine.host)
+        other.launch(*DEFAULT_SUBNET, engine.host)
         lab.wait_connected([engine.host, other])
         far = other.container("far")
         other.attach(far)
@@ -110,3 +111,38 @@ def test_ipv6_stays_off_at_one_interface(engine_and_far: tuple[Engine, Container
     engine.run("half", options=["--network", "tulle", "--sysctl", "net.ipv6.conf.eth0.disable_ipv6=1"])
     engine.docker("network", "connect", "later", "half")
     wait_until(lambda: addresses(engine, "half") == {with_prefix(place(engine, "half", "later")[0])})
+
+
+def test_ipv6_clients_of_ports_keep_their_address(engine_and_far: tuple[Engine, Container]) -> None:
+    """Even without a daemon. Allow rules do not apply to ``ports``, so they must not block these clients."""
+    engine, _ = engine_and_far
+    host = engine.host
+    client = host.lab.container("client")
+    host.lab.switch.plug(client, "eth0", "pclient")
+    client.ip("address add fd99::53/64 dev eth0 nodad")
+    host.ip("address add fd99::1/64 dev eth0 nodad")
+
+    def seen_as() -> str:
+        fetch = "busybox", "timeout", "5", "wget", "-qO-", "http://[fd99::1]:8025/cgi-bin/who"
+        return client.run(*fetch, check=False).stdout.strip()
+
+    engine.docker("network", "create", "-d", "tulle", "--ipv6", "--subnet", "fd01:25::/64", "mail")
+    script = (
+        r"mkdir /cgi-bin; printf '#!/bin/sh\necho; echo $REMOTE_ADDR' >/cgi-bin/who; chmod +x /cgi-bin/who"
+    )
+    engine.run(
+        "mail", "sh", "-c", f"{script}; exec httpd -f -h /", options=["--network", "mail", "-p", "8025:80"]
+    )
+    wait_until(lambda: seen_as() == "[fd99::53]")
+    host.stop()
+    assert seen_as() == "[fd99::53]"
+    host.launch(*DEFAULT_SUBNET)
+    assert seen_as() == "[fd99::53]"
+    wait_until(lambda: host.tulle("allow", "mail", "web") is not None)
+    wait_until(lambda: "allow outside:80/tcp" in host.tulle("status"))
+    wait_until(lambda: "172." in seen_as(), what="Docker's proxy serves the client")
+    host.tulle("policy", "add", "mail", "outside:80/tcp")
+    wait_until(lambda: seen_as() == "[fd99::53]")
+    assert "allow outside" not in host.tulle("status")
+    engine.docker("rm", "--force", "mail")
+    wait_until(lambda: "tulle-ports-docker" not in host.run("nft", "list", "tables").stdout)

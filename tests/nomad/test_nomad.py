@@ -3,6 +3,7 @@
 import json
 import shutil
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from lab import Lab, wait_until
 from lab.plugin_host import PluginHost
 
+CGROUPS = Path("/sys/fs/cgroup")
 SETTINGS = """
 data_dir = "%(directory)s"
 bind_addr = "127.0.0.1"
@@ -89,7 +91,21 @@ def serving(text: str, address: str = "0.0.0.0") -> str:
 
 
 @pytest.fixture(scope="module")
-def nomad() -> Iterator[Nomad]:
+def _without_leftover_cgroups() -> Iterator[None]:
+    """Nomad keeps its cgroups when it stops."""
+
+    def cgroups() -> set[Path]:
+        roots = [*CGROUPS.glob("nomad.slice"), *CGROUPS.glob("*/nomad")]
+        return {directory.resolve() for root in roots for directory in root.glob("**/")}
+
+    before = cgroups()
+    yield
+    for directory in sorted(cgroups() - before, reverse=True):
+        directory.rmdir()
+
+
+@pytest.fixture(scope="module")
+def nomad(_without_leftover_cgroups: None) -> Iterator[Nomad]:
     with Lab() as lab:
         host = lab.host(kind=PluginHost)
         assert not host.run("ip", "route", "show", "default").stdout
