@@ -20,7 +20,7 @@ from tulle.resources.network_policy.ruleset import Ruleset
 BRIDGE_FILTERS = "net.bridge.bridge-nf-call-iptables", "net.bridge.bridge-nf-call-ip6tables"
 
 
-@pytest.mark.parametrize("backend", ["nft", "legacy", "nftables"])
+@pytest.mark.parametrize("backend", ["nft", "legacy", "nftables", "nftables since 1.36"])
 def test_the_ranges_of_kube_proxy_are_read_from_its_rules(lab: Lab, backend: str) -> None:
     node, ranges = lab.container("node"), {"ip": "10.42.0.0/20", "ip6": "2001:db8:42::/56"}
     assert node.inside(kube_proxy_ranges) is None
@@ -32,6 +32,14 @@ def test_the_ranges_of_kube_proxy_are_read_from_its_rules(lab: Lab, backend: str
                 chain endpoint {{ {family} saddr {backend_pod} jump mark-for-masquerade; }}
                 chain service {{
                     {family} daddr {service} tcp dport 443 {family} saddr != {pods} jump mark-for-masquerade
+                }}
+            }}""")
+        elif backend == "nftables since 1.36":
+            node.nft(f"""table {family} kube-proxy {{
+                set cluster-ips {{ typeof {family} daddr; }}
+                chain services {{
+                    {family} daddr @cluster-ips {family} saddr != {pods} mark set mark | 0x4000
+                    {family} daddr {service} tcp dport 443 accept
                 }}
             }}""")
         else:
@@ -113,3 +121,35 @@ def test_the_kernel_counts_denied_packets_once_a_flow_is_forgotten(lab: Lab) -> 
         wait_until(lambda: [(flow.port, flow.packets) for flow in node.inside(read_flows)] == [(9000, 5)])
     ruleset = node.run("nft", "list", "ruleset").stdout
     node.nft(f"flush ruleset\n{ruleset}")  # as tools do that save and restore the firewall
+
+
+def test_denied_flows_outlast_the_last_isolated_pod_and_the_daemon(lab: Lab) -> None:
+    node, address = lab.container("node"), IPv4Address("10.32.0.2")
+    node.ip(f"address add {address}/32 dev lo", "link set lo up")
+    isolating = Ruleset(isolated={"Egress": frozenset([int(address)]), "Ingress": frozenset()})
+
+    def start_daemon(*rulesets: Ruleset) -> None:
+        with closing(PolicyTables("tulle", probe_kernel())) as tables:
+            for ruleset in rulesets:
+                tables.write(ruleset)
+
+    def send(count: int) -> None:
+        with node.socket() as client:
+            for _ in range(count):
+                client.sendto(b"x", (str(address), 9000))
+
+    def flows() -> list[tuple[int, int]]:
+        return [(flow.port, flow.packets) for flow in node.inside(read_flows)]
+
+    node.inside(lambda: start_daemon(isolating, Ruleset()))
+    assert node.run("nft", "list", "tables").stdout == ""
+    node.inside(lambda: start_daemon(isolating))
+    send(3)
+    wait_until(lambda: flows() == [(9000, 3)] and node.inside(read_flows)[0].age > 0.5)
+    node.inside(lambda: start_daemon(isolating, Ruleset()))
+    assert "hook" not in node.run("nft", "list", "ruleset").stdout
+    node.inside(lambda: start_daemon(Ruleset(), isolating))
+    assert flows() == [(9000, 3)]
+    assert node.inside(read_flows)[0].age > 0.5
+    send(2)
+    wait_until(lambda: flows() == [(9000, 5)])

@@ -13,9 +13,9 @@ from itertools import product
 from typing import NamedTuple
 
 from tulle.host.firewall import nfnetlink, nft
-from tulle.host.firewall.encoder import IPV4, IPV6, PORT, nested, number, stateful
+from tulle.host.firewall.encoder import IPV4, IPV6, PORT, nested, number, stateful, text
 from tulle.host.firewall.expressions import RETURN, Expression, any_of, field, match, meta
-from tulle.host.firewall.nfnetlink import NEWSET, Message, NftSocket
+from tulle.host.firewall.nfnetlink import NEWSET, NEWSETELEM, Message, NftSocket
 from tulle.host.firewall.pods import POLICY_TABLE
 from tulle.host.netlink.netlink_socket import attribute
 from tulle.host.netlink.notifications import attributes
@@ -99,6 +99,24 @@ def read_flows() -> list[DeniedFlow]:
                 ends = ip_address(source), ip_address(destination)
                 flows.append(DeniedFlow(direction, *ends, protocol, port, packets, RETENTION - expiration))
     return flows
+
+
+def copy_flows(kernel: NftSocket) -> list[Message]:
+    """The requests that add the current flows to new sets, with their counters and expiration. Blocking."""
+    requests: list[Message] = []
+    for direction, version, has_port in product(DIRECTIONS, PROTOCOLS, (True, False)):
+        name = _flow_set(direction, version, has_port)
+        members = [
+            nfnetlink.element(key)
+            + attribute(_EXPIRATION, int(expiration * 1000).to_bytes(8))
+            + nested(_EXPRESSION, text(1, "counter") + nested(2, attribute(2, count.to_bytes(8))))
+            for key, count, expiration in _members(kernel, name)
+            if expiration >= 1  # the kernel would take 0 for the whole timeout
+        ]
+        requests += nfnetlink.change_elements(
+            NEWSETELEM, _INET, nfnetlink.named_set(POLICY_TABLE, name), members
+        )
+    return requests
 
 
 def read_counts(kernel: NftSocket) -> Counter[tuple[Direction, int]]:

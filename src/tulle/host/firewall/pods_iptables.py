@@ -96,6 +96,9 @@ def _exempt_sources(family: str) -> Iterator[IPv4Network | IPv6Network | None]:
         for message in messages:
             if marking.encode() in message.body and (rule := _parsed(message)).target == marking:
                 yield _negated_source(rule, version)
+    with NftSocket() as kernel:  # since 1.36, the mode nftables sets the mark in this chain
+        services = _rules(kernel, family, "kube-proxy", "services")
+    yield from (_negated_source(rule, version) for rule in services)
     for source in _LEGACY_MARKING.findall(_legacy(version, "nat", "-S")):
         yield ip_network(source, strict=False) if source else None
 

@@ -6,7 +6,8 @@ port, to a chain with the peers of a rule. Multicast and broadcast stay on the b
 tulle-pods`` keeps them from isolated pods. On a kernel without that family, the forward hook drops them for
 all pods instead; it sees them with ``br_netfilter``.
 
-Each change is one transaction with only the differences. Without isolated pods there are no tables.
+Each change is one transaction with only the differences. Without isolated pods there are no base chains,
+and the table stays only for the denied flows that it has recorded.
 """
 
 import errno
@@ -171,6 +172,7 @@ class PolicyTables:
         """None: the content of the kernel is not known."""
         self._chains: dict[str, _Chains] = {}
         self._intact_at = b""
+        self._keeps_flows = False
 
     def __str__(self) -> str:
         return f"the nftables table {POLICY_TABLE}"
@@ -188,8 +190,8 @@ class PolicyTables:
             self.denied_packets()  # before counters are removed
         before, self._written = None if from_scratch else self._written, None
         if not _isolates(wanted):
-            if before is None or _isolates(before):
-                remove_policy_tables()
+            if before is None or _isolates(before) or self._has_outlived_its_flows():
+                self._keep_only_flows()
             self._chains = {}
         elif before is None or not _isolates(before):
             self._replace(wanted)
@@ -238,6 +240,22 @@ class PolicyTables:
         self._intact_at = generation
         return ""
 
+    def _flows(self) -> list[Message]:
+        return pods_denied.copy_flows(self._kernel) if self._support.recording else []
+
+    def _has_outlived_its_flows(self) -> bool:
+        return self._keeps_flows and not self._flows()
+
+    def _keep_only_flows(self) -> None:
+        flows = self._flows()
+        if flows:
+            tables = [command for family in self._families for command in nft.removal(POLICY_TABLE, family)]
+            tables.append(nft.table("add", POLICY_TABLE))
+            self._kernel.change([*nft.encode(tables), *pods_denied.recording(), *flows])
+        else:
+            remove_policy_tables()
+        self._keeps_flows = bool(flows)
+
     def _replace(self, wanted: Ruleset) -> None:
         self._chains, self._counts = {}, Counter()
         tables = [
@@ -247,7 +265,8 @@ class PolicyTables:
         ]
         buckets = [f"{direction}-{digit}" for direction in DIRECTIONS for digit in _BUCKETS]
         chains = nft.contents(POLICY_TABLE, map(nft.Chain, [*DIRECTIONS, *buckets]), ())
-        self._kernel.change([*nft.encode([*tables, *chains]), *self._changes(None, wanted), *self._skeleton])
+        content = [*self._changes(None, wanted), *self._skeleton, *self._flows()]
+        self._kernel.change([*nft.encode([*tables, *chains]), *content])
 
     def _changes(self, before: Ruleset | None, wanted: Ruleset) -> list[Message]:
         """Objects are added before the rules that use them, and removed after these."""
