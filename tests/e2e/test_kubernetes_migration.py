@@ -6,7 +6,7 @@ import json
 from functools import partial
 from ipaddress import ip_address, ip_network
 
-from lab import Lab, flannel, wait_until
+from lab import Lab, Namespace, flannel, wait_until
 from lab.echo import ask, is_open, serve
 from lab.small_api_server import ApiServer, SmallNode, start_nodes
 from problem_codes import provoked
@@ -20,12 +20,32 @@ def label(node: SmallNode, stage: str = "") -> None:
     node.api.put(("nodes", "", node.short), labels={"tulle/migration": stage} if stage else {})
 
 
+def check_clients_of_service(node: SmallNode, pod: Namespace, address: str) -> None:
+    """The rules are those of kube-proxy 1.36 with nftables, for ``externalTrafficPolicy: Local``."""
+    node.nft(f"""table ip proxy
+        delete table ip proxy
+        table ip proxy {{
+            chain services {{ type nat hook prerouting priority dstnat;
+                tcp dport 80 dnat to {address}:{PORT}
+            }}
+            chain hairpins {{ type nat hook postrouting priority srcnat;
+                ct status dnat ip saddr {address} ip daddr {address} masquerade
+            }}
+        }}""")
+    external_client = node.api.host
+    assert wait_until(partial(ask, external_client, node.address, 80))[1] == str(external_client.address)
+    assert wait_until(partial(ask, pod, "10.96.0.20", 80))[0] == pod.name
+
+
 def test_pods_on_flannel_and_on_tulle_reach_each_other_until_flannel_is_removed(lab: Lab) -> None:
     with ApiServer(lab) as api, contextlib.ExitStack() as cleanup:
         api.put(PROXY, data={"config.conf": f"clusterCIDR: {flannel.PODS}"})
         first, second = nodes = [lab.host(name, kind=SmallNode) for name in ("n1", "n2")]
         subnets = {first: "10.244.0.0/24", second: "10.244.1.0/24"}
-        flannel.install(subnets, legacy=second)
+        backends = {first: "nftables", second: "iptables-legacy"}
+        flannel.install(subnets, backends)
+        flanneld = cleanup.enter_context(contextlib.ExitStack())
+        flanneld.enter_context(flannel.running(subnets, backends))
         for node in nodes:
             node.register(api)
             node.run("sysctl", "-qw", "net.ipv4.conf.all.rp_filter=1", "net.ipv4.conf.flannel/1.rp_filter=1")
@@ -74,6 +94,14 @@ def test_pods_on_flannel_and_on_tulle_reach_each_other_until_flannel_is_removed(
         assert all(ip_address(address) in ip_network("10.244.128.0/17") for _, address in new)
         assert not is_open(outsider, new[0][1], PORT)
 
+        first.ip("link delete flannel.1")  # flanneld creates it again, with strict reverse-path filtering
+        assert wait_until(partial(ask, new[0][0], old[1][1], PORT), 60)[1] == new[0][1]
+        assert wait_until(partial(ask, old[1][0], new[0][1], PORT))[1] == old[1][1]
+        api.put(("networkpolicies", "default", "insiders"), spec=insiders | {"policyTypes": []})
+        for node, (pod, address) in zip(nodes * 2, old + new, strict=True):
+            check_clients_of_service(node, pod, address)
+
+        flanneld.close()
         second.delete_pod("old-n2")
         for node in nodes:
             label(node, "cleanup")
@@ -104,11 +132,14 @@ def test_a_node_reports_what_other_software_has_left(lab: Lab) -> None:
         wait_until(node.passes_readiness_probe)
 
         node.run("iptables-nft-restore", "--noflush", text="*nat\n:WEAVE -\n-A WEAVE -j MASQUERADE\nCOMMIT\n")
+        rejects = "*filter\n:KUBE-ROUTER-FORWARD -\n-A KUBE-ROUTER-FORWARD -j REJECT\nCOMMIT\n"
+        node.run("iptables-nft-restore", "--noflush", text=rejects)
         node.ip("route add blackhole 10.244.9.0/26 proto bird")
         flannel.install({node: "10.244.7.0/24"})
         node.ip("link add cni0 up type bridge", "address add 10.244.7.1/24 dev cni0")
         for text in ("Calico has left routes (10.244.9.0/26)", "chains (WEAVE)", "FLANNEL-POSTRTG", "cni0"):
             wait_until(lambda text=text: text in provoked(Code.KUBE_LEFTOVERS, node.report()), 60)
+        assert "--disable-network-policy" in provoked(Code.KUBE_LEFTOVERS, node.report())
         assert not node.passes_readiness_probe()
 
         file.with_name("05-tulle.conflist").write_text(json.dumps(network))

@@ -139,7 +139,9 @@ def install_policy_and_ingress(cluster: Cluster) -> None:
     cluster.api("POST", "/apis/apps/v1/namespaces/default/daemonsets", {"metadata": labels, "spec": spec})
 
 
-def migrate(cluster: Cluster, traffic: Traffic, subnets: dict[Node, str]) -> None:
+def migrate(
+    cluster: Cluster, traffic: Traffic, subnets: dict[Node, str], flanneld: contextlib.ExitStack
+) -> None:
     blocks = re.findall(r"```sh\n(.*?) *```", (ROOT / "docs/flannel.md").read_text(), re.DOTALL)
     install, move, status, clean_up, finish = map(textwrap.dedent, blocks)
     first, second, third = cluster.nodes
@@ -161,6 +163,7 @@ def migrate(cluster: Cluster, traffic: Traffic, subnets: dict[Node, str]) -> Non
             wait_until(partial(is_open, cluster.outside, node.address, HOST_PORT), 90, interval=1)
     wait_until(lambda: "no pod uses flannel" in cluster.shell(status), 90, interval=2)
     with traffic.open_connection():
+        flanneld.close()
         cluster.shell(clean_up)
         for node in cluster.nodes:
             wait_until(lambda node=node: "flannel is gone" in str(node.report()["Problems"]), 90, interval=1)
@@ -180,8 +183,9 @@ def test_no_request_fails_during_the_migration() -> None:
             install_policy_and_ingress(cluster)
             for node in cluster.nodes:
                 traffic.add(node)
-            with traffic.running():
-                migrate(cluster, traffic, subnets)
+            with traffic.running(), contextlib.ExitStack() as flanneld:
+                flanneld.enter_context(flannel.running(subnets))
+                migrate(cluster, traffic, subnets, flanneld)
             assert not traffic.failures
 
             outsider, server = cluster.pod("outsider", cluster.first), traffic.pods[cluster.nodes[1]]

@@ -1,6 +1,7 @@
 """The host on its own network: addresses, standing in for others, and hiding again."""
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Coroutine
 from ipaddress import IPv4Interface
 from typing import Any
@@ -9,6 +10,7 @@ import pytest
 
 from lab import wait_until
 from lab.container import Container as Space
+from lab.echo import ask, serve
 from lab.namespace import Namespace
 from netns.support import Run, setting, shown
 from tulle.host.containers.bridge import DEFAULT_RESOLVER, Bridge
@@ -76,6 +78,18 @@ def test_containers_reach_others_in_the_hosts_name(inside: Space, outside: Space
     assert not inside.pings(OUTSIDE, wait=1)
     exposing(lambda exposure: exposure.expose(HERE))
     assert inside.pings(OUTSIDE)
+
+
+def test_snat_rules_of_others_take_precedence(
+    host: Namespace, inside: Space, outside: Space, exposing: With
+) -> None:
+    """Of two chains with the same priority, the newer one would come first."""
+    host.ip("address add 192.168.7.7/24 dev wire")
+    host.run("iptables", "-t", "nat", "-A", "POSTROUTING", "-o", "wire", "-j", "SNAT", "--to", "192.168.7.7")
+    exposing(lambda exposure: exposure.expose(HERE))
+    with contextlib.ExitStack() as cleanup:
+        serve(cleanup, outside, 80)
+        assert wait_until(lambda: ask(inside, OUTSIDE, 80))[1] == "192.168.7.7"
 
 
 def test_others_reach_containers_through_the_host(inside: Space, outside: Space, exposing: With) -> None:

@@ -130,6 +130,13 @@ FLAGS = (
     Flag("kubernetes", None, "Be the pod network of the Kubernetes cluster in whose DaemonSet this runs."),
     Flag("no_network_policy", None, "With --kubernetes: leave NetworkPolicy to another controller."),
     Flag("ip_families", "LIST", "With --kubernetes: ipv4 or ipv4,ipv6 for new pods.", "as in the cluster"),
+    Flag("nodes_behind_nat", None, "With --kubernetes: route unreachable InternalIPs through the overlay."),
+    Flag(
+        "non_masquerade_subnets",
+        "CIDRS",
+        "With --kubernetes: do not masquerade between pods and these subnets. Repeatable.",
+        repeatable=True,
+    ),
     Flag(
         "proxy_listen",
         "ADDR",
@@ -173,7 +180,8 @@ TOPICS = {
     "DNS": "no_dns dns_domain dns_listen_address dns_ttl dns_fallback_timeout resolv_conf",
     "Control and monitoring": "foreground socket state_dir status_group status_addr http_addr",
     "Docker": "docker_api no_plugin plugin_name plugin_v2 no_proxy",
-    "Other container engines": "cni no_cni kubernetes no_network_policy ip_families",
+    "Other container engines": "cni no_cni kubernetes no_network_policy ip_families nodes_behind_nat"
+    " non_masquerade_subnets",
     "Docker API proxy": (
         "proxy_listen hostname_from_label hostname_match hostname_replacement rewrite_inspect"
         " no_default_ipalloc no_rewrite_hosts no_multicast_route without_dns tls tlsverify tlscacert tlscert"

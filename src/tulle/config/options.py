@@ -98,6 +98,8 @@ class LaunchOptions(ProxyOptions):
     kubernetes: bool = False
     no_network_policy: bool = False
     ip_families: str | None = None
+    nodes_behind_nat: bool = False
+    non_masquerade_subnets: tuple[IPv4Network | IPv6Network, ...] = ()
     published_addresses: tuple[IPv4Network | IPv6Network, ...] = ()
     published_ports: tuple[range, ...] = (range(80, 81), range(443, 444), range(1024, 65536))
     log_level: str = "info"
@@ -220,6 +222,7 @@ PARSERS: Mapping[str, Callable[[str], Any]] = {
     "plugin_name": flag_values.interface_name,
     "cni": flag_values.boolean,
     "ip_families": _families,
+    "non_masquerade_subnets": flag_values.addresses_or_subnets,
     "published_addresses": flag_values.addresses_or_subnets,
     "published_ports": flag_values.port_ranges,
     "ipalloc_init": flag_values.bootstrap,
@@ -323,7 +326,7 @@ def _check_together(options: LaunchOptions, given: Raw) -> None:
 
 def _check_kubernetes(options: LaunchOptions) -> None:
     if not options.kubernetes:
-        for flag in ("no_network_policy", "ip_families"):
+        for flag in ("no_network_policy", "ip_families", "nodes_behind_nat", "non_masquerade_subnets"):
             if getattr(options, flag):
                 raise FlagError(flag, "it applies to Kubernetes only; add --kubernetes or leave it out")
         return

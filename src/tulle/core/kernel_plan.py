@@ -33,6 +33,7 @@ def kernel_plan(
             else Gateway(options.bridge, mac, resolver, options.ipalloc_range),
             wireguard=device_name(options.bridge) if wireguard.has_device else "",
             has_pods=options.kubernetes,
+            non_masquerade_subnets=options.non_masquerade_subnets,
         ),
         veth=VethConfig(
             bridge=options.bridge,

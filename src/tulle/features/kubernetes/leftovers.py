@@ -1,4 +1,4 @@
-"""Finds what flannel, Calico or Weave Net have on this node, and removes flannel's part on request.
+"""Finds what other pod networks have on this node, and removes flannel's part on request.
 
 All functions block, and raise OSError.
 """
@@ -70,7 +70,19 @@ WEAVE = PodNetwork(
     chains=(IptablesChain("nat", "WEAVE", "POSTROUTING"), IptablesChain("filter", "WEAVE-NPC", "FORWARD")),
     files="10-weave.conf*",
 )
-_KNOWN = FLANNEL, CALICO, WEAVE
+KUBE_ROUTER = PodNetwork(
+    "kube-router",
+    links=(),
+    common_links=("kube-bridge",),
+    chains=(
+        IptablesChain("filter", "KUBE-ROUTER-FORWARD", "FORWARD"),
+        IptablesChain("filter", "KUBE-ROUTER-INPUT", "INPUT"),
+        IptablesChain("filter", "KUBE-ROUTER-OUTPUT", "OUTPUT"),
+    ),
+    files="10-kuberouter.conf*",
+)
+"""Also the policy controller of k3s. Its rules reject packets for the addresses of former pods."""
+_KNOWN = FLANNEL, CALICO, WEAVE, KUBE_ROUTER
 
 
 class Leftovers(NamedTuple):

@@ -15,13 +15,13 @@ from tulle.core.core import Core
 from tulle.errors import UserError
 from tulle.features.kubernetes import cni_files, leftovers, registry
 from tulle.features.kubernetes.client import ApiError
-from tulle.features.kubernetes.leftovers import FLANNEL, Leftovers, PodNetwork
+from tulle.features.kubernetes.leftovers import FLANNEL, KUBE_ROUTER, Leftovers, PodNetwork
 from tulle.features.kubernetes.nodes import Nodes
 from tulle.features.kubernetes.policies import Policies
 from tulle.host.checks import Check
 from tulle.host.firewall import nft
 from tulle.host.firewall.owned_table import OwnedTable
-from tulle.host.firewall.pods import MIGRATION_TABLE, migration_table
+from tulle.host.firewall.pods import HAIRPINS, MIGRATION_TABLE, migration_table
 from tulle.host.netlink import sysctl
 from tulle.host.route_conflicts import HostRoute
 from tulle.names.short_names import some_of
@@ -70,7 +70,7 @@ class Migration:
     def __init__(self, core: Core, nodes: Nodes, policies: Policies | None) -> None:
         self._core, self._nodes, self._policies = core, nodes, policies
         self._range = core.addresses.allocator.config.allocation_range
-        self._table = OwnedTable(MIGRATION_TABLE, "ip")
+        self._table = OwnedTable(MIGRATION_TABLE, "ip", dynamic_sets=[HAIRPINS])
         self._found: dict[PodNetwork, Leftovers] = {}
         self._routes: list[HostRoute] = []
         self._coexists: bool | None = None
@@ -137,7 +137,7 @@ class Migration:
         self._is_active, self._stage = is_migrating(self._nodes.all), own.metadata.labels.get(LABEL, "")
         uses_flannel = await asyncio.to_thread(self._apply, may_remove=not self._flannel_nodes())
         await self._nodes.publish(registry.flannel_entry, "in use" if uses_flannel else None)
-        return _ACTIVE_INTERVAL if self._is_active or self._found else None
+        return _ACTIVE_INTERVAL if self._is_active or self._unexpected() else None
 
     def _apply(self, may_remove: bool) -> bool:
         """Returns whether this node still needs flannel. Blocking."""
@@ -162,7 +162,7 @@ class Migration:
         bridge = self._core.options.bridge
         had_table = nft.exists(MIGRATION_TABLE, "ip")
         if is_wanted != self._coexists or self._table.difference():
-            self._table.write(migration_table(self._range) if is_wanted else [])
+            self._table.write(migration_table(self._range, bridge) if is_wanted else [])
         if is_wanted:
             settings = {f"ipv4/conf/{link}/rp_filter": _LOOSE for link in (bridge, *flannel_links)}
             sysctl.write(
@@ -187,11 +187,12 @@ class Migration:
         )
 
     def _unexpected(self) -> dict[PodNetwork, Leftovers]:
-        return {
-            network: found
-            for network, found in self._found.items()
-            if network != FLANNEL or not self._is_active
-        }
+        return {network: found for network, found in self._found.items() if not self._is_expected(network)}
+
+    def _is_expected(self, network: PodNetwork) -> bool:
+        if network == KUBE_ROUTER:
+            return self._policies is None  # then it may be the cluster's policy controller
+        return network == FLANNEL and self._is_active
 
     def problems(self) -> list[Problem]:
         problems = [self._leftover_problem(*leftover) for leftover in self._unexpected().items()]
@@ -212,6 +213,8 @@ class Migration:
         if network == FLANNEL:
             command = f"kubectl label nodes --all {LABEL}={CLEANUP}"
             remedy = f"if flannel still runs, follow {GUIDE}; otherwise `{command}` removes them"
+        elif network == KUBE_ROUTER:
+            remedy = "uninstall it, or start k3s with --disable-network-policy, and drain and reboot the node"
         return Problem(Code.KUBE_LEFTOVERS, text, remedy)
 
     def _progress(self) -> Problem:

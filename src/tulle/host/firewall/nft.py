@@ -68,10 +68,14 @@ Rule = tuple[str, str, list[Expression]]
 NO_NAME = "__set%d"
 """Stands for the name of a set that belongs to one rule."""
 
+IPV4_PAIR = "ipv4_addr . ipv4_addr"
+"""The type of a set whose members only its rules add."""
+
 _EXCLUSIVE = 0x200
 _HOOKS = {"ingress": 0, "prerouting": 0, "input": 1, "forward": 2, "output": 3, "postrouting": 4}
 _TYPES = {
     "ipv4_addr": IPV4,
+    IPV4_PAIR: IPV4._replace(number=IPV4.number << 6 | IPV4.number, length=2 * IPV4.length),
     "ipv6_addr": IPV6,
     "ether_type": ETHER_TYPE,
     "ifname": LINK_NAME,

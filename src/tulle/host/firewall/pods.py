@@ -4,7 +4,7 @@ The node has an address among the pods, so it needs no packet marks. kube-proxy 
 destinations, and replace the source wherever the reply would not come back.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Network, IPv6Network
 
 from tulle.host.firewall import nft
@@ -27,11 +27,13 @@ from tulle.networks.ipv6 import PREFIX
 
 POLICY_TABLE, POLICY_FAMILIES = "tulle-pods", ("inet", "bridge")
 """The tables of ``pods_policy``."""
-MIGRATION_TABLE = "tulle-migration"
+MIGRATION_TABLE, HAIRPINS = "tulle-migration", "hairpins"
+"""The table for a migration from flannel, and its dynamic set."""
 
 _MASQUERADE_MARKS = 0x4000 | 0x2000
 """With these, kube-proxy and ``portmap`` request masquerading."""
-_DESTINATION_NAT = 0x20
+_IS_FORWARDED = match(meta("iif"), 0, "!=")
+_IS_TRANSLATED = match(bits(connection("status"), 0x20), 0, "!=")
 _INVALID = 1
 _LINK_LOCAL = IPv6Network("fe80::/10")
 
@@ -49,7 +51,9 @@ def early_accepts(gateway: Gateway) -> Iterator[nft.Rule]:
     yield "forward", "between pods", [*between, ACCEPT]
 
 
-def rules(gateway: Gateway) -> Iterator[nft.Rule]:
+def rules(
+    gateway: Gateway, non_masquerade_subnets: Iterable[IPv4Network | IPv6Network]
+) -> Iterator[nft.Rule]:
     """In place of the rules for gateways, published ports and exposed hosts."""
     assert gateway.inside is not None
     from_pods, to_pods = (match(meta(key), gateway.bridge) for key in ("iifname", "oifname"))
@@ -62,8 +66,14 @@ def rules(gateway: Gateway) -> Iterator[nft.Rule]:
         match(meta("l4proto"), "ipv6-icmp", "!="),
     ]
     yield "input", "policies do not know link-local addresses", [from_pods, *link_local, DROP]
-    translated = [match(meta("iif"), 0, "!="), match(bits(connection("status"), _DESTINATION_NAT), 0, "!=")]
+    translated = _IS_FORWARDED, _IS_TRANSLATED
     yield "postrouting", "pods see the clients of their ports", [to_pods, *translated, RETURN]
+    for subnet in non_masquerade_subnets:
+        protocol = "ip" if subnet.version == 4 else "ip6"
+        yield "postrouting", f"to {subnet}", [match(field(protocol, "daddr"), prefix(subnet)), RETURN]
+        # A router sends replies to any node. The node's own packets get its address on the pod network.
+        forwarded = [_IS_FORWARDED, to_pods, match(field(protocol, "saddr"), prefix(subnet))]
+        yield "postrouting", f"from {subnet}", [*forwarded, RETURN]
     away = match(meta("oifname"), gateway.bridge, "!=")
     invalid = match(bits(connection("state"), _INVALID), 0, "!=")
     yield "forward", "NAT would skip it, and leak the pod's address", [from_pods, away, invalid, DROP]
@@ -75,18 +85,33 @@ def rules(gateway: Gateway) -> Iterator[nft.Rule]:
         yield "postrouting", "to pods", [*entering, MASQUERADE]
 
 
-def migration_table(pod_range: IPv4Network) -> list[nft.Command]:
-    """Keeps flannel from masquerading connections between pods, without changing flannel's rules.
+def migration_table(pod_range: IPv4Network, bridge: str) -> list[nft.Command]:
+    """Keeps flannel from masquerading pods and their clients, without changing flannel's rules.
 
     flannel spares only the node's ``podCIDR``. A connection gets one source translation, so a translation to
     its own address hides it from all later chains.
     """
-    between_pods = [match(field("ip", end), prefix(pod_range)) for end in ("saddr", "daddr")]
-    unmarked = match(bits(meta("mark"), _MASQUERADE_MARKS), 0)
-    keep_source = {"snat": {"family": "ip", "addr": field("ip", "saddr")}}
+    source, destination = field("ip", "saddr"), field("ip", "daddr")
+    from_pods, to_pods = (match(end, prefix(pod_range)) for end in (source, destination))
+    keep_source = {"snat": {"family": "ip", "addr": source}}
+    # kube-proxy 1.36 does not mark a pod that reaches itself. nftables compares two fields only by a set.
+    to_itself = [
+        _IS_TRANSLATED,
+        {"set": {"op": "update", "set": f"@{HAIRPINS}", "elem": {"concat": [source, source]}}},
+        match({"concat": [source, destination]}, f"@{HAIRPINS}"),
+    ]
+    client = [_IS_FORWARDED, _IS_TRANSLATED, match(meta("oifname"), bridge), to_pods]
+    rules = {
+        "others masquerade it": [match(bits(meta("mark"), _MASQUERADE_MARKS), 0, "!="), RETURN],
+        "kube-proxy masquerades it": [from_pods, *to_itself, RETURN],
+        "pods keep their addresses": [from_pods, to_pods, keep_source],
+        "pods see the clients of their ports": [*client, keep_source],
+    }
     chain = nft.Chain("postrouting", "postrouting", "nat", 98)
-    rule = chain.name, "pods keep their addresses", [*between_pods, unmarked, keep_source]
-    return nft.whole_table(MIGRATION_TABLE, [chain], [rule], family="ip")
+    options = {"flags": ["timeout", "dynamic"], "timeout": 10, "size": 65535}
+    hairpins = nft.Set(HAIRPINS, nft.IPV4_PAIR, options=options)
+    in_chain = [(chain.name, comment, expressions) for comment, expressions in rules.items()]
+    return nft.whole_table(MIGRATION_TABLE, [chain], in_chain, [hairpins], family="ip")
 
 
 def remove_node_tables() -> None:

@@ -5,7 +5,7 @@ All rules are in one table, which is replaced in one transaction. Each rule has 
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Network
 
 from tulle.host.containers.bridge import RESOLVER_6
 from tulle.host.firewall import after_dnat, marks, nft, pods
@@ -59,6 +59,7 @@ class FirewallConfig:
     gateway: Gateway | None = None
     wireguard: str = ""
     has_pods: bool = False
+    non_masquerade_subnets: tuple[IPv4Network | IPv6Network, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -121,11 +122,15 @@ _CHAINS = (
     Chain("forward", "forward", "filter", -5),
     Chain("output", "output", "filter", -5),
     Chain("hidden", "postrouting", "nat", 99),
-    Chain("postrouting", "postrouting", "nat", 100),
+    Chain("postrouting", "postrouting", "nat", 200),
     Chain("delivered", "input", "filter", 310),
     Chain("leaving", "postrouting", "filter", 300),
 )
-"""The first chain sees packets before address translation and the raw table of iptables."""
+"""The first chain sees packets before address translation and the raw table of iptables.
+
+A connection gets only one source translation. Masquerading is the default, so it comes after the SNAT rules
+of iptables (100) and firewalld (110).
+"""
 
 
 def all_rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
@@ -160,7 +165,7 @@ def _rules(config: FirewallConfig, wanted: Wanted) -> list[Rule]:
             *_tunnels(config),
             *_closed(config, wanted.others),
             *(_output_accepts(config) if wanted.drops_output else ()),
-            *pods.rules(config.gateway),
+            *pods.rules(config.gateway, config.non_masquerade_subnets),
             *([("leaving", "no mark for tunnels", marks.remove())] if wanted.drops_output else ()),
         ]
     return [
