@@ -51,6 +51,7 @@ nav:
   - Kubernetes:
       - Install the pod network: kubernetes.md
       - NetworkPolicy: kubernetes-policy.md
+      - Nodes behind NAT: kubernetes-nat.md
       - Migrate from flannel: flannel.md
   - Operate:
       - Production checklist: production.md
@@ -134,6 +135,7 @@ extra:
     install#what-was-tested: reference/platforms#what-was-tested
     kernels: reference/platforms#kernels
     kubernetes#cni-plugins: reference/kubernetes#cni-plugins
+    kubernetes#denied-connections: kubernetes-policy#denied-connections
     kubernetes#failures-and-changes: reference/kubernetes#failures-and-changes
     kubernetes#how-it-works: reference/kubernetes#how-it-works
     kubernetes#networkpolicy: kubernetes-policy

@@ -1,13 +1,16 @@
 """Daemons of Kubernetes nodes with a small API server. ``tests/kubernetes`` has real clusters."""
 
+import contextlib
 import socket
 import struct
+from functools import partial
 from ipaddress import ip_address, ip_network
 from typing import Any
 
 import pytest
 
 from lab import Lab, Namespace, wait_until
+from lab.echo import ask, serve
 from lab.small_api_server import ApiServer, SmallNode, start_nodes
 from problem_codes import provoked
 from tulle.problems import Code
@@ -122,6 +125,7 @@ def test_a_policy_admits_starting_pods_and_nodes_by_their_internal_ip(lab: Lab) 
         first.stop()
         wait_until(lambda: "kubectl -n kube-system get pods" in second.tulle("status"), 60, interval=0.5)
         assert "tulle up" not in second.tulle("status")
+        wait_until(lambda: second.json("policy", "ls")["missing_hosts"] == ["n1"], 60, interval=0.5)
 
 
 def test_a_node_is_ready_only_while_it_can_connect_pods_and_follows_a_new_ca(lab: Lab) -> None:
@@ -174,6 +178,23 @@ def test_packets_that_cannot_be_masqueraded_stay_on_the_node(lab: Lab) -> None:
                 segment = struct.pack("!HHIIBBHI", 40000, 80, 1, 0, 5 << 4, flags, 1000, 0)
                 sender.sendto(segment, (str(outside.address), 0))
             assert receiver.recvfrom(100)[1][0] == str(node.address)
+
+
+def test_masquerading_yields_to_other_snat_rules_and_spares_chosen_subnets(lab: Lab) -> None:
+    with ApiServer(lab) as api, contextlib.ExitStack() as cleanup:
+        node, outside = lab.host("n1", kind=SmallNode), lab.host("outside")
+        usual, translated, spared, egress = str(outside.address), "10.99.0.201", "10.99.0.202", "10.99.0.200"
+        outside.ip(*(f"address add {address}/24 dev eth0" for address in (translated, spared)))
+        outside.ip(f"route add 10.32.0.0/12 via {node.address}")
+        node.ip(f"address add {egress}/32 dev eth0")  # as kube-vip does
+        node.run("iptables", "-t", "nat", "-A", "POSTROUTING", "-d", translated, "-j", "SNAT", "--to", egress)
+        node.register(api)
+        node.begin_as_node(f"--non-masquerade-subnets={spared}/31,2001:db8::/64")
+        node.wait_ready()
+        pod, address = node.pod("web")
+        serve(cleanup, outside, 80)
+        for destination, source in {usual: str(node.address), translated: egress, spared: address}.items():
+            assert wait_until(partial(ask, pod, destination, 80))[1] == source
 
 
 def test_a_node_that_cannot_run_the_plugin_is_not_ready(lab: Lab) -> None:

@@ -97,6 +97,7 @@ def test_denied_connections_are_listed_and_counted(nodes: Nodes) -> None:
     assert len(packets) < 2 * NEW_FLOWS_BURST
     assert egress_total() == before + 3003
     assert denied(first, "-n", "kube-system") == []
+    assert "there is no namespace defualt" in first.refuses("policy", "ls", "-n", "defualt").stderr
 
     first.api.put(("pods", "default", "agent"), spec={"nodeName": "n1", "hostNetwork": True})
     isolate(second, "db", "Ingress", "web", "agent")

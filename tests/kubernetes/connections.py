@@ -1,14 +1,19 @@
 """The checks that several clusters share."""
 
+import base64
+import contextlib
+import json
+import ssl
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
+from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 from scene import HOST_PORT, NODE_PORT, PORT, Scene
 
-from lab import Namespace, wait_until
-from lab.echo import TCP, UDP, ask
-from lab.kubernetes import Pod
+from lab import Namespace, run, wait_until
+from lab.echo import TCP, UDP, ask, background, listen
+from lab.kubernetes import Cluster, Pod
 
 ANY_SOURCE = ""
 
@@ -74,3 +79,51 @@ def check_without_loss(scene: Scene, change: Callable[[], None]) -> None:
         denied.setblocking(False)
         with pytest.raises(BlockingIOError):
             denied.recv(200)
+
+
+class _Webhook(BaseHTTPRequestHandler):
+    def do_POST(self) -> None:
+        review = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        refusal = {"allowed": False, "status": {"message": "the pod says no"}}
+        review["response"] = {"uid": review.pop("request")["uid"], **refusal}
+        self.send_response(200)
+        self.send_header("Content-Type", "application/json")
+        self.end_headers()
+        self.wfile.write(json.dumps(review).encode())
+
+
+def check_webhook(cluster: Cluster, pod: Pod, cleanup: contextlib.ExitStack) -> None:
+    """The API server calls an admission webhook in this pod, through a Service."""
+    name = f"hook-{pod.name}"
+    key, certificate = (cluster.directory / f"{name}.{suffix}" for suffix in ("key", "crt"))
+    run(["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes",
+         "-subj", "/CN=lab", "-addext", f"subjectAltName=DNS:{name}.default.svc",
+         "-keyout", key, "-out", certificate])  # fmt: skip
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(certificate, key)
+    server = HTTPServer(("", 0), _Webhook, bind_and_activate=False)
+    server.socket.close()
+    server.socket = cleanup.enter_context(tls.wrap_socket(listen(pod, TCP, 8443), server_side=True))
+    background(server.serve_forever)
+    cleanup.callback(server.shutdown)
+    cluster.service(name, {"name": pod.name}, 443, 8443)
+    authority = base64.b64encode(certificate.read_bytes()).decode()
+    webhook = {
+        "name": "hook.lab.invalid",
+        "admissionReviewVersions": ["v1"],
+        "sideEffects": "None",
+        "clientConfig": {"service": {"namespace": "default", "name": name}, "caBundle": authority},
+        "objectSelector": {"matchLabels": {"hook": name}},
+        "rules": [
+            {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]}
+        ],
+    }
+    path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations"
+    cluster.api("POST", path, {"metadata": {"name": name}, "webhooks": [webhook]})
+    marked = json.dumps(
+        {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "x", "labels": {"hook": name}}}
+    )
+    create = "create", "--dry-run=server", "-f", "-"
+    wait_until(
+        lambda: "the pod says no" in cluster.kubectl(*create, text=marked, check=False), 60, interval=1
+    )

@@ -67,6 +67,8 @@ def test_values_become_options_of_the_daemon() -> None:
         ipFamilies=["ipv4", "ipv6"],
         mtu=8916,
         trustedSubnets=["192.0.2.0/24", "2001:db8::/64"],
+        nodesBehindNat=True,
+        nonMasqueradeSubnets=["10.0.0.0/8", "2001:db8::1"],
         env=[{"name": "TULLE_LOG_LEVEL", "value": "debug"}],
     )
     (container,) = pod_of(objects)["spec"]["containers"]
@@ -80,6 +82,13 @@ def test_values_become_options_of_the_daemon() -> None:
     assert (str(options.ipalloc_range), options.mtu, options.log_level) == ("10.8.0.0/16", 8916, "debug")
     assert options.ip_families == "ipv4,ipv6"
     assert list(map(str, options.trusted_subnets)) == ["192.0.2.0/24", "2001:db8::/64"]
+    assert options.nodes_behind_nat
+    assert list(map(str, options.non_masquerade_subnets)) == ["10.0.0.0/8", "2001:db8::1/128"]
+
+
+def test_the_pod_without_privileges_may_write_to_the_node_under_selinux() -> None:
+    (container,) = pod_of(render(useCapabilities=True))["spec"]["containers"]
+    assert container["securityContext"]["seLinuxOptions"] == {"type": "spc_t"}
 
 
 def test_without_detection_only_the_plugin_directory_is_mounted() -> None:

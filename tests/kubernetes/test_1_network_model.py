@@ -1,21 +1,17 @@
 """The network model of Kubernetes, after one `kubectl apply`."""
 
-import base64
 import contextlib
 import itertools
-import json
 import socket
-import ssl
 from functools import partial
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import Any
 
 import pytest
-from connections import ANY_SOURCE, check_connections, reaches
+from connections import ANY_SOURCE, check_connections, check_webhook, reaches
 from scene import PORT, Scene
 
 from lab import wait_until
-from lab.echo import TCP, UDP, ask, background, is_open, listen, socket_for
+from lab.echo import TCP, UDP, ask, is_open, listen, socket_for
 from lab.kubernetes import DNS, Node
 
 core = pytest.mark.core
@@ -70,44 +66,7 @@ def test_probes_and_the_api_server_reach_a_pod(scene: Scene) -> None:
 
 
 def test_the_api_server_calls_a_webhook(scene: Scene) -> None:
-    cluster = scene.cluster
-
-    class Webhook(BaseHTTPRequestHandler):
-        def do_POST(self) -> None:
-            review = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-            refusal = {"allowed": False, "status": {"message": "the pod says no"}}
-            review["response"] = {"uid": review.pop("request")["uid"], **refusal}
-            self.send_response(200)
-            self.send_header("Content-Type", "application/json")
-            self.end_headers()
-            self.wfile.write(json.dumps(review).encode())
-
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    tls.load_cert_chain(cluster.certificate, cluster.key)
-    server = HTTPServer(("", 0), Webhook, bind_and_activate=False)
-    server.socket.close()
-    server.socket = scene.cleanup.enter_context(tls.wrap_socket(listen(scene.c, TCP, 8443), server_side=True))
-    background(server.serve_forever)
-    scene.cleanup.callback(server.shutdown)
-    cluster.service("hook", {"name": "c"}, 443, 8443)
-    authority = base64.b64encode(cluster.certificate.read_bytes()).decode()
-    webhook = {
-        "name": "hook.lab.invalid",
-        "admissionReviewVersions": ["v1"],
-        "sideEffects": "None",
-        "clientConfig": {"service": {"namespace": "default", "name": "hook"}, "caBundle": authority},
-        "objectSelector": {"matchLabels": {"hook": "yes"}},
-        "rules": [
-            {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]}
-        ],
-    }
-    path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations"
-    cluster.api("POST", path, {"metadata": {"name": "hook"}, "webhooks": [webhook]})
-    marked = json.dumps(
-        {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "x", "labels": {"hook": "yes"}}}
-    )
-    create = "create", "--dry-run=server", "-f", "-"
-    wait_until(lambda: "the pod says no" in cluster.kubectl(*create, text=marked, check=False), interval=1)
+    check_webhook(scene.cluster, scene.c, scene.cleanup)
 
 
 @core

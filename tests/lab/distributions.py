@@ -62,7 +62,8 @@ class K3sLikeCluster(Cluster):
 class KubeadmCluster(Cluster):
     """`kubeadm init` and `kubeadm join`, with the plugin directory of Debian's containerd.
 
-    The lab starts kubelet in place of systemd. There is no CoreDNS.
+    The lab starts kubelet in place of systemd. There is no CoreDNS. kubeadm's default range for Services,
+    10.96.0.0/12, would contain the lab's hosts, which kube-proxy's mode nftables then makes unreachable.
     """
 
     pod_ranges = ("10.244.0.0/16",)
@@ -80,18 +81,20 @@ class KubeadmCluster(Cluster):
         ).stdout.split()
         named = {re.split("[/:]", name)[1]: name for name in names}
         self.images.append(self._image(named["pause"], []))
-        self.images.append(self._image(named["kube-proxy"], ["kube-proxy", *_IPTABLES]))
+        self.images.append(self._image(named["kube-proxy"], ["kube-proxy", "nft", *_IPTABLES]))
         self._start_runtime(first)
         for program in _CONTROL_PLANE:
             first.load(self._image(named[program], [program]))
-        pods = f"--pod-network-cidr={self.pod_ranges[0]}"
-        self._kubeadm(first, "init", pods, *source, "--skip-phases=addon", f"--patches={self._patches()}")
+        ranges = f"--pod-network-cidr={self.pod_ranges[0]}", f"--service-cidr={self.service_ranges[0]}"
+        self._kubeadm(first, "init", *ranges, *source, "--skip-phases=addon", f"--patches={self._patches()}")
         self._read_credentials()
         # kube-proxy must not change the size of the machine's connection table, nor create /lib/modules.
-        addon = "kubeadm", "init", "phase", "addon", "kube-proxy", "--print-manifest", pods, *source
+        addon = "kubeadm", "init", "phase", "addon", "kube-proxy", "--print-manifest", ranges[0], *source
         manifest = first.run(*addon, env=first.environment(), timeout=100).stdout
         assert "maxPerCore: null" in manifest
+        assert 'mode: ""' in manifest
         manifest = manifest.replace("maxPerCore: null", "maxPerCore: 0")
+        manifest = manifest.replace('mode: ""', f"mode: {self.proxy}")
         self.kubectl("apply", "-f", "-", text=manifest.replace("path: /lib/modules", "path: /opt"))
 
     def _start_node(self, node: Node, has_images: bool = False) -> None:
@@ -99,6 +102,11 @@ class KubeadmCluster(Cluster):
             self._start_runtime(node, has_images)
             _, *join = self.shell("kubeadm token create --print-join-command").split()
             self._kubeadm(node, *join)
+
+    def _start_again(self, node: Node) -> None:
+        """kubelet starts the rest."""
+        self._start_runtime(node, has_images=True)
+        self.start_kubelet(node)
 
     def _kubeadm(self, node: Node, *arguments: str) -> None:
         log, variables = (
@@ -159,7 +167,7 @@ class KubeadmCluster(Cluster):
         extensions = list(map(str, Path("/usr/lib").glob("*/xtables/*.so")))
         files = []
         if "iptables" in paths:
-            linked += [paths["iptables"], *extensions]
+            linked += [paths["iptables"], paths["nft"], *extensions]
             files = [*extensions, "/etc/protocols"]
         libraries = {*files, *re.findall(r"(/\S+) \(0x", run(["ldd", *linked]).stdout)}
         with tarfile.open(fileobj=layer, mode="w", dereference=True) as archive:

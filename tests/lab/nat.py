@@ -49,8 +49,9 @@ class Nat(Namespace):
     """A router of one kind between two switches; ``behind`` is the one that it serves."""
 
     def __init__(self, lab: Lab, short: str, number: int, kind: Kind, hairpin: bool = False,
-                 upstream: "Nat | None" = None) -> None:  # fmt: skip
-        """``number``, unique in the lab, gives it its addresses; ``upstream``: it is behind another."""
+                 upstream: "Nat | None" = None, lan: str = "") -> None:  # fmt: skip
+        """``number``, unique in the lab, gives it its addresses, unless it has the inside address ``lan``.
+        ``upstream``: it is behind another."""
         super().__init__(f"{lab.prefix}{short}-nat")
         self.lab = lab
         self.kind = kind
@@ -58,7 +59,7 @@ class Nat(Namespace):
         self.number = number
         self.upstream = upstream
         self.outside = upstream.free_address() if upstream else IPv4Address("10.99.0.0") + 100 + number
-        self.lan = IPv4Interface(f"192.168.{number}.1/24")
+        self.lan = IPv4Interface(lan or f"192.168.{number}.1/24")
         self.behind = Switch(f"{lab.prefix}{short}-lan")
         self.mappings: list[Mapping] = []
         self._addresses = 1

@@ -16,6 +16,10 @@ ipFamilies: []
 mtu: 0
 # Traffic between nodes in these subnets is not encrypted, and uses kernel VXLAN.
 trustedSubnets: []
+# Reach the InternalIPs of nodes behind NAT through the overlay: see "Nodes behind NAT" in the manual.
+nodesBehindNat: false
+# Destinations that see the addresses of pods, such as [10.0.0.0/8]. They need a route to the pod range.
+nonMasqueradeSubnets: []
 # Further options of the daemon, such as [{name: TULLE_LOG_LEVEL, value: debug}].
 env: []
 

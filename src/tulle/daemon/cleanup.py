@@ -21,7 +21,7 @@ from tulle.host.containers.existing_veths import list_endpoints
 from tulle.host.containers.veth import VethConfig
 from tulle.host.containers.veths import Veths
 from tulle.host.dns import redirects
-from tulle.host.firewall import firewalld_api, forwarding, host_access, ingress, source_routing
+from tulle.host.firewall import firewalld_api, forwarding, host_access, ingress, node_routes, source_routing
 from tulle.host.firewall.pods import remove_node_tables
 from tulle.host.firewall.resolver_port import ResolverPort
 from tulle.host.firewall.ruleset import FirewallConfig
@@ -102,6 +102,7 @@ async def remove_from_kernel(options: LaunchOptions) -> None:
     await ResolverPort().remove()
     await remove_client_rules()
     await asyncio.to_thread(remove_node_tables)
+    await asyncio.to_thread(node_routes.remove, bridge)
     await asyncio.to_thread(forwarding.turn_off)
 
 

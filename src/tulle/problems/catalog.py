@@ -380,6 +380,17 @@ class Code(Enum):
         "A Node's address is invalid, or several Nodes have the same address.",
         "Give each kubelet its own `--node-ip`, or correct the annotation `tulle/peer-address`.",
     )
+    KUBE_NODE_BEHIND_NAT = (
+        Severity.INFO,
+        "A node is connected through NAT. Its pods work, but its `InternalIP`, and so its kubelet, is"
+        " unreachable.",
+        "Set `TULLE_NODES_BEHIND_NAT=1`, or the Helm value `nodesBehindNat`.",
+    )
+    KUBE_NODE_UNROUTED = (
+        Severity.ERROR,
+        "The `InternalIP` of a node is not routed, because another Node or a machine on this LAN has it too.",
+        "Give the node or the other machine another address.",
+    )
     KUBE_NETWORK_UNAVAILABLE = (
         Severity.ERROR,
         "The Node has the condition `NetworkUnavailable`, so no pod is scheduled on it.",
@@ -407,7 +418,7 @@ class Code(Enum):
     )
     KUBE_LEFTOVERS = (
         Severity.WARNING,
-        "flannel, Calico or Weave Net has left interfaces, routes, rules or a CNI file on this node.",
+        "flannel, Calico, kube-router or Weave Net has left interfaces, routes, rules or a CNI file.",
         "For flannel, label the Nodes `tulle/migration=cleanup`. Otherwise remove the CNI file and reboot.",
     )
     KUBE_MIGRATING = (

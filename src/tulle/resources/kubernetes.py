@@ -211,6 +211,14 @@ class ServiceCidr(Object, frozen=True):
     spec: ServiceCidrSpec = ServiceCidrSpec()
 
 
+class EndpointPort(_Fields, frozen=True):
+    port: int = 0
+
+
+class EndpointSlice(Object, frozen=True):
+    ports: tuple[EndpointPort, ...] | None = None
+
+
 class NodeAddress(_Fields, frozen=True):
     type: str
     address: str

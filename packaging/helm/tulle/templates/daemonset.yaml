@@ -47,12 +47,20 @@ spec:
             {{- with .Values.trustedSubnets }}
             - {name: TULLE_TRUSTED_SUBNETS, value: {{ join "," . | quote }}}
             {{- end }}
+            {{- if .Values.nodesBehindNat }}
+            - {name: TULLE_NODES_BEHIND_NAT, value: "1"}
+            {{- end }}
+            {{- with .Values.nonMasqueradeSubnets }}
+            - {name: TULLE_NON_MASQUERADE_SUBNETS, value: {{ join "," . | quote }}}
+            {{- end }}
             {{- range .Values.env }}
             - {{ toJson . }}
             {{- end }}
           ports: [{name: metrics, containerPort: 6781}]
           {{- if .Values.useCapabilities }}
-          securityContext: {capabilities: {add: [NET_ADMIN, NET_RAW, SYS_ADMIN, SYS_NICE]}}
+          securityContext:
+            capabilities: {add: [NET_ADMIN, NET_RAW, SYS_ADMIN, SYS_NICE]}
+            seLinuxOptions: {type: spc_t} # the default type may not write to the node's directories
           {{- else }}
           # Some runtimes grant /dev/net/tun only to privileged pods. The Helm chart can use capabilities instead.
           securityContext: {privileged: true}

@@ -3,7 +3,7 @@
 ``launch`` finds peers and password before the daemon starts. ``nodes`` then follows the Node objects and
 ``password`` the Secret. ``pod_range`` creates the first IPAM ring, for a range that fits ``cluster_ranges``.
 ``pods`` connects pods, and ``policies`` enforces NetworkPolicy objects. ``migration`` runs tulle beside
-flannel, and reports the ``leftovers`` of other pod networks.
+flannel, and reports the ``leftovers`` of other pod networks. ``node_routes`` reaches nodes ``behind_nat``.
 
 The feature writes the Secret and the ConfigMap ``tulle``, its records in the state file (``stored``), the
 nftables tables ``tulle-pods``, and missing CNI plugins. It removes Weave Net's CNI network, and the state of

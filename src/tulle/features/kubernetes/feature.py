@@ -14,8 +14,10 @@ from tulle.core.core import Core
 from tulle.core.feature import Feature, Routes
 from tulle.core.requests import Connect, ConnectRequest
 from tulle.errors import UserError
+from tulle.features.kubernetes import behind_nat
 from tulle.features.kubernetes.client import Client, Watch
 from tulle.features.kubernetes.migration import Migration
+from tulle.features.kubernetes.node_routes import NodeRouting
 from tulle.features.kubernetes.nodes import Nodes
 from tulle.features.kubernetes.password import PasswordSecret
 from tulle.features.kubernetes.pod_range import PodRange
@@ -23,8 +25,15 @@ from tulle.features.kubernetes.pods import Pods, restore_names, sandboxes_of
 from tulle.features.kubernetes.policies import Policies
 from tulle.features.kubernetes.policy_peers import PolicyPeers
 from tulle.features.kubernetes.runtime import Runtime
-from tulle.features.policy.schema import DENIED_SUBJECT, DeniedConnection, DeniedQuery
+from tulle.features.policy.schema import (
+    DENIED_SUBJECT,
+    SCOPE_SUBJECT,
+    DeniedConnection,
+    DeniedQuery,
+    DeniedScope,
+)
 from tulle.host.checks import Check
+from tulle.host.firewall import node_routes
 from tulle.host.firewall.pods import remove_policy_tables
 from tulle.host.firewall.pods_policy import probe_kernel
 from tulle.host.route_conflicts import HostRoute
@@ -71,6 +80,10 @@ class Kubernetes(Feature):
             )
             self._peers = PolicyPeers(core, self._nodes, self._policies)
             self._watches += self._policies.watches
+        self._routing = None
+        if options.nodes_behind_nat:
+            self._routing = NodeRouting(core, self._client, self._nodes)
+            self._watches.append(self._routing.watch)
         for watch in self._watches:
             watch.on_restore = self._list_again
         self._migration = Migration(core, self._nodes, self._policies)
@@ -86,6 +99,7 @@ class Kubernetes(Feature):
         core.rpc.serve("trace-policy", self._judge)
         core.rpc.serve("trace-host-network", self._node_of_host_network_pod)
         core.rpc.serve(DENIED_SUBJECT, self._denied)
+        core.rpc.serve(SCOPE_SUBJECT, self._denied_scope)
 
     def status_routes(self, with_secrets: bool) -> Routes:
         return [web.get("/ready", self._ready)]
@@ -116,6 +130,8 @@ class Kubernetes(Feature):
         for check in (*self._nodes.checks, self._range.check, self._secret.check):
             spawn(check.run())
         spawn(self._join_pod_network())
+        if self._routing is None:
+            await asyncio.to_thread(node_routes.remove, self._core.options.bridge)
         if self._policies is None or self._peers is None:
             await asyncio.to_thread(remove_policy_tables)
         else:
@@ -125,6 +141,9 @@ class Kubernetes(Feature):
 
     async def _join_pod_network(self) -> None:
         await Check("the address of this node", self._pods.expose_node).finish()
+        if self._routing is not None:
+            self._core.runner.spawn(self._routing.check.run())
+            self._core.kernel.reconciler.add(self._routing)
         await self._migration.check.run()
 
     async def _watch_cluster(self) -> None:
@@ -148,6 +167,10 @@ class Kubernetes(Feature):
         parts = self._nodes, self._range, self._secret, self._migration
         found = [problem for part in parts for problem in part.problems()]
         found += self._runtime.problems(self._migration.keeps_flannel)
+        if self._routing is None:
+            found += behind_nat.suggestion(self._private_targets().values())
+        else:
+            found += self._routing.problems()
         if reason := next((watch.problem for watch in self._watches if watch.problem), ""):
             found.append(
                 Problem(
@@ -171,7 +194,12 @@ class Kubernetes(Feature):
             DeniedPackets(namespace=namespace, direction=direction.lower(), packets=packets)
             for (namespace, direction), packets in sorted(counts.items())
         ]
+        report = behind_nat.without_targets(report, self._private_targets())
         return msgspec.structs.replace(report, denied_packets=denied)
+
+    def _private_targets(self) -> dict[str, str]:
+        mesh = self._core.runner.node.mesh
+        return behind_nat.private_targets(self._nodes.connected(), mesh.target_views(), mesh.peers().values())
 
     async def _ready(self, request: web.Request) -> web.Response:
         """For the readiness probe: whether this daemon can connect pods."""
@@ -206,3 +234,11 @@ class Kubernetes(Feature):
         if self._policies.ruleset is None:
             raise UserError("this node does not know the network policies", 503)
         return await self._policies.denied_connections(msgspec.convert(body, DeniedQuery))
+
+    async def _denied_scope(self, body: object) -> DeniedScope:
+        """For ``tulle policy ls``."""
+        namespace, connected = msgspec.convert(body, str), self._nodes.connected().values()
+        linux_nodes = {node.key for node in self._nodes.all if node.runs_linux}
+        unreachable = linux_nodes - {self._core.options.nickname, *(node.key for node in connected)}
+        is_unknown = bool(namespace) and self._policies is not None and self._policies.lacks(namespace)
+        return DeniedScope(sorted(unreachable), has_namespace=not is_unknown)

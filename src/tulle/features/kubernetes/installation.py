@@ -16,6 +16,12 @@ def range_setting() -> str:
     return "the Helm value podRange" if _uses_helm() else "TULLE_IPALLOC_RANGE"
 
 
+def nat_setting() -> str:
+    if _uses_helm():
+        return "the Helm value nodesBehindNat=true"
+    return "TULLE_NODES_BEHIND_NAT=1 in tulle's DaemonSet"
+
+
 def cni_settings() -> str:
     return (
         "the Helm values cni.binDir and cni.confDir"

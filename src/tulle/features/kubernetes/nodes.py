@@ -101,6 +101,7 @@ class Nodes:
         self._registration = stored.read(core.records, stored.REGISTRATION, registry.Registration)
         self._runner, self._addresses, self._client = core.runner, core.addresses, client
         self._hosts, self._name = core.runner.node.hosts, core.options.nickname
+        self._has_nat = core.options.nodes_behind_nat
         self._path = f"{client.own('configmaps')}/{registry.NAME}"
         self._targets = stored.read(core.records, stored.PEERS, list[str]) or []
         self._departed_since: dict[PeerName, float] = {}
@@ -143,6 +144,11 @@ class Nodes:
     def internal_addresses(self) -> dict[str, tuple[Address, ...]]:
         """The InternalIPs of each Node."""
         return {node.key: tuple(filter(None, map(parse_ip_address, node.internal_ips))) for node in self.all}
+
+    def connected(self) -> dict[PeerName, Node]:
+        """The Node of each reachable peer."""
+        announced, nodes = registry.announced_nodes(self.registry.only or KeyValues()), self._nodes.objects
+        return {peer: nodes[announced[peer]] for peer in self.reachable() if announced.get(peer) in nodes}
 
     @property
     def is_current(self) -> bool:
@@ -221,7 +227,9 @@ class Nodes:
         if not self._nodes.is_complete:
             return
         wanted, invalid = peer_addresses(self.all, self._name)
-        self._address_problems = invalid + shared_addresses(self.all)
+        # ``node_routes`` reports equal InternalIPs, with another remedy.
+        dialled = (node for node in self.all if node.metadata.annotations.peer_address or not self._has_nat)
+        self._address_problems = invalid + shared_addresses(dialled)
         if wanted != self._targets:
             node = self._runner.node
             node.forget(sorted({*self._targets} - {*wanted}), now())

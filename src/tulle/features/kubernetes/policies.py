@@ -189,6 +189,9 @@ class Policies:
     def pod(self, key: str) -> Pod | None:
         return self._pods.objects.get(key)
 
+    def lacks(self, namespace: str) -> bool:
+        return self._namespaces.is_complete and namespace not in self._namespaces.objects
+
     def local_pods(self) -> Iterator[Pod]:
         return (pod for pod in self._pods.objects.values() if pod.spec.node_name == self._node)
 

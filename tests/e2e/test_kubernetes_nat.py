@@ -1,0 +1,169 @@
+"""A public node, and workers in two homes with the same subnet. ``tests/kubernetes`` has a real cluster."""
+
+import contextlib
+import itertools
+from collections.abc import Iterator
+from functools import partial
+from ipaddress import IPv4Address
+from typing import NamedTuple
+
+import pytest
+
+from lab import Lab, wait_until
+from lab.echo import TCP, UDP, ask, is_open, serve
+from lab.nat import Kind, Nat
+from lab.small_api_server import ApiServer, SmallNode
+from problem_codes import provoked
+from tulle.problems import Code
+
+PORT, API_PORT, NODE_PORT = 10250, 8443, 30080
+SETTING = "--nodes-behind-nat"
+
+
+class Sites(NamedTuple):
+    public: SmallNode
+    first: SmallNode
+    second: SmallNode
+    first_home: Nat
+
+    @property
+    def nodes(self) -> tuple[SmallNode, ...]:
+        return self.public, self.first, self.second
+
+
+@pytest.fixture(scope="module")
+def sites() -> Iterator[Sites]:
+    """The public node lacks the setting until the first test has run."""
+    with Lab() as lab, ApiServer(lab) as api, contextlib.ExitStack() as cleanup:
+        api.put(("endpointslices", "default", "kubernetes"), ports=[{"port": API_PORT}])
+        public = lab.host("n1", kind=SmallNode)
+        public.ip(f"route add default via {api.host.address}")  # it forwards nothing
+        homes = [
+            Nat(lab, f"home{number}", number, Kind.PORT_RESTRICTED, lan="192.168.1.1/24") for number in (1, 2)
+        ]
+        workers = [lab.host(name, kind=SmallNode, plugged=False) for name in ("n2", "n3")]
+        for home, worker, address in zip(homes, workers, ("192.168.1.20", "192.168.1.30"), strict=True):
+            home.adopt_host(worker, IPv4Address(address))
+        made = Sites(public, workers[0], workers[1], homes[0])
+        for node in made.nodes:
+            node.register(api)
+            node.run("sysctl", "-qw", "net.ipv4.conf.all.rp_filter=1")
+            for port in (PORT, API_PORT):
+                serve(cleanup, node, port, str(node.address))
+        for node in made.nodes:
+            node.begin_as_node(*([] if node is public else [SETTING]))
+        for node in made.nodes:
+            node.wait_ready()
+            wait_until(node.passes_readiness_probe, 60)
+        yield made
+
+
+@pytest.fixture(scope="module")
+def routed(sites: Sites) -> Sites:
+    sites.public.stop()
+    sites.public.begin_as_node(SETTING)
+    sites.public.wait_ready()
+    for client, server in itertools.permutations(sites.nodes, 2):
+        wait_until(partial(is_open, client, server.address, PORT), 60, f"{client.short} to {server.short}")
+    return sites
+
+
+def pod_network_address(node: SmallNode) -> str:
+    return (
+        node.run("ip", "-4", "-o", "address", "show", "tulle", "scope", "global")
+        .stdout.split()[3]
+        .split("/")[0]
+    )
+
+
+def is_quiet(node: SmallNode) -> bool:
+    assert node.report()["Warnings"] == []
+    return True
+
+
+def test_without_the_setting_the_status_suggests_it(sites: Sites) -> None:
+    public = sites.public
+    wait_until(lambda: "n2, n3" in provoked(Code.KUBE_NODE_BEHIND_NAT, public.report()), 60, interval=0.5)
+    assert "TULLE_NODES_BEHIND_NAT=1" in provoked(Code.KUBE_NODE_BEHIND_NAT, public.report())
+    assert "connection-down" not in [problem["Code"] for problem in public.report()["Problems"]]
+    assert "tulle-nodes" not in public.run("nft", "list", "tables").stdout
+
+
+def test_nodes_and_pods_reach_each_internal_ip(routed: Sites) -> None:
+    for node in routed.nodes:
+        pod, _ = node.pod(f"on-{node.short}")
+        for server in set(routed.nodes) - {node}:
+            for client, (kind, size) in itertools.product((node, pod), ((TCP, 200_000), (UDP, 4000))):
+                name, seen = wait_until(partial(ask, client, server.address, PORT, kind, size))
+                assert name == server.name
+                takes_overlay = seen == pod_network_address(node)
+                assert takes_overlay == (server is not routed.public)
+    assert not is_open(routed.public, routed.first.address, API_PORT), "the API server's port is not routed"
+    for node in routed.nodes:
+        wait_until(partial(is_quiet, node), 60, interval=0.5)
+
+
+def test_services_and_policies_apply_to_routed_connections(routed: Sites) -> None:
+    public, first, second = routed.nodes
+    (client, _), (backend, address) = public.pod("client"), second.pod("backend")
+    rules = "table ip proxy {{ chain {0} {{ type nat hook {0} priority -100; {1}; }}; }}"
+    for hook in ("prerouting", "output"):  # a Service whose backend has hostNetwork
+        public.nft(rules.format(hook, f"ip daddr 10.96.0.9 dnat to {first.address}"))
+    first.nft(rules.format("prerouting", f"tcp dport {NODE_PORT} dnat to {address}:80"))
+    with contextlib.ExitStack() as cleanup:
+        serve(cleanup, backend, 80)
+        for place in (public, client):
+            assert wait_until(partial(ask, place, "10.96.0.9", PORT, size=200_000))[0] == first.name
+            assert wait_until(partial(ask, place, first.address, NODE_PORT))[0] == backend.name
+
+    allowed = [{"to": [{"ipBlock": {"cidr": f"{first.address}/32"}}]}]
+    policy = {
+        "podSelector": {"matchLabels": {"name": "client"}},
+        "policyTypes": ["Egress"],
+        "egress": allowed,
+    }
+    public.api.put(("networkpolicies", "default", "only-first"), spec=policy)
+    wait_until(lambda: "only-first" in public.run("nft", "list", "ruleset").stdout)
+    assert wait_until(partial(is_open, client, first.address, PORT))
+    assert not is_open(client, second.address, PORT)
+
+
+def test_an_address_of_the_own_lan_is_not_taken_away(routed: Sites) -> None:
+    first, second = routed.first, routed.second
+    printer = first.lab.host("printer", plugged=False)
+    routed.first_home.adopt_host(printer, second.address)
+    with contextlib.ExitStack() as cleanup:
+        serve(cleanup, printer, PORT)
+        assert wait_until(partial(ask, printer, first.address, PORT))[0] == first.name
+        wait_until(lambda: ask(first, second.address, PORT)[0] == printer.name, 60, interval=0.5)
+    assert "192.168.1.30 of n3" in provoked(Code.KUBE_NODE_UNROUTED, first.report())
+    assert wait_until(partial(ask, routed.public, second.address, PORT))[0] == second.name
+
+
+def test_an_address_of_two_nodes_is_reported_and_not_routed(routed: Sites) -> None:
+    public, addresses = routed.public, [{"type": "InternalIP", "address": str(routed.second.address)}]
+    public.api.put(("nodes", "", "twin"), status={"addresses": addresses})
+    wait_until(
+        lambda: "n3, twin have the same InternalIP" in provoked(Code.KUBE_NODE_UNROUTED, public.report())
+    )
+    wait_until(
+        lambda: str(routed.second.address) not in public.run("ip", "route", "show", "table", "all").stdout
+    )
+    public.api.put(("nodes", "", "twin"), status={})
+
+
+def test_the_routes_are_restored_outlive_the_daemon_and_end_with_the_setting(routed: Sites) -> None:
+    public, first = routed.public, routed.first
+    public.nft("delete table ip tulle-nodes")
+    public.ip("route flush table 6787", "rule delete table 6787")
+    wait_until(partial(is_open, public, first.address, PORT), 60)
+
+    def traces() -> list[str]:
+        listing = public.run("sh", "-ec", "nft list tables; ip rule; ip route show table all").stdout
+        return [line for line in listing.splitlines() if "6787" in line or "tulle-nodes" in line]
+
+    public.stop()
+    assert len(traces()) >= 3
+    public.begin_as_node()
+    public.wait_ready()
+    wait_until(lambda: not traces())
