@@ -117,9 +117,42 @@ def test_an_attached_container_with_a_file_of_its_own(
         assert finds(one, "own", "far") == [str(far)]
         if ":" not in server:
             file.write_text("nameserver 192.0.2.10\n")
-            wait_until(lambda: finds(one, "own", "far") == [str(far)], 90, "tulle follows the file")
+            assert finds(one, "own", "far") == [str(far)]
     finally:
         one.docker("rm", "--force", "own")
+
+
+def test_the_first_query_of_a_container_that_joins_with_its_own_file(
+    joined: list[Engine], far: IPv4Address, tmp_path: Path
+) -> None:
+    """Like a task of Nomad with ``dns { servers }``."""
+    one, file = joined[0], tmp_path / "resolv.conf"
+    one.run("pause", options=["--network", "tulle"])
+    assert finds(one, "pause", "far") == [str(far)]
+    for server in ("192.0.2.9", "192.0.2.10"):
+        file.write_text(f"nameserver {server}\n")
+        task = "run", "--rm", "--network", "container:pause", "--volume", f"{file}:/etc/resolv.conf:ro"
+        assert f"Address: {far}\n" in one.docker(*task, one.image, "nslookup", "-type=a", "far.").stdout
+    one.docker("rm", "--force", "pause")
+
+
+def test_a_vpn_container_resolves_as_on_a_bridge_until_it_follows_the_remedy(
+    joined: list[Engine], far: IPv4Address
+) -> None:
+    one = joined[0]
+    one.run("vpn", options=["--network", "tulle"])
+    assert finds(one, "vpn", "far") == [str(far)]
+    ip = "nsenter", "--target", one.pid("vpn"), "--net", "ip"
+    one.host.run(*ip, "link", "add", "tun0", "up", "type", "veth", "peer", "name", "tun1")
+    one.host.run(*ip, "route", "add", "default", "dev", "tun0", "table", "52")
+    one.host.run(*ip, "rule", "add", "priority", "5270", "lookup", "52")
+    wait_until(lambda: "the container vpn cannot reach" in one.host.view("status"), what="the report")
+    own = one.inspect("vpn")["NetworkSettings"]["Networks"]["tulle"]["IPAddress"]
+    wait_until(lambda: finds(one, "vpn", "vpn") == [own], what="Docker's answer")
+    one.host.run(*ip, "route", "add", "throw", DEFAULT_RESOLVER, "table", "52")
+    wait_until(lambda: finds(one, "vpn", "far") == [str(far)], what="far is found again")
+    assert "cannot reach" not in one.host.view("status")
+    one.docker("rm", "--force", "vpn")
 
 
 def test_a_project_resolves_its_own_services_and_each_replica_has_a_name(joined: list[Engine]) -> None:

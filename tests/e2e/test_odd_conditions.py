@@ -74,20 +74,20 @@ def test_containers_keep_their_dns_rules_when_a_new_host_takes_the_short_id(lab:
     give_short_id(new)
     old.launch("--name", "::2")
     container = old.container("web")
-    address = old.attach(container).ip
+    old.attach(container)
 
-    def source_port_of_next_probe() -> int:
+    def source_port_of_next_renewal() -> int:
         with container.inside(lambda: socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, ALL_FRAMES)) as tap:
             tap.settimeout(3 * RENEWAL_INTERVAL)
             while True:
                 destination, source_port, port = struct.unpack_from("!4sHH", tap.recv(2048), 16)
-                if (destination, port) == (address.packed, RENEWED):
+                if (destination, port) == (socket.inet_aton("255.255.255.255"), RENEWED):
                     return source_port
 
-    assert source_port_of_next_probe() == REDIRECTED_DNS
+    assert source_port_of_next_renewal() == REDIRECTED_DNS
     new.launch("--name", "::1", old)
     wait_until(lambda: short_ids([old])[0]["00:00:00:00:00:02"] != SHORT_ID, what="another short id")
-    assert source_port_of_next_probe() == REDIRECTED_DNS
+    assert source_port_of_next_renewal() == REDIRECTED_DNS
 
 
 def test_the_daemon_has_precedence_over_containers(lab: Lab) -> None:

@@ -33,7 +33,7 @@ def test_the_unit_allows_enough_and_is_notified(lab: Lab) -> None:
         systemd.settimeout(90)
         launch_as_systemd_would(one, lab.directory / "notify")
         while (said := systemd.recv(100)) != b"READY=1":
-            assert said.startswith(b"EXTEND_TIMEOUT_USEC=")
+            assert said.startswith((b"EXTEND_TIMEOUT_USEC=", b"FDSTORE=1\n"))
         here, there = one.container("a"), one.container("b")
         process = there.start("sleep", "1000")
         wait_until(lambda: process.pid in there.pids(), what="the process is inside")

@@ -5,7 +5,7 @@ import random
 import socket
 import struct
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from ipaddress import IPv4Address, IPv4Interface
 from pathlib import Path
 from threading import Thread
@@ -21,18 +21,22 @@ from lab import wait_until
 from lab.container import Container as Space
 from lab.namespace import NETNS_CONFIGURATION, Namespace
 from netns.support import Run, setting
+from problem_codes import provoked_alone
+from tulle.host.client_limit import raise_file_limit
 from tulle.host.containers.bridge import DEFAULT_RESOLVER, RESOLVER_6
 from tulle.host.containers.existing_veths import list_endpoints
 from tulle.host.containers.naming import find_container
 from tulle.host.containers.veth import VethConfig, Wiring
 from tulle.host.containers.veths import Veths
-from tulle.host.dns import redirects
+from tulle.host.dns import container_probes, redirect_rules, redirects
+from tulle.host.dns.container_probes import ContainerProbes
 from tulle.host.dns.fair_queue import MAX_PENDING
 from tulle.host.dns.reachability import Reachability
-from tulle.host.dns.redirect_rules import TABLE
+from tulle.host.dns.redirect_rules import MARK, TABLE
 from tulle.host.dns.redirected_queries import RedirectedQueries
 from tulle.host.dns.redirects import Redirects
 from tulle.host.dns.upstream import Upstream
+from tulle.host.firewall import encoder
 from tulle.host.reconcile.reconciler import Reconciler
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
@@ -40,6 +44,7 @@ from tulle.names.nameserver import Nameserver
 from tulle.names.resolver import Resolver
 from tulle.networks.endpoints import Endpoint
 from tulle.networks.network import Network
+from tulle.problems import Code
 
 ENGINES = "127.0.0.11"
 """Where Docker's own resolver is, in its containers."""
@@ -91,7 +96,7 @@ def other_server(space: Namespace, address: str, knows: IPv4Address) -> Iterator
     finally:
         with space.socket(family) as end, space.socket(family, socket.SOCK_STREAM) as last:
             for each in (end, last):
-                each.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, 0x74756F)
+                each.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, MARK)
                 each.connect((address, 53))
             end.send(b"")
         for thread in threads:
@@ -110,6 +115,7 @@ async def daemon(wiring: VethConfig, resolv_conf: Path) -> AsyncIterator[tuple[V
         names.add("c", "both.db.tulle.internal", address, Instant(0, 0))
     redirects = Redirects(wiring.bridge, DEFAULT_RESOLVER)
     resolver = Resolver(names, 1, random.Random(1), first=True)
+    raise_file_limit()
     upstream = Upstream(resolv_conf, 5, lambda _: False)
     queries = RedirectedQueries(DEFAULT_RESOLVER, resolver, upstream, redirects)
     over_ipv6 = RedirectedQueries(RESOLVER_6, resolver, upstream, redirects)
@@ -127,6 +133,23 @@ async def daemon(wiring: VethConfig, resolv_conf: Path) -> AsyncIterator[tuple[V
         await redirects.stop()
         await queries.stop()
         await over_ipv6.stop()
+
+
+@asynccontextmanager
+async def probing(queries: RedirectedQueries) -> AsyncIterator[ContainerProbes]:
+    """Probe the containers of this ``daemon``, more often than usual."""
+    probes = ContainerProbes(queries.redirects, [queries.udp], lambda endpoint: endpoint.container.shown)
+    with patch.multiple(container_probes, INTERVAL=0.1, SHORT_INTERVAL=0.05):
+        task = asyncio.create_task(probes.run())
+        try:
+            yield probes
+        finally:
+            task.cancel()
+            await asyncio.wait([task])
+
+
+async def eventually(condition: Callable[[], object], what: str) -> None:
+    await asyncio.to_thread(wait_until, condition, what=what)
 
 
 Serve = Callable[[Callable[[Veths, RedirectedQueries], Coroutine[Any, Any, None]]], None]
@@ -366,7 +389,7 @@ def test_a_container_whose_server_is_dead_does_not_keep_others_from_theirs(
         with loud.socket() as client:
             client.connect((ENGINES, 53))
             client.setblocking(False)
-            for _ in range(3 * MAX_PENDING):
+            for _ in range(2 * MAX_PENDING):
                 client.send(query)
                 await asyncio.sleep(0)
             refused = await asyncio.get_running_loop().sock_recv(client, 512)
@@ -404,17 +427,135 @@ def test_once_the_daemon_is_dead_queries_wait_and_then_go_to_the_other_server(
 
 
 def test_rules_that_another_program_removed_are_restored(
-    serve: Serve, container: Space, asks: Callable[[str], None], monkeypatch: pytest.MonkeyPatch
+    serve: Serve, container: Space, asks: Callable[[str], None]
 ) -> None:
-    async def work(veths: Veths, _queries: RedirectedQueries) -> None:
+    async def work(veths: Veths, queries: RedirectedQueries) -> None:
         await veths.connect(await find_container(container.reference), [IPv4Interface("10.32.0.5/12")])
-        await asyncio.to_thread(container.run, "nft", "flush", "ruleset")
-        await asyncio.to_thread(wait_until, lambda: container.resolve("web") == [WEB], what="web is found")
+        async with probing(queries) as probes:
+            await eventually(probes.served, "the first probe")
+            await asyncio.to_thread(container.run, "nft", "flush", "ruleset")
+            await eventually(lambda: container.resolve("web") == [WEB], "web is found")
 
-    monkeypatch.setattr(redirects, "RENEWAL_INTERVAL", 0.5)
     asks(ENGINES)
     with other_server(container, ENGINES, OWN):
         serve(work)
+
+
+@pytest.mark.parametrize("transport", ["+notcp", "+tcp"])
+@pytest.mark.parametrize("server", [ENGINES, OVER_IPV6])
+def test_a_query_does_not_inherit_the_path_of_an_earlier_flow_with_its_port(
+    serve: Serve, container: Space, server: str, transport: str
+) -> None:
+    """The earlier flow is a query that the daemon has forwarded to a silent server."""
+    family = socket.AF_INET6 if ":" in server else socket.AF_INET
+    kind = socket.SOCK_STREAM if transport == "+tcp" else socket.SOCK_DGRAM
+
+    async def work(veths: Veths, _queries: RedirectedQueries) -> None:
+        await veths.connect(await find_container(container.reference), [IPv4Interface("10.32.0.5/12")])
+        with container.socket(family, kind) as forwarded, suppress(TimeoutError):
+            forwarded.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, MARK)
+            forwarded.settimeout(0.05)
+            forwarded.bind(("", 40000))
+            forwarded.connect((server, 53))
+            forwarded.send(dns.message.make_query("www.example", "A").to_wire())
+        source = f"{server if ':' in server else '127.0.0.1'}#40000"
+        ask = "dig", "+short", "+tries=1", "+time=20", transport, "-b", source, f"@{server}", "web"
+        assert (await asyncio.to_thread(container.run, *ask)).stdout == f"{WEB}\n"
+
+    container.ip(f"address add {OVER_IPV6} dev lo nodad")
+    silent = f"type filter hook input priority 0; meta mark {MARK} drop"
+    container.nft(f"table inet f {{ chain i {{ {silent}; }}; }}")
+    serve(work)
+
+
+def test_a_socket_follows_the_end_and_the_return_of_the_redirection(serve: Serve, container: Space) -> None:
+    """nginx keeps one socket for all its queries."""
+
+    def rcode() -> int:
+        client.send(dns.message.make_query("web", "A").to_wire())
+        return dns.message.from_wire(client.recv(512)).rcode()
+
+    async def work(veths: Veths, _queries: RedirectedQueries) -> None:
+        await veths.connect(await find_container(container.reference), [IPv4Interface("10.32.0.5/12")])
+        await eventually(lambda: rcode() == dns.rcode.NOERROR, "our answer")
+
+    with other_server(container, ENGINES, OWN), container.socket() as client:
+        client.connect((ENGINES, 53))
+        for _ in range(2):
+            serve(work)
+            end_grace_period(container)
+            assert rcode() == dns.rcode.NXDOMAIN
+
+
+@pytest.mark.parametrize(
+    ("hook", "rule"),
+    [
+        ("output", "fib daddr type != local reject"),
+        ("input", "iifname != lo drop"),
+    ],
+)
+def test_a_container_that_does_not_reach_our_server_asks_its_own_and_is_reported(
+    serve: Serve, container: Space, asks: Callable[[str], None], hook: str, rule: str
+) -> None:
+    async def block(veths: Veths, queries: RedirectedQueries) -> None:
+        await veths.connect(await find_container(container.reference), [IPv4Interface("10.32.0.5/12")])
+        async with probing(queries) as probes:
+            await eventually(probes.served, "the first probe")
+            assert not probes.problems()
+            container.nft(f"table inet f {{ chain c {{ type filter hook {hook} priority 0; {rule}; }}; }}")
+            await eventually(
+                lambda: "suspended" in container.run("nft", "list", "tables").stdout, "the bypass"
+            )
+            assert container.name in provoked_alone(Code.DNS_BYPASSED, probes.problems())
+
+    async def allow(_veths: Veths, queries: RedirectedQueries) -> None:
+        await eventually(lambda: is_running(container, "alive"), "the new daemon's lease")
+        async with probing(queries) as probes:
+            await eventually(probes.problems, "the new daemon's report")
+            assert await asyncio.to_thread(container.resolve, "www.example") == [OWN]
+            remedy = "ip daddr 169.254.53.53 th dport 5354 accept"
+            if hook == "input":
+                remedy = "ip saddr 169.254.53.53 th sport 5354 accept"
+            container.nft(f"insert rule inet f c {remedy}")
+            await eventually(lambda: container.resolve("web") == [WEB], "web is found")
+            assert not probes.problems()
+
+    asks(ENGINES)
+    with other_server(container, ENGINES, OWN):
+        serve(block)
+        assert container.resolve("neighbour") == [OWN], "no grace period"
+        serve(allow)
+
+
+def test_probes_that_a_busy_daemon_has_not_read_suspend_nothing(serve: Serve, container: Space) -> None:
+    async def work(veths: Veths, queries: RedirectedQueries) -> None:
+        await veths.connect(await find_container(container.reference), [IPv4Interface("10.32.0.5/12")])
+        queries.udp.pause()
+        async with probing(queries) as probes:
+            await eventually(lambda: queries.udp.backlog().size, "the first probe")
+            size = queries.udp.backlog().size
+            await eventually(
+                lambda: queries.udp.backlog().size > size * container_probes.TRIES, "more probes"
+            )
+            assert not probes.problems()
+
+    serve(work)
+
+
+def test_a_kernel_without_conntrack_zones(
+    serve: Serve, container: Space, asks: Callable[[str], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Such a kernel refuses the key of ``ct zone`` like any unknown one."""
+    monkeypatch.setitem(encoder._CONNECTION, "zone", (200, encoder._CONNECTION["zone"][1]))
+    monkeypatch.setattr(redirect_rules, "_encoded", redirect_rules._encoded.__wrapped__)
+
+    async def work(veths: Veths, _queries: RedirectedQueries) -> None:
+        await veths.connect(await find_container(container.reference), [IPv4Interface("10.32.0.5/12")])
+        assert await asyncio.to_thread(container.resolve, "web") == [WEB]
+        assert "zone" not in container.run("nft", "list", "ruleset").stdout
+
+    asks(ENGINES)
+    serve(work)
 
 
 def no_problem(said: str) -> bool:

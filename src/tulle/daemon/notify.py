@@ -1,37 +1,29 @@
-"""Tells systemd the daemon's state: ready, still starting or stopping, or alive (sd_notify, WatchdogSec).
+"""Tells systemd that the daemon is still starting or stopping, or alive (WatchdogSec).
 
-Without systemd, nothing is sent. A daemon that hangs stops reporting, and systemd starts it again.
+A daemon that hangs stops reporting, and systemd starts it again. That must happen soon, because the DNS
+queries of all containers wait meanwhile. But a restart does not help a daemon that is only slow, so one that
+waits for a CPU or for the disk gets ``PATIENCE``.
 """
 
 import asyncio
-import logging
 import os
-import socket
+import threading
 import time
 from collections.abc import Callable
+from pathlib import Path
 
-log = logging.getLogger(__name__)
+from tulle.host.service_manager import is_supervised, notify
 
 EXTENSION = 120.0
 """Seconds that systemd waits for the next report during the start and the stop."""
 MAX_EXTENDED = 900.0
 """Seconds after which a start or a stop is considered hung, whatever the daemon does."""
-_SEND_TIMEOUT = 5.0
-
-
-def notify(state: str) -> None:
-    """Send ``state`` ("READY=1", "STOPPING=1") to the supervisor named in NOTIFY_SOCKET, if there is one."""
-    address = os.environ.get("NOTIFY_SOCKET", "")
-    if not address:
-        return
-    if address.startswith("@"):
-        address = "\0" + address[1:]
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as channel:
-        channel.settimeout(_SEND_TIMEOUT)
-        try:
-            channel.sendto(state.encode(), address)
-        except OSError as error:
-            log.warning("systemd cannot be told %s: %s", state, error)
+PATIENCE = 120.0
+"""Seconds for which all threads may be busy, or the event loop may be held up by a slow machine."""
+MAX_CPU_TIME = 3.0
+"""Seconds of CPU time without a report, after which the event loop is not slow but in an endless loop."""
+_REPORTS = 5
+"""Reports per timeout."""
 
 
 async def report_life(ready: asyncio.Event, works: Callable[[], bool]) -> None:
@@ -40,16 +32,79 @@ async def report_life(ready: asyncio.Event, works: Callable[[], bool]) -> None:
     ``ready`` is set between the two. ``works`` returns whether the threads of the event loop have made
     progress since the last call.
     """
+    if not is_supervised():
+        return
     watchdog = _watchdog_seconds()
-    until = time.monotonic() + MAX_EXTENDED
-    while os.environ.get("NOTIFY_SOCKET"):
-        if ready.is_set():
-            until = time.monotonic() + MAX_EXTENDED
-            if watchdog is not None and works():
+    interval = min(EXTENSION, watchdog or EXTENSION) / _REPORTS
+    began = worked_at = time.monotonic()
+    until, has_started = began + MAX_EXTENDED, False
+    slow_loop = SlowLoop(interval)
+    try:
+        if watchdog is not None:
+            slow_loop.start()
+        while True:
+            now = time.monotonic()
+            slow_loop.has_run()
+            worked_at = now if works() else worked_at
+            is_working = now - worked_at < PATIENCE
+            if ready.is_set():
+                until = now + MAX_EXTENDED
+                if watchdog is not None and not has_started:
+                    _extend_on_slow_machine(watchdog, start_time=now - began)
+                has_started = True
+                if watchdog is not None and is_working:
+                    notify("WATCHDOG=1")
+            elif is_working and now < until:
+                notify(f"EXTEND_TIMEOUT_USEC={EXTENSION * 1e6:.0f}")
+            await asyncio.sleep(interval)
+    finally:
+        slow_loop.stop()
+
+
+def _extend_on_slow_machine(watchdog: float, start_time: float) -> None:
+    """On a machine that is so slow, a single call can block all threads for longer than the timeout."""
+    if (timeout := min(start_time, PATIENCE)) > watchdog:
+        notify(f"WATCHDOG_USEC={timeout * 1e6:.0f}")
+
+
+class SlowLoop:
+    """A thread that reports for the event loop while that is late because of the CPU or the disk.
+
+    Create it in the loop's thread, and call ``has_run`` every ``interval`` seconds.
+    """
+
+    def __init__(self, interval: float) -> None:
+        self._interval = interval
+        self._clock = time.pthread_getcpuclockid(threading.get_ident())
+        self._stat = Path("/proc/thread-self").resolve() / "stat"
+        self._stopped = threading.Event()
+        self.has_run()
+
+    def start(self) -> None:
+        threading.Thread(target=self._watch, name="watchdog", daemon=True).start()
+
+    def stop(self) -> None:
+        self._stopped.set()
+
+    def has_run(self) -> None:
+        self._last_run = time.monotonic(), time.clock_gettime(self._clock)
+
+    def _watch(self) -> None:
+        cpu_time = self._last_run[1]
+        while not self._stopped.wait(self._interval):
+            ran_at, cpu_time_then = self._last_run
+            cpu_time_before, cpu_time = cpu_time, time.clock_gettime(self._clock)
+            if not 1.5 * self._interval < time.monotonic() - ran_at < PATIENCE:
+                continue
+            is_starved = cpu_time_before < cpu_time < cpu_time_then + MAX_CPU_TIME
+            if is_starved or self._waits_for_disk():
                 notify("WATCHDOG=1")
-        elif works() and time.monotonic() < until:
-            notify(f"EXTEND_TIMEOUT_USEC={EXTENSION * 1e6:.0f}")
-        await asyncio.sleep(min(EXTENSION, watchdog or EXTENSION) / 4)
+
+    def _waits_for_disk(self) -> bool:
+        try:
+            return self._stat.read_bytes().rpartition(b")")[2].split()[0] == b"D"
+        except OSError:  # this host lacks files or memory, which is no hang either
+            return True
 
 
 def notify_failure(reason: str) -> None:

@@ -47,7 +47,7 @@ def raise_file_limit() -> None:
 
 def in_reserve(descriptor: int) -> bool:
     """Whether this descriptor of a client's connection is one of the reserved ones."""
-    limit = _file_limit()
+    limit = file_limit()
     return descriptor >= limit - min(RESERVE, limit // 8)
 
 
@@ -74,7 +74,7 @@ class ClientLimit:
 
         ``drop`` closes its connection; ``leave`` need not be called after that.
         """
-        if len(self) >= min(self._limit, _file_limit() // _SHARE) or in_reserve(descriptor):
+        if len(self) >= min(self._limit, file_limit() // _SHARE) or in_reserve(descriptor):
             dropped = self._excess(owner)
             if dropped is None:
                 return False
@@ -109,6 +109,7 @@ class ClientLimit:
         self._owners.pop(client, None)
 
 
-def _file_limit() -> int:
+def file_limit() -> int:
+    """The number of descriptors that this process may open."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return WANTED_FILES if soft == resource.RLIM_INFINITY else soft

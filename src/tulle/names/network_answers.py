@@ -87,6 +87,10 @@ class NetworkAnswers:
     def may_learn(self, query: bytes, client: bytes) -> bool:
         return self._by_client.get(client, self._default).may_learn(query)
 
+    def is_external(self, query: bytes, client: bytes) -> bool:
+        resolver = self._by_client.get(client, self._default)
+        return resolver.is_external(query) and self._forwarded(client) is Verdict.FORWARD
+
     def balanced(self) -> set[bytes]:
         """The registered names, in wire form, for which clients have got several addresses."""
         return {

@@ -36,6 +36,8 @@ from tulle.networks.ipv6 import with_prefix
 _MAX_TCP_SIZE = 65535
 _MAX_CACHED = 1 << 15
 """Limit for cached answers. When it is reached, all are dropped, because making one is cheap."""
+_MAX_EXTERNAL, _MAX_EXTERNAL_SIZE = 1024, 256
+"""Limits for the queries that are remembered as external: their number, and the bytes of each."""
 
 _HOST_TYPES = frozenset({A, AAAA, ANY})
 _NO_RECORDS = frozenset({41, *range(249, 255)})
@@ -94,6 +96,9 @@ class AnswersBeforeOthers(Answers, Protocol):
         """Whether this looks like the name of a container, and other hosts may have names that this host does
         not know yet."""
 
+    def is_external(self, query: bytes, client: bytes) -> bool:
+        """Whether the client's own server has the last word: the other methods have nothing to add."""
+
 
 class Resolver:
     """Answers queries, the same for every client. ``ttl`` is in seconds; ``rng`` shuffles addresses.
@@ -127,6 +132,8 @@ class Resolver:
         self._addresses: dict[tuple[bytes, bool], Addresses] = {}
         """By name, and whether they are IPv6 addresses."""
         self._cache: dict[bytes, bytes | AddressAnswer] = {}
+        self._external: set[bytes] = set()
+        """The queries, without their id, for which ``is_external`` was true."""
         self._negative = NegativeAnswers(self._directory, self._domain)
 
     def answer_udp(self, query: bytes, _client: bytes = b"") -> bytes | Verdict:
@@ -134,6 +141,8 @@ class Resolver:
             self._clear_cache()
         cached = self._cache.get(query[2:])
         if cached is None:
+            if query[2:] in self._external:
+                return Verdict.FORWARD
             return self._negative.answer(query) or self._resolve(query, tcp=False)
         return query[:2] + (cached if isinstance(cached, bytes) else cached.next_answer())
 
@@ -189,7 +198,21 @@ class Resolver:
         full = question_name(query)[:-1] + self._domain
         return is_single_label(query) or (self.names is not None and self.names.could_exist(full))
 
+    def is_external(self, query: bytes, _client: bytes = b"") -> bool:
+        if self.answer_udp(query) is not Verdict.FORWARD or self.stays_inside() or self.may_learn(query):
+            return False
+        if query[2:] in self._external:
+            return True
+        if self.answer_relative(query) is not None or self.answer_searched(query):
+            return False
+        if len(self._external) >= _MAX_EXTERNAL:
+            self._external.clear()
+        if len(query) <= _MAX_EXTERNAL_SIZE and not self._nameserver.is_learning:
+            self._external.add(query[2:])
+        return True
+
     def _clear_cache(self) -> None:
+        self._external.clear()
         self._generation = self._directory.generation
         self._addresses.clear()
         self._cache.clear()

@@ -276,6 +276,11 @@ class Code(Enum):
         "Another host uses another DNS domain, so its names do not resolve here.",
         "Give all hosts the same `--dns-domain`.",
     )
+    DNS_BYPASSED = (
+        Severity.WARNING,
+        "A container cannot reach tulle's DNS server, so it resolves no names of other hosts.",
+        "Allow UDP and TCP to 169.254.53.53 port 5354 in the container's firewall and routes.",
+    )
     DNS_QUERIES_REFUSED = (
         Severity.WARNING,
         "A container sends more queries than the upstream DNS servers answer.",

@@ -1,16 +1,22 @@
 """What systemd hears from a daemon that starts, lives or hangs."""
 
 import asyncio
+import ctypes
 import os
 import socket
+import subprocess
 import threading
+import time
 from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
+from lab import wait_until
 from tulle.daemon import notify
-from tulle.daemon.notify import notify_failure, report_life
+from tulle.daemon.notify import SlowLoop, notify_failure, report_life
 from tulle.host.threads import Workers
 
 
@@ -29,7 +35,7 @@ async def heard(systemd: socket.socket) -> str:
 
 async def _until_extended(systemd: socket.socket) -> None:
     while (said := await heard(systemd)) != "EXTEND_TIMEOUT_USEC=400000":
-        assert said == "WATCHDOG=1"
+        assert said.startswith("WATCHDOG")
 
 
 async def test_a_slow_start_and_a_slow_stop(systemd: socket.socket, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -42,7 +48,7 @@ async def test_a_slow_start_and_a_slow_stop(systemd: socket.socket, monkeypatch:
         assert await heard(systemd) == "EXTEND_TIMEOUT_USEC=400000"
     ready.set()
     while (said := await heard(systemd)) != "WATCHDOG=1":
-        assert said.startswith("EXTEND")
+        assert said.startswith(("EXTEND", "WATCHDOG_USEC="))
     assert await heard(systemd) == "WATCHDOG=1"
     ready.clear()
     await asyncio.wait_for(_until_extended(systemd), 20)
@@ -53,6 +59,7 @@ async def test_a_daemon_whose_threads_hang_says_nothing(
     systemd: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("WATCHDOG_USEC", "200000")
+    monkeypatch.setattr(notify, "PATIENCE", 0.01)
     workers, go_on, ready = Workers(1), threading.Event(), asyncio.Event()
     ready.set()
     begun = threading.Event()
@@ -68,6 +75,86 @@ async def test_a_daemon_whose_threads_hang_says_nothing(
     systemd.settimeout(20)
     assert await heard(systemd) == "WATCHDOG=1"
     life.cancel()
+
+
+async def test_busy_threads_get_more_time_than_the_event_loop(
+    systemd: socket.socket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("WATCHDOG_USEC", "100000")
+    ready = asyncio.Event()
+    ready.set()
+    life = asyncio.create_task(report_life(ready, lambda: False))
+    for _ in range(10):
+        assert (await heard(systemd)).startswith("WATCHDOG")
+    life.cancel()
+
+
+async def test_a_slow_start_extends_the_watchdog(
+    systemd: socket.socket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("WATCHDOG_USEC", "50000")
+    ready = asyncio.Event()
+    life = asyncio.create_task(report_life(ready, lambda: True))
+    for _ in range(20):
+        await heard(systemd)
+    ready.set()
+    while not (said := await heard(systemd)).startswith("WATCHDOG_USEC="):
+        pass
+    assert int(said.partition("=")[2]) > 50000
+    life.cancel()
+
+
+@contextmanager
+def late_loop() -> Iterator[None]:
+    """The calling thread stands for an event loop that does not run."""
+    slow_loop = SlowLoop(0.02)
+    slow_loop.start()
+    try:
+        yield
+    finally:
+        slow_loop.stop()
+
+
+def test_a_starved_loop_is_alive_until_it_has_used_too_much_cpu_time(
+    systemd: socket.socket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def reports_while_spinning(cpu_time: float) -> int:
+        until, count = time.thread_time() + cpu_time, 0
+        while time.thread_time() < until:
+            with suppress(BlockingIOError):
+                count += systemd.recv(100) == b"WATCHDOG=1"
+        return count
+
+    systemd.setblocking(False)
+    with late_loop():
+        wait_until(lambda: reports_while_spinning(0.01), what="a report")
+        monkeypatch.setattr(notify, "MAX_CPU_TIME", 0)
+        wait_until(lambda: not reports_while_spinning(0.2), what="the reports end")
+
+
+def test_a_loop_that_waits_for_the_disk_is_alive_unlike_a_blocked_one(
+    systemd: socket.socket, tmp_path: Path
+) -> None:
+    def is_silent() -> bool:
+        try:
+            return not systemd.recv(100)
+        except TimeoutError:
+            return True
+
+    systemd.settimeout(0.3)
+    with late_loop():
+        wait_until(is_silent, what="no reports for a blocked loop")
+        # The parent of vfork is in the state D until the child executes, and this child first opens a pipe.
+        os.mkfifo(pipe := tmp_path / "pipe")
+        with patch.object(notify, "MAX_CPU_TIME", 0), subprocess.Popen(["sh", "-c", f"sleep 1; : >{pipe}"]):
+            opens_pipe = ctypes.create_string_buffer(256)
+            libc, child = ctypes.CDLL(None), ctypes.c_int()
+            libc.posix_spawn_file_actions_init(opens_pipe)
+            libc.posix_spawn_file_actions_addopen(opens_pipe, 0, bytes(pipe), os.O_RDONLY, 0)
+            arguments = (ctypes.c_char_p * 2)(b"true", None)
+            assert libc.posix_spawn(ctypes.byref(child), b"/bin/true", opens_pipe, None, arguments, None) == 0
+            os.waitpid(child.value, 0)
+        assert systemd.recv(100) == b"WATCHDOG=1"
 
 
 async def test_threads_that_wait_but_go_on_are_alive() -> None:

@@ -10,6 +10,7 @@ import pytest
 from fake_dns import asking, free_port, resolv_conf, says, serving, until, world
 
 from problem_codes import provoked_alone
+from tulle.host.client_limit import raise_file_limit
 from tulle.host.dns import tcp
 from tulle.host.dns.fair_queue import MAX_PENDING, FairQueue
 from tulle.problems import Code
@@ -27,6 +28,7 @@ def query(name: str) -> bytes:
 
 
 async def test_the_busiest_container_loses_its_queries(tmp_path: Path) -> None:
+    raise_file_limit()
     port = free_port()
     async with (
         world(port, only=answers_some),

@@ -4,6 +4,7 @@ This is only wiring: the sockets and the nftables rules inside containers are in
 """
 
 import secrets
+from collections.abc import Iterable, Sequence
 from contextlib import AsyncExitStack
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -16,17 +17,24 @@ from tulle.core.kernel_plan import own_resolver
 from tulle.core.requests import DnsService
 from tulle.host.containers.applied_settings import AppliedSettings
 from tulle.host.containers.bridge import DEFAULT_RESOLVER, RESOLVER_6
+from tulle.host.dns import kept_sockets
+from tulle.host.dns.container_probes import ContainerProbes
 from tulle.host.dns.reachability import Reachability
 from tulle.host.dns.redirected_queries import RedirectedQueries
 from tulle.host.dns.redirects import Redirects, turn_off
 from tulle.host.dns.resolv_conf import MAX_FILE_SIZE, THIS_MACHINE, read_text
 from tulle.host.dns.server import DnsServer
+from tulle.host.dns.udp import UdpPort
 from tulle.host.firewall.resolver_port import ResolverPort
-from tulle.host.firewall.ruleset import REDIRECTED_DNS
 from tulle.host.netlink.interfaces import has_ipv6, uses_ipv6
 from tulle.host.tasks import Tasks
+from tulle.host.waiting import wait_until
 from tulle.names.network_answers import NetworkAnswers
 from tulle.node.node import Node
+
+STOP_TIMEOUT = 1.0
+"""Seconds that pending queries get when the daemon stops."""
+_STOP_PAUSE = 0.01
 
 
 def dns_service(options: LaunchOptions) -> DnsService | None:
@@ -75,7 +83,8 @@ async def start_dns(
     """Start the DNS server for containers; None if it is off."""
     dns = dns_service(options)
     if dns is None or options.dns_listen_address is not None:
-        await ResolverPort().remove()  # of a previous daemon with other options
+        kept_sockets.release_all()  # of a previous daemon with other options, like the table
+        await ResolverPort().remove()
     if dns is None or node.names is None:
         return None
     if node.networks is not None and uses_ipv6(options.mtu):
@@ -90,6 +99,7 @@ async def start_dns(
     )
     if options.dns_listen_address is None:
         await server.start_shared(str(dns.address))
+        _hold_until_views_start(server.udp_ports, views)
         kernel.reconciler.add(server.resolver_port)
     else:
         await server.start()
@@ -113,23 +123,47 @@ async def redirect_dns(
         return
     rng = Random(secrets.randbits(64))
     answers = views.answering(NetworkAnswers(node.names, options.dns_ttl, rng, first=True))
-    for resolver in (address, RESOLVER_6) if has_ipv6(options.mtu) else (address,):
-        queries = RedirectedQueries(
+    ports = [
+        RedirectedQueries(
             resolver, answers, server.upstream, redirects, options.plugin_v2, views.has_chosen_dns
         )
-        await queries.start()
-        cleanup.push_async_callback(queries.stop)
+        for resolver in ((address, RESOLVER_6) if has_ipv6(options.mtu) else (address,))
+    ]
     kernel.veths.prepare_with(redirects.prepare)
     kernel.veths.listeners.append(redirects.changed)
-    # Pods do not use this server, and their egress policies would deny and count each probe.
-    probes = not options.kubernetes
-    await redirects.start(probes)
+    for port in ports:
+        await port.start()
+        _hold_until_views_start(filter(None, [port.udp]), views)
+        cleanup.push_async_callback(port.stop)
+    kept_sockets.release_unused()
+    cleanup.push_async_callback(_finish_queries, [server, *ports])
+    await redirects.start()
     cleanup.push_async_callback(redirects.stop)
-    if not probes:
+    if options.kubernetes:  # pods do not use this server, and their egress policies would deny each probe
         return
-    ports = [*([53] if options.dns_listen_address is None else []), REDIRECTED_DNS]
-    reachability = Reachability(address, ports, node.names.domain, options.bridge, redirects.containers)
-    kernel.reconciler.add(reachability)
     tasks = Tasks()
     cleanup.push_async_callback(tasks.stop)
-    tasks.spawn(reachability.run())
+    probes = ContainerProbes(redirects, [port.udp for port in ports if port.udp is not None], views.name_of)
+    kernel.veths.listeners.append(probes.changed)
+    server.container_problems = probes.problems
+    tasks.spawn(probes.run())
+    if options.dns_listen_address is None:  # only some applications use port 53, so the probes do not
+        reachability = Reachability(address, [53], node.names.domain, options.bridge, probes.served)
+        kernel.reconciler.add(reachability)
+        tasks.spawn(reachability.run())
+
+
+def _hold_until_views_start(ports: Iterable[UdpPort], views: DnsViews) -> None:
+    """Queries wait in the sockets, which hold more than the daemon's queue: a restart leaves many."""
+    for port in ports:
+        port.pause()
+        views.start_listeners.append(port.start)
+
+
+async def _finish_queries(servers: Sequence[DnsServer | RedirectedQueries]) -> None:
+    """Answer the queries that were read, and leave the others in the sockets for the next daemon."""
+
+    for server in servers:
+        server.pause()
+    await wait_until(lambda: all(server.is_idle for server in servers), STOP_TIMEOUT, _STOP_PAUSE)
+    kept_sockets.release_before_downgrade()

@@ -28,6 +28,9 @@ class Described(Protocol):
     """What the inventory says about a container."""
 
     @property
+    def shown(self) -> str: ...
+
+    @property
     def labels(self) -> Labels: ...
 
     @property
@@ -57,6 +60,7 @@ class DnsViews:
         self._answers: list[NetworkAnswers] = []
         self._clients: Mapping[IPv4Address, Network] = {}
         self._started = False
+        self.start_listeners: list[Callable[[], None]] = []
         self._describe, self._bridged, self._project_of = describe, bridged, project_of
         self._is_drained = False
         self._starting: set[str] = set()
@@ -72,6 +76,8 @@ class DnsViews:
         """All containers of the previous daemon are known."""
         self._started = True
         self.networks_changed()
+        for listener in self.start_listeners:
+            listener()
 
     def changed(self, change: Change) -> None:
         """A container was connected, disconnected or changed."""
@@ -117,6 +123,11 @@ class DnsViews:
         """Whether a Docker container has ``--dns``."""
         container = self._describe(endpoint)
         return container is not None and container.has_chosen_dns
+
+    def name_of(self, endpoint: Endpoint) -> str:
+        """An endpoint's container, for messages."""
+        name = (self._describe(endpoint) or endpoint.container).shown
+        return f"the container {name or ', '.join(map(str, _addresses([endpoint])))}"
 
     def balanced(self) -> set[bytes]:
         """See ``NetworkAnswers.balanced``."""

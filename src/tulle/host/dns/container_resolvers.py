@@ -7,6 +7,7 @@ mounted or rewritten.
 import os
 from collections.abc import Collection, Iterable
 from contextlib import suppress
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from tulle.errors import UserError
@@ -19,6 +20,11 @@ Servers = frozenset[IPv4Address | IPv6Address]
 DOCKER_RESOLVER = IPv4Address("127.0.0.11")
 ALWAYS: Servers = frozenset({DOCKER_RESOLVER, IPv4Address("127.0.53.53")})
 """Docker's resolver, which `docker network connect` can add at any time, and tulle's address on hosts."""
+
+PODMAN_DEFAULTS: Servers = frozenset(
+    map(ip_address, ("8.8.8.8", "8.8.4.4", "2001:4860:4860::8888", "2001:4860:4860::8844"))
+)
+"""What Podman writes into resolv.conf if the host's file has only loopback addresses."""
 
 _FileId = tuple[int, int]
 
@@ -62,8 +68,14 @@ def _servers_of(pids: Iterable[str]) -> Servers:
         except OSError:
             return frozenset()
         if text:  # otherwise it may be in the middle of a rewrite
-            servers.update(map(_destination, resolv_conf.parse(text).servers))
+            servers |= _listed(text)
     return frozenset(servers)
+
+
+@lru_cache(maxsize=32)
+def _listed(text: str) -> Servers:
+    """Most containers have the same file."""
+    return frozenset(map(_destination, resolv_conf.parse(text).servers))
 
 
 def _destination(server: str) -> IPv4Address | IPv6Address:

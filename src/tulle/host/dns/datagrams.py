@@ -86,6 +86,9 @@ class Datagrams:
         bound.setblocking(False)
         self._socket = bound
         self._everywhere = bound.getsockname()[0] in ("0.0.0.0", "::")
+        self.deferred_from = 1 << 16
+        """For datagrams from this source port and all higher ones, ``serve`` passes even a reply to
+        ``otherwise``. A multiple of 256."""
         self._names = Memory(COUNT * _NAME)
         self._controls = Memory(COUNT * _CONTROL)
         self._queries = _Messages()
@@ -112,12 +115,12 @@ class Datagrams:
         count = self._receive()
         queries, lengths = self._queries.data.view, self._queries.lengths
         replies, vectors, words = self._replies.data.view, self._replies.vectors, self._replies.words
-        ready = 0
+        ready, names, deferred = 0, self._names.view, self.deferred_from >> 8
         for index in range(count):
             at = index * LENGTH
             query = queries[at : at + lengths[index * _LENGTH_STEP + _LENGTH_AT]].tobytes()
             reply = answer(query, self._sources[index].tobytes())
-            if not isinstance(reply, bytes):
+            if not isinstance(reply, bytes) or names[index * _NAME + 2] >= deferred:
                 reply = otherwise(query, reply, self._client(index))
                 if reply is None:
                     continue

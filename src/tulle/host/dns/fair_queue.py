@@ -15,11 +15,13 @@ from typing import Any, NamedTuple
 import dns.rcode
 import msgspec
 
+from tulle.host.client_limit import file_limit
 from tulle.host.dns.udp import Send
 from tulle.host.tasks import Tasks
 from tulle.names.question import bare_error
 
-MAX_PENDING = 256
+MAX_PENDING = 1024
+"""Each pending query has a socket, so the limit is lower if this process may open few files."""
 REMEMBERED_FOR = 60.0
 """Seconds for which ``refusals`` reports a container after its last refused query."""
 
@@ -46,7 +48,7 @@ class FairQueue:
 
     def __init__(self) -> None:
         self._pending: dict[str, dict[_Query, None]] = {}
-        self._count = 0
+        self._count, self._limit = 0, min(MAX_PENDING, file_limit() // 4)
         self._waiting: dict[str, deque[_Query]] = {}
         """The queries that are not started yet. The first client has the next turn."""
         self._tasks = Tasks()
@@ -59,7 +61,7 @@ class FairQueue:
 
         It may also be refused later; then ``send`` gets the error.
         """
-        if self._count >= MAX_PENDING and not self._make_room(client):
+        if self._count >= self._limit and not self._make_room(client):
             return self._refuse(client, query)
         pending = _Query(query, send, forward)
         self._pending.setdefault(client, {})[pending] = None
@@ -69,6 +71,10 @@ class FairQueue:
         self._waiting.setdefault(client, deque()).append(pending)
         return None
 
+    @property
+    def is_idle(self) -> bool:
+        return not self._count
+
     def refusals(self) -> dict[str, Refusals]:
         """The clients that recently had too many queries."""
         since = time.monotonic() - REMEMBERED_FOR
@@ -77,9 +83,8 @@ class FairQueue:
         }
         return self._refusals
 
-    async def stop(self, grace_period: float = 0) -> None:
-        """Drop all queries that are pending after ``grace_period`` seconds."""
-        await self._tasks.finish(within=grace_period)
+    async def stop(self) -> None:
+        """Drop all pending queries."""
         self._waiting.clear()
         self._pending.clear()
         self._count = 0

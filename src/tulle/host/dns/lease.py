@@ -28,18 +28,11 @@ class Lease:
         self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_CLOEXEC, 0)
         self._socket.setblocking(False)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, FROM_DAEMON)
-        self._resolver, self._mac = resolver, mac
         self._renewal, self._end = packet(resolver, mac, RENEWED), packet(resolver, mac, ENDED)
 
     def renew(self) -> None:
         """Keep the redirection for another ``LEASE`` seconds."""
         self._send(self._renewal)
-
-    def probe(self, port: str, mac: str, address: IPv4Address) -> None:
-        """Send a packet that one container refuses if its rules are missing: see ``missing_rules``."""
-        with suppress(OSError):
-            frame = packet(self._resolver, self._mac, RENEWED, mac, address)
-            self._socket.sendto(frame, (port, _IPV4))
 
     def end(self) -> None:
         """Begin the grace period, after which the redirection ends."""
@@ -56,12 +49,10 @@ class Lease:
                     self._socket.sendto(frame, (name, _IPV4))
 
 
-def packet(
-    resolver: IPv4Address, mac: str, port: int, to_mac: str = _BROADCAST_MAC, to: IPv4Address = _BROADCAST
-) -> bytes:
-    """An empty UDP datagram from the resolver to a port of ``to``."""
+def packet(resolver: IPv4Address, mac: str, port: int) -> bytes:
+    """An empty UDP broadcast from the resolver to a port."""
     udp = struct.pack("!HHHH", REDIRECTED_DNS, port, 8, 0)
     head = struct.pack("!BBHHHBB", 0x45, 0, 20 + len(udp), 0, 0, 1, socket.IPPROTO_UDP)
-    ends = resolver.packed + to.packed
-    ethernet = mac_bytes(to_mac + mac) + struct.pack("!H", _IPV4)
+    ends = resolver.packed + _BROADCAST.packed
+    ethernet = mac_bytes(_BROADCAST_MAC + mac) + struct.pack("!H", _IPV4)
     return ethernet + head + checksum(head + ends).to_bytes(2) + ends + udp

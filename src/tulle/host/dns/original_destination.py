@@ -11,9 +11,11 @@ import struct
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address
+from typing import NamedTuple
 
 from tulle.errors import UserError
 from tulle.host.containers import naming
+from tulle.host.dns import forwarders
 from tulle.host.dns.redirect_rules import MARK
 from tulle.host.dns.redirects import Locate
 from tulle.host.dns.udp import Address, address_of
@@ -56,6 +58,14 @@ _NO_SERVER = frozenset(
         errno.EACCES,
     }
 )
+
+
+class Flow(NamedTuple):
+    """A query before its redirection."""
+
+    server: IPv4Address | IPv6Address
+    port: int
+    source_port: int
 
 
 class _Inside:
@@ -101,10 +111,11 @@ class OriginalServers:
         inside = await self._enter((container, kind))
         made = inside.spare.pop()
         try:
-            server = _original(inside.kernel, self._resolver, client, _PROTOCOLS[kind])
-            if server[0] == str(self._resolver):
+            flow = _original(inside.kernel, self._resolver, client, _PROTOCOLS[kind])
+            if flow.server == self._resolver:
                 made.close()
                 return None
+            server = socket.inet_ntop(made.family, flow.server.packed), flow.port
             if kind is socket.SOCK_DGRAM:
                 made.connect(server)
             else:
@@ -117,16 +128,22 @@ class OriginalServers:
             raise
         return made
 
-    async def address(
-        self, container: Container, client: Address, kind: socket.SocketKind
-    ) -> IPv4Address | IPv6Address | None:
-        """The server to which ``client`` had sent its query; None if that is ours, or cannot be found."""
+    async def flow(self, container: Container, client: Address, kind: socket.SocketKind) -> Flow | None:
+        """Where ``client`` had sent its query; None if that is our server, or cannot be found."""
         try:
             inside = await self._enter((container, kind))
-            server = ip_address(_original(inside.kernel, self._resolver, client, _PROTOCOLS[kind])[0])
+            flow = _original(inside.kernel, self._resolver, client, _PROTOCOLS[kind])
         except (OSError, UserError):  # the container has exited, or does not track the flow
             return None
-        return None if server == self._resolver else server
+        return None if flow.server == self._resolver else flow
+
+    async def is_from_forwarder(self, endpoint: Endpoint, flow: Flow, kind: socket.SocketKind) -> bool:
+        """Whether a DNS server in the container has sent a query."""
+        return await self._check(endpoint, lambda: forwarders.is_dns_server(kind, flow.source_port))
+
+    async def is_plain_client(self, endpoint: Endpoint, locate: Locate) -> bool:
+        """Whether a container is on no other networks, such as a VPN, and runs no DNS server."""
+        return await self._check(endpoint, lambda: _is_only_here(locate) and not forwarders.has_dns_server())
 
     async def is_only_network(self, endpoint: Endpoint, locate: Locate) -> bool:
         """Whether a container is on no other networks, and could send a query to our server by itself.
@@ -137,7 +154,7 @@ class OriginalServers:
         def check() -> bool:
             if not _is_only_here(locate):
                 return False
-            with _socket(self._resolver.version, socket.SOCK_DGRAM) as trial:
+            with unredirected_socket(self._resolver.version, socket.SOCK_DGRAM) as trial:
                 if endpoint.engine.routed:
                     trial.connect((_OUTSIDE[self._resolver.version], _DNS))  # sends nothing
                 trial.connect((str(self._resolver), _DNS))
@@ -182,7 +199,7 @@ class OriginalServers:
             found = inside or _Inside(NetlinkSocket(NETFILTER))
             with suppress(OSError) if found.spare else nullcontext():
                 for _ in range(found.next_batch):
-                    found.spare.append(_socket(self._resolver.version, kind))
+                    found.spare.append(unredirected_socket(self._resolver.version, kind))
             return found
 
         try:
@@ -215,7 +232,8 @@ def _is_only_here(locate: Locate) -> bool:
     return all(address.is_loopback or locate(address) for address in addresses)
 
 
-def _socket(version: int, kind: socket.SocketKind) -> socket.socket:
+def unredirected_socket(version: int, kind: socket.SocketKind) -> socket.socket:
+    """A socket for the daemon's queries, in the calling thread's container."""
     made = socket.socket(_FAMILIES[version], kind | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK)
     try:
         made.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, MARK)
@@ -227,7 +245,7 @@ def _socket(version: int, kind: socket.SocketKind) -> socket.socket:
 
 def _original(
     kernel: NetlinkSocket, resolver: IPv4Address | IPv6Address, client: Address, protocol: int
-) -> tuple[str, int]:
+) -> Flow:
     """The destination before redirection, found by the replies: they go from the resolver to the client."""
     version = resolver.version
     source = attribute(_SOURCE[version], resolver.packed)
@@ -241,8 +259,9 @@ def _original(
     ((_, body),) = kernel.request(_GET, ACK, _GENERIC.pack(_FAMILIES[version], 0, 0) + flow)
     original = dict(attributes(dict(attributes(body[_GENERIC.size :]))[_ORIGINAL]))
     address = dict(attributes(original[_ADDRESSES]))[_DESTINATION[version]]
-    port = dict(attributes(original[_PROTOCOL]))[_DESTINATION_PORT]
-    return str(ip_address(address)), int.from_bytes(port[:2], "big")
+    found = dict(attributes(original[_PROTOCOL]))
+    port, source_port = (int.from_bytes(found[end][:2]) for end in (_DESTINATION_PORT, _SOURCE_PORT))
+    return Flow(ip_address(address), port, source_port)
 
 
 def _nested(kind: int, value: bytes) -> bytes:

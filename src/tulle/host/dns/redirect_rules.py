@@ -7,13 +7,18 @@ or forwards them to the original server from inside the container (``redirected_
 The redirection is a lease, which the daemon renews with a packet to each container (``lease``). A grace
 period follows when the daemon stops, or when the host's kernel refuses a query because the daemon has died.
 Queries get no reply then, so clients repeat them until the next daemon answers: the original server would
-deny the names of other hosts. After the grace period, queries go to the original server.
+deny the names of other hosts. After the grace period, queries go to the original server. So they
+do while the redirection is suspended (``container_probes``).
+
+NAT rules see only the first packet of a flow, and an application can draw the port of an earlier flow that
+conntrack still has. So redirected queries, the daemon's queries and all others are in three conntrack zones.
 """
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address
+from typing import Self
 
 from tulle.host.containers.bridge import RESOLVER_6
 from tulle.host.firewall import nfnetlink, nft
@@ -22,13 +27,14 @@ from tulle.host.firewall.expressions import (
     ACCEPT,
     DROP,
     LOOPBACK,
-    MASQUERADE,
     RETURN,
     Expression,
     field,
     match,
     meta,
     prefix,
+    put,
+    tracked_destination,
     transport,
 )
 from tulle.host.firewall.nfnetlink import Message
@@ -42,8 +48,20 @@ MARK = 0x74756F
 """On packets of the daemon from inside containers, which are not redirected. They lose it when they leave the
 container."""
 
-LEASE = 30
-"""Seconds after which the redirection ends unless it is renewed."""
+LEASE = 40
+"""Seconds after which the redirection ends unless it is renewed. It outlasts the restart of a hung daemon."""
+
+UNVERIFIED_PORTS = range(61440, 65536)
+"""The source ports that a query gets if the daemon has to check whether it was meant for a resolver. They are
+above the usual ephemeral ports. Other queries with such a port are checked needlessly."""
+
+MAX_FOREIGN = 64
+"""Foreign servers of one container. With so many, no query to an unknown server is redirected."""
+
+_PROBE_QUESTION = bytes.fromhex("0001000000000000") + b"\5tulle\7invalid\0" + bytes.fromhex("00060001")
+PROBE = bytes.fromhex("74750140") + _PROBE_QUESTION
+"""The query of ``container_probes``. The rules know it by its id and a reserved flag."""
+PROBE_REPLY = bytes.fromhex("747585c0") + _PROBE_QUESTION
 
 RENEWED, ENDED = 9, 10
 """Destination ports of the packets that renew and end the lease. Nothing listens there."""
@@ -55,14 +73,19 @@ _LOOPBACK_IFINDEX = 1
 _DNS = 53
 _ELEMENT = "ip"
 """The only element of a timer. Its value has no meaning."""
-_SCOPE = "scope"
+_OWN_ZONE, _REDIRECTED_ZONE = 6783, 6784
+_SCOPE, _RESOLVERS, _SUSPENDED, _VERIFIED = "scope", "resolvers", "suspended", "verified"
+_ZONES = Chain("zones", "output", "filter", -300)  # before connection tracking
 _CHAINS = (
     Chain("lease", "prerouting", "filter", -301),  # before connection tracking
     Chain("refused"),
-    Chain(_SCOPE),
+    *map(Chain, (_SCOPE, _RESOLVERS, _SUSPENDED, _VERIFIED)),
     Chain("redirect", "output", "nat", -101),  # Docker's own redirection has -100
     Chain("source", "postrouting", "nat", 99),
 )
+_OVER_UDP = (match(field("udp", "dport"), _DNS), match(transport(80, 8), 1))
+"""Only queries that ask for recursion: resolvers that query authoritative servers are not redirected."""
+_PROBES = (match(field("udp", "dport"), _DNS), match(transport(64, 32), int.from_bytes(PROBE[:4])))
 _REFUSES_TCP = (
     match(field("tcp", "sport"), REDIRECTED_DNS),
     match(field("tcp", "sequence"), 0),  # the answer to the first packet
@@ -86,6 +109,10 @@ class _Timer:
         return match(_ELEMENT, f"@{self.name}")
 
     @property
+    def is_stopped(self) -> Expression:
+        return match(_ELEMENT, f"@{self.name}", "!=")
+
+    @property
     def start(self) -> Expression:
         """Start it from the beginning, even if it runs."""
         return {"set": {"op": "update", "elem": _ELEMENT, "set": f"@{self.name}"}}
@@ -96,6 +123,34 @@ class _Timer:
 
 
 _ALIVE, _GRACE = _Timer("alive", LEASE), _Timer("grace", GRACE_PERIOD)
+_SERVING = _Timer("serving", 60)
+"""Runs while the container gets DNS queries. Its own queries may then be a forwarder's (``forwarders``)."""
+
+
+@dataclass(frozen=True, slots=True)
+class Scope:
+    """The servers of a container. ``resolvers``: None if they cannot be known, so any server may be one.
+    ``foreign``: the other servers that it has asked.
+    """
+
+    resolvers: frozenset[IPv4Address | IPv6Address] | None
+    foreign: frozenset[IPv4Address | IPv6Address] = frozenset()
+
+    @classmethod
+    def of(
+        cls,
+        resolvers: frozenset[IPv4Address | IPv6Address] | None,
+        asked: Iterable[IPv4Address | IPv6Address],
+    ) -> Self:
+        foreign = [server for server in dict.fromkeys(asked) if cls(resolvers).excludes(server)]
+        return cls(resolvers, frozenset(foreign[:MAX_FOREIGN]))
+
+    def excludes(self, server: IPv4Address | IPv6Address) -> bool:
+        return self.resolvers is not None and server not in self.resolvers
+
+    @property
+    def is_full(self) -> bool:
+        return len(self.foreign) >= MAX_FOREIGN
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,6 +172,15 @@ class _Protocol:
         """Packets from (``saddr``) or to (``daddr``) the server."""
         return match(field(self.name, end), str(self.server))
 
+    def to_server(self) -> Expression:
+        return {"dnat": {"family": self.name, "addr": str(self.server), "port": REDIRECTED_DNS}}
+
+    def from_container(self, ports: Expression) -> Expression:
+        """Source NAT, to any port if ``ports`` is empty."""
+        if self.server.version == 4:
+            return {"masquerade": ports or None}
+        return {"snat": {"family": self.name, "addr": str(_OWN_ADDRESS), **ports}}
+
     def refuses_udp(self, port: int) -> Sequence[Expression]:
         """ICMP errors for a packet to a closed port of the server. They quote that packet."""
         quoted, bits = 8, self.server.max_prefixlen
@@ -128,41 +192,71 @@ class _Protocol:
         )
 
 
-def rules(resolver: IPv4Address, link_local: IPv6Address | None = None) -> list[Message]:
+def rules(resolver: IPv4Address, link_local: IPv6Address | None = None, zones: bool = True) -> list[Message]:
     """The content of the table for a container. ``resolver`` is the address of the host's DNS server.
 
     ``link_local`` is the container's IPv6 address on its interface, by which the host knows it. Without it,
-    queries over IPv6 are not redirected. Nor are those that are sent to ``resolver`` anyway.
+    queries over IPv6 are not redirected. Nor are those that are sent to ``resolver`` anyway. ``zones``: the
+    kernel has conntrack zones.
     """
     if link_local is None:
-        return [*_encoded(resolver, False)]
-    *common, last = _encoded(resolver, True)
-    return [*common, last._replace(body=last.body.replace(_OWN_ADDRESS.packed, link_local.packed))]
-
-
-def scope(servers: Collection[IPv4Address | IPv6Address] | None) -> list[Message]:
-    """The change that exempts queries to all other servers from the redirection; None exempts none."""
-    found: list[Rule] = [
-        (_SCOPE, "", [match(field("ip6" if ":" in server else "ip", "daddr"), server), RETURN])
-        for server in sorted(map(str, servers or ()))
+        return [*_encoded(resolver, False, zones)]
+    return [
+        message._replace(body=message.body.replace(_OWN_ADDRESS.packed, link_local.packed))
+        for message in _encoded(resolver, True, zones)
     ]
-    if servers is not None:
-        found.append((_SCOPE, "", [ACCEPT]))
-    chain = text(nfnetlink.TABLE, TABLE) + text(nfnetlink.RULE_CHAIN, _SCOPE)
-    flush = Message(nfnetlink.DELRULE, nfnetlink.FAMILIES["inet"], chain, 0)
-    return [flush, *nft.encode(nft.contents(TABLE, (), found))]
 
 
-@lru_cache(maxsize=4)
-def _encoded(resolver: IPv4Address, ipv6: bool) -> Sequence[Message]:
-    """The same for all containers: with ``ipv6``, the last rule has ``_OWN_ADDRESS``."""
+def scope(servers: Scope) -> list[Message]:
+    """The change that limits the redirection. Before it, all queries are redirected, and none is verified."""
+    if servers.resolvers is None:
+        return _replace({_SCOPE: [], _RESOLVERS: [[_jump(_VERIFIED)]]})
+    exempt, verified = [], []
+    for server in sorted(servers.resolvers, key=str):
+        exempt.append([_is_for(server), RETURN])
+        asked = match(tracked_destination(_name(server), "original"), str(server))
+        no_forwarder = [] if server.is_loopback else [_SERVING.is_stopped]
+        verified.append([asked, *no_forwarder, _jump(_VERIFIED)])
+    exempt += [[_is_for(server), ACCEPT] for server in sorted(servers.foreign, key=str)]
+    # A TCP connection to an unknown server may not be DNS, and resolvers try UDP first.
+    exempt.append([ACCEPT] if servers.is_full else [match(meta("l4proto"), "tcp"), ACCEPT])
+    return _replace({_SCOPE: exempt, _RESOLVERS: verified})
+
+
+def suspension(is_suspended: bool) -> list[Message]:
+    """The change after which only probes are redirected, or its reversal."""
+    return _replace({_SUSPENDED: [[ACCEPT]] if is_suspended else []})
+
+
+def _replace(chains: dict[str, list[list[Expression]]]) -> list[Message]:
+    places = [text(nfnetlink.TABLE, TABLE) + text(nfnetlink.RULE_CHAIN, chain) for chain in chains]
+    flushes = [Message(nfnetlink.DELRULE, nfnetlink.FAMILIES["inet"], place, 0) for place in places]
+    found = [(chain, "", rule) for chain, content in chains.items() for rule in content]
+    return [*flushes, *nft.encode(nft.contents(TABLE, (), found))]
+
+
+def _name(server: IPv4Address | IPv6Address) -> str:
+    return "ip" if server.version == 4 else "ip6"
+
+
+def _is_for(server: IPv4Address | IPv6Address) -> Expression:
+    return match(field(_name(server), "daddr"), str(server))
+
+
+def _jump(chain: str) -> Expression:
+    return {"jump": {"target": chain}}
+
+
+@lru_cache(maxsize=8)
+def _encoded(resolver: IPv4Address, ipv6: bool, zones: bool) -> Sequence[Message]:
+    """The same for all containers: with ``ipv6``, some rules have ``_OWN_ADDRESS``."""
     protocols = [_Protocol("ip", "ipv4", "icmp", resolver, 16, 20), *([_ipv6()] if ipv6 else [])]
-    found = [*_lease(protocols), *_redirection(protocols)]
-    found.append(("source", "", [protocols[0].is_("daddr"), MASQUERADE]))
-    if ipv6:
-        own_address = {"snat": {"family": "ip6", "addr": str(_OWN_ADDRESS)}}
-        found.append(("source", "", [protocols[1].is_("daddr"), own_address]))
-    return nft.encode(nft.contents(TABLE, _CHAINS, found, [_ALIVE.declare(running=True), _GRACE.declare()]))
+    chains, found = [*_CHAINS], [*_lease(protocols), *_redirection(protocols), *_source(protocols)]
+    if zones:
+        chains.append(_ZONES)
+        found += _zones(protocols)
+    timers = [_ALIVE.declare(running=True), _GRACE.declare(), _SERVING.declare()]
+    return nft.encode(nft.contents(TABLE, chains, found, timers))
 
 
 def _ipv6() -> _Protocol:
@@ -176,6 +270,7 @@ def _lease(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
     """
     outside = match(meta("iif"), _LOOPBACK_IFINDEX, "!=")
     yield "lease", "", [match(field("ip", "daddr"), prefix(LOOPBACK)), outside, DROP]
+    yield "lease", "", [match(field("th", "dport"), _DNS), outside, _SERVING.start]
     yield "lease", "", [match(field("tcp", "sport"), REDIRECTED_DNS, "!="), RETURN]  # early, for speed
     renew, end = (_ALIVE.start, _GRACE.stop), (_GRACE.start, _ALIVE.stop)
     for port, change in ((RENEWED, renew), (ENDED, end)):
@@ -185,22 +280,57 @@ def _lease(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
     for protocol in protocols:
         refusals += [(protocol, protocol.refuses_udp(REDIRECTED_DNS)), (protocol, _REFUSES_TCP)]
     for protocol, refusal in refusals:
-        yield "lease", "", [protocol.is_("saddr"), *refusal, {"jump": {"target": "refused"}}]
+        yield "lease", "", [protocol.is_("saddr"), *refusal, _jump("refused")]
     yield "refused", "", [_ALIVE.runs, *end]
     yield "refused", "", [_GRACE.runs, DROP]
 
 
 def _redirection(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
-    """Resolvers that query authoritative servers ask for no recursion, and are not redirected."""
-    recursion_desired = match(transport(80, 8), 1)
     yield "redirect", "", [match(meta("mark"), MARK), RETURN]
-    yield "redirect", "", [{"jump": {"target": _SCOPE}}]
+    over_tcp = [match(field("tcp", "dport"), _DNS)]
+    yield from _select("redirect", protocols, [_OVER_UDP, over_tcp], _Protocol.to_server)
+
+
+def _zones(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
+    """Replies stay in the default zone. So do redirected TCP connections, which a change would break."""
+    zone = {"ct": {"key": "zone", "dir": "original"}}
+    yield _ZONES.name, "", [match(field("th", "dport"), _DNS, "!="), RETURN]  # early, for speed
+    yield _ZONES.name, "", [match(meta("mark"), MARK), put(zone, _OWN_ZONE), RETURN]
+    yield from _select(_ZONES.name, protocols, [_OVER_UDP], lambda _: put(zone, _REDIRECTED_ZONE))
+
+
+def _select(
+    chain: str,
+    protocols: Sequence[_Protocol],
+    queries: Sequence[Sequence[Expression]],
+    action: Callable[[_Protocol], Expression],
+) -> Iterator[Rule]:
+    """Apply ``action`` to probes, and to the ``queries`` that are to be redirected."""
+
+    def while_leased(protocol: _Protocol, query: Sequence[Expression]) -> Iterator[Rule]:
+        for timer in (_ALIVE, _GRACE):
+            yield chain, "", [protocol.matches(), *query, timer.runs, action(protocol)]
+
     for protocol in protocols:
-        yield "redirect", "", [protocol.is_("daddr"), RETURN]
-        to_server = {"family": protocol.name, "addr": str(protocol.server), "port": REDIRECTED_DNS}
-        for query in (
-            [match(field("udp", "dport"), _DNS), recursion_desired],
-            [match(field("tcp", "dport"), _DNS)],
-        ):
-            for timer in (_ALIVE, _GRACE):
-                yield "redirect", "", [protocol.matches(), *query, timer.runs, {"dnat": to_server}]
+        yield from while_leased(protocol, _PROBES)
+    yield chain, "", [_jump(_SUSPENDED)]
+    yield chain, "", [_jump(_SCOPE)]
+    for protocol in protocols:
+        yield chain, "", [protocol.is_("daddr"), RETURN]
+        for query in queries:
+            yield from while_leased(protocol, query)
+
+
+def _source(protocols: Sequence[_Protocol]) -> Iterator[Rule]:
+    """Give packets to the host's server a source address that it knows, and perhaps an unverified port."""
+    unverified = {"port": {"range": [UNVERIFIED_PORTS[0], UNVERIFIED_PORTS[-1]]}}
+    for protocol in protocols:
+        to_server = protocol.is_("daddr")
+        is_direct = match(tracked_destination(protocol.name, "original"), str(protocol.server))
+        yield "source", "", [to_server, is_direct, _jump(_VERIFIED)]
+        yield "source", "", [to_server, _jump(_RESOLVERS)]
+        for transport_name in ("udp", "tcp"):
+            is_redirected = match(field(transport_name, "dport"), REDIRECTED_DNS)
+            yield "source", "", [to_server, is_redirected, protocol.from_container(unverified)]
+        yield "source", "", [to_server, _jump(_VERIFIED)]
+        yield _VERIFIED, "", [protocol.matches(), protocol.from_container({})]

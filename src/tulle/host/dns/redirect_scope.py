@@ -1,123 +1,132 @@
-"""Limits the redirection in each container to the servers in its resolv.conf.
+"""Limits the redirection in each container to its resolvers: the servers in its resolv.conf.
 
-The file can be read only when the container has a process. So a new container's queries are all redirected,
-and the first one waits until the file is read. Later changes of the file are found by ``refresh``.
+The file can be read only when the container has a process, it can change, and a container that joins the
+network namespace brings its own. So a query to an unknown server is redirected, too, and waits until the
+files have been read. If none lists that server, it is foreign, and exempt from then on.
 """
 
 import asyncio
 import logging
-import time
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from ipaddress import IPv4Address, IPv6Address
 
 from tulle.host.dns.container_resolvers import ALWAYS, Servers, read_servers
+from tulle.host.dns.redirect_rules import Scope
 from tulle.host.tasks import uncancelled
 from tulle.networks.endpoints import Container, Endpoint
 
 log = logging.getLogger(__name__)
 
-FLOW_TIMEOUT = 180.0
-"""Seconds for which conntrack may keep redirecting an idle flow that began before the file was read."""
+Apply = Callable[[Container], Awaitable[None]]
+"""Gives the rules of a container its current scope."""
 
-Apply = Callable[[Container, Servers | None], Awaitable[None]]
-"""Redirects only a container's queries to these servers; None: all."""
+
+def namespace_of(container: Container) -> str:
+    """What identifies a network namespace. All its endpoints share one set of rules."""
+    return container.namespace or container.reference
 
 
 class RedirectScope:
-    """What is known of the resolvers of all containers, by host-side veth."""
+    """What is known of the resolvers of all containers, by network namespace."""
 
     def __init__(self, apply: Apply) -> None:
         self._apply = apply
-        self._servers: dict[str, Servers | None] = {}
-        """Missing: the file was not read yet. None: it cannot be known."""
-        self._endpoints: dict[str, Endpoint] = {}
-        self._foreign_until: dict[str, float] = {}
+        self._endpoints: dict[str, dict[str, Endpoint]] = {}
+        """The endpoints of each namespace, by veth."""
+        self._scopes: dict[str, Scope] = {}
+        """Missing: the files were not read yet."""
+        self._asked: dict[str, set[IPv4Address | IPv6Address]] = {}
+        """The unknown servers of the queries that wait."""
         self._reading = asyncio.Lock()
-        self._asking: set[str] = set()
-        self._unapplied: set[str] = set()
-        """The veths whose rules do not have their ``_servers`` yet."""
-        self.unverified: set[bytes] = set()
-        """The packed addresses of clients whose redirected queries may be for other servers."""
 
-    def put(self, endpoint: Endpoint, sources: Iterable[IPv4Address | IPv6Address]) -> None:
-        """An endpoint is new, or has changed. Its queries come from ``sources``."""
-        self._endpoints[endpoint.veth] = endpoint
-        self.unverified.update(source.packed for source in sources)
+    def put(self, endpoint: Endpoint) -> None:
+        """An endpoint is new, or has changed."""
+        self._endpoints.setdefault(namespace_of(endpoint.container), {})[endpoint.veth] = endpoint
 
-    def remove(self, veth: str, sources: Iterable[IPv4Address | IPv6Address]) -> None:
-        for by_veth in (self._endpoints, self._servers, self._foreign_until):
-            by_veth.pop(veth, None)
-        self.unverified.difference_update(source.packed for source in sources)
+    def remove(self, endpoint: Endpoint) -> None:
+        namespace = namespace_of(endpoint.container)
+        siblings = self._endpoints.get(namespace, {})
+        siblings.pop(endpoint.veth, None)
+        if not siblings:
+            self._endpoints.pop(namespace, None)
+            self._scopes.pop(namespace, None)
 
-    def servers_of(self, veth: str) -> Servers | None:
-        """The servers for an endpoint's rules; None: all."""
-        return self._servers.get(veth)
+    def of(self, container: Container) -> Scope | None:
+        """None until its files were read."""
+        return self._scopes.get(namespace_of(container))
 
-    def is_foreign(self, endpoint: Endpoint, client: bytes, server: IPv4Address | IPv6Address | None) -> bool:
-        """Whether a query of an ``unverified`` client was meant for a server that is not its resolver.
+    def resolvers_of(self, container: Container) -> Servers:
+        """Empty if they are not known."""
+        scope = self.of(container)
+        return (scope and scope.resolvers) or frozenset()
 
-        Call ``learn`` first. ``server`` None: it is ours, or does not matter.
+    async def is_foreign(self, container: Container, server: IPv4Address | IPv6Address) -> bool:
+        """Whether a server that a container has asked is none of its resolvers.
+
+        Concurrent calls share one pass over /proc.
         """
-        servers, now = self._servers.get(endpoint.veth), time.monotonic()
-        if servers is not None and server is not None and server not in servers:
-            self._foreign_until[endpoint.veth] = now + FLOW_TIMEOUT
-            self.unverified.add(client)
-            return True
-        if now >= self._foreign_until.get(endpoint.veth, 0.0) and endpoint.veth not in self._unapplied:
-            self.unverified.discard(client)
-        return False
+        namespace = namespace_of(container)
+        if not self._knows(namespace, server):
+            self._asked.setdefault(namespace, set()).add(server)
+            await uncancelled(self._learn())  # a query is cancelled if its client has too many
+        scope = self._scopes.get(namespace)
+        return scope is not None and scope.excludes(server)
 
-    async def learn(self, endpoint: Endpoint) -> Servers | None:
-        """The servers of a container that has sent a query. Concurrent calls share one pass over /proc."""
-        if endpoint.veth not in self._servers:
-            self._asking.add(endpoint.veth)
-            async with self._reading:
-                asking, self._asking = {*self._asking, endpoint.veth}, set()
-                changed = await self._read(asking.difference(self._servers), have_started=True)
-            await self._apply_to(changed)
-        return self._servers.get(endpoint.veth)
+    def _knows(self, namespace: str, server: IPv4Address | IPv6Address) -> bool:
+        scope = self._scopes.get(namespace)
+        return scope is not None and (not scope.excludes(server) or server in scope.foreign or scope.is_full)
 
-    async def read_all(self, skipped: Collection[str] = ()) -> list[Endpoint]:
-        """Read the files of all containers, except at the ``skipped`` veths. Returns those with a change."""
+    async def _learn(self) -> None:
         async with self._reading:
-            return await self._read(set(self._endpoints).difference(skipped), have_started=False)
+            waiting, self._asked = self._asked, {}
+            asked = {
+                namespace: servers
+                for namespace, servers in waiting.items()
+                if not all(self._knows(namespace, server) for server in servers)
+            }
+            changed = await self._read(asked, asked)
+        await self._apply_to(changed)
 
-    async def refresh(self, skipped: Collection[str] = ()) -> None:
+    async def read_all(self) -> list[Container]:
+        """Read the files of all containers. Returns the containers whose scope has changed."""
+        async with self._reading:
+            return await self._read(list(self._endpoints), {})
+
+    async def refresh(self) -> None:
         """``read_all``, and change the rules."""
-        await self._apply_to(await self.read_all(skipped))
+        await self._apply_to(await self.read_all())
 
-    async def _apply_to(self, endpoints: Collection[Endpoint]) -> None:
+    async def _apply_to(self, containers: Iterable[Container]) -> None:
         """Without the lock, so that the first query of a container does not wait for all others."""
-        self._unapplied.update(endpoint.veth for endpoint in endpoints)
+        for container in containers:
+            await self._apply(container)
 
-        async def apply() -> None:
-            for endpoint in endpoints:
-                if endpoint.veth in self._servers:
-                    await self._apply(endpoint.container, self._servers[endpoint.veth])
-                self._unapplied.discard(endpoint.veth)
-
-        if endpoints:
-            await uncancelled(apply())  # a query is cancelled if its client has too many
-
-    async def _read(self, veths: Iterable[str], have_started: bool) -> list[Endpoint]:
-        endpoints, changed = list(filter(None, map(self._endpoints.get, veths))), []
-        if not endpoints:
+    async def _read(
+        self, namespaces: Iterable[str], asked: Mapping[str, Collection[IPv4Address | IPv6Address]]
+    ) -> list[Container]:
+        containers = {
+            namespace: next(iter(self._endpoints[namespace].values())).container
+            for namespace in namespaces
+            if namespace in self._endpoints
+        }
+        if not containers:
             return []
         try:
-            found = await asyncio.to_thread(
-                read_servers, {endpoint.container.reference for endpoint in endpoints}
-            )
+            references = [container.reference for container in containers.values()]
+            found = await asyncio.to_thread(read_servers, references)
         except OSError as error:
             log.info("the DNS servers of containers are not known: %s", error)
             return []
-        for endpoint in endpoints:
-            veth, servers = endpoint.veth, found.get(endpoint.container.reference)
-            is_known = veth in self._servers
-            if veth not in self._endpoints or not (servers or is_known or have_started):
+        changed = []
+        for namespace, container in containers.items():
+            resolvers, before = found.get(container.reference), self._scopes.get(namespace)
+            if namespace not in self._endpoints or (resolvers is None and namespace not in asked):
                 continue
-            if servers is None and endpoint.engine.moves_interface:
-                servers = ALWAYS
-            before, self._servers[veth] = self._servers.get(veth), servers
-            if before != servers:
-                changed.append(endpoint)
+            endpoints = self._endpoints[namespace].values()
+            if resolvers is None and any(endpoint.engine.moves_interface for endpoint in endpoints):
+                resolvers = ALWAYS
+            others = [*(before.foreign if before else ()), *asked.get(namespace, ())]
+            self._scopes[namespace] = after = Scope.of(resolvers, others)
+            if after != before:
+                changed.append(container)
         return changed

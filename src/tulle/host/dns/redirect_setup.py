@@ -4,13 +4,13 @@ All functions work in the network namespace of the calling thread and raise OSEr
 rules, a container needs routes: only a packet that has a route can be redirected.
 """
 
+import enum
 import errno
 import hashlib
 import logging
 import os
 import socket
 from collections.abc import Sequence
-from contextlib import suppress
 from functools import cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from pathlib import Path
@@ -19,8 +19,7 @@ import msgspec
 
 from tulle.host.containers.bridge import RESOLVER_6
 from tulle.host.dns import redirect_rules
-from tulle.host.dns.container_resolvers import Servers
-from tulle.host.dns.redirect_rules import MARK, TABLE
+from tulle.host.dns.redirect_rules import MARK, TABLE, Scope
 from tulle.host.dns.resolv_conf import read
 from tulle.host.firewall import nft
 from tulle.host.netlink import requests as netlink
@@ -52,6 +51,18 @@ _REFUSED = "tulle-dns-off"
 _LOCALNET_BEFORE = "tulle-dns-localnet"
 """A table that marks containers in which ``route_localnet`` was on before, and has to stay on."""
 
+_SUSPENDED = "tulle-dns-suspended"
+"""A table that marks containers which do not reach the host's server. It outlives a change of rules."""
+
+
+class State(enum.Enum):
+    """Of the redirection in a container."""
+
+    ACTIVE = enum.auto()
+    SUSPENDED = enum.auto()
+    REFUSED = enum.auto()
+    MISSING = enum.auto()
+
 
 class Interface(msgspec.Struct, frozen=True):
     """A container's interface on the network.
@@ -66,40 +77,64 @@ class Interface(msgspec.Struct, frozen=True):
     resolv_conf: Path | None = None
 
 
-def install(resolver: IPv4Address, interface: Interface | None, servers: Servers | None = None) -> bool:
-    """Redirect DNS queries for ``servers`` (None: for any) to ``resolver``; False after ``refuse``.
+def install(resolver: IPv4Address, interface: Interface | None, scope: Scope | None = None) -> None:
+    """Redirect the DNS queries in ``scope`` (None: not known yet) to ``resolver``, except after ``refuse``.
 
     Queries without a route leave by ``interface``. It is None for Docker's networks: there, all queries are
     for a resolver inside the container.
     """
     tables = nft.table_names()
     if _REFUSED in tables:
-        return False
+        return
     link_local = None
     if interface is not None:
         try:
             link_local = _prepare_ipv6(interface)
         except OSError as error:  # for example while the interface is down
             log.info("DNS queries of a container over IPv6 are not redirected: %s", error.strerror)
-    rules = redirect_rules.rules(resolver, link_local)
-    if servers is not None:
-        rules += redirect_rules.scope(servers)
-    if TABLE in tables:  # replacing it takes longer
-        nft.send([*_REPLACE, *rules])
-    else:
-        nft.send([*_CREATE, *rules])
-        if sysctl.read(_ROUTE_LOCALNET) == "1":
-            nft.apply_here([nft.table("create", _LOCALNET_BEFORE, "ip")])
+    table = _REPLACE if TABLE in tables else _CREATE  # replacing it takes longer
+    changes = redirect_rules.scope(scope) if scope is not None else []
+    if _SUSPENDED in tables:
+        changes += redirect_rules.suspension(True)
+    try:
+        nft.send([*table, *redirect_rules.rules(resolver, link_local), *changes])
+    except OSError as error:
+        if error.errno != errno.EOPNOTSUPP:
+            raise
+        nft.send([*table, *redirect_rules.rules(resolver, link_local, zones=False), *changes])
+        _warn_of_missing_zones()
+    if TABLE not in tables and sysctl.read(_ROUTE_LOCALNET) == "1":
+        nft.apply_here([nft.table("create", _LOCALNET_BEFORE, "ip")])
     sysctl.assign(_ROUTE_LOCALNET, "1")
     if interface is not None:
         _add_last_routes(interface.name, [socket.AF_INET, *([socket.AF_INET6] if link_local else [])])
-    return True
 
 
-def set_servers(servers: Servers | None) -> None:
-    """Change the ``servers`` of ``install``, if the container has the rules."""
-    with suppress(FileNotFoundError):
-        nft.send(redirect_rules.scope(servers))
+@cache
+def _warn_of_missing_zones() -> None:
+    log.warning("this kernel lacks CONFIG_NF_CONNTRACK_ZONES, so a few lookups of container names may fail")
+
+
+def set_scope(scope: Scope) -> None:
+    """Change the ``scope`` of ``install``, if the container has the rules."""
+    if nft.exists(TABLE):
+        nft.send(redirect_rules.scope(scope))
+
+
+def state() -> State:
+    tables = nft.table_names()
+    if _REFUSED in tables:
+        return State.REFUSED
+    if TABLE not in tables:
+        return State.MISSING
+    return State.SUSPENDED if _SUSPENDED in tables else State.ACTIVE
+
+
+def suspend(is_suspended: bool) -> State:
+    """Redirect only probes, or all queries again."""
+    marker = [nft.table("add", _SUSPENDED)] if is_suspended else nft.removal(_SUSPENDED)
+    nft.send([*redirect_rules.suspension(is_suspended), *nft.encode(marker)])
+    return State.SUSPENDED if is_suspended else State.ACTIVE
 
 
 def fingerprint(resolver: IPv4Address) -> str:
@@ -115,7 +150,7 @@ def remove() -> None:
         nft.apply_here([nft.table("delete", _LOCALNET_BEFORE, "ip")])
     else:
         sysctl.assign(_ROUTE_LOCALNET, "0")
-    nft.send(_REMOVE)
+    nft.send([*_REMOVE, *nft.encode(nft.removal(_SUSPENDED))])
     rules = [request for family in _EVERYTHING for request in _rules(netlink.DELRULE, family)]
     with Rtnl() as rtnl:
         rtnl.send([*rules, _loopback_route(netlink.DELROUTE)])

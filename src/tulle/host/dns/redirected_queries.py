@@ -7,10 +7,10 @@ or one in the container's resolv.conf.
 import asyncio
 import logging
 import socket
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Container, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import aclosing, closing
 from functools import partial
-from ipaddress import IPv4Address, IPv6Address
+from ipaddress import IPv4Address, IPv6Address, ip_address
 
 import dns.exception
 import dns.message
@@ -18,11 +18,13 @@ import dns.rcode
 
 from tulle.errors import UserError
 from tulle.host.dns import service_names
-from tulle.host.dns.container_resolvers import DOCKER_RESOLVER
+from tulle.host.dns.container_resolvers import ALWAYS, DOCKER_RESOLVER, PODMAN_DEFAULTS
+from tulle.host.dns.docker_relay import DockerRelay
 from tulle.host.dns.original_destination import OriginalServers
+from tulle.host.dns.redirect_rules import PROBE, PROBE_REPLY, UNVERIFIED_PORTS
 from tulle.host.dns.redirects import Locate, Redirects
 from tulle.host.dns.search_domains import SearchDomains
-from tulle.host.dns.server import ASK_AGAIN, bind, serve, when_known
+from tulle.host.dns.server import ASK_AGAIN, bind_kept, when_known
 from tulle.host.dns.tcp import TcpPort, framed, receive
 from tulle.host.dns.udp import Address, Send, UdpPort, address_of
 from tulle.host.dns.upstream import Upstream
@@ -38,9 +40,6 @@ TIMEOUT = 5.0
 
 TIMEOUT_IF_KNOWN = 1.5
 """Seconds for other servers if we can answer ourselves. Some clients repeat their query after 2.5 seconds."""
-
-STOP_TIMEOUT = 1.0
-"""Seconds that pending queries get at the end."""
 
 _MAX_REPLY_SIZE = 65535
 _TRANSFERS = (251, 252)
@@ -63,6 +62,7 @@ class RedirectedQueries:
         swarm: bool = False,
         has_chosen_dns: Callable[[Endpoint], bool] = lambda endpoint: False,
     ) -> None:
+        self.redirects = redirects
         locate, self._scope = redirects.locate, redirects.scope
         self._has_chosen_dns = has_chosen_dns
         self._swarm = swarm
@@ -72,68 +72,110 @@ class RedirectedQueries:
         self._upstream = upstream
         self._locate = locate
         self._servers = OriginalServers(resolver)
-        self._udp: UdpPort | None = None
+        self._relay = DockerRelay(self._enqueue)
+        self.udp: UdpPort | None = None
         self._tcp: TcpPort | None = None
 
     async def start(self) -> None:
         """Open the port. Raises UserError if that fails."""
-        bound = bind(str(self._resolver), REDIRECTED_DNS)
-        verified = _VerifiedAnswers(self._answers, self._scope.unverified)
-        self._udp, self._tcp = await serve(bound, verified, self._forward, self._forward_over_tcp)
+        udp, tcp = bind_kept(str(self._resolver), REDIRECTED_DNS)
+        unverified = UNVERIFIED_PORTS.start
+        self.udp = UdpPort(udp, self._answers, self._forward, unverified)
+        self._tcp = TcpPort(tcp, self._answers, self._forward_over_tcp, unverified)
+        await self._tcp.start()
+        self.udp.start()
+
+    def pause(self) -> None:
+        """Read no more queries."""
+        if self.udp is not None and self._tcp is not None:
+            self.udp.pause()
+            self._tcp.stop_listening()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no query is pending."""
+        return self._relay.is_idle and self._upstream.queue.is_idle and (not self._tcp or self._tcp.is_idle)
 
     async def stop(self) -> None:
-        """Finish pending queries and close the port; the kernel refuses queries from then on."""
-        await self._upstream.queue.stop(STOP_TIMEOUT)
-        if self._udp is not None:
-            self._udp.close()
+        """Close the port. Pending queries get no answer."""
+        self.pause()
+        await self._relay.stop()
+        await self._upstream.queue.stop()
+        if self.udp is not None:
+            self.udp.close()
         if self._tcp is not None:
             await self._tcp.close()
-        self._udp = self._tcp = None
+        self.udp = self._tcp = None
         await self._servers.stop()
 
     def _forward(self, query: bytes, send: Send, client: Address) -> bytes | None:
+        if query == PROBE:
+            return PROBE_REPLY
+        source = address_of(client)
+        member = self._locate(source)
+        if (
+            member is not None
+            and self._has_asked_docker(member, client)
+            and self._answers.is_external(query, source.packed)
+        ):
+            return self._relay.forward(member.container, query, send, client)
+        return self._enqueue(query, send, client)
+
+    def _has_asked_docker(self, member: Endpoint, client: Address) -> bool:
+        """Whether a query was certainly for Docker's resolver, whose reply needs no change."""
+        if self._swarm or not member.engine.moves_interface or client[1] in UNVERIFIED_PORTS:
+            return False
+        return self._resolver.version == 4 and self._scope.resolvers_of(member.container) == ALWAYS
+
+    def _enqueue(self, query: bytes, send: Send, client: Address) -> bytes | None:
         return self._upstream.queue.add(
             client[0], query, send, lambda: self._forward_over_udp(query, send, client)
         )
 
     async def _forward_over_udp(self, query: bytes, send: Send, client: Address) -> None:
-        if await self._is_foreign(client, socket.SOCK_DGRAM):
+        if await self._is_foreign(query, client, socket.SOCK_DGRAM):
             await self._relay_over_udp(query, send, client)
             return
         reply = await when_known(self._answers.answer_udp, query, client)
+        if reply is Verdict.DROP:
+            return
         if not isinstance(reply, bytes):
             try:
                 reply = await self._ask_others_first(query, client)
             except TimeoutError:
                 return
-        if self._udp is not None:
-            send(reply)
+        send(reply)
 
-    async def _is_foreign(self, client: Address, kind: socket.SocketKind) -> bool:
-        """Whether a query was redirected only because its container's resolvers were not known yet."""
+    async def _is_foreign(self, query: bytes, client: Address, kind: socket.SocketKind) -> bool:
+        """Whether only the original server may answer: it is no resolver of the container, or a forwarder
+        asks it."""
         source = address_of(client)
         member = self._locate(source)
-        if member is None or source.packed not in self._scope.unverified:
+        if member is None or client[1] not in UNVERIFIED_PORTS:
             return False
-        server = None
-        if await self._scope.learn(member) is not None:
-            server = await self._servers.address(member.container, client, kind)
-        return self._scope.is_foreign(member, source.packed, server)
+        flow = await self._servers.flow(member.container, client, kind)
+        if flow is None:
+            return False
+        if await self._scope.is_foreign(member.container, flow.server):
+            return True
+        if flow.server.is_loopback or self._answers.is_external(query, source.packed):
+            return False
+        return await self._servers.is_from_forwarder(member, flow, kind)
 
     async def _relay_over_udp(self, query: bytes, send: Send, client: Address) -> None:
         """Pass on the reply of the original server, or nothing."""
         try:
             if (server := await self._connect(client, socket.SOCK_DGRAM)) is not None:
                 with closing(server):
-                    reply = await _exchange(server, query)
-                if self._udp is not None:
-                    send(reply)
+                    send(await _exchange(server, query))
         except (OSError, UserError) as problem:
             log.debug("a query of %s got no reply: %r", client[0], problem)
 
     async def _ask_others_first(self, query: bytes, client: Address) -> bytes:
         """The reply of another server, or ours if that is better. Raises TimeoutError."""
         source = address_of(client).packed
+        if self._answers.is_external(query, source):
+            return await self._ask_others(query, client)
         ask = partial(self._ask_server, client=client)
         if searched := await self._search.answer(self._answers, query, client, False, ask):
             return searched
@@ -171,6 +213,8 @@ class RedirectedQueries:
         """The reply of the original server, or of the host's instead of it. Raises TimeoutError."""
         if await self._is_closed(query, client, socket.SOCK_DGRAM):
             return bare_error(query, dns.rcode.SERVFAIL)
+        if await self._stands_for_host(client, socket.SOCK_DGRAM):
+            return await self._ask_host(query, client, tcp=False)
         try:
             server = await self._connect(client, socket.SOCK_DGRAM)
             if server is None:
@@ -187,7 +231,7 @@ class RedirectedQueries:
 
     async def _forward_over_tcp(self, query: bytes, client: Address) -> AsyncIterator[bytes]:
         """The messages of the answer: one, or many for a zone transfer."""
-        if await self._is_foreign(client, socket.SOCK_STREAM):
+        if await self._is_foreign(query, client, socket.SOCK_STREAM):
             async for message in self._ask_others_over_tcp(query, client, is_foreign=True):
                 yield message
             return
@@ -222,6 +266,9 @@ class RedirectedQueries:
         """Like ``_ask_others``. ``is_foreign``: see ``_is_foreign``. Raises OSError and EOFError."""
         if await self._is_closed(query, client, socket.SOCK_STREAM):
             yield bare_error(query, dns.rcode.SERVFAIL)
+            return
+        if not is_foreign and await self._stands_for_host(client, socket.SOCK_STREAM):
+            yield await self._ask_host(query, client, tcp=True)
             return
         try:
             server = await self._connect(client, socket.SOCK_STREAM)
@@ -260,10 +307,28 @@ class RedirectedQueries:
         member = self._locate(address_of(client))
         if member is None:
             return True
-        server = await self._servers.address(member.container, client, kind)
-        if server not in (None, DOCKER_RESOLVER) or self._has_chosen_dns(member):
+        flow = await self._servers.flow(member.container, client, kind)
+        if (flow is not None and flow.server != DOCKER_RESOLVER) or self._has_chosen_dns(member):
             return False
         return await self._servers.is_only_here(member, self._locate)
+
+    async def _stands_for_host(self, client: Address, kind: socket.SocketKind) -> bool:
+        """Whether Podman has chosen the original server because the host's resolver is on its loopback.
+
+        On a bridge, the container would get the answers of that resolver, through aardvark-dns.
+        """
+        member = self._locate(address_of(client))
+        if member is None or not member.engine.routed:
+            return False
+        listed = self._scope.resolvers_of(member.container) - ALWAYS
+        if len(listed) < 2 or not listed <= PODMAN_DEFAULTS:
+            return False
+        if not all(ip_address(server).is_loopback for server in self._upstream.servers()):
+            return False
+        flow = await self._servers.flow(member.container, client, kind)
+        if flow is None or flow.server not in listed:
+            return False
+        return await self._servers.is_plain_client(member, self._locate)
 
     def _or_ours(self, reply: bytes, ours: bytes | None) -> bytes:
         """The reply of another server, or ``ours`` for a name such as ``web.1`` if we know more.
@@ -315,27 +380,6 @@ class RedirectedQueries:
         return await self._servers.connect(member.container, client, kind)
 
 
-class _VerifiedAnswers:
-    """Answers no ``unverified`` client immediately: its query may be for another server."""
-
-    def __init__(self, answers: AnswersBeforeOthers, unverified: Container[bytes]) -> None:
-        self._answers, self._unverified = answers, unverified
-
-    def answer_udp(self, query: bytes, client: bytes) -> bytes | Verdict:
-        reply = self._answers.answer_udp(query, client)
-        return Verdict.WAIT if client in self._unverified and reply is not Verdict.DROP else reply
-
-    def answer_tcp(self, query: bytes, client: bytes) -> bytes | Verdict:
-        reply = self._answers.answer_tcp(query, client)
-        return Verdict.WAIT if client in self._unverified and reply is not Verdict.DROP else reply
-
-    def answer_searched(self, query: bytes, client: bytes, tcp: bool) -> Sequence[Searched]:
-        return self._answers.answer_searched(query, client, tcp)
-
-    def stays_inside(self, client: bytes) -> bool:
-        return self._answers.stays_inside(client)
-
-
 class _AnswersOverIpv6:
     """Answers containers as if they asked from their IPv4 address. Others get no answer."""
 
@@ -364,6 +408,9 @@ class _AnswersOverIpv6:
 
     def may_learn(self, query: bytes, client: bytes) -> bool:
         return self._answers.may_learn(query, self._ipv4_address(client))
+
+    def is_external(self, query: bytes, client: bytes) -> bool:
+        return self._answers.is_external(query, self._ipv4_address(client))
 
     def _ipv4_address(self, client: bytes) -> bytes:
         member = self._locate(IPv6Address(client))

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
+from typing import TypeVar
 
 from tulle.errors import StorageError, UserError
 from tulle.host import failures
@@ -19,14 +20,11 @@ from tulle.host.containers import naming
 from tulle.host.containers.applied_settings import DNS, AppliedSettings
 from tulle.host.containers.bridge import mac_of_bridge
 from tulle.host.containers.existing_veths import list_endpoints
-from tulle.host.dns import redirect_setup
-from tulle.host.dns.container_resolvers import Servers
+from tulle.host.dns import kept_sockets, redirect_setup
 from tulle.host.dns.lease import Lease
-from tulle.host.dns.missing_rules import MissingRules
-from tulle.host.dns.redirect_rules import LEASE, TABLE
-from tulle.host.dns.redirect_scope import RedirectScope
-from tulle.host.dns.redirect_setup import Interface
-from tulle.host.firewall import nft
+from tulle.host.dns.redirect_rules import TABLE
+from tulle.host.dns.redirect_scope import RedirectScope, namespace_of
+from tulle.host.dns.redirect_setup import Interface, State
 from tulle.host.keyed_lock import KeyedLock
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Rtnl
@@ -38,7 +36,7 @@ from tulle.problems import Code
 
 log = logging.getLogger(__name__)
 
-RENEWAL_INTERVAL = LEASE / 3
+RENEWAL_INTERVAL = 10.0
 PARALLEL = 16
 """Containers whose rules are removed at the same time: that is mostly waiting."""
 
@@ -46,6 +44,7 @@ _NO_MAC = "00:00:00:00:00:00"
 _STOPPED = "stopped"
 """In place of a fingerprint: containers have rules, which the next daemon installs again."""
 
+Result = TypeVar("Result")
 Locate = Callable[[IPv4Address | IPv6Address], Endpoint | None]
 """Finds the container with an address on the bridge."""
 
@@ -59,9 +58,9 @@ class Redirects:
         resolver: IPv4Address,
         applied: AppliedSettings | None = None,
     ) -> None:
-        self._bridge = bridge
+        self.bridge = bridge
         self._bridge_mac = _NO_MAC
-        self._resolver = resolver
+        self.resolver = resolver
         self._members: dict[str, Endpoint] = {}
         """The endpoints whose interface is in a container, by veth."""
         self._ready: dict[str, str] = {}
@@ -69,38 +68,30 @@ class Redirects:
         self._applied = applied or AppliedSettings()
         self._fingerprint = redirect_setup.fingerprint(resolver)
         self._by_address: dict[IPv4Address | IPv6Address, Endpoint] = {}
-        self._probed: set[str] = set()
-        """The veths of containers that were probed for missing rules and have not answered."""
-        self._refused: set[str] = set()
-        """The veths of containers whose users want no redirection."""
         self._installing = KeyedLock()
         """By namespace: all endpoints of a container share one table."""
-        self.scope = RedirectScope(self._set_servers)
+        self.scope = RedirectScope(self._set_scope)
         self._tasks = Tasks()
         self._lease: Lease | None = None
-        self._missing_rules: MissingRules | None = None
 
-    async def start(self, probes: bool = True) -> None:
+    async def start(self) -> None:
         """Renew the redirection that a previous daemon left, and add what is missing.
 
         If that daemon was killed after it had installed the same rules in all containers, only those are
-        installed again that turn out to be missing (``MissingRules``). That needs ``probes``.
+        installed again that turn out to be missing (``restore``).
         """
-        await asyncio.to_thread(from_0_1.remove_dns_redirect, self._bridge)
-        self._bridge_mac = await mac_of_bridge(self._bridge) or _NO_MAC
-        self._lease = lease = Lease(self._resolver, self._bridge_mac)
-        self._missing_rules = MissingRules(self._resolver, self._restore)
+        await asyncio.to_thread(from_0_1.remove_dns_redirect, self.bridge)
+        self._bridge_mac = await mac_of_bridge(self.bridge) or _NO_MAC
+        self._lease = lease = Lease(self.resolver, self._bridge_mac)
         lease.renew()
-        renewal = Check(
-            "the redirection of DNS in containers", partial(self._renew, lease, probes), RENEWAL_INTERVAL
-        )
-        self._tasks.spawn(renewal.run(immediately=False))
-        files = Check(
-            "the DNS servers of containers", partial(self.scope.refresh, self._refused), RENEWAL_INTERVAL
-        )
-        self._tasks.spawn(files.run(immediately=False))
+        renew = partial(asyncio.to_thread, lease.renew)
+        for check in (
+            Check("the redirection of DNS in containers", renew, RENEWAL_INTERVAL),
+            Check("the DNS servers of containers", self.scope.refresh, RENEWAL_INTERVAL),
+        ):
+            self._tasks.spawn(check.run(immediately=False))
         # Listed now: the rules must go even if the container is detached before they were looked at.
-        found = [endpoint for endpoint in await list_endpoints(self._bridge) if endpoint.container.reference]
+        found = [endpoint for endpoint in await list_endpoints(self.bridge) if endpoint.container.reference]
         for endpoint in found:
             self._put(endpoint)
         self._ready = {endpoint.veth: endpoint.container.reference for endpoint in found}
@@ -108,16 +99,22 @@ class Redirects:
             self._tasks.spawn(self._install_all())
 
     async def stop(self) -> None:
-        """Begin the grace period in all containers. Their rules stay, and redirect nothing after it."""
+        """Begin the grace period in all containers. Their rules stay, and redirect nothing after it.
+
+        If systemd keeps the sockets, queries can wait for a whole lease. When it closes them, the first
+        refused query begins the grace period.
+        """
         lease, self._lease = self._lease, None
-        if self._missing_rules is not None:
-            self._missing_rules.close()
         await self._tasks.stop()
         with suppress(StorageError):  # then the next daemon restores only missing rules, as after a crash
             self._applied.put(DNS, _STOPPED)
-        if lease is not None:
+        if lease is None:
+            return
+        if kept_sockets.has_any():
+            lease.renew()
+        else:
             lease.end()
-            lease.close()
+        lease.close()
 
     async def _install_all(self) -> None:
         """One container at a time: more threads are hardly faster, and hold up the event loop."""
@@ -135,9 +132,9 @@ class Redirects:
         member = self.locate(ip_address(address.partition("%")[0]))
         return address if member is None else f"{member.container.shown or 'a container'} ({address})"
 
-    def containers(self) -> list[Container]:
-        """All containers on the bridge."""
-        return [endpoint.container for endpoint in self._members.values()]
+    def endpoints(self) -> Iterable[Endpoint]:
+        """The endpoints whose interface is in a container."""
+        return self._members.values()
 
     def prepare(self, endpoint: Endpoint, wanted: bool = True) -> None:
         """Install the rules in the calling thread's container, which is being attached.
@@ -168,64 +165,59 @@ class Redirects:
             self._removed(before.veth)
 
     def _put(self, endpoint: Endpoint) -> None:
-        self._forget(endpoint.veth)
+        before = self._forget(endpoint.veth)
+        if before is not None and namespace_of(before.container) != namespace_of(endpoint.container):
+            self.scope.remove(before)
         self._members[endpoint.veth] = endpoint
         self._by_address.update(dict.fromkeys(_sources(endpoint), endpoint))
-        self.scope.put(endpoint, _sources(endpoint))
+        self.scope.put(endpoint)
 
     async def _add(self, endpoint: Endpoint) -> None:
-        await self._install(endpoint.veth, endpoint.container, partial(self._redirect, endpoint))
+        await self._change(endpoint, partial(self._redirect, endpoint))
 
-    async def _install(self, veth: str, container: Container, install: Callable[[], object]) -> None:
-        """Install the rules, and remove them again if the container was detached meanwhile."""
-        async with self._installing.of(container.namespace):
-            await _inside(container, install)
-        if veth not in self._members:
+    async def _change(self, endpoint: Endpoint, change: Callable[[], Result]) -> Result | None:
+        """Change the rules, and remove them again if the container was detached meanwhile."""
+        container = endpoint.container
+        async with self._installing.of(namespace_of(container)):
+            result = await _inside(container, change)
+        if endpoint.veth not in self._members:
             await _inside(container, self._use_other_interface)
+        return result
 
-    def _restore(self, address: IPv4Address) -> None:
-        """Another process has removed the rules in a container, or its user wants none."""
-        endpoint = self._by_address.get(address)
-        if endpoint is None or endpoint.veth not in self._probed:
-            return
-        veth, container = endpoint.veth, endpoint.container
-        self._probed.discard(veth)
-        shown = self.name_of(str(address))
+    async def restore(self, endpoint: Endpoint) -> State | None:
+        """Install the rules if another process has removed them. Returns their state; None after an error."""
 
-        def install() -> None:
-            if self._redirect(endpoint):
-                log.warning("restored the DNS rules in %s, which had been removed", shown)
-            else:
-                self._refused.add(veth)
+        def restore_here() -> State:
+            if redirect_setup.state() is State.MISSING and endpoint.veth in self._members:
+                self._redirect(endpoint)
+                log.warning(
+                    "restored the DNS rules in %s, which had been removed", _shown(endpoint.container)
+                )
+            return redirect_setup.state()
 
-        self._tasks.spawn(self._install(veth, container, install))
+        return await self._change(endpoint, restore_here)
 
-    def _redirect(self, endpoint: Endpoint) -> bool:
+    async def suspend(self, endpoint: Endpoint, is_suspended: bool) -> State | None:
+        """See ``redirect_setup.suspend``. None after an error."""
+        return await self._change(endpoint, partial(redirect_setup.suspend, is_suspended))
+
+    def _redirect(self, endpoint: Endpoint) -> None:
         """Install the rules in the calling thread's container."""
         try:
-            interface, servers = self._interface(endpoint), self._servers_here(endpoint)
-            is_installed = redirect_setup.install(self._resolver, interface, servers)
+            redirect_setup.install(
+                self.resolver, self._interface(endpoint), self.scope.of(endpoint.container)
+            )
         except OSError as error:
             effect = f"{endpoint.container.shown or f'the container at {endpoint.veth}'} lacks the DNS rules"
             remedy = "remove the cause, and restart the container"
             failures.report(TABLE, Code.REPAIR_FAILED, effect, error, remedy, of=endpoint.veth)
             raise
         failures.cured(TABLE, of=endpoint.veth)
-        return is_installed
 
-    def _servers_here(self, endpoint: Endpoint) -> Servers | None:
-        """The known resolvers of the calling thread's container, which all its interfaces share."""
-        servers = self.scope.servers_of(endpoint.veth)
-        if servers is not None or TABLE not in nft.table_names():
-            return servers
-        with Rtnl() as rtnl:
-            addresses = [netlink.address_of(found).ip for found in rtnl.dump(netlink.list_addresses(0))]
-        siblings = filter(None, map(self._by_address.get, addresses))
-        return next(filter(None, (self.scope.servers_of(sibling.veth) for sibling in siblings)), None)
-
-    async def _set_servers(self, container: Container, servers: Servers | None) -> None:
-        async with self._installing.of(container.namespace):
-            await _inside(container, partial(redirect_setup.set_servers, servers))
+    async def _set_scope(self, container: Container) -> None:
+        async with self._installing.of(namespace_of(container)):
+            if (scope := self.scope.of(container)) is not None:
+                await _inside(container, partial(redirect_setup.set_scope, scope))
 
     def _interface(self, endpoint: Endpoint) -> Interface | None:
         """None where an engine chooses the name."""
@@ -247,10 +239,8 @@ class Redirects:
         """An interface was removed from a container, which may still run."""
         endpoint = self._forget(veth)
         self._ready.pop(veth, None)
-        self._refused.discard(veth)
-        self._probed.discard(veth)
         if endpoint is not None:
-            self.scope.remove(veth, set(_sources(endpoint)).difference(self._by_address))
+            self.scope.remove(endpoint)
             self._tasks.spawn(_inside(endpoint.container, self._use_other_interface))
 
     def _use_other_interface(self) -> None:
@@ -276,19 +266,9 @@ class Redirects:
         """
         for route in rtnl.dump(netlink.list_routes(netlink.MAIN_TABLE, index)):
             length = route["dst_len"]
-            if length and self._resolver in IPv4Network((route.get_attr("RTA_DST"), length)):
+            if length and self.resolver in IPv4Network((route.get_attr("RTA_DST"), length)):
                 return
-        rtnl.send([netlink.on_link_route(index, IPv4Network(self._resolver), yielding=True)])
-
-    async def _renew(self, lease: Lease, probes: bool) -> None:
-        """After an error, the next attempt comes before the lease ends."""
-        await asyncio.to_thread(lease.renew)
-        if not probes:
-            return
-        for veth, endpoint in self._members.items():
-            if endpoint.addresses and veth not in self._refused:
-                self._probed.add(veth)
-                lease.probe(veth, endpoint.mac, endpoint.addresses[0].ip)
+        rtnl.send([netlink.on_link_route(index, IPv4Network(self.resolver), yielding=True)])
 
 
 async def remove_all(bridge: str) -> None:
@@ -320,16 +300,20 @@ async def _each(containers: Iterable[Container], work: Callable[[], None]) -> No
     await asyncio.gather(*map(work_inside, containers))
 
 
-async def _inside(container: Container, work: Callable[[], object]) -> None:
+async def _inside(container: Container, work: Callable[[], Result]) -> Result | None:
     """Call ``work`` in a container's network namespace. An exited container is not an error."""
     try:
-        await naming.run_inside(container, work)
+        return await naming.run_inside(container, work)
     except UserError as error:
         log.debug("%s", error)
     except OSError as error:
         _warn(container, error)
+    return None
 
 
 def _warn(container: Container, error: OSError) -> None:
-    shown = container.shown or f"the container in {container.reference}"  # Docker tells drivers no name
-    log.warning("%s may not resolve names of other hosts: %s", shown, error.strerror)
+    log.warning("%s may not resolve names of other hosts: %s", _shown(container), error.strerror)
+
+
+def _shown(container: Container) -> str:
+    return container.shown or f"the container in {container.reference}"  # Docker tells drivers no name

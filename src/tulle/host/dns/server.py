@@ -15,10 +15,12 @@ from pathlib import Path
 import dns.rcode
 
 from tulle.errors import UserError
+from tulle.host.dns import kept_sockets
+from tulle.host.dns.kept_sockets import Sockets
 from tulle.host.dns.redirects import Redirects
 from tulle.host.dns.search_domains import SearchDomains
-from tulle.host.dns.tcp import ForwardOverTcp, TcpPort
-from tulle.host.dns.udp import Address, Forward, Send, UdpPort, address_of
+from tulle.host.dns.tcp import TcpPort
+from tulle.host.dns.udp import Address, Send, UdpPort, address_of
 from tulle.host.dns.upstream import PORT, Upstream
 from tulle.host.firewall.resolver_port import FOR_HOST, PRIVATE_PORTS, ResolverPort
 from tulle.host.socket_addresses import is_own_address
@@ -58,6 +60,8 @@ class DnsServer:
         self._redirects = redirects
         self.search = SearchDomains(redirects.locate) if redirects is not None else None
         self.resolver_port = ResolverPort()
+        self.container_problems: Callable[[], list[Problem]] = list
+        """The problems of the redirection in containers."""
         self._ports: list[tuple[UdpPort, TcpPort]] = []
 
     async def start(self) -> None:
@@ -65,24 +69,46 @@ class DnsServer:
         bound = bind(*self.listen)
         host, port, *_ = bound[0].getsockname()
         self.listen = (host, port)
-        self._ports.append(await serve(bound, self._resolver, self._forward, self._forward_over_tcp))
+        await self._serve(bound)
 
     async def start_shared(self, address: str) -> None:
         """Serve port 53 of one of tulle's addresses, and leave that port free for other DNS servers.
 
         Raises UserError if that fails.
         """
-        bound = _bind_private(address)
+        # The host's processes, the next daemon among them, have other servers and must not wait for this one.
+        bound = _bind_private(address, bind if address == FOR_HOST else bind_kept)
         private_port = bound[0].getsockname()[1]
-        self._ports.append(await serve(bound, self._resolver, self._forward, self._forward_over_tcp))
+        await self._serve(bound)
         try:
             await self.resolver_port.forward(address, private_port)
         except PermissionError:  # recent kernels let nftables rewrite no headers in a user namespace
             await self.resolver_port.remove()
-            bound = bind(address, PORT)
-            self._ports.append(await serve(bound, self._resolver, self._forward, self._forward_over_tcp))
+            await self._serve(bind(address, PORT))
         except OSError as problem:
             raise _explain(address, PORT, problem) from problem
+
+    async def _serve(self, bound: Sockets) -> None:
+        udp = UdpPort(bound[0], self._resolver, self._forward)
+        tcp = TcpPort(bound[1], self._resolver, self._forward_over_tcp)
+        self._ports.append((udp, tcp))
+        await tcp.start()
+        udp.start()
+
+    @property
+    def udp_ports(self) -> list[UdpPort]:
+        return [udp for udp, _ in self._ports]
+
+    def pause(self) -> None:
+        """Read no more queries."""
+        for udp, tcp in self._ports:
+            udp.pause()
+            tcp.stop_listening()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no query is pending."""
+        return self.upstream.queue.is_idle and all(tcp.is_idle for _, tcp in self._ports)
 
     @property
     def is_open(self) -> bool:
@@ -90,7 +116,7 @@ class DnsServer:
         return bool(self._ports)
 
     def problems(self) -> list[Problem]:
-        """The containers that recently sent too many queries for names outside the cluster."""
+        """The containers that are not served, or recently sent too many queries for external names."""
         servers = ", ".join(self.upstream.servers())
         remedy = "find out what it looks up"
         if self.upstream.is_silent:
@@ -98,7 +124,7 @@ class DnsServer:
                 f"the DNS servers of this host ({servers or 'none'}) do not answer: correct"
                 f" {self.upstream.path}, or {remedy}"
             )
-        return [
+        return self.container_problems() + [
             Problem(
                 Code.DNS_QUERIES_REFUSED,
                 f"{self._name_of(client)} sends more DNS queries than other DNS servers answer, and"
@@ -118,7 +144,7 @@ class DnsServer:
         for udp, tcp in ports:
             udp.close()
             await tcp.close()
-        await self.resolver_port.leave(serves_host=self.upstream.names(FOR_HOST))
+        await self.resolver_port.leave(is_needed=self.upstream.names(FOR_HOST) or kept_sockets.has_any())
 
     def _forward(self, query: bytes, send: Send, client: Address) -> bytes | None:
         return self.upstream.queue.add(
@@ -167,7 +193,7 @@ async def when_known(
     return reply
 
 
-def bind(host: str, port: int) -> tuple[socket.socket, socket.socket]:
+def bind(host: str, port: int) -> Sockets:
     """A UDP and a TCP socket on the same port. Raises UserError."""
     family = socket.AF_INET6 if ip_address(host).version == 6 else socket.AF_INET
     attempts = _SAME_PORT_TRIES if port == 0 else 1
@@ -189,25 +215,20 @@ def bind(host: str, port: int) -> tuple[socket.socket, socket.socket]:
             return udp, tcp
 
 
-def _bind_private(host: str) -> tuple[socket.socket, socket.socket]:
+def bind_kept(host: str, port: int) -> Sockets:
+    """Like ``bind``, but under systemd the sockets outlive the daemon."""
+    if (kept := kept_sockets.take(host, port)) is not None:
+        return kept
+    bound = bind(host, port)
+    kept_sockets.keep(host, port, bound)
+    return bound
+
+
+def _bind_private(host: str, bind_port: Callable[[str, int], Sockets]) -> Sockets:
     for port in PRIVATE_PORTS[:-1]:
         with suppress(PortInUse):
-            return bind(host, port)
-    return bind(host, PRIVATE_PORTS[-1])
-
-
-async def serve(
-    bound: tuple[socket.socket, socket.socket],
-    answers: Answers,
-    forward: Forward,
-    forward_over_tcp: ForwardOverTcp,
-) -> tuple[UdpPort, TcpPort]:
-    """Answer queries on the two sockets from ``bind``, and forward the others."""
-    udp = UdpPort(bound[0], answers, forward)
-    tcp = TcpPort(bound[1], answers, forward_over_tcp)
-    await tcp.start()
-    udp.start()
-    return udp, tcp
+            return bind_port(host, port)
+    return bind_port(host, PRIVATE_PORTS[-1])
 
 
 class PortInUse(UserError):

@@ -9,7 +9,7 @@ import socket
 from collections.abc import AsyncIterator, Callable
 
 from tulle.host.client_limit import ClientLimit
-from tulle.host.dns.udp import Address, address_of
+from tulle.host.dns.udp import NO_PORT, Address, address_of
 from tulle.host.tasks import Tasks
 from tulle.names.resolver import Answers, Verdict
 
@@ -22,9 +22,12 @@ IDLE_AFTER = 10.0
 
 
 class TcpPort:
-    """A bound socket and its connections."""
+    """A bound socket and its connections. For the parameters see ``UdpPort``."""
 
-    def __init__(self, bound: socket.socket, resolver: Answers, forward: ForwardOverTcp) -> None:
+    def __init__(
+        self, bound: socket.socket, resolver: Answers, forward: ForwardOverTcp, deferred_from: int = NO_PORT
+    ) -> None:
+        self._deferred_from = deferred_from
         self._socket = bound
         self._resolver = resolver
         self._forward = forward
@@ -37,10 +40,18 @@ class TcpPort:
         """Start answering."""
         self._server = await asyncio.start_server(self._accept, sock=self._socket)
 
-    async def close(self) -> None:
-        """Close the port and all connections."""
+    @property
+    def is_idle(self) -> bool:
+        return not self._connections
+
+    def stop_listening(self) -> None:
+        """Accept no more connections."""
         if self._server is not None:
             self._server.close()
+
+    async def close(self) -> None:
+        """Close the port and all connections."""
+        self.stop_listening()
         await self._connections.stop()
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -62,7 +73,7 @@ class TcpPort:
                 reply = self._resolver.answer_tcp(query, source)
                 if reply is Verdict.DROP:
                     return
-                if isinstance(reply, bytes):
+                if isinstance(reply, bytes) and client[1] < self._deferred_from:
                     await _send(writer, reply)
                 else:
                     await self._send_forwarded(query, client, writer)

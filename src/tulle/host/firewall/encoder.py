@@ -86,6 +86,7 @@ _CONNECTION = {
     "status": (2, _MARK),
     "mark": (3, _MARK),
     "proto-dst": (12, PORT),
+    "zone": (17, Type(0, 2, _little, True)),
     "ip daddr": (20, IPV4),
     "ip6 daddr": (22, IPV6),
 }
@@ -128,6 +129,8 @@ _VERDICTS = {"drop": 0, "accept": 1, "return": 0xFFFFFFFB}
 _JUMP = 0xFFFFFFFD
 _SET_CHANGES = {"update": 1, "delete": 2}
 _NAT = {"snat": 0, "dnat": 1}
+_HAS_PORTS = 2
+"""The flag of a translation with a range of ports."""
 _REJECT = {"tcp reset": 1, "icmpx": 2}
 """How to reject a packet; "icmpx" is the error of its IP version."""
 _REJECT_CODES = {"no-route": 0, "port-unreachable": 1}
@@ -178,6 +181,10 @@ class _Rule:
             self._append("dynset", place + number(4, _REGISTER) + state)
         elif kind in _NAT:
             self._translate(kind, content)
+        elif kind == "masquerade" and content is not None:
+            self._put_ports(content["port"]["range"])
+            ports = number(2, _SECOND_REGISTER) + number(3, _THIRD_REGISTER)
+            self._append("masq", number(1, _HAS_PORTS) + ports)
         elif kind == "reject":
             code = _REJECT_CODES[content.get("expr", "no-route")]
             self._append("reject", number(1, _REJECT[content["type"]]) + attribute(2, bytes([code])))
@@ -320,7 +327,9 @@ class _Rule:
         """Set a mark to a number, or to some of its bits and a number; or a port to a number."""
         ((kind, place),) = key.items()
         if isinstance(value, int):
-            found = self._place(place)[2] if kind == "payload" else _MARK
+            found = _CONNECTION[place["key"]][1] if kind == "ct" else _MARK
+            if kind == "payload":
+                found = self._place(place)[2]
             self._put(found.encode(value, found.length))
         else:
             ((operation, operands),) = value.items()
@@ -336,12 +345,14 @@ class _Rule:
         elif kind == "meta":
             self._append("meta", number(2, _META[place["key"]][0]) + number(3, _REGISTER))
         else:
-            self._append("ct", number(4, _REGISTER) + number(2, _CONNECTION[place["key"]][0]))
+            direction = attribute(3, _DIRECTIONS[place["dir"]]) if "dir" in place else b""
+            self._append("ct", number(4, _REGISTER) + number(2, _CONNECTION[place["key"]][0]) + direction)
 
     def _translate(self, kind: str, to: Any) -> None:
         """Give a connection another source address, or another destination."""
-        if isinstance(to.get("port"), dict):  # first, because its key needs the register of the address
-            self._map(to["port"]["map"], PORT, _THIRD_REGISTER)
+        ports = to["port"] if isinstance(to.get("port"), dict) else {}
+        if "map" in ports:  # first, because its key needs the register of the address
+            self._map(ports["map"], PORT, _THIRD_REGISTER)
         if isinstance(to["addr"], str):
             self._put(ip_address(to["addr"]).packed)
         elif "payload" in to["addr"]:
@@ -349,8 +360,11 @@ class _Rule:
         else:
             self._map(to["addr"]["map"], IPV4 if to["family"] == "ip" else IPV6)
         where = number(3, _REGISTER)
-        if isinstance(to.get("port"), dict):
+        if "map" in ports:
             where += number(5, _THIRD_REGISTER)
+        elif "range" in ports:
+            self._put_ports(ports["range"])
+            where += number(5, _SECOND_REGISTER) + number(6, _THIRD_REGISTER)
         elif "port" in to:
             self._put(_big(to["port"], 2), _SECOND_REGISTER)
             where += number(5, _SECOND_REGISTER)
@@ -368,6 +382,10 @@ class _Rule:
 
     def _put(self, value: bytes, register: int = _REGISTER) -> None:
         self._append("immediate", number(1, register) + nested(2, attribute(1, value)))
+
+    def _put_ports(self, bounds: Sequence[int]) -> None:
+        for port, register in zip(bounds, (_SECOND_REGISTER, _THIRD_REGISTER), strict=True):
+            self._put(_big(port, 2), register)
 
     def _compare(self, value: bytes, negated: bool = False) -> None:
         self._append("cmp", number(1, _REGISTER) + number(2, negated) + nested(3, attribute(1, value)))

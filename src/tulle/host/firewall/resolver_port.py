@@ -79,10 +79,10 @@ class ResolverPort:
         self._private_ports[address] = private_port
         await self._load()
 
-    async def leave(self, serves_host: bool) -> None:
-        """The daemon stops. The table stays for the grace period if the host's resolv.conf uses it
-        (``serves_host``), unless it would keep the kernel from refusing queries."""
-        if self._private_ports and not (serves_host and self._checks_socket):
+    async def leave(self, is_needed: bool) -> None:
+        """The daemon stops. The table stays if the host's resolv.conf needs the grace period or a socket
+        waits for the next daemon (``is_needed``), unless it would keep the kernel from refusing queries."""
+        if self._private_ports and not (is_needed and self._checks_socket):
             await self.remove()
 
     async def remove(self) -> None:

@@ -43,14 +43,15 @@ def socket_owners(sockets: Iterable[int]) -> dict[int, str]:
     links = {f"socket:[{inode}]": inode for inode in found}
     for process in PROCESSES.glob("[0-9]*") if links else ():
         with suppress(OSError):  # it has exited
-            for inode in filter(None, map(links.get, _open_files(process))):
+            for inode in filter(None, map(links.get, open_files(process))):
                 if not found[inode] or process.name != "1":  # systemd keeps the sockets of its services
                     name = (process / "comm").read_text(errors="replace").strip()
                     found[inode] = name if name.isprintable() else ""
     return found
 
 
-def _open_files(process: Path) -> Iterator[str]:
+def open_files(process: Path) -> Iterator[str]:
+    """Paths, and "socket:[INODE]" for sockets. Raises OSError."""
     for descriptor in os.listdir(process / "fd"):
         with suppress(FileNotFoundError):
             yield os.readlink(f"{process}/fd/{descriptor}")

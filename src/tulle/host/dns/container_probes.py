@@ -1,0 +1,229 @@
+"""Checks from inside each container that its redirected DNS queries are answered.
+
+A firewall or a routing rule in a container can block them, as those of VPN clients do. The redirection is
+then suspended, so the container resolves what it would on a bridge, and `status` lists it. A probe takes the
+path of an application's query, even during a suspension, so the redirection resumes when that path works.
+"""
+
+import asyncio
+import logging
+import socket
+import time
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import ExitStack, suppress
+from ipaddress import IPv4Address, IPv6Address
+
+import msgspec
+
+from tulle.errors import UserError, shortage
+from tulle.host.checks import Check
+from tulle.host.containers import naming
+from tulle.host.containers.bridge import RESOLVER_6
+from tulle.host.dns.container_resolvers import ALWAYS, DOCKER_RESOLVER
+from tulle.host.dns.redirect_rules import PROBE, PROBE_REPLY
+from tulle.host.dns.redirect_scope import namespace_of
+from tulle.host.dns.redirect_setup import State
+from tulle.host.dns.redirects import Redirects
+from tulle.host.dns.udp import UdpPort
+from tulle.host.firewall.ruleset import REDIRECTED_DNS
+from tulle.host.threads import run_in_new_thread
+from tulle.networks.endpoints import NAMESPACE, Change, Container, Endpoint
+from tulle.problems import Code, Problem
+
+log = logging.getLogger(__name__)
+
+INTERVAL = 10.0
+"""Seconds between two probes of a container."""
+SHORT_INTERVAL = 1.0
+"""The same after a failure, and for new containers."""
+NEW_FOR = 30.0
+"""Seconds for which a container of an engine is new. VPN clients set up their firewall when they start."""
+TRIES = 3
+"""Probes in a row that must fail."""
+
+_WAITS = (0.02, 0.5)
+"""Seconds until each look for the replies. The last probes still fail if none has come."""
+_BATCH = 100
+"""Probes at a time, each with a socket."""
+_DNS = 53
+
+Probe = socket.socket | bool
+"""The socket of a probe that waits for its reply, or whether it has succeeded."""
+
+
+class _Record(msgspec.Struct):
+    """What is known of a network namespace. ``state``: None until its rules were looked at."""
+
+    endpoint: Endpoint
+    new_until: float = 0.0
+    state: State | None = None
+    failures: int = 0
+
+    @property
+    def is_new(self) -> bool:
+        return time.monotonic() < self.new_until
+
+    @property
+    def is_urgent(self) -> bool:
+        return self.state is not State.REFUSED and (self.is_new or 0 < self.failures < TRIES)
+
+
+class ContainerProbes:
+    """Probes the containers of ``redirects``. ``ports`` get the probes. ``name_of`` is for messages."""
+
+    def __init__(
+        self, redirects: Redirects, ports: Sequence[UdpPort], name_of: Callable[[Endpoint], str]
+    ) -> None:
+        self._redirects, self._ports, self._name_of = redirects, ports, name_of
+        self._records: dict[str, _Record] = {}
+        self._all_due = time.monotonic() + SHORT_INTERVAL
+        self._check = Check("the probes of DNS in containers", self._probe_due, debounce=SHORT_INTERVAL)
+
+    async def run(self) -> None:
+        """Probe forever."""
+        await self._check.run()
+
+    def changed(self, change: Change) -> None:
+        """An endpoint was connected, changed or removed."""
+        before, after = (namespace_of(end.container) if end else "" for end in (change.before, change.after))
+        if before != after:
+            self._records.pop(before, None)
+        endpoint = change.after
+        if before != after and endpoint and endpoint.container.namespace and endpoint.engine != NAMESPACE:
+            self._records.setdefault(after, _Record(endpoint)).new_until = time.monotonic() + NEW_FOR
+            self._check.request()
+
+    def served(self) -> list[Container]:
+        """The containers whose last probe has succeeded."""
+        return [
+            record.endpoint.container
+            for record in self._records.values()
+            if record.state is State.ACTIVE and not record.failures
+        ]
+
+    def problems(self) -> list[Problem]:
+        """One for each container whose redirection is suspended, or has failed."""
+        return [
+            Problem(
+                Code.DNS_BYPASSED,
+                f"{self._name_of(record.endpoint)} cannot reach tulle's DNS server, so it asks its own"
+                " servers and resolves no names of other hosts",
+                f"in the firewall and the routes of the container, allow UDP and TCP to"
+                f" {self._address_for(record.endpoint)} port {REDIRECTED_DNS} and the replies, outside of any"
+                f" VPN. If it has no such rules, let the firewall of this host accept that traffic from"
+                f" {self._redirects.bridge}",
+            )
+            for record in self._records.values()
+            if record.failures >= TRIES and record.state is not State.REFUSED
+        ]
+
+    def _address_for(self, endpoint: Endpoint) -> IPv4Address | IPv6Address:
+        return self._redirects.resolver if self._server_of(endpoint).version == 4 else RESOLVER_6
+
+    async def _probe_due(self) -> float:
+        """Returns the seconds until the next round."""
+        self._list_containers()
+        now = time.monotonic()
+        if is_complete := now >= self._all_due - SHORT_INTERVAL:  # long pauses end up to a second early
+            self._all_due = now + INTERVAL
+        due = [record for record in self._records.values() if is_complete or record.is_urgent]
+        for start in range(0, len(due), _BATCH):
+            await self._probe(due[start : start + _BATCH])
+        if any(record.is_urgent for record in self._records.values()):
+            return SHORT_INTERVAL
+        return max(SHORT_INTERVAL, self._all_due - time.monotonic())
+
+    def _list_containers(self) -> None:
+        before, self._records = self._records, {}
+        for endpoint in self._redirects.endpoints():
+            namespace = namespace_of(endpoint.container)
+            record = self._records[namespace] = before.get(namespace) or _Record(endpoint)
+            record.endpoint = endpoint
+
+    async def _probe(self, records: Iterable[_Record]) -> None:
+        probed = []
+        for record in records:
+            if record.state is None:
+                record.state = await self._redirects.restore(record.endpoint)
+                record.failures = TRIES if record.state is State.SUSPENDED else record.failures
+            if record.state is not State.REFUSED:
+                probed.append(record)
+        targets = [(record.endpoint, self._server_of(record.endpoint), record.is_new) for record in probed]
+        for record, is_answered in zip(probed, await self._outcomes(targets), strict=True):
+            if is_answered is not None:
+                record.failures = 0 if is_answered else record.failures + 1
+                await self._reconcile(record)
+
+    async def _outcomes(
+        self, targets: Sequence[tuple[Endpoint, IPv4Address | IPv6Address, bool]]
+    ) -> list[bool | None]:
+        """Whether each probe was answered. None: unknown, also if this daemon may have missed the probe."""
+        drops = [port.backlog().drops for port in self._ports]
+        with ExitStack() as sockets:  # an open socket keeps an exited container's namespace alive
+            probes = await run_in_new_thread(lambda: [_send(*target, sockets) for target in targets])
+            is_keeping_up = True
+            for wait in _WAITS:
+                if any(isinstance(probe, socket.socket) for probe in probes):
+                    await asyncio.sleep(wait)
+                    is_keeping_up = [port.backlog() for port in self._ports] == [(0, n) for n in drops]
+                    probes = [_receive(one) if isinstance(one, socket.socket) else one for one in probes]
+        unanswered = False if is_keeping_up else None
+        return [unanswered if isinstance(probe, socket.socket) else probe for probe in probes]
+
+    async def _reconcile(self, record: _Record) -> None:
+        if record.failures:  # another process may have removed the rules
+            record.state = await self._redirects.restore(record.endpoint)
+        if record.state is State.ACTIVE and record.failures >= TRIES:
+            log.warning("%s cannot reach the DNS server, and asks its own", self._name_of(record.endpoint))
+            record.state = await self._redirects.suspend(record.endpoint, True)
+        elif record.state is State.SUSPENDED and not record.failures:
+            log.info("%s reaches the DNS server again", self._name_of(record.endpoint))
+            record.state = await self._redirects.suspend(record.endpoint, False)
+
+    def _server_of(self, endpoint: Endpoint) -> IPv4Address | IPv6Address:
+        """The address that the container's applications ask, as far as it is known."""
+        if endpoint.engine.moves_interface:
+            return DOCKER_RESOLVER
+        resolvers = self._redirects.scope.resolvers_of(endpoint.container)
+        if resolvers == ALWAYS:
+            return DOCKER_RESOLVER
+        # A link-local IPv6 address would need the name of an interface.
+        listed = [server for server in resolvers - ALWAYS if not server.is_link_local]
+        return min(listed, key=lambda server: (server.version, int(server)), default=self._redirects.resolver)
+
+
+def _send(
+    endpoint: Endpoint, server: IPv4Address | IPv6Address, is_new: bool, sockets: ExitStack
+) -> Probe | None:
+    """Send a probe from inside a container, in a new thread. None: that is not possible at the moment."""
+    family = socket.AF_INET if server.version == 4 else socket.AF_INET6
+    try:
+        with naming.inside(endpoint.container):
+            if is_new and not _has_address(endpoint):
+                return None
+            client = sockets.enter_context(socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK))
+    except (OSError, UserError):  # it has exited, or this host lacks files
+        return None
+    try:
+        client.connect((str(server), _DNS))
+        client.send(PROBE)
+    except OSError as error:  # the container's firewall refuses it, or it has no route
+        return None if shortage(error) else False
+    return client
+
+
+def _has_address(endpoint: Endpoint) -> bool:
+    """Whether the engine has set up the interface, in the calling thread's container."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as trial, suppress(OSError, IndexError):
+        trial.bind((str(endpoint.addresses[0].ip), 0))
+        return True
+    return False
+
+
+def _receive(client: socket.socket) -> Probe:
+    try:
+        return client.recv(512) == PROBE_REPLY  # otherwise another server has got the probe
+    except BlockingIOError:
+        return client
+    except OSError:  # a firewall's refusal
+        return False

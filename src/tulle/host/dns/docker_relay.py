@@ -1,0 +1,165 @@
+"""Forwards queries for external names to Docker's resolver in a container: the most common queries of all.
+
+A socket and a task for each query would cost more than Docker's own work. So the queries of a container share
+one socket, and differ by their id. That needs no random ports, as the resolver is on the loopback.
+"""
+
+import asyncio
+import logging
+import socket
+import time
+from typing import NamedTuple
+
+from tulle.errors import UserError
+from tulle.host.containers import naming
+from tulle.host.dns.container_resolvers import DOCKER_RESOLVER
+from tulle.host.dns.original_destination import unredirected_socket
+from tulle.host.dns.udp import Address, Forward, Send, enlarge_buffer
+from tulle.host.tasks import Tasks
+from tulle.names.question import HEADER, answer_to, question_name
+from tulle.networks.endpoints import Container
+
+log = logging.getLogger(__name__)
+
+MAX_PENDING = 1024
+"""Queries of one container. Docker's resolver has the same limit."""
+TIMEOUT = 15.0
+"""Seconds after which a query is forgotten. Docker tries up to three servers, for 4 seconds each."""
+
+_SWEEP_INTERVAL = 1.0
+"""Seconds between two looks for old queries and unused sockets."""
+_BATCH = 32
+"""Replies to pass on before the event loop continues."""
+_MAX_REPLY_SIZE = 65535
+_IDS = 1 << 16
+_DNS = 53
+
+
+class _Pending(NamedTuple):
+    query: bytes
+    send: Send
+    client: Address
+    since: float
+
+
+class _Channel:
+    """The pending queries of one container by their new id, oldest first, and its socket once it is open."""
+
+    def __init__(self, container: Container) -> None:
+        self.container = container
+        self.socket: socket.socket | None = None
+        self.pending: dict[bytes, _Pending] = {}
+        self.in_use = True
+        """Since the last sweep."""
+        self._last_id = 0
+
+    def add(self, pending: _Pending) -> bytes:
+        """Returns its new id."""
+        self.in_use = True
+        while True:
+            self._last_id = (self._last_id + 1) % _IDS
+            if (new_id := self._last_id.to_bytes(2)) not in self.pending:
+                self.pending[new_id] = pending
+                return new_id
+
+
+class DockerRelay:
+    """``fallback`` gets the queries that cannot be forwarded here."""
+
+    def __init__(self, fallback: Forward) -> None:
+        self._fallback = fallback
+        self._channels: dict[Container, _Channel] = {}
+        self._tasks = Tasks()
+
+    @property
+    def is_idle(self) -> bool:
+        return not any(channel.pending for channel in self._channels.values())
+
+    def forward(self, container: Container, query: bytes, send: Send, client: Address) -> bytes | None:
+        """Like ``udp.Forward``, for a query of this container."""
+        channel = self._channels.get(container)
+        if channel is None:
+            channel = self._channels[container] = _Channel(container)
+            self._tasks.spawn(self._serve(channel))
+        if len(channel.pending) >= MAX_PENDING:
+            return self._fallback(query, send, client)
+        self._send(channel, channel.add(_Pending(query, send, client, time.monotonic())), query)
+        return None
+
+    async def stop(self) -> None:
+        """Drop all pending queries."""
+        for channel in self._channels.values():
+            channel.pending.clear()
+        await self._tasks.stop()
+
+    async def _serve(self, channel: _Channel) -> None:
+        """Keep the socket open only while it is used, because it keeps an exited container's namespace."""
+        try:
+            channel.socket = await naming.run_inside(channel.container, _connect)
+            asyncio.get_running_loop().add_reader(channel.socket, self._receive, channel, channel.socket)
+            for new_id, pending in list(channel.pending.items()):
+                self._send(channel, new_id, pending.query)
+            while channel.in_use or channel.pending:
+                channel.in_use = False
+                await asyncio.sleep(_SWEEP_INTERVAL)
+                oldest = time.monotonic() - TIMEOUT
+                channel.pending = {key: one for key, one in channel.pending.items() if one.since > oldest}
+        except (OSError, UserError) as error:
+            log.debug("Docker's resolver cannot be asked: %s", error)
+        finally:
+            self._close(channel)
+
+    def _send(self, channel: _Channel, new_id: bytes, query: bytes) -> None:
+        try:
+            if channel.socket is not None:
+                channel.socket.send(new_id + query[2:])
+        except OSError:  # for example while Docker restarts
+            self._close(channel)
+
+    def _receive(self, channel: _Channel, ours: socket.socket) -> None:
+        for _ in range(_BATCH):
+            try:
+                reply = ours.recv(_MAX_REPLY_SIZE)
+            except BlockingIOError:
+                return
+            except OSError:
+                self._close(channel)
+                return
+            pending = channel.pending.get(reply[:2])
+            if pending is not None and _is_reply(reply, pending.query):
+                del channel.pending[reply[:2]]
+                pending.send(answer_to(pending.query, reply))
+            if not channel.pending:
+                return
+
+    def _close(self, channel: _Channel) -> None:
+        """Pending queries go to the fallback, which explains errors to the client."""
+        if self._channels.get(channel.container) is channel:
+            del self._channels[channel.container]
+        if channel.socket is not None:
+            asyncio.get_running_loop().remove_reader(channel.socket)
+            channel.socket.close()
+        channel.socket = None
+        unanswered, channel.pending = channel.pending, {}
+        for query, send, client, _ in unanswered.values():
+            if (error := self._fallback(query, send, client)) is not None:
+                send(error)
+
+
+def _connect() -> socket.socket:
+    made = unredirected_socket(4, socket.SOCK_DGRAM)
+    try:
+        enlarge_buffer(made)
+        made.connect((str(DOCKER_RESOLVER), _DNS))
+    except OSError:
+        made.close()
+        raise
+    return made
+
+
+def _is_reply(reply: bytes, query: bytes) -> bool:
+    """A late reply can have the id of a newer query. Some errors have no question."""
+    end = query.find(0, HEADER) + 5
+    if reply[HEADER:end] == query[HEADER:end]:
+        return True
+    return len(reply) >= HEADER and question_name(reply) in (b"", question_name(query))
