@@ -22,7 +22,7 @@ SINGLE_ADDRESS = "tulle.single-address"
 KNOWN = (ALLOW, PUBLISH, REPLICATED, SINGLE_ADDRESS)
 
 _COMPOSE, _SWARM = "com.docker.compose.", "com.docker.swarm."
-PROJECT = f"{_COMPOSE}project"
+PROJECT, SERVICE = f"{_COMPOSE}project", f"{_COMPOSE}service"
 _PREFIX = "tulle"
 _YES, _NO = ("true", "yes", "on", "1", ""), ("false", "no", "off", "0")
 _SWITCH = dict.fromkeys(_YES, True) | dict.fromkeys(_NO, False)
@@ -76,10 +76,10 @@ class Labels(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         own = {key: value for key, value in merged.items() if _comparable((key, value)) not in image}
         inherited = {key: value for key, value in merged.items() if key not in own}
         labels = cls(own=_declarations(own), inherited=_declarations(inherited))
-        if f"{_COMPOSE}service" in merged and any(key.startswith(_COMPOSE) for key in own):
+        if SERVICE in merged and any(key.startswith(_COMPOSE) for key in own):
             return msgspec.structs.replace(
                 labels,
-                service=merged[f"{_COMPOSE}service"],
+                service=merged[SERVICE],
                 project=merged.get(PROJECT, ""),
                 one_off=merged.get(f"{_COMPOSE}oneoff", "").lower() == "true",
             )

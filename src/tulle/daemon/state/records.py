@@ -20,7 +20,7 @@ from tulle.features.policy.store import StoredPolicy
 from tulle.host.store import Record, Store
 from tulle.networks.container_reference import is_engine_id
 from tulle.resources.policy import NOBODY
-from tulle.runtimes.docker.plugin import network_records
+from tulle.runtimes.docker.plugin import former_addresses, network_records
 
 log = logging.getLogger(__name__)
 
@@ -57,6 +57,9 @@ KINDS = (
         network_records.KIND,
         json_of(network_records.NetworkRecord),
         "remove that Docker network and create it again",
+    ),
+    RecordKind(
+        former_addresses.KIND, json_of(former_addresses.Holder), "an updated container may get a new address"
     ),
     RecordKind(
         "rules",

@@ -348,6 +348,11 @@ class DockerClient:
             await self.request("GET", "/containers/json", query={"all": "1"}, timeout=timeout), list[Summary]
         )
 
+    async def startable_containers(self) -> list[Summary]:
+        """The containers that do not run, including those that are starting."""
+        filters = json.dumps({"status": ["created", "exited", "restarting"]})
+        return await self.get("/containers/json", list[Summary], {"all": "1", "filters": filters})
+
     @asynccontextmanager
     async def events(
         self, filters: Mapping[str, Sequence[str]], since: int | None = None

@@ -1,113 +1,151 @@
-"""Gives a Docker container that starts again the address that it had.
+"""Remembers the last holder of each address, so that a restarted or updated Docker container gets it again.
 
-Docker does not tell an IPAM driver for which container an address is. But it holds that container's lock
-until the driver has responded, and ``inspect`` needs the lock. So when all containers but one have been
-inspected, the request is for the remaining one. Containers that start concurrently cannot be told apart, and
-get new addresses.
+Other hosts may still associate the address with its last holder: they learn of changes late, and not at all
+during a partition or while their daemon is down. So only a *successor* gets it, which is meant to have the
+names, policy rights and published ports of that holder anyway. For all other containers, released addresses
+come last (``ipam.released``).
 """
 
-import asyncio
-import logging
-from collections.abc import Sequence
-from contextlib import suppress
+import string
+from collections.abc import Callable, Iterable, Mapping
 from ipaddress import IPv4Address, IPv4Network
 
+import msgspec
+
 from tulle.core.containers.inventory import ContainerInfo, Inventory
-from tulle.errors import UserError
-from tulle.networks.endpoints import Endpoints
+from tulle.events import Save
+from tulle.host.store import Record
+from tulle.networks.endpoints import Change, Endpoints
 from tulle.networks.network import Network
-from tulle.runtimes.docker.client import DockerClient, EngineRefused
+from tulle.resources.ingress import LABEL as PUBLISH
+from tulle.resources.labels import PROJECT, SERVICE
+from tulle.runtimes.docker.client import Summary
 
-TIMEOUT = 2.0
-"""Seconds for all containers to be inspected. The container's start waits meanwhile."""
-LOCKED_AFTER = 0.05
-"""Seconds without a response after which a container may be locked."""
-CROWD_TIMEOUT = 0.2
-"""The timeout while several former holders are locked, as in ``docker compose restart``. Docker starts the
-containers of a network one by one, so the delays add up."""
-MAX_CANDIDATES = 16
-"""Only the containers that stopped last are inspected, because each start of any container waits for that."""
+KIND = "docker-former-address"
 
-log = logging.getLogger(__name__)
+MAX_REMEMBERED = 4096
+"""The holders that changed first are forgotten."""
+
+
+class Holder(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The last container with an address. ``service``: see ``_service``; "" outside of Compose.
+
+    ``has_other_names``: it has aliases or a host name. ``published``: the entries of its ``tulle.publish``.
+    """
+
+    address: int
+    network_id: str
+    container_id: str
+    name: str
+    service: str = ""
+    has_other_names: bool = False
+    published: frozenset[str] = frozenset()
+
+    def is_succeeded_by(self, container: Summary) -> bool:
+        """Whether a container may get the address.
+
+        While a container starts, Docker tells only its name and labels. So outside of a Compose service,
+        nothing shows that it has the holder's other names.
+        """
+        if container.id == self.container_id:
+            return True
+        labels = container.labels or {}
+        if self.service:
+            is_same = self.service == _service(
+                labels.get(PROJECT, ""), labels.get(SERVICE, ""), container.name
+            )
+        else:
+            is_same = self.name == container.name and not self.has_other_names
+        return is_same and self.published <= _published(labels)
 
 
 class FormerAddresses:
-    """The last holder of each address, while that container exists. Only in memory."""
+    """The holders outlive their containers and the daemon. ``keep`` saves a record soon."""
 
-    def __init__(self, engine: DockerClient, inventory: Inventory, endpoints: Endpoints) -> None:
-        self._engine, self._endpoints = engine, endpoints
-        self._addresses: dict[str, dict[str, IPv4Address]] = {}
-        """By the ids of the container and the tulle network. The container that changed last comes last."""
+    def __init__(
+        self,
+        inventory: Inventory,
+        endpoints: Endpoints,
+        records: Iterable[Record],
+        keep: Callable[[Save], None],
+    ) -> None:
+        self._endpoints, self._keep = endpoints, keep
+        self._holders = {
+            key: msgspec.json.decode(value, type=Holder) for kind, key, value in records if kind == KIND
+        }
+        """By ``_key``. The holder that changed last comes last."""
         inventory.listeners.append(self._container_changed)
 
-    def holders(self, network: Network, subnet: IPv4Network) -> dict[str, IPv4Address]:
-        """The last address of each container in a subnet of a network, by container id."""
-        last = ((holder, addresses.get(network.id)) for holder, addresses in self._addresses.items())
-        return {holder: address for holder, address in last if address is not None and address in subnet}
+    def holders(self, network: Network, subnet: IPv4Network) -> list[Holder]:
+        """The last holders of the addresses in a subnet of a network, the latest first."""
+        addresses = range(int(subnet.network_address), int(subnet.broadcast_address))
+        latest_first = reversed(self._holders.values())
+        return [
+            holder
+            for holder in latest_first
+            if holder.network_id == network.id and holder.address in addresses
+        ]
 
-    def forget(self, address: IPv4Address) -> None:
-        """An address goes to a container, which may be another one."""
-        for addresses in self._addresses.values():
-            for network_id in [network_id for network_id, held in addresses.items() if held == address]:
-                del addresses[network_id]
+    def forget(self, network: Network, address: IPv4Address) -> None:
+        """An address goes to a container that is not a successor."""
+        self._remove(_key(network, address))
 
-    async def requester(self, candidates: Sequence[str]) -> str | None:
-        """The candidate for which Docker requests an address now; None if that is not certain."""
-        latest = candidates[-MAX_CANDIDATES:]
-        inspections = {candidate: asyncio.create_task(self._inspect(candidate)) for candidate in latest}
-        try:
-            if await _pending(inspections, LOCKED_AFTER, at_most=0):
-                async with asyncio.timeout(TIMEOUT):
-                    return await self._only_locked(inspections)
-        except (UserError, TimeoutError) as error:
-            log.info("a container that starts gets a new address, because it is not identified: %r", error)
-        finally:
-            for inspection in inspections.values():
-                inspection.cancel()
-            await asyncio.gather(*inspections.values(), return_exceptions=True)
-        return None
+    def endpoint_changed(self, change: Change) -> None:
+        """Containers that Docker does not connect get addresses of the same networks."""
+        if change.after is not None and not change.after.engine.moves_interface:
+            for address in change.after.addresses:
+                self.forget(change.after.network, address.ip)
 
-    async def _only_locked(self, inspections: dict[str, asyncio.Task[None]]) -> str | None:
-        """The only container of the engine that is locked, if it is among these. Adds inspections."""
-        locked = await _pending(inspections, CROWD_TIMEOUT, at_most=1)
-        if len(locked) != 1:
-            return None
-        (candidate,) = locked
-        for summary in await self._engine.containers():
-            if summary.id == candidate and summary.alive:
-                return None  # it is connected again, which is how it gets rid of an address
-            if summary.id not in inspections:
-                inspections[summary.id] = asyncio.create_task(self._inspect(summary.id))
-        return candidate if await _pending(inspections, None, at_most=1) == {candidate} else None
-
-    async def _inspect(self, container_id: str) -> None:
-        with suppress(EngineRefused):  # it was removed
-            await self._engine.request("GET", f"/containers/{container_id}/json")
-
-    def _container_changed(self, before: ContainerInfo | None, container: ContainerInfo | None) -> None:
-        addresses = self._addresses.pop(before.id, {}) if before is not None else {}
+    def _container_changed(self, _before: ContainerInfo | None, container: ContainerInfo | None) -> None:
         if container is None:
             return
+        labels = container.labels
+        is_service = labels.project and labels.service
         for interface in container.interfaces:
-            if (endpoint := self._endpoints.at(interface.veth)) is not None:
-                addresses[endpoint.network.id] = endpoint.addresses[0].ip
-        if addresses:
-            self._addresses[container.id] = addresses
+            endpoint = self._endpoints.at(interface.veth)
+            if endpoint is None or endpoint.lacks_network:
+                continue
+            address = endpoint.addresses[0].ip
+            holder = Holder(
+                address=int(address),
+                network_id=endpoint.network.id,
+                container_id=container.id,
+                name=container.name,
+                service=_service(labels.project, labels.service, container.name) if is_service else "",
+                has_other_names=bool({*interface.aliases, container.hostname} - {container.name, ""}),
+                published=_published({**labels.undecided, **labels.own}),
+            )
+            self._put(_key(endpoint.network, address), holder)
+
+    def _put(self, key: str, holder: Holder) -> None:
+        if self._holders.pop(key, None) != holder:
+            self._keep(Save(KIND, key, msgspec.json.encode(holder)))
+        self._holders[key] = holder
+        if len(self._holders) > MAX_REMEMBERED:
+            self._remove(next(iter(self._holders)))
+
+    def _remove(self, key: str) -> None:
+        if self._holders.pop(key, None) is not None:
+            self._keep(Save(KIND, key, None))
 
 
-async def _pending(
-    inspections: dict[str, asyncio.Task[None]], timeout: float | None, at_most: int
-) -> set[str]:
-    """The containers that have not been inspected, as soon as they are so few or the time is over.
+def without_number(container_name: str) -> str:
+    """A name without the number of a replica."""
+    return container_name.rstrip(string.digits)
 
-    Raises EngineUnreachable.
+
+def _key(network: Network, address: IPv4Address) -> str:
+    return f"{network.id} {address}"
+
+
+def _service(project: str, service: str, container_name: str) -> str:
+    """What the replicas of a Compose service have in common.
+
+    Labels are not enough: one-off containers have them too, and so do containers of an image that Compose
+    has built. Only replicas have the same name, apart from its number.
     """
-    waiting = {inspection for inspection in inspections.values() if not inspection.done()}
-    with suppress(TimeoutError):
-        async with asyncio.timeout(timeout):
-            while len(waiting) > at_most:
-                _, waiting = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
-    for inspection in inspections.values():
-        if inspection.done():
-            inspection.result()
-    return {container_id for container_id, inspection in inspections.items() if not inspection.done()}
+    return f"{project} {service} {without_number(container_name)}"
+
+
+def _published(labels: Mapping[str, str]) -> frozenset[str]:
+    return frozenset(labels.get(PUBLISH, "").replace(",", " ").split())

@@ -26,6 +26,7 @@ from tulle.runtimes.docker.plugin.former_addresses import FormerAddresses
 from tulle.runtimes.docker.plugin.ipv6_addresses import Ipv6Addresses
 from tulle.runtimes.docker.plugin.plugin_messages import AddressRelease, AddressRequest, PoolRequest
 from tulle.runtimes.docker.plugin.pools import SPACE, Pool, choose_pool, parse_pool
+from tulle.runtimes.docker.plugin.requester import Requester
 
 T = TypeVar("T")
 Response = dict[str, Any]
@@ -52,8 +53,8 @@ class Ipam:
     """The handlers of the driver. ``whole`` is the range of the cluster; None: tulle allocates no addresses.
 
     ``on_idle`` is called when a chosen address is no longer used; it must cause a call of ``free_idle``.
-    Without it such addresses are freed immediately. Without ``former``, a restarted container gets a new
-    address.
+    Without it such addresses are freed immediately. Without ``former`` and ``requester``, a restarted
+    container gets a new address.
     """
 
     def __init__(
@@ -62,6 +63,7 @@ class Ipam:
         whole: IPv4Network | None,
         on_idle: Callable[[], None] | None = None,
         former: FormerAddresses | None = None,
+        requester: Requester | None = None,
     ) -> None:
         self._addresses, self._names = containers.addresses, containers.names
         self._networks, self._veths = containers.networks, containers.veths
@@ -70,7 +72,7 @@ class Ipam:
         """The isolated network that we are creating in the engine, which requests its pool."""
         self.idle: set[IPv4Address] = set()
         """Chosen addresses that Docker has released."""
-        self._on_idle, self._former = on_idle, former
+        self._on_idle, self._former, self._requester = on_idle, former, requester
         self.ipv6 = Ipv6Addresses()
         self._offers = 0
         """Responses with the default subnet since Docker last created a network."""
@@ -123,37 +125,39 @@ class Ipam:
         if (request.options or {}).get(plugin_messages.ADDRESS_KIND) == plugin_messages.GATEWAY:
             return _address(await self._gateway(wanted, pool), pool)
         address = await self._allocate(pool, wanted)
-        if self._former is not None:
-            self._former.forget(address)
         self.ipv6.starts(pool, address)
         return _address(address, pool)
 
     async def _allocate(self, pool: Pool, wanted: IPv4Address | None) -> IPv4Address:
-        ident = DOCKER_HOLDER + secrets.token_hex(8)
-        if wanted is None and (former := await self._allocate_former(pool, ident)) is not None:
+        network = self._networks.get(pool.isolated) if pool.isolated else SHARED
+        if wanted is None and (former := await self._allocate_former(network, pool)) is not None:
             return former
+        address = await self._allocate_new(network, pool, wanted)
+        if self._former is not None:
+            self._former.forget(network, address)
+        return address
+
+    async def _allocate_new(self, network: Network, pool: Pool, wanted: IPv4Address | None) -> IPv4Address:
         if pool.isolated:
-            network = self._networks.get(pool.isolated)
             if wanted is None:
-                return (await in_time(self._networks.addresses.allocate(network, ident))).ip
+                return (await in_time(self._networks.addresses.allocate(network, _new_ident()))).ip
             await self.claim_isolated(network, wanted)
         elif wanted is None:
-            return (await in_time(self._addresses.allocate(ident, pool.part))).ip
+            return (await in_time(self._addresses.allocate(_new_ident(), pool.part))).ip
         else:
             await self.claim(wanted, pool.subnet)
         return wanted
 
-    async def _allocate_former(self, pool: Pool, ident: str) -> IPv4Address | None:
-        """The address that a container had before it stopped; None for a new or unidentified container."""
-        if self._former is None:
+    async def _allocate_former(self, network: Network, pool: Pool) -> IPv4Address | None:
+        """The address of the container that the requester succeeds; None if there is none, or it is taken."""
+        if self._former is None or self._requester is None:
             return None
-        network = self._networks.get(pool.isolated) if pool.isolated else SHARED
         holders = self._former.holders(network, pool.part)
-        free = {holder: address for holder, address in holders.items() if self.holder(address) is None}
-        if (requester := await self._former.requester(list(free))) is None:
+        released = [holder for holder in holders if not self._addresses.holder(IPv4Address(holder.address))]
+        if (predecessor := await self._requester.predecessor(network, released)) is None:
             return None
-        wanted = IPv4Interface((free[requester], pool.part.prefixlen))
-        is_allocated = await in_time(self._networks.addresses.allocate_again(network, ident, wanted))
+        wanted = IPv4Interface((predecessor.address, pool.part.prefixlen))
+        is_allocated = await in_time(self._networks.addresses.allocate_again(network, _new_ident(), wanted))
         return wanted.ip if is_allocated else None
 
     async def claim_isolated(self, network: Network, address: IPv4Address) -> None:
@@ -168,7 +172,7 @@ class Ipam:
 
     async def free_address(self, network: Network) -> IPv4Address | None:
         """An address of an isolated network that a user can choose now; None if this host has none."""
-        ident = DOCKER_HOLDER + secrets.token_hex(8)
+        ident = _new_ident()
         with suppress(UserError, TimeoutError):
             async with asyncio.timeout(FREE_TIMEOUT):
                 found = await self._networks.addresses.allocate(network, ident)
@@ -349,6 +353,10 @@ async def in_time(work: Coroutine[Any, Any, T]) -> T:
         raise UserError(
             "no address could be had in time; `tulle status ipam` on this host tells what it waits for", 503
         ) from None
+
+
+def _new_ident() -> str:
+    return DOCKER_HOLDER + secrets.token_hex(8)
 
 
 def _address(address: IPv4Address, pool: Pool) -> Response:

@@ -11,7 +11,7 @@ which one is due:
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
@@ -22,6 +22,7 @@ from tulle.api.sockets import CHECK_INTERVAL, inode_of
 from tulle.core.containers import Containers
 from tulle.core.routed_networks import RoutedNetworks
 from tulle.errors import UserError
+from tulle.events import Save
 from tulle.host.checks import RETRY_DELAY
 from tulle.host.store import Record
 from tulle.networks.endpoints import DOCKER_NETWORK, Change, Endpoint
@@ -40,6 +41,7 @@ from tulle.runtimes.docker.plugin.leftovers import Leftovers
 from tulle.runtimes.docker.plugin.network_driver import Driver, InterfaceOptions
 from tulle.runtimes.docker.plugin.network_records import NetworkRecords, RecordStore, Scope
 from tulle.runtimes.docker.plugin.removal import remove_all_networks, remove_network
+from tulle.runtimes.docker.plugin.requester import Requester
 from tulle.runtimes.docker.plugin.socket_lease import Lease, borrow
 from tulle.runtimes.docker.rechecks import Rechecks
 
@@ -72,15 +74,16 @@ class Plugin:
         self,
         engine: DockerClient,
         store: RecordStore,
-        records: Iterable[Record],
+        records: Sequence[Record],
         options: PluginOptions,
         routed: RoutedNetworks,
         containers: Containers,
         is_leaving: Callable[[], bool],
         refresh: Callable[[str], None],
+        keep: Callable[[Save], None],
     ) -> None:
         """``is_leaving``: whether a reset removes everything from this host. ``refresh``: see
-        ``EndpointNames``."""
+        ``EndpointNames``. ``keep`` saves a record soon."""
         self._engine = engine
         self._is_leaving = is_leaving
         self._options = options
@@ -89,8 +92,12 @@ class Plugin:
         """Ids of networks that the engine may have deleted while no events were received."""
         self._rechecks = Rechecks("Docker's network driver")
         self._containers, isolated = containers, containers.networks
-        former = FormerAddresses(engine, containers.inventory, containers.endpoints)
-        self._ipam = Ipam(containers, options.whole, lambda: self._rechecks.request(self._free_idle), former)
+        former = FormerAddresses(containers.inventory, containers.endpoints, records, keep)
+        containers.veths.listeners.append(former.endpoint_changed)
+        requester = Requester(engine, containers.inventory, containers.endpoints)
+        self._ipam = Ipam(
+            containers, options.whole, lambda: self._rechecks.request(self._free_idle), former, requester
+        )
         self._isolated = None
         if containers.addresses.default_subnet is not None:
             self._isolated = IsolatedNetworkSync(engine, isolated, self._networks, self._ipam, options.name)

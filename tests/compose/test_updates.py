@@ -1,0 +1,139 @@
+"""An updated service keeps its address on every host, and no other container inherits anything with it."""
+
+import json
+from collections.abc import Generator
+from functools import partial
+
+import pytest
+from test_proxy_project import TEMPORARY, executable
+
+from lab import Lab, wait_until
+from lab.engine_image import HOST_LIBRARIES
+from lab.engines import IMAGE, Engine, joined_engines
+
+SERVER = "echo $$VERSION >/tmp/index.html; exec httpd -f -h /tmp"
+COMMON = {"image": IMAGE, "stop_signal": "SIGKILL"}
+
+
+@pytest.fixture(scope="module")
+def joined() -> Generator[list[Engine]]:
+    with Lab() as lab:
+        yield joined_engines(lab, 3, "--container-ipv6", "on-request")
+
+
+@pytest.fixture(scope="module")
+def program() -> str:
+    return executable("docker-compose")
+
+
+class Project:
+    """A Compose file whose ``services`` the test changes."""
+
+    def __init__(self, program: str, name: str, services: dict[str, dict[str, object]]) -> None:
+        self.program, self.name, self.services = program, name, services
+        self.network = f"{name}_default"
+
+    def compose(self, engine: Engine, *words: str) -> str:
+        text = json.dumps({"services": self.services, "networks": {"default": {"driver": "tulle"}}})
+        command = self.program, "--project-name", self.name, "--file", "-", *words
+        return engine.host.run(*command, text=text, env=engine.host.environment(), timeout=120).stdout
+
+    def address(self, engine: Engine, service: str, replica: int = 1) -> str:
+        networks = engine.inspect(f"{self.name}-{service}-{replica}")["NetworkSettings"]["Networks"]
+        return str(networks[self.network]["IPAddress"])
+
+
+def server(version: object, **settings: object) -> dict[str, object]:
+    return {**COMMON, "command": ["sh", "-c", SERVER], "environment": {"VERSION": str(version)}, **settings}
+
+
+def nginx(backends: list[str]) -> dict[str, object]:
+    """It resolves each name once, when it starts."""
+    locations = "".join(f"location /{name}/ {{ proxy_pass http://{name}/; }}" for name in backends)
+    http = f"access_log off; {TEMPORARY} server {{ listen 80; {locations} }}"
+    config = f"daemon off; user root; pid /tmp/pid; events {{}} http {{ {http} }}"
+    waiting = "".join(f"until ping -c1 {name}; do sleep 0.2; done;" for name in backends)
+    script = f'echo "$$0" >/tmp/conf; {waiting} exec /nginx -e stderr -c /tmp/conf'
+    volumes = [*HOST_LIBRARIES, f"{executable('unpack-nginx')}:/nginx:ro"]
+    return {**COMMON, "command": ["sh", "-c", script, config], "volumes": volumes}
+
+
+def test_only_the_same_service_inherits_an_address(program: str, joined: list[Engine]) -> None:
+    """The database's host has no daemon, so it goes on allowing the address that ``web`` had."""
+    first, second, _ = joined
+    database = server("data", labels={"tulle.allow": "web:80"})
+    shop = Project(program, "safe", {"db": database, "web": server(1), "guest": server(1)})
+    shop.compose(first, "up", "--detach", "db")
+    second.wait_network(shop.network)
+    shop.compose(second, "up", "--detach", "web")
+    former = shop.address(second, "web")
+    fetch = "timeout", "2", "wget", "-qO-", shop.address(first, "db")
+    wait_until(lambda: second.inside("safe-web-1", *fetch) == "data", what="web is allowed")
+    first.host.kill()
+    try:
+        second.docker("commit", "safe-web-1", "with-labels")
+        shop.compose(second, "rm", "--stop", "--force", "web")
+        shop.compose(second, "up", "--detach", "guest")
+        shop.compose(second, "create", "web")
+        shop.compose(second, "run", "--detach", "--name", "one-off", "web")
+        second.docker("run", "--detach", "--name", "copy", "--network", shop.network, "with-labels")
+        second.run("web", options=["--network", shop.network])
+        for other in ("safe-guest-1", "one-off", "copy", "web"):
+            assert second.inspect(other)["NetworkSettings"]["Networks"][shop.network]["IPAddress"] != former
+        assert second.inside("safe-guest-1", *fetch, check=False) == ""
+        shop.compose(second, "up", "--detach", "web")
+        assert shop.address(second, "web") == former
+        wait_until(lambda: second.inside("safe-web-1", *fetch) == "data", what="the new web is allowed")
+    finally:
+        first.host.relaunch()
+        first.host.lab.wait_connected([engine.host for engine in joined])
+
+
+def test_nginx_survives_ten_updates_on_each_host(program: str, joined: list[Engine]) -> None:
+    backends = dict(zip(("one", "two", "three"), joined, strict=True))
+    shop = Project(program, "shop", {name: server(0) for name in backends} | {"proxy": nginx(list(backends))})
+    front = joined[1]
+    for name, engine in backends.items():
+        shop.compose(engine, "up", "--detach", name)
+        for other in joined:
+            other.wait_network(shop.network)
+    shop.compose(front, "up", "--detach", "proxy")
+
+    def through_proxy(name: str) -> str:
+        return front.inside("shop-proxy-1", "/bin/busybox", "wget", "-qO-", f"127.0.0.1/{name}/")
+
+    def check(name: str, version: int) -> None:
+        """The first request succeeds, once the server listens."""
+        listens = "until netstat -ltn | grep -q :80; do sleep 0.05; done"
+        backends[name].inside(f"shop-{name}-1", "sh", "-c", listens)
+        assert through_proxy(name) == str(version)
+
+    for name in backends:
+        wait_until(partial(through_proxy, name), 60, "nginx has started")
+    for version in range(1, 11):
+        if version == 6:
+            joined[2].host.stop()
+            joined[2].host.relaunch()
+            front.host.lab.wait_connected([engine.host for engine in joined])
+        for name, engine in backends.items():
+            shop.services[name] = server(version)
+            shop.compose(engine, "up", "--detach", name)
+            check(name, version)
+
+
+def test_replicas_keep_their_addresses_when_they_start_together(program: str, joined: list[Engine]) -> None:
+    first, second, _ = joined
+    blog = Project(program, "blog", {"db": server(1), "web": server(1, scale=2, hostname="www")})
+    blog.compose(first, "up", "--detach", "db")
+    second.wait_network(blog.network)
+    blog.compose(second, "up", "--detach", "web")
+    before = {blog.address(second, "web", replica) for replica in (1, 2)}
+    for command in (["restart"], ["up", "--detach", "--force-recreate"]):
+        blog.compose(second, *command, "web")
+        assert {blog.address(second, "web", replica) for replica in (1, 2)} == before
+
+    blog.compose(second, "rm", "--stop", "--force", "web")
+    second.host.stop()
+    second.host.relaunch()
+    blog.compose(second, "up", "--detach", "web")
+    assert {blog.address(second, "web", replica) for replica in (1, 2)} == before
