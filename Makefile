@@ -63,6 +63,7 @@ test-slow: ## all other end-to-end and Docker tests, and the simulator's scenari
 test-long: ## the end-to-end cases that take long or need large downloads (as root)
 	@scripts/setup systems
 	@$(VENV_PYTHON) -m pytest -q -n 2 -m long tests
+	@PYTEST_ADDOPTS="-m long" TESTS=tests/compose scripts/test-docker sid
 
 test-fresh: ## the last commit as `make test` finds it on a fresh Debian 12 (as root)
 	@scripts/setup test
@@ -75,7 +76,7 @@ test-docker: ## the Docker tests with the installed engine and those of newer De
 test-compose: ## a project on two hosts with the current Docker Compose and engine; needs Compose 5 or micromamba (as root)
 	@scripts/setup test
 	@scripts/docker-compose >/dev/null
-	@TESTS=tests/compose scripts/test-docker sid
+	@PYTEST_ADDOPTS="-m 'not long'" TESTS=tests/compose scripts/test-docker sid
 
 test-nomad: ## jobs of a real Nomad on its bridge and on tulle; needs Nomad or micromamba (as root)
 	@scripts/setup test

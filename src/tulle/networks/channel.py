@@ -129,8 +129,7 @@ class NetworkChannel:
         if len(self.live) >= MAX_NETWORKS:
             raise UserError(f"there are {MAX_NETWORKS} networks; remove one that is not needed", 409)
         if not wanted.subnet:
-            taken = self.taken() | ({self._shared_range} if self._shared_range is not None else set())
-            wanted = msgspec.structs.replace(wanted, subnet=str(choose_subnet(wanted, taken)))
+            wanted = msgspec.structs.replace(wanted, subnet=str(self.free_subnet(wanted)))
         check(wanted)
         self._publish(wanted.id, wanted.body, 0)
         return wanted
@@ -249,6 +248,11 @@ class NetworkChannel:
         """The subnets that a new network must not overlap: other networks' subnets, and the routes of all
         hosts."""
         return self.hosts.routes() | self.subnets
+
+    def free_subnet(self, wanted: Network) -> IPv4Network:
+        """A subnet for a new network. Raises UserError if there is none."""
+        shared = {self._shared_range} if self._shared_range is not None else set()
+        return choose_subnet(wanted, self.taken() | shared)
 
     # -- calls of the node ---------------------------------------------------------------------------------
 

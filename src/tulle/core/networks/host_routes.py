@@ -1,7 +1,7 @@
 """Prevents subnet conflicts between hosts.
 
 The other hosts learn which private subnets this host has routes to. Their subnets are reserved here, so that
-Docker chooses none of them.
+Docker chooses none of them, as long as it has others (``networks.docker_subnets``).
 """
 
 import asyncio
@@ -19,6 +19,7 @@ from tulle.host.containers.bridge import bridge_index
 from tulle.host.netlink.notifications import ROUTES, ROUTING, Notifications
 from tulle.host.netlink.requests import KernelRefused
 from tulle.host.netlink.reserved_subnets import reserve
+from tulle.networks.docker_subnets import to_reserve
 from tulle.networks.subnets import private_part
 from tulle.node.node import Node
 from tulle.problems import Code
@@ -54,7 +55,8 @@ class HostRoutes:
         """Reserve the subnets that are used on other hosts."""
         if self._node.networks is None:
             return
-        taken = self._node.networks.taken() - set(self._reusable)
+        channel = self._node.networks
+        taken = to_reserve(channel.subnets, channel.hosts.routes(), self._routes) - set(self._reusable)
         try:
             reserve(bridge_index(self._bridge), taken, self._routes)
         except (UserError, KernelRefused) as error:

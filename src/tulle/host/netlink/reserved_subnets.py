@@ -13,12 +13,7 @@ from typing import Any
 
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Request, Rtnl
-
-DOCKER = tuple(
-    [IPv4Network(f"172.{second}.0.0/16") for second in range(17, 32)]
-    + [IPv4Network(f"192.168.{third}.0/20") for third in range(0, 256, 16)]
-)
-"""The subnets that Docker chooses from, unless it is configured otherwise."""
+from tulle.networks.docker_subnets import DOCKER
 
 METRIC = 6783
 """Identifies our routes."""

@@ -6,7 +6,8 @@ of the subnet; in the others, tulle allocates addresses.
 
 Docker's IPAM driver knows nothing of other hosts, and can choose the address of a container there again and
 again. So if other hosts use low addresses, the network is created again in the first engine, too, when no
-container there uses it. Then tulle allocates everywhere.
+container there uses it. Then tulle allocates everywhere. The same happens immediately if the network
+cannot keep the subnet that Docker chose (``networks.docker_subnets``).
 
 `docker network rm` removes a network on all hosts. Docker does not know whether containers of other hosts use
 it. If they do, only this engine loses it, until a user creates a network of this name here. `docker network
@@ -32,7 +33,8 @@ from tulle.core.networks.isolated import RESTART_TIME, IsolatedNetworks
 from tulle.errors import UserError
 from tulle.host.netlink.interfaces import uses_ipv6
 from tulle.host.waiting import wait_until
-from tulle.networks.network import HOST_ADDRESS, IPV6_LABEL, SHARED, SWARM_ENGINE, Network
+from tulle.networks.docker_subnets import is_left_to_hosts
+from tulle.networks.network import IPV6_LABEL, SHARED, SWARM_ENGINE, Network
 from tulle.networks.subnets import check_apart
 from tulle.problems import Code, Problem
 from tulle.runtimes.docker.client import DockerClient, EngineRefused
@@ -44,6 +46,7 @@ from tulle.runtimes.docker.plugin.network_definitions import (
     definition,
     differences,
     is_redefinition,
+    with_subnet,
 )
 from tulle.runtimes.docker.plugin.network_plan import Action, Copy, Create, Remove, State
 from tulle.runtimes.docker.plugin.network_records import NetworkRecord, NetworkRecords, Scope
@@ -223,10 +226,12 @@ class IsolatedNetworkSync:
         return network
 
     def _create_new(self, wanted: Network, listed: ListedNetwork) -> Network:
-        if wanted.range in self.networks.reusable and not listed.subnet_is_chosen:
-            # Docker has taken the subnet that was left for another network, so tulle chooses one.
-            labels = {name: value for name, value in wanted.labels.items() if name != HOST_ADDRESS}
-            wanted = msgspec.structs.replace(wanted, subnet="", gateway="", labels=labels)
+        """Create a network on all hosts, with another subnet if Docker chose one that is needed otherwise."""
+        channel = self.networks.channel
+        was_left_for_another = wanted.range in self.networks.reusable and not wanted.generation
+        is_needed = was_left_for_another or is_left_to_hosts(wanted.range, channel.taken())
+        if is_needed and not listed.subnet_is_chosen and not wanted.gateway:
+            wanted = with_subnet(wanted, channel.free_subnet(wanted))
         network = self.networks.create(wanted)
         log.info("Docker's network %s (%s) is available on all hosts", network.name, network.subnet)
         return network
@@ -238,7 +243,9 @@ class IsolatedNetworkSync:
             return existing
         if is_redefinition(wanted, existing):
             log.info("the network %s was changed: %s", wanted.name, ", ".join(changed))
-            return self.networks.create(msgspec.structs.replace(wanted, generation=existing.generation + 1))
+            return self._create_new(
+                msgspec.structs.replace(wanted, generation=existing.generation + 1), listed
+            )
         conflict = f"exists on other hosts with other settings ({', '.join(changed)})"
         if wanted.closed and not existing.closed:
             conflict = "is not default-deny on other hosts, and cannot change"

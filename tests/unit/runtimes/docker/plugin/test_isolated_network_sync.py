@@ -499,3 +499,17 @@ async def test_a_network_of_version_0_7_has_the_same_interface_names_on_all_host
         engine.there.clear()
         for record in engine.known.all():
             engine.known.remove(record.ident)
+
+
+@pytest.mark.parametrize("is_chosen", [False, True], ids=["by Docker", "by a user"])
+async def test_a_scarce_subnet_of_docker_is_given_back(engine: FakeEngine, is_chosen: bool) -> None:
+    for second in range(17, 32):
+        engine.ours.networks.create(Network(name=f"old{second}", subnet=f"172.{second}.0.0/16"))
+    chosen = {"IPAM": {"Driver": "default", "Config": [{"Subnet": "192.168.0.0/20"}]}}
+    ident = engine.make("shop", "192.168.0.0/20", **(chosen if is_chosen else {}))
+    network = await engine.ours.publish(ident)
+    assert (network.subnet == "192.168.0.0/20") == is_chosen
+    assert network.host_address == network.range[1]
+    await engine.ours.synchronize()
+    (listed,) = (one for one in engine.there.values() if one["Name"] == "shop")
+    assert listed["IPAM"]["Config"][0]["Subnet"] == network.subnet

@@ -1,0 +1,48 @@
+"""Keeps the cluster from using up the 31 subnets that Docker chooses from by default.
+
+Docker chooses the subnet of a new network before it calls the driver, and each subnet that any host uses is
+reserved on all hosts. So when they become *scarce*, the 16 small subnets are left to each host: its bridges
+may have the same ones as the bridges of other hosts, and a tulle network that Docker has put there is
+created again with a subnet that tulle chooses.
+
+Creating it again can fail a container that starts in that moment, so it is not done earlier. Nor is it done
+for the large subnets: users specify these too, and Docker does not always tell who chose a subnet.
+"""
+
+from collections.abc import Iterable, Set
+from ipaddress import IPv4Network
+
+_SMALL_RANGE = IPv4Network("192.168.0.0/16")
+_SMALL = tuple(_SMALL_RANGE.subnets(new_prefix=20))
+
+DOCKER = (*(IPv4Network(f"172.{second}.0.0/16") for second in range(17, 32)), *_SMALL)
+"""The subnets that Docker chooses from, unless it is configured otherwise."""
+
+MIN_FREE = 2
+"""With fewer free subnets, a host reserves none for other hosts' routes. One of them bridges the time until
+a new route is noticed."""
+
+
+def count_free(taken: Iterable[IPv4Network]) -> int:
+    """How many of Docker's subnets overlap none of these."""
+    subnets = [subnet for subnet in taken if subnet.prefixlen]
+    return sum(not any(map(candidate.overlaps, subnets)) for candidate in DOCKER)
+
+
+def is_left_to_hosts(subnet: IPv4Network, taken: Iterable[IPv4Network]) -> bool:
+    """Whether a tulle network must not keep a subnet that Docker chose. ``taken``: in use on any host."""
+    return subnet in _SMALL and _are_scarce(taken)
+
+
+def to_reserve(
+    networks: Set[IPv4Network], routes: Set[IPv4Network], own_routes: Set[IPv4Network]
+) -> Set[IPv4Network]:
+    """What Docker on a host should avoid, of the subnets of tulle ``networks`` and all hosts' ``routes``."""
+    if not _are_scarce(networks | routes):
+        return networks | routes
+    reserved = networks | {route for route in routes if not route.subnet_of(_SMALL_RANGE)}
+    return reserved if count_free(reserved | own_routes) >= MIN_FREE else networks
+
+
+def _are_scarce(taken: Iterable[IPv4Network]) -> bool:
+    return count_free(taken) <= len(_SMALL)
