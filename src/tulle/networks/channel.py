@@ -28,7 +28,7 @@ from tulle.mesh.peername import PeerName, format_name
 from tulle.networks.host_advertisements import Fact, HostAdvertisements
 from tulle.networks.mac_address import SHARED as SHARED_NUMBER
 from tulle.networks.mac_address import NetworkNumber
-from tulle.networks.network import MAX_BODY_SIZE, Network, check, id_of, number_of, parse_body
+from tulle.networks.network import MAX_BODY_SIZE, TRANSIENT, Network, check, id_of, number_of, parse_body
 from tulle.networks.subnets import choose_subnet, rivals
 
 FORMAT = 1
@@ -150,6 +150,11 @@ class NetworkChannel:
         if entry is not None and entry.pruned:
             self._publish(ident, entry.body, 0)
 
+    def make_permanent(self, network: Network) -> None:
+        """Keep a transient network when its ephemeral hosts are gone."""
+        if self.is_transient(network):
+            self._publish(network.id, network.body, 0)
+
     def tell(self, source: str, used: Network | None, facts: Iterable[Fact]) -> None:
         """Publish what a container or another source here uses: see ``HostAdvertisements.tell``.
 
@@ -223,6 +228,15 @@ class NetworkChannel:
         """Whether a user has changed the definition of a network, so that a newer network has its name."""
         latest = self.find(network.name)
         return latest is not None and latest.generation > network.generation
+
+    def is_transient(self, network: Network) -> bool:
+        """Whether an ephemeral host's engine has created a network, and no host has published it again.
+
+        A permanent host does so when it uses the network, and so does any host that needs it after its
+        removal. Unlike a new field, the version also passes through hosts with version 0.9.
+        """
+        entry = self._entries.get(network.id)
+        return TRANSIENT in network.labels and entry is not None and entry.version == next_version(0)
 
     def foreign_hosts(self, network: Network) -> Set[PeerName]:
         """The hosts without containers on this network, but with containers on another network with the same

@@ -43,6 +43,10 @@ IPV4_ONLY = f"{OWN_LABELS}ipv4-only"
 ENGINE_IPV6_SUBNET = f"{OWN_LABELS}engine-ipv6-subnet"
 """The label with ``Network.engine_ipv6_subnet``."""
 
+TRANSIENT = f"{OWN_LABELS}transient"
+"""The label of networks that were created in the engine of an ephemeral host. Its value is random, so each
+creation makes a new network: see ``NetworkChannel.is_transient``."""
+
 _ID_SIZE = 8
 
 

@@ -5,8 +5,11 @@ Their definitions are gossiped (``networks.channel``), so a network that is crea
 
 import asyncio
 import logging
+import secrets
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+
+from msgspec import structs
 
 from tulle.core.ipam.addresses import Addresses
 from tulle.core.networks.addresses import NetworkAddresses
@@ -24,7 +27,7 @@ from tulle.networks.endpoints import Change, Endpoint, Endpoints
 from tulle.networks.host_advertisements import has_legacy_names
 from tulle.networks.mac_address import SHARED as SHARED_NUMBER
 from tulle.networks.mac_address import isolated_mac, mac_bytes, network_of
-from tulle.networks.network import SHARED, Network, check_size
+from tulle.networks.network import SHARED, TRANSIENT, Network, check_size
 from tulle.networks.subnets import check_apart
 from tulle.networks.zones import zone_of
 from tulle.node.node_events import AddressesGiven, NetworksChanged
@@ -108,9 +111,19 @@ class IsolatedNetworks:
 
     def create(self, wanted: Network) -> Network:
         """Create a network on all hosts. Raises UserError."""
+        if self._is_transient(wanted):
+            wanted = structs.replace(wanted, labels={**wanted.labels, TRANSIENT: secrets.token_hex(4)})
         made = self.channel.create(wanted, now())
         self._runner.pump()
         return made
+
+    def _is_transient(self, wanted: Network) -> bool:
+        """A changed network stays permanent if its earlier definition was."""
+        members = self._runner.node.members
+        if members is None or not members.is_ephemeral or wanted.engine != self.own_name:
+            return False
+        earlier = self.channel.find(wanted.name)
+        return earlier is None or self.channel.is_transient(earlier)
 
     def remove(self, network: Network, pruned: bool = False) -> None:
         """Remove a network from all hosts. Raises UserError while containers are on it.
