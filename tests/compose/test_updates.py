@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Generator
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import pytest
@@ -102,8 +103,9 @@ def test_nginx_survives_ten_updates_on_each_host(program: str, joined: list[Engi
     def through_proxy(name: str) -> str:
         return front.inside("shop-proxy-1", "/bin/busybox", "wget", "-qO-", f"127.0.0.1/{name}/")
 
-    def check(name: str, version: int) -> None:
+    def update(version: int, name: str) -> None:
         """The first request succeeds, once the server listens."""
+        shop.compose(backends[name], "up", "--detach", name)
         listens = "until netstat -ltn | grep -q :80; do sleep 0.05; done"
         backends[name].inside(f"shop-{name}-1", "sh", "-c", listens)
         assert through_proxy(name) == str(version)
@@ -115,10 +117,9 @@ def test_nginx_survives_ten_updates_on_each_host(program: str, joined: list[Engi
             joined[2].host.stop()
             joined[2].host.relaunch()
             front.host.lab.wait_connected([engine.host for engine in joined])
-        for name, engine in backends.items():
-            shop.services[name] = server(version)
-            shop.compose(engine, "up", "--detach", name)
-            check(name, version)
+        shop.services |= dict.fromkeys(backends, server(version))
+        with ThreadPoolExecutor() as hosts:
+            list(hosts.map(partial(update, version), backends))
 
 
 def test_replicas_keep_their_addresses_when_they_start_together(program: str, joined: list[Engine]) -> None:

@@ -1,7 +1,10 @@
-"""A container that starts again gets its address back, and no other container inherits it."""
+"""A container that starts again, or its update, gets its address back, and no other container inherits it."""
+
+from ipaddress import IPv4Address
 
 import pytest
 
+from lab import wait_until
 from lab.engines import Engine
 
 
@@ -38,3 +41,23 @@ def test_only_the_same_container_gets_the_address(joined: list[Engine], network:
         assert restart.returncode == 0
     assert all(former.get(address(second, name, network), name) == name for name in names)
     second.docker("rm", "--force", *names)
+
+
+def test_an_update_on_the_shared_network_is_reached_at_the_first_attempt(joined: list[Engine]) -> None:
+    """There, the new container has another MAC address than the client's neighbour cache."""
+    first, second = joined
+    first.run("client", options=["--network", "tulle"])
+
+    def update(*ports: str) -> str:
+        second.docker("rm", "--force", "api", check=False)
+        second.run("api", options=["--network", "tulle", "--label", f"tulle.publish={','.join(ports)}"])
+        found = address(second, "api", "tulle")
+        wait_until(lambda: second.host.knows("api") == {IPv4Address(found)}, what="it has its name")
+        return found
+
+    before = update("8080")
+    first.inside("client", "ping", "-c", "1", "-w", "20", before)
+    assert update("8080", "8081") == before
+    first.inside("client", "ping", "-c", "1", "-W", "4", before)
+    assert update("8081") != before, "other hosts may still forward port 8080 to that address"
+    second.docker("rm", "--force", "api")

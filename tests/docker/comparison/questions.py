@@ -6,6 +6,7 @@ An empty answer means "not yet". Answers contain nothing that is particular to a
 import errno
 import socket
 from collections.abc import Callable, Iterator
+from functools import partial
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 
 from comparison.sites import Site, outcome
@@ -113,6 +114,30 @@ def plain_network(site: Site) -> Iterator[Question]:
     site.here("restart", client)
     is_same = site.here.endpoint(client, network)["IPAddress"] == own["IPAddress"]
     yield "Address after a restart", _fixed("same" if is_same else "new")
+
+
+def replaced_containers(site: Site) -> Iterator[Question]:
+    """A container is removed, and another one starts. Podman's bridge keeps no address."""
+    if not site.is_docker:
+        return
+    network, server, client = site.network("updates"), site.name("api"), site.name("caller")
+    site.there.start(client, "--network", network)
+
+    def start(name: str, *options: str) -> str:
+        site.here.start(name, "--network", network, *options)
+        return str(site.here.endpoint(name, network)["IPAddress"])
+
+    def replace(name: str, *options: str) -> str:
+        before = site.here.endpoint(server, network)["IPAddress"]
+        site.here("rm", "--force", server)
+        return "same" if start(name, *options) == before else "new"
+
+    request = partial(site.there.shell, client, f"timeout 5 wget -qO- {start(server)} | grep -c {server}")
+    yield "A request before an update", request
+    yield "Address after an update", _fixed(replace(server, "--network-alias", "extra"))
+    yield "A request to the former address", request
+    yield "Address after an update outside of Compose, with aliases or a host name", _fixed(replace(server))
+    yield "Address of a container that follows an unrelated one", _fixed(replace(site.name("unrelated")))
 
 
 def declared_addresses(site: Site) -> Iterator[Question]:
@@ -340,6 +365,7 @@ def _beside_a_bridge(site: Site, network: str) -> Iterator[Question]:
 
 ALL = (
     plain_network,
+    replaced_containers,
     declared_addresses,
     unusual_addresses,
     internal_network,

@@ -4,6 +4,7 @@ import json
 import subprocess
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from lab import Container, Host, wait_until
@@ -70,8 +71,22 @@ class Site:
         name = self.name(role)
         self.creator("network", "create", "--driver", self.driver, *options, name)
         for cli in {self.here, self.there} - {self.creator}:
-            wait_until(lambda: cli("network", "inspect", name), what=f"the network {name}")  # noqa: B023
+            wait_until(partial(self._has_same_subnet, cli, name), what=f"the network {name}")
         return name
+
+    def _has_same_subnet(self, cli: Cli, network: str) -> bool:
+        """When Docker's subnets are scarce, tulle replaces the creator's network by one with another."""
+        if not self.is_docker:
+            return bool(cli("network", "inspect", network))
+        command = (
+            "network",
+            "inspect",
+            "--format",
+            "{{range .IPAM.Config}}{{println .Subnet}}{{end}}",
+            network,
+        )
+        ours, theirs = (set(each(*command).stdout.split()) for each in (self.creator, cli))
+        return not ours.isdisjoint(theirs)
 
 
 def outcome(action: Callable[[], object]) -> str:

@@ -1,0 +1,48 @@
+"""Only a successor gets a released address."""
+
+from ipaddress import IPv4Address
+
+import pytest
+
+from tulle.resources.labels import PROJECT, SERVICE
+from tulle.runtimes.docker.client import Summary
+from tulle.runtimes.docker.plugin.former_addresses import Holder
+
+ADDRESS = int(IPv4Address("10.32.0.7"))
+WEB = {PROJECT: "shop", SERVICE: "web", "tulle.publish": "80, 443"}
+
+
+@pytest.mark.parametrize(
+    ("name", "labels", "is_successor"),
+    [
+        ("shop-web-1", WEB, True),
+        ("shop-web-12", WEB, True),
+        ("shop-web-1", WEB | {"tulle.publish": "443 80 53/udp"}, True),
+        ("shop-web-1", WEB | {"tulle.publish": "443"}, False),
+        ("shop-web-1", WEB | {PROJECT: "blog"}, False),
+        ("shop-web-1", WEB | {SERVICE: "db"}, False),
+        ("shop-web-1", {"tulle.publish": "80, 443"}, False),
+        ("shop-web-run-0123456789", WEB, False),
+    ],
+)
+def test_the_successors_of_a_service(name: str, labels: dict[str, str], is_successor: bool) -> None:
+    holder = Holder(
+        address=ADDRESS,
+        network_id="n",
+        container_id="old",
+        name="shop-web-1",
+        service="shop web shop-web-",
+        has_other_names=True,
+        published=frozenset({"80", "443"}),
+    )
+    assert holder.is_succeeded_by(Summary("new", [f"/{name}"], labels=labels)) == is_successor
+
+
+@pytest.mark.parametrize("has_other_names", [False, True])
+def test_the_successors_of_a_container_outside_of_compose(has_other_names: bool) -> None:
+    holder = Holder(
+        address=ADDRESS, network_id="n", container_id="old", name="web1", has_other_names=has_other_names
+    )
+    assert holder.is_succeeded_by(Summary("old", ["/renamed"]))
+    assert holder.is_succeeded_by(Summary("new", ["/web1"])) != has_other_names
+    assert not holder.is_succeeded_by(Summary("new", ["/web2"]))
