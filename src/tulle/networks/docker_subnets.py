@@ -12,7 +12,7 @@ for the large subnets: users specify these too, and Docker does not always tell 
 from collections.abc import Iterable, Set
 from ipaddress import IPv4Network
 
-_SMALL_RANGE = IPv4Network("192.168.0.0/16")
+_LARGE_RANGE, _SMALL_RANGE = IPv4Network("172.16.0.0/12"), IPv4Network("192.168.0.0/16")
 _SMALL = tuple(_SMALL_RANGE.subnets(new_prefix=20))
 
 DOCKER = (*(IPv4Network(f"172.{second}.0.0/16") for second in range(17, 32)), *_SMALL)
@@ -25,7 +25,8 @@ a new route is noticed."""
 
 def count_free(taken: Iterable[IPv4Network]) -> int:
     """How many of Docker's subnets overlap none of these."""
-    subnets = [subnet for subnet in taken if subnet.prefixlen]
+    nearby = (subnet for subnet in taken if subnet.overlaps(_LARGE_RANGE) or subnet.overlaps(_SMALL_RANGE))
+    subnets = [subnet for subnet in nearby if subnet.prefixlen]
     return sum(not any(map(candidate.overlaps, subnets)) for candidate in DOCKER)
 
 

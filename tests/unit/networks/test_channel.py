@@ -25,7 +25,7 @@ from tulle.networks.host_advertisements import (
     has_isolated_address,
     uses_network,
 )
-from tulle.networks.network import Network, number_of
+from tulle.networks.network import TRANSIENT, Network, number_of
 
 NOW = Instant(1000.0, 1_700_000_000.0)
 ONE, TWO = PeerName(1), PeerName(2)
@@ -429,3 +429,16 @@ def test_a_host_that_starts_again_corrects_what_others_know_of_it() -> None:
     again.tell("box", made, [uses_network(made)])
     exchange(again, two)
     assert two.hosts.users(made) == [ONE]
+
+
+def test_a_use_on_a_permanent_host_outranks_the_removal_of_a_transient_network() -> None:
+    """Even if they happen on two sides of a partition."""
+    first, second = hosts()
+    job = first.create(Network(name="job", subnet="10.9.0.0/24", labels={TRANSIENT: "01"}), NOW)
+    exchange(first, second)
+    assert second.is_transient(job)
+    first.remove(job, NOW, pruned=True)
+    second.make_permanent(job)
+    exchange(first, second)
+    assert job.id in first.live
+    assert not first.is_transient(job)

@@ -81,9 +81,10 @@ class Plugin:
         is_leaving: Callable[[], bool],
         refresh: Callable[[str], None],
         keep: Callable[[Save], None],
+        is_connected: Callable[[], bool],
     ) -> None:
         """``is_leaving``: whether a reset removes everything from this host. ``refresh``: see
-        ``EndpointNames``. ``keep`` saves a record soon."""
+        ``EndpointNames``. ``keep`` saves a record soon. ``is_connected``: see ``Requester``."""
         self._engine = engine
         self._is_leaving = is_leaving
         self._options = options
@@ -94,7 +95,7 @@ class Plugin:
         self._containers, isolated = containers, containers.networks
         former = FormerAddresses(containers.inventory, containers.endpoints, records, keep)
         containers.veths.listeners.append(former.endpoint_changed)
-        requester = Requester(engine, containers.inventory, containers.endpoints)
+        requester = Requester(engine, containers.inventory, containers.endpoints, is_connected)
         self._ipam = Ipam(
             containers, options.whole, lambda: self._rechecks.request(self._free_idle), former, requester
         )

@@ -9,7 +9,7 @@ new addresses, unless they are replicas of one service.
 import asyncio
 import logging
 import string
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 
 from tulle.core.containers.inventory import Inventory
@@ -21,6 +21,9 @@ from tulle.runtimes.docker.plugin.former_addresses import Holder, without_number
 
 TIMEOUT = 5.0
 """Seconds for all other containers to be inspected. The container's start waits meanwhile."""
+BOOT_TIMEOUT = 0.2
+"""Seconds for the first response of an engine that may be starting: it is silent until it has started its
+containers."""
 LOCKED_AFTER = 0.05
 """Seconds without a response after which a container may be locked."""
 CROWD_TIMEOUT = 0.3
@@ -36,8 +39,16 @@ log = logging.getLogger(__name__)
 class Requester:
     """Identifies the container behind Docker's current request."""
 
-    def __init__(self, engine: DockerClient, inventory: Inventory, endpoints: Endpoints) -> None:
+    def __init__(
+        self,
+        engine: DockerClient,
+        inventory: Inventory,
+        endpoints: Endpoints,
+        is_connected: Callable[[], bool],
+    ) -> None:
+        """``is_connected``: whether the engine's events are being received."""
         self._engine, self._inventory, self._endpoints = engine, inventory, endpoints
+        self._is_connected = is_connected
 
     async def predecessor(self, network: Network, holders: Sequence[Holder]) -> Holder | None:
         """The holder whose address the requester gets; None if it succeeds none, or that is not certain.
@@ -48,8 +59,9 @@ class Requester:
             return None
         inspections = _Inspections(self._engine)
         try:
-            async with asyncio.timeout(TIMEOUT):
+            async with asyncio.timeout(TIMEOUT if self._is_connected() else BOOT_TIMEOUT):
                 candidates = _candidates(holders, await self._engine.startable_containers())
+            async with asyncio.timeout(TIMEOUT):
                 if not await inspections.locked(candidates, LOCKED_AFTER, at_most=0):
                     return None
                 return _common_predecessor(holders, await self._possible_requesters(network, inspections))
