@@ -84,7 +84,7 @@ class Hosts:
     def all(self) -> list[Host]:
         """The hosts that take part in the cluster, own addresses or are dialled, ordered by peer ID."""
         dialled = (target for target in self._mesh.target_views() if target.state is not TargetState.IGNORED)
-        peers = {target.peer for target in dialled if target.peer is not None} | self._states.reachable
+        peers = {target.peer for target in dialled if target.peer is not None}
         if self._members is not None:
             view = self._members.view
             peers -= self._expelled().keys()
