@@ -49,7 +49,7 @@ def _target(file: str, state_dir: Path) -> Path:
     target = Path(os.path.realpath(file))
     is_other_than_file = os.path.exists(file) and not os.path.isfile(file)
     if file in ("", "-") or file.endswith("/") or is_other_than_file:
-        raise click.UsageError(f"{file!r} is not a regular file; specify one, such as /root/tulle-backup.db")
+        raise click.UsageError(f"{file!r} is not a regular file; specify one, such as tulle-backup.db")
     if target.parent == state_dir.resolve():
         raise click.UsageError(f"{state_dir} is the state directory; specify a file in another directory")
     return target

@@ -218,7 +218,7 @@ SECTIONS: Mapping[str, Mapping[str, Entry | Noun]] = {
             _BOTH,
         ),
         "drain": Entry("drain:drain", "Move new connections away from a host, for maintenance.", "h2"),
-        "backup": Entry("backup:backup", "Copy this host's state to a file.", "/root/tulle-backup.db", _BOTH),
+        "backup": Entry("backup:backup", "Copy this host's state to a file.", "tulle-backup.db", _BOTH),
         "daemon": Noun("Run and stop the daemon without systemd.", _DAEMON),
         "proxy": Noun("Use the Docker API proxy.", _PROXY),
     },
