@@ -52,8 +52,9 @@ class LentPieces:
         return bool(candidates)
 
     def granted(self, piece: Range) -> None:
-        self._owned.borrowed_pieces.add(piece)
-        self._asked = None
+        if piece == self._asked:
+            self._owned.borrowed_pieces.add(piece)
+            self._asked = None
 
     def denied(self, piece: Range, now: Instant) -> None:
         if piece == self._asked:
