@@ -1,15 +1,15 @@
 """DNS answers a second, beside dnsmasq: same names, same client (dnsperf), on loopback, one after the other.
 
-The client is on an isolated network, and so are the names.
+The client is on an isolated network, and so are the names. ``dns_in_containers`` adds a comparison with
+Docker's resolver.
 
-Run ``python -m bench.dns`` for a table, or call ``run()``. It takes under a minute.
+Run ``python -m bench.dns`` for a table, or call ``run()``. It takes under two minutes.
 """
 
 import asyncio
 import contextlib
 import os
 import random
-import re
 import socket
 import statistics
 import subprocess
@@ -21,6 +21,8 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from bench import dns_in_containers
+from bench.dns_in_containers import cpu_time, figure
 from bench.rivals import use_newest_servers, version_of
 
 ROUNDS = 5
@@ -60,7 +62,8 @@ def run() -> dict[str, Any]:
     use_newest_servers()
     with tempfile.TemporaryDirectory(prefix="bench-dns-") as directory:
         cases = _write_queries(Path(directory))
-        return {"rows": [row for size in SIZES for row in _compare(size, cases, Path(directory))]}
+        rows = [row for size in SIZES for row in _compare(size, cases, Path(directory))]
+    return {"rows": rows, "containers": dns_in_containers.run()}
 
 
 def table(result: dict[str, Any]) -> str:
@@ -79,9 +82,10 @@ def table(result: dict[str, Any]) -> str:
         )
         for row in result["rows"]
     ]
-    return "\n".join(
-        f"{line[0]:<26}" + "".join(f"{cell:>11}" for cell in line[1:]) for line in (titles, *rows)
-    )
+    lines = [f"{line[0]:<26}" + "".join(f"{cell:>11}" for cell in line[1:]) for line in (titles, *rows)]
+    if "containers" in result:
+        lines += ["", dns_in_containers.table(result["containers"])]
+    return "\n".join(lines)
 
 
 def _compare(size: int, cases: dict[str, str], directory: Path) -> Iterator[dict[str, Any]]:
@@ -139,26 +143,13 @@ def _write_queries(directory: Path) -> dict[str, str]:
 
 
 def _measure(server: Server, queries: Path) -> Measurement:
-    before = _cpu(server.pid)
+    before = cpu_time(server.pid)
     command = ["dnsperf", "-s", "127.0.0.1", "-p", str(server.port), "-d", str(queries)]
     command += ["-l", str(SECONDS), "-q", "100", "-c", "4"]
     said = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-    completed, lost = _number(said, "Queries completed"), _number(said, "Queries lost")
-    used = _cpu(server.pid) - before
-    return Measurement(_number(said, "Queries per second"), int(lost), used / completed * 1e6)
-
-
-def _number(said: str, title: str) -> float:
-    found = re.search(rf"{title}:\s+([0-9.]+)", said)
-    if found is None:
-        raise RuntimeError(f"dnsperf did not say {title!r}:\n{said}")
-    return float(found[1])
-
-
-def _cpu(pid: int) -> float:
-    """Seconds of processor time that a process used so far."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    completed, lost = figure(said, "Queries completed"), figure(said, "Queries lost")
+    used = cpu_time(server.pid) - before
+    return Measurement(figure(said, "Queries per second"), int(lost), used / completed * 1e6)
 
 
 # -- servers ----------------------------------------------------------------------------------------------

@@ -88,6 +88,10 @@ def _dns(result: Any) -> list[Line]:
             1.0,
         )
         for row in result["rows"]
+    ] + [
+        _at_least(f"DNS in a container, {row['case']}: queries/s against Docker's bridge", row["ratio"], 0.8)
+        for row in result.get("containers", {}).get("rows", ())
+        if row["measure"] == "queries/s"
     ]
 
 

@@ -329,6 +329,12 @@ def _daemon(results: Results) -> Iterator[Cells]:
             f"{min(ratios):.2f} to {max(ratios):.2f}",
             method,
         )
+        for row in dns.get("containers", {}).get("rows", ()):
+            if row["measure"] != "cpu, us":
+                title = (
+                    f"DNS {row['measure'].partition(',')[0]} for {row['case']}, as a ratio to Docker's bridge"
+                )
+                yield title, f"{row['ratio']:.2f}", "in a Docker container, over UDP"
 
 
 def _kubernetes(result: Results) -> str:
