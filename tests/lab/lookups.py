@@ -3,12 +3,14 @@
 import os
 import shutil
 from collections import Counter
+from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from lab.engine_image import DNSMASQ
 from lab.engines import EngineHost
 from lab.namespace import Namespace, run
+from lab.wait import wait_until
 
 if TYPE_CHECKING:
     from lab.lab import Lab
@@ -47,7 +49,7 @@ def build_clients(directory: Path, with_go: bool = False) -> list[str]:
     for name, compiler in (("glibc", "gcc"), ("musl", "musl-gcc")):
         run([compiler, "-static", "-pthread", "-o", directory / name, source])
     if with_go and shutil.which("go"):
-        settings = {"CGO_ENABLED": "0", "GOCACHE": str(directory.with_name("go-cache"))}
+        settings = {"CGO_ENABLED": "0", "GOCACHE": str(Path(__file__).parents[2] / "build" / "go-cache")}
         build = ["go", "build", "-o", directory / "go", source.with_suffix(".go")]
         run(build, env={**os.environ, **settings}, timeout=600)
     return sorted(file.name for file in directory.iterdir())
@@ -74,6 +76,20 @@ class Outcomes:
             if outcome == "wrong":
                 self.wrong.append(f"{self.log.name}: {line}")
         return self
+
+    def wait_for_answers(self, names: Iterable[str]) -> None:
+        """Until the lookups that had begun have ended, and new ones have succeeded."""
+        before = self.update().counts.copy()
+        keys = [(name, "right") for name in names]
+        wait_until(
+            lambda: all(self.update().counts[key] > before[key] + 1 for key in keys),
+            120,
+            f"{self.log.name} gets answers",
+        )
+
+    def forget_wrong(self) -> None:
+        self.wrong.clear()
+        self.counts = Counter({key: count for key, count in self.counts.items() if key[1] != "wrong"})
 
     def total(self, outcome: str) -> int:
         return sum(count for (_, counted), count in self.counts.items() if counted == outcome)
