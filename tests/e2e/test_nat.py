@@ -192,6 +192,27 @@ def test_a_router_that_forgets_everything(sites: Sites) -> None:
         wait_until(lambda: sites.way("sym1", "mild") == "direct", TIMEOUT, "a direct path again")
 
 
+def test_a_connection_that_a_router_drops_silently_is_replaced_before_it_times_out(sites: Sites) -> None:
+    """The router keeps its address and ports, so only TCP shows its restart."""
+    router, host, hub = sites.routers["cone"], sites.hosts["cone"], sites.hosts["hub"]
+    router.run("sysctl", "-qw", "net.netfilter.nf_conntrack_tcp_loose=0")
+    router.nft(
+        "table ip strict { chain invalid {"
+        " type filter hook prerouting priority -150; ct state invalid drop; }; }"
+    )
+    logged = len(host.log.read_text())
+    router.flush()
+    record = {
+        "container": sites.boxes["hub"].reference,
+        "hostname": "late",
+        "addresses": [str(sites.addresses["hub"].ip)],
+    }
+    assert hub.http("POST", "/dns/add", record)[0] < 300
+    wait_until(lambda: "late" in host.view("dns"), TIMEOUT, "the new name arrives")
+    assert "connection timed out" not in host.log.read_text()[logged:]
+    router.nft("delete table ip strict")
+
+
 def test_direct_paths_need_nobody_else(sites: Sites) -> None:
     """The daemon of the only host that all others know is killed, and comes back."""
     hub, stream = sites.hosts["hub"], sites.stream("home", "cone")

@@ -8,6 +8,7 @@ import threading
 from collections.abc import Generator
 from contextlib import suppress
 from dataclasses import dataclass
+from hashlib import sha256
 from ipaddress import IPv4Interface
 from typing import Any
 
@@ -140,6 +141,25 @@ def test_containers_soon_forget_that_it_was_narrow(pair: Pair, flow: Flow) -> No
     wait_until(lambda: "mtu" in told(box, address), 30, "it is told")
     pair.narrow(WIDEST)
     wait_until(lambda: "mtu" not in told(box, address), 60, "it forgets")
+
+
+def test_names_cross_a_path_that_drops_large_packets_without_icmp(pair: Pair) -> None:
+    """A restarted daemon gets all names in one message."""
+    one, other = pair.hosts
+    other.kill()
+    pair.narrow(700, NO_ICMP, NO_FRAGMENTS)
+    for host in pair.hosts:
+        host.ip("route flush cache")
+    names = [f"task-{sha256(bytes(number)).hexdigest()[:40]}" for number in range(40)]
+    for name in names:
+        record = {
+            "container": pair.boxes[0].reference,
+            "hostname": name,
+            "addresses": [str(pair.addresses[0].ip)],
+        }
+        assert one.http("POST", "/dns/add", record)[0] < 300
+    other.relaunch()
+    wait_until(lambda: names[-1] in other.view("dns"), 60, "the names arrive")
 
 
 def told(box: Container, address: str) -> str:

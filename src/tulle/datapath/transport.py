@@ -102,6 +102,10 @@ class Silent(msgspec.Struct, frozen=True):
     link: LinkId
 
 
+class Remapped(msgspec.Struct, frozen=True):
+    """A peer sees this host at another address or port than before."""
+
+
 class SendControl(msgspec.Struct, frozen=True):
     """Send a message to the transport at the other end of the link, over TCP."""
 
@@ -147,6 +151,7 @@ TransportEvent = (
     Established
     | Lost
     | Silent
+    | Remapped
     | SendControl
     | SendFrame
     | Answered

@@ -13,7 +13,7 @@ from tulle.instant import Instant
 from tulle.mesh.config import MeshConfig
 from tulle.mesh.dialing.connector import Connector
 from tulle.mesh.eviction import dispensable
-from tulle.mesh.links.connection import NAME_CHECK_SECONDS, WEAVE_NAME_CHECK_SECONDS, Link
+from tulle.mesh.links.connection import DUPLICATE_SECONDS, NAME_CHECK_SECONDS, WEAVE_NAME_CHECK_SECONDS, Link
 from tulle.mesh.links.handshake import (
     CHANNELS,
     FROM,
@@ -36,6 +36,7 @@ from tulle.mesh.links.required_settings import Disagreement, RequiredSetting, as
 from tulle.mesh.links.table import LinkTable, Survivor, choose_survivor
 from tulle.mesh.load import Load
 from tulle.mesh.mesh_events import Address, CloseLink, LinkDown, LinkId, LinkUp, Log, MeshEvent
+from tulle.mesh.outages import ABSENCE
 from tulle.mesh.peer_addresses import format_address, without_zone
 from tulle.mesh.peername import PeerName, format_name
 from tulle.mesh.topology.topology import Topology
@@ -211,7 +212,7 @@ class LinkLifecycle:
         """Data arrived on this link, so a duplicate with a name conflict is another host: refuse it."""
         if link.peer is None or not link.is_up:
             return
-        link.may_hang = False
+        link.may_hang = link.may_be_dropped = False
         if link.silent:
             link.silent = False
             self._links.update_stale()
@@ -239,6 +240,26 @@ class LinkLifecycle:
             self._wake_at = min(self._wake_at, link.next_deadline)
             self._wake(link)
 
+    def check_dropped(self, link: Link, now: Instant) -> bool:
+        """Frames pass, but a router may have forgotten this connection, and tells neither end. Unless the
+        peer replies, dial it again. The link stays until then, because its paths carry traffic.
+
+        Returns whether this starts a check.
+        """
+        is_native = link.hello is not None and link.hello.forwards_topology
+        if link.may_be_dropped or link.state is not LinkState.ESTABLISHED or not is_native:
+            return False
+        link.may_be_dropped = True
+        link.probe(now, math.inf, self._load.extra_exchange_timeout)
+        self._wake_at = min(self._wake_at, link.next_deadline)
+        self._wake(link)
+        self._redial_if_dropped(link, now)
+        return True
+
+    def _redial_if_dropped(self, link: Link, now: Instant) -> None:
+        if link.silent and link.may_be_dropped:
+            self._connector.redial(link, now)
+
     def tick(self, now: Instant) -> None:
         """Send heartbeats, and close connections that have timed out."""
         if now.mono < self._wake_at:
@@ -257,6 +278,7 @@ class LinkLifecycle:
                 if link.silent and not was_silent:
                     self._links.update_stale()
                     self._connector.refresh_soon(now)
+                    self._redial_if_dropped(link, now)
                     self._on_silence_changed(link, now)
         self._wake_at = min((link.next_deadline for link in self._links.all.values()), default=math.inf)
 
@@ -346,6 +368,7 @@ class LinkLifecycle:
         self._emit(CloseLink(old.id, DUPLICATE))
         self._remove(old, DUPLICATE, now)
         self._record(old, False, DUPLICATE, now, DialFailure.SILENT)
+        new.is_replacement = now.mono > old.up_since + DUPLICATE_SECONDS  # otherwise both ends have dialled
         self._promote(new, now)
 
     def _promote(self, link: Link, now: Instant) -> None:
@@ -370,9 +393,7 @@ class LinkLifecycle:
                 both_trusted=link.both_trusted,
                 native=link.hello.forwards_topology,
                 remote_port=link.remote[1],
-                translated=link.hello.is_translated(
-                    without_zone(link.local[0]), without_zone(link.remote[0])
-                ),
+                translated=link.is_translated,
                 mesh_port=link.hello.port,
             )
         )
@@ -460,6 +481,8 @@ class LinkLifecycle:
         elif was_up and not link.outbound and link.peer is not None and reason != DUPLICATE:
             self._connector.lost_inbound(link.peer, reason, failure)
         dial_target = self._connector.dial_target(link.remote) if link.outbound else None
+        if dial_target is not None and was_up and link.is_translated and reason != IDLE:
+            dial_target.eager_until = now.mono + ABSENCE
         if dial_target is None or dial_target.link is not link:
             return
         if reason in (DUPLICATE, IDLE):

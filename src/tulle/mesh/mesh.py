@@ -13,6 +13,7 @@ from tulle.instant import Instant
 from tulle.mesh.channel import Channel
 from tulle.mesh.config import MeshConfig
 from tulle.mesh.dialing.connector import Connector
+from tulle.mesh.gossip import anti_entropy
 from tulle.mesh.gossip.router import GossipRouter
 from tulle.mesh.inbound import Content, Inbound
 from tulle.mesh.link_lifecycle import DUPLICATE, IDLE, LinkLifecycle, SessionFactory
@@ -118,6 +119,7 @@ class Mesh:
             self._links, self._lifecycle, self._topology_updates, self._gossip, self._problems, emit, wake
         )
         self._accept_limit = AcceptLimit()
+        self._lifecycle.channel_names.append(anti_entropy.CHANNEL)  # says that digests can be requested
         self._local_ips: frozenset[str] = frozenset()
         self._plan = self._connector.plan
         self._review_at = -math.inf
@@ -192,6 +194,12 @@ class Mesh:
             self._lifecycle.ended(known, text, now, failure)
             self._inbound.process_deferred(now)
 
+    def unacknowledged(self, link: LinkId, now: Instant) -> bool:
+        """The other machine's kernel has stopped replying on a connection. Returns whether there may be
+        events."""
+        known = self._links.all.get(link)
+        return known is not None and self._lifecycle.check_dropped(known, now)
+
     def pull(self, link: LinkId, now: Instant) -> bytes:
         """The next bytes to send, encoded from the current state; empty if there are none."""
         known = self._links.all.get(link)
@@ -254,7 +262,15 @@ class Mesh:
         known.set_established(established)
         if not established:
             self._lifecycle.probe(known, now)
+        elif known.is_translated and known.awaits_reply:  # the router may have restarted during the outage
+            self._lifecycle.check_dropped(known, now)
         self._topology_updates.link_changed(known, now)
+
+    def nat_mapping_changed(self, now: Instant) -> None:
+        """Peers see this host at another address or port, so its router may have lost all connections."""
+        for link in self._links.up.values():
+            if link.is_translated:
+                self._lifecycle.check_dropped(link, now)
 
     def request_heartbeat(
         self, peer: PeerName, now: Instant, unless_heard_within: float, bypass: bool
@@ -474,6 +490,10 @@ class Mesh:
     def problems(self, about: ProblemKind, mono: float) -> list[str]:
         """Recent problems that keep hosts from connecting: one line each, which says what to do."""
         return self._problems.current(about, mono)
+
+    def stalled_neighbours(self) -> set[PeerName]:
+        """The neighbours with which gossip has not led to the same state for a minute."""
+        return self._gossip.stalls.neighbours()
 
     # -- internals ---------------------------------------------------------------------------------------
 

@@ -83,7 +83,8 @@ class TopologyUpdates:
         )
         self._topology.connect(ConnectionSummary(name, encode_address(link.remote), link.outbound, False))
         self._topology_gossip.neighbour_up(name, now)
-        if new or restarted or self._was_cut_off:
+        self._gossip.stalls.link_up(link, now.mono)
+        if new or restarted or link.is_replacement or self._was_cut_off:
             self._initial_sync.plan(link, now)
             self._send_initial_state(now)
         else:

@@ -23,6 +23,7 @@ from tulle.datapath.transport import (
     DirectPathUp,
     Established,
     Lost,
+    Remapped,
     SendControl,
     SendFrame,
     Silent,
@@ -188,6 +189,9 @@ class NodeDatapath:
                     self._relay_path_changed(event, now)
                 case Silent(link):
                     self.monitoring.probe_missed(self.transports.choices[link].neighbour.peer)
+                case Remapped():
+                    self._mesh.nat_mapping_changed(now)
+                    self.monitoring.check_all(now)
                 case PathMtuIncreased():
                     self._events.append(ForgetPathMtus())
                 case Answered(short_id):
@@ -228,7 +232,7 @@ class NodeDatapath:
         who, transport, before = self._mesh.label(chosen.peer), chosen.transport, chosen.before
         if transport is None:
             self._try_announced_addresses(chosen.link, now)
-            self.monitoring.link_failed(now)
+            self.monitoring.check_all(now)  # the cause may be this host's uplink
             self.missed_time.frames_lost(chosen.peer, now.mono)
             self._events.append(Log("warning", f"no frames get through to {who}: {chosen.reason}"))
         else:

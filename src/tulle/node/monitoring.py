@@ -61,8 +61,8 @@ class Monitoring:
         """A reply from this neighbour is overdue. ``check_suspects`` must follow."""
         self._missed.add(peer)
 
-    def link_failed(self, now: Instant) -> None:
-        """No transport reaches a neighbour any more. The cause may be this host's uplink."""
+    def check_all(self, now: Instant) -> None:
+        """Probe the idle paths too."""
         self._check(self._links_of, now)
 
     def check_suspects(self, now: Instant) -> int:

@@ -21,6 +21,7 @@ from tulle.datapath.transport import (
     Established,
     Lost,
     Neighbour,
+    Remapped,
     SendControl,
     SendFrame,
     Silent,
@@ -80,6 +81,7 @@ TransportsEvent = (
     | Established
     | Lost
     | Silent
+    | Remapped
     | SendFrame
     | Answered
     | Unanswered

@@ -134,6 +134,11 @@ class Code(Enum):
         "This host and another host reach each other, but one of them refuses the connection.",
         "`tulle status connections` shows why, for example a different password.",
     )
+    GOSSIP_STALLED = (
+        Severity.ERROR,
+        "A neighbour is connected, but its names, addresses or networks have differed for a minute.",
+        "Read the logs of both daemons, and check whether a firewall between them drops TCP segments.",
+    )
     PATH_BLOCKED = (
         Severity.ERROR,
         "Gossip reaches a host, but container traffic does not.",

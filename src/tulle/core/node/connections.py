@@ -16,8 +16,10 @@ from typing import Protocol, cast
 
 from tulle.errors import UserError
 from tulle.host.client_limit import in_reserve
-from tulle.host.socket_addresses import bound_socket, from_socket
+from tulle.host.socket_addresses import bound_socket, for_socket, from_socket
 from tulle.mesh.mesh_events import Address, LinkId
+from tulle.mesh.peer_addresses import is_ipv6
+from tulle.mesh.tcp_options import DEAD_AFTER, KEEP_ALIVE, MSS, UNACKNOWLEDGED_AFTER
 from tulle.mesh.views import DialFailure
 
 log = logging.getLogger(__name__)
@@ -30,11 +32,8 @@ CLOSE_DELAY = 1.0
 _RESET = os.strerror(errno.ECONNRESET).lower()
 RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
-KEEP_ALIVE = 5
-"""Seconds between TCP keep-alive packets, which also keep the mappings of NAT routers."""
-
-DEAD_AFTER = 20
-"""Seconds without a response from the other machine, after which the connection is closed."""
+_LAST_RECEIVED = struct.Struct("=52xII")
+"""``tcpi_last_data_recv`` and ``tcpi_last_ack_recv`` of ``struct tcp_info``, in milliseconds."""
 
 
 class LinkHandler(Protocol):
@@ -76,6 +75,7 @@ class Links:
         loop = asyncio.get_running_loop()
         try:
             listener = bound_socket(socket.SOCK_STREAM, host, port)
+            listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, MSS)
             self._server = await loop.create_server(
                 lambda: _Link(self, self.next_number(), None), sock=listener
             )
@@ -114,7 +114,8 @@ class Links:
         loop = asyncio.get_running_loop()
         try:
             async with asyncio.timeout(DIAL_TIMEOUT):
-                await loop.create_connection(lambda: _Link(self, self.next_number(), target), *target)
+                sock = await _connect(target)
+                await loop.create_connection(lambda: _Link(self, self.next_number(), target), sock=sock)
         except TimeoutError:
             reason = f"no answer within {DIAL_TIMEOUT:.0f} s"
             self._handler.link_dial_failed(target, reason, DialFailure.SILENT)
@@ -122,6 +123,10 @@ class Links:
             closed = error.errno == errno.ECONNREFUSED
             failure = DialFailure.CLOSED if closed else DialFailure.SILENT
             self._handler.link_dial_failed(target, _reason(error), failure)
+
+    def unacknowledged(self, now: float) -> list[LinkId]:
+        """The connections on which the other machine's kernel has stopped replying. ``now`` is monotonic."""
+        return [number for number, connection in self._open.items() if connection.is_unacknowledged(now)]
 
     def writable(self, link: LinkId) -> None:
         """The mesh has data for this link."""
@@ -180,6 +185,7 @@ class _Link(asyncio.Protocol):
         self._links = links
         self._transport: asyncio.Transport | None = None
         self._paused = False
+        self._check_at = 0.0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -220,6 +226,16 @@ class _Link(asyncio.Protocol):
         self._paused = False
         asyncio.get_running_loop().call_soon(self.write_pending)  # the transport has not finished its write
 
+    def is_unacknowledged(self, now: float) -> bool:
+        """Asks the kernel only when the time can have passed, and at most twice a second."""
+        if now < self._check_at or self._transport is None or self._transport.is_closing():
+            return False
+        sock = self._transport.get_extra_info("socket")
+        tcp_info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_RECEIVED.size)
+        silence: float = min(_LAST_RECEIVED.unpack(tcp_info)) / 1000
+        self._check_at = now + max(UNACKNOWLEDGED_AFTER - silence, 0.5)
+        return silence >= UNACKNOWLEDGED_AFTER
+
     def write_pending(self) -> None:
         """Write the data of the mesh until there is none or the socket is full."""
         while not self._paused and self._transport is not None and not self._transport.is_closing():
@@ -238,6 +254,21 @@ class _Link(asyncio.Protocol):
         """Reset the connection."""
         if self._transport is not None:
             self._transport.abort()
+
+
+async def _connect(target: Address) -> socket.socket:
+    """Raises OSError."""
+    family = socket.AF_INET6 if is_ipv6(target[0]) else socket.AF_INET
+    # Without the protocol, asyncio would not turn off Nagle's algorithm.
+    sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+    try:
+        sock.setblocking(False)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, MSS)
+        await asyncio.get_running_loop().sock_connect(sock, for_socket(target, family))
+    except BaseException:  # includes the cancellation by a timeout
+        sock.close()
+        raise
+    return sock
 
 
 def _cannot_listen(error: OSError, host: str, port: int) -> str:

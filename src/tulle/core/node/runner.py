@@ -310,6 +310,8 @@ class NodeRunner:
                 self.node.traffic_seen(traffic, now())
             if relayed := self._kernel.sleeve.relayed():
                 self.node.relayed(relayed, now())
+            for link in self.links.unacknowledged(now().mono):
+                self._called |= self.node.mesh.unacknowledged(link, now())
             self.node.tick(now())
             self._execute_all()
         except Exception as error:

@@ -24,7 +24,7 @@ from tulle.datapath.sleeve.path_monitor import PathDown, PathEvent, PathSilent, 
 from tulle.datapath.sleeve.peer_addresses import PeerAddresses
 from tulle.datapath.sleeve.probe_messages import ProbeReply, ProbeRequest, decode
 from tulle.datapath.tables import ShortId
-from tulle.datapath.transport import TIMER_SLACK, TransportState, TransportStatus
+from tulle.datapath.transport import TIMER_SLACK, Remapped, TransportState, TransportStatus
 from tulle.errors import BadMessage
 from tulle.instant import Instant
 from tulle.mesh.token_bucket import TokenBucket
@@ -323,6 +323,8 @@ class NativePathMonitor:
         asked = self._asked.pop(reply.number, None)
         if asked is None or asked.endpoint != source:
             return
+        if self._seen not in (None, reply.seen) and source == self._addresses.current:
+            self._events.append(Remapped())
         self._seen, self._kernel_path_failed = reply.seen, False
         if source != self._addresses.current and (
             self._addresses.current is None or self._echoes.unanswered or asked.follow

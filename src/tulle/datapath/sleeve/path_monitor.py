@@ -18,7 +18,7 @@ from tulle.datapath.sleeve.commands import (
     UsePath,
 )
 from tulle.datapath.tables import ShortId
-from tulle.datapath.transport import TransportStatus
+from tulle.datapath.transport import Remapped, TransportStatus
 from tulle.instant import Instant
 
 
@@ -65,7 +65,7 @@ class SendControlMessage(msgspec.Struct, frozen=True):
     payload: bytes
 
 
-PathEvent = SendMessage | UsePath | PathUp | PathDown | PathSilent | SendControlMessage
+PathEvent = SendMessage | UsePath | PathUp | PathDown | PathSilent | Remapped | SendControlMessage
 """``OpenPath`` and ``ClosePath`` come from the transport."""
 
 

@@ -245,6 +245,14 @@ class Connector:
         self.refresh_soon(now)
         return True
 
+    def redial(self, link: Link, now: Instant) -> None:
+        """Dial the address of this stale link again, if this host has opened it."""
+        target = self.table.by_address.get(link.remote)
+        if target is not None and target.link is link:
+            target.release()
+            self.table.retry_now(target.address, now)
+            self.refresh_soon(now)
+
     def dial_failed(self, address: Address, reason: str, now: Instant, failure: DialFailure) -> None:
         """Process a failed dial."""
         target = self.table.by_address.get(address)

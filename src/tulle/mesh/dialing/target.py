@@ -3,7 +3,7 @@
 import math
 from random import Random
 
-from tulle.mesh.dialing.backoff import Backoff
+from tulle.mesh.dialing.backoff import FIRST_SECONDS, Backoff
 from tulle.mesh.links.connection import Link
 from tulle.mesh.mesh_events import Address
 from tulle.mesh.peername import PeerName
@@ -38,6 +38,9 @@ class DialTarget:
         self.gave_up = False
         self.link: Link | None = None
         self.last_attempt = -math.inf
+        self.eager_until = -math.inf
+        """Until then, attempts that get no response have no backoff. A router may be restarting, and only
+        the host behind it can reconnect."""
         self._dialled_at: float | None = None
         self._backoff = Backoff()
 
@@ -65,9 +68,13 @@ class DialTarget:
     ) -> None:
         """The attempt failed: retry after the backoff interval."""
         fast = self._dialled_at is not None and mono - self._dialled_at < FAST_FAILURE_SECONDS
+        is_eager = mono < self.eager_until and failure is DialFailure.SILENT and self.link is None
         self.release()
         self.error, self.failure = reason, failure
-        self.due = mono + self._backoff.wait(rng, fast)
+        if is_eager:
+            self.due = max(mono, self.last_attempt + FIRST_SECONDS)
+        else:
+            self.due = mono + self._backoff.wait(rng, fast)
 
     def give_up(self, reason: str, failure: DialFailure = DialFailure.REJECTED) -> None:
         """The attempt failed for a permanent reason: do not retry."""

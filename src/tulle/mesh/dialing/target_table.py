@@ -167,6 +167,7 @@ class TargetTable:
         if target is not None and not target.busy:
             self.by_address[address] = DialTarget(address, now.mono, target.expected_peer)
             self.by_address[address].peer = target.peer
+            self.by_address[address].eager_until = target.eager_until
 
     def _is_better(self, address: Address, peer: PeerName | None) -> bool:
         """Whether a user prefers this address of a connected peer to the address of its current link."""

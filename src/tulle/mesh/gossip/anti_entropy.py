@@ -12,7 +12,8 @@ A neighbour ignores the digests of a channel that it lacks, so it gets the compl
 Otherwise hosts that are connected only through an older version would never converge.
 
 Message format: one byte that says whether the digest is detailed, the length of the channel's name, the name,
-and the digest.
+and the digest. A message with an empty name requests the digests of all channels; hosts that reply to it list
+this channel in their handshake.
 """
 
 import math
@@ -24,13 +25,14 @@ from typing import TypeGuard
 from tulle.errors import BadMessage
 from tulle.instant import Instant
 from tulle.mesh.channel import NO_KEYS, Channel, Comparable, Keys, OnlyUnicasts
+from tulle.mesh.gossip.stalls import Stalls
 from tulle.mesh.links.connection import Link
 from tulle.mesh.links.handshake import PeerHello
 from tulle.mesh.links.table import LinkTable
 from tulle.mesh.load import Load
 from tulle.mesh.peername import PeerName
 from tulle.mesh.topology.digests import DigestReplies
-from tulle.mesh.wire_protocol import GossipMessage
+from tulle.mesh.wire_protocol import GossipMessage, HeartbeatRequest
 
 CHANNEL = "tulle-digests"
 DIALECT = "weave"
@@ -38,6 +40,8 @@ DIALECT = "weave"
 
 IN_FLIGHT_SECONDS = 1.0
 """Changes younger than this may not have reached all neighbours."""
+
+_REQUEST = bytes(2)
 
 
 class AntiEntropy:
@@ -60,10 +64,12 @@ class AntiEntropy:
         self._asked: dict[str, set[PeerName]] = {}
         """By channel, the neighbours that got our last short digest, and no detailed one since."""
         self._load = load
+        self.stalls = Stalls(links, self._request_digests)
 
     def changed(self, channel: str, now: Instant) -> None:
         """The state of this channel has changed."""
         self._changed_at[channel] = now.mono
+        self.stalls.changed(channel)
 
     def reset(self) -> None:
         """The topology has changed: reply to all differences again."""
@@ -110,10 +116,16 @@ class AntiEntropy:
         """Process a digest from a neighbour. Raises BadMessage."""
         name, fine, theirs = _parse(payload)
         channel = self._channels.get(name)
+        if not name:
+            self._queue_short_digests(link)
         if link.peer is None or channel is None:
             return
         if _is_comparable(channel):
             keys = channel.compare(theirs, fine, link.peer, now)
+            if not fine and keys == NO_KEYS:
+                self.stalls.matches(name, link.peer)
+            elif not fine and _takes_requests(link):
+                self.stalls.differs(name, link.peer, now.mono)
             if fine and link.peer in self._asked.get(name, ()):
                 self._queue_detailed(link, name)
             if not self._must_reply(name, link.peer, keys == NO_KEYS, fine, now):
@@ -125,6 +137,18 @@ class AntiEntropy:
         elif self._must_reply(name, link.peer, theirs == _digest(channel, False, now), False, now):
             link.queue.add_full(name)
         self._wake(link)
+
+    def _request_digests(self, link: Link) -> None:
+        link.queue.add_message(HeartbeatRequest())
+        if _takes_requests(link):
+            link.queue.add_message(GossipMessage(CHANNEL, self._me, _REQUEST))
+            self._queue_short_digests(link)
+        self._wake(link)
+
+    def _queue_short_digests(self, link: Link) -> None:
+        for name, channel in self._channels.items():
+            if _is_comparable(channel):
+                self._queue(link, (name, False))
 
     def _must_reply(self, name: str, peer: PeerName, same: bool, fine: bool, now: Instant) -> bool:
         replies = self._digest_replies.setdefault(name, DigestReplies())
@@ -142,6 +166,10 @@ class AntiEntropy:
     def _queue(self, link: Link, key: Hashable) -> None:
         link.queue.add_gossip(CHANNEL, frozenset({key}))
         self._wake(link)
+
+
+def _takes_requests(link: Link) -> bool:
+    return link.hello is not None and CHANNEL in link.hello.channels
 
 
 def _digest(channel: Channel, fine: bool, now: Instant) -> bytes:

@@ -85,6 +85,7 @@ class GossipRouter:
         """By sender, until the next ``drain``: changes of several channels then share their packets."""
         self._duplicates = DuplicateFilter()
         self._anti_entropy = AntiEntropy(me, self._channels, links, load, wake)
+        self.stalls = self._anti_entropy.stalls
         self._sizes: dict[str, int] = {}
         self._period_at: float | None = None
         self._compare_at = self._compare_by = math.inf
@@ -196,6 +197,7 @@ class GossipRouter:
             self._compare_by,
             self._coalescing.next_deadline(),
             self._backup_copies.due,
+            self.stalls.due,
         )
 
     def topology_changed(self, now: Instant) -> None:
@@ -215,6 +217,7 @@ class GossipRouter:
             self._period_at = now.mono + PERIOD_SECONDS * (0.5 + self._rng.random())
         self._coalescing.tick(now)
         self._backup_copies.tick(now.mono)
+        self.stalls.tick(now.mono)
         if now.mono >= min(self._compare_at, self._compare_by):
             self._compare_by = math.inf
             if now.mono >= self._compare_at:
@@ -279,6 +282,8 @@ class GossipRouter:
         return channel
 
     def _send(self, channel: str, item: Outgoing) -> None:
+        if isinstance(item, Broadcast | Gossip):
+            self.stalls.changed(channel)
         if isinstance(item, Broadcast):
             self._note_change(channel, item.keys)
             self._broadcast(channel, self._me, item.keys, skip=None)

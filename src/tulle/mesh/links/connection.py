@@ -23,7 +23,7 @@ from tulle.instant import Instant
 from tulle.mesh.links.handshake import PeerHello
 from tulle.mesh.links.send_queue import SendQueue
 from tulle.mesh.mesh_events import Address, LinkId
-from tulle.mesh.peer_addresses import source
+from tulle.mesh.peer_addresses import source, without_zone
 from tulle.mesh.peername import PeerName
 from tulle.mesh.views import LinkState, LinkView
 from tulle.mesh.wire_protocol import Features, Heartbeat, HeartbeatRequest, Message, Session
@@ -87,6 +87,10 @@ class Link:
         """The other end has not replied to ``probe``."""
         self.may_hang = False
         """The unanswered ``probe`` asks whether the daemon hangs, while its kernel carries frames."""
+        self.may_be_dropped = False
+        """The unanswered ``probe`` asks whether a router or firewall has forgotten this connection."""
+        self.is_replacement = False
+        """This link has replaced a link on which updates may have been lost."""
         self._silent_at = math.inf
         self._deferred: list[Message] = []
         self._deferred_bytes = 0
@@ -108,9 +112,20 @@ class Link:
         return self.state in (LinkState.PENDING, LinkState.ESTABLISHED)
 
     @property
+    def is_translated(self) -> bool:
+        """Whether there is a NAT between the two hosts."""
+        ends = without_zone(self.local[0]), without_zone(self.remote[0])
+        return self.hello is not None and self.hello.is_translated(*ends)
+
+    @property
     def stale(self) -> bool:
         """Whether the link seems dead. A stale link is kept until there is a replacement."""
         return self.lost_address or self.silent
+
+    @property
+    def awaits_reply(self) -> bool:
+        """Whether a ``probe`` is unanswered."""
+        return self.silent or self._silent_at < math.inf
 
     @property
     def hangs(self) -> bool:

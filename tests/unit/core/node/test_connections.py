@@ -94,6 +94,20 @@ async def test_bytes_go_both_ways(couple: Couple) -> None:
     couple.here.links.writable(LinkId(999))
 
 
+async def test_other_ends_send_segments_that_fit_every_path(couple: Couple) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(couple.address) as client:
+        couple.here.links.dial(server.getsockname())
+        await couple.here.until(lambda: couple.here.dialled)
+        with server.accept()[0] as accepted:
+            for end in (client, accepted):
+                assert end.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) <= 536
+
+
+async def test_a_working_connection_is_acknowledged(couple: Couple) -> None:
+    await couple.connect()
+    assert couple.here.links.unacknowledged(0) == []
+
+
 async def test_a_full_socket_is_not_pulled_for(couple: Couple) -> None:
     with socket.create_server(("127.0.0.1", 0)) as deaf:
         couple.here.links.dial(deaf.getsockname())

@@ -8,7 +8,7 @@ from datapath.sleeve.wire import LINK, PORT, Datagram, Wire
 from tulle.datapath.sleeve.commands import ReceivedMessage, SendMessage, UdpAddress, UsePath
 from tulle.datapath.sleeve.probe_messages import ProbeReply, ProbeRequest
 from tulle.datapath.tables import ShortId
-from tulle.datapath.transport import Established, Lost, TransportState
+from tulle.datapath.transport import Established, Lost, Remapped, TransportState
 
 ELSEWHERE = UdpAddress("203.0.113.9", 41000)
 
@@ -230,7 +230,8 @@ def test_a_nat_that_chooses_another_mapping_is_followed_at_once() -> None:
     wire.mapping = ELSEWHERE
     until(wire, lambda: targets_of(wire)[1] == ELSEWHERE, 1.2)
     wire.run(1)
-    assert wire.ends[0].news == wire.ends[1].news == [Established(LINK, 1376)]
+    assert wire.ends[0].news == [Established(LINK, 1376), Remapped()]
+    assert wire.ends[1].news == [Established(LINK, 1376)]
     assert wire.ends[0].transport.sightings() == {2: ELSEWHERE}
 
 
@@ -238,7 +239,8 @@ def test_the_end_that_leads_follows_one_that_moves() -> None:
     wire = linked()
     wire.ends[1].at = ELSEWHERE
     until(wire, lambda: targets_of(wire)[0] == ELSEWHERE, 1.2)
-    assert wire.ends[0].news == wire.ends[1].news == [Established(LINK, 1376)]
+    assert wire.ends[0].news == [Established(LINK, 1376)]
+    assert wire.ends[1].news == [Established(LINK, 1376), Remapped()]
 
 
 def test_an_address_that_does_not_answer_gets_no_frames() -> None:

@@ -1,0 +1,89 @@
+"""Finds neighbours with which gossip has stalled, whatever the cause.
+
+A neighbour is in doubt while its digest of a channel differs, and that channel does not change here. It is
+also in doubt from a new link until data follows the complete state, which may be stuck in the connection. A
+doubt outlasts the link, because a stuck connection is replaced again and again.
+
+Ordinary heartbeats and digests end most doubts. Only older doubts cause a request.
+"""
+
+import math
+from collections.abc import Callable
+
+from tulle.mesh.links.connection import HEARTBEAT_SECONDS, Link
+from tulle.mesh.links.table import LinkTable
+from tulle.mesh.peername import PeerName
+
+STALLED_AFTER = 60.0
+_CHECK_INTERVAL = 5.0
+"""Also the time for a reply, and for the complete state to be sent on a new link."""
+_FIRST_REQUEST, _REQUEST_INTERVAL = HEARTBEAT_SECONDS + _CHECK_INTERVAL, 20.0
+_NEW_LINK = ""
+"""In place of a channel's name."""
+
+
+class Stalls:
+    """``request`` asks a neighbour for a heartbeat and its digests. Times are monotonic seconds."""
+
+    def __init__(self, links: LinkTable, request: Callable[[Link], None]) -> None:
+        self._links = links
+        self._request = request
+        self._doubts: dict[str, dict[PeerName, float]] = {}
+        """Their beginning, by channel and neighbour."""
+        self._linked_at: dict[PeerName, float] = {}
+        self._requested_at: dict[PeerName, float] = {}
+        self._stalled: set[PeerName] = set()
+        self.due = math.inf
+
+    def neighbours(self) -> set[PeerName]:
+        return self._stalled & self._links.up.keys()
+
+    def link_up(self, link: Link, now: float) -> None:
+        if link.peer is not None and link.peer in self._links.natives():
+            self._requested_at.pop(link.peer, None)
+            self.differs(_NEW_LINK, link.peer, now)
+
+    def differs(self, channel: str, peer: PeerName, now: float) -> None:
+        self._doubts.setdefault(channel, {}).setdefault(peer, now)
+        self._linked_at[peer] = now
+        self.due = min(self.due, now + _CHECK_INTERVAL)
+
+    def matches(self, channel: str, peer: PeerName) -> None:
+        self._doubts.get(channel, {}).pop(peer, None)
+
+    def changed(self, channel: str) -> None:
+        """While the state changes, digests differ although gossip works."""
+        self._doubts.pop(channel, None)
+
+    def tick(self, now: float) -> None:
+        if now < self.due:
+            return
+        doubted_since = self._review(now)
+        self._linked_at = {peer: self._linked_at[peer] for peer in doubted_since}
+        self._requested_at = {peer: at for peer, at in self._requested_at.items() if peer in doubted_since}
+        old = {peer for peer, since in doubted_since.items() if now >= since + STALLED_AFTER}
+        self._stalled = old & (self._stalled | self._requested_at.keys())
+        for peer, since in doubted_since.items():
+            link, requested_at = self._links.up.get(peer), self._requested_at.get(peer, -math.inf)
+            if link is None or now < link.up_since + _CHECK_INTERVAL:
+                continue
+            if now >= max(since + _FIRST_REQUEST, requested_at + _REQUEST_INTERVAL):
+                self._requested_at[peer] = now
+                self._request(link)
+        self.due = now + _CHECK_INTERVAL if doubted_since else math.inf
+
+    def _review(self, now: float) -> dict[PeerName, float]:
+        """Drop the doubts that are over. Returns the beginning of each neighbour's oldest doubt."""
+        for peer in self._linked_at:
+            if (link := self._links.up.get(peer)) is not None:
+                self._linked_at[peer] = now
+                if link.last_heard >= link.up_since + _CHECK_INTERVAL:
+                    self.matches(_NEW_LINK, peer)
+        oldest: dict[PeerName, float] = {}
+        for doubts in self._doubts.values():
+            for peer, since in list(doubts.items()):
+                if now >= self._linked_at[peer] + STALLED_AFTER:
+                    del doubts[peer]
+                else:
+                    oldest[peer] = min(since, oldest.get(peer, since))
+        return oldest
