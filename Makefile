@@ -8,7 +8,7 @@ MINUTES ?= 5
 INSTALL ?= tests/install
 KERNELS ?=
 
-.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-long test-docker test-compose test-nomad test-install test-lowest test-kernels test-faults test-histories unit lint format docs openapi screenshot bench \
+.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-long test-docker test-compose test-nomad test-install test-lowest test-kernels test-faults test-histories test-mutants unit lint format docs openapi screenshot bench \
   kubernetes demo-kubernetes test-kubernetes test-kubernetes-wireguard deb wheel image plugin release test-release test-machines fuzz lock clean
 
 help: ## this text
@@ -125,6 +125,10 @@ test-faults: ## random faults on a partial mesh of seven daemons for an hour, MI
 test-histories: ## the manual's promises in random histories of 3 to 50 simulated hosts, MINUTES=60 SEED=1
 	@scripts/setup test
 	@$(VENV_PYTHON) tests/histories.py --minutes $(if $(filter file,$(origin MINUTES)),60,$(MINUTES)) $(if $(SEED),--seed $(SEED))
+
+test-mutants: ## plant bugs one at a time, and fail unless CI's histories catch each; BUGS=NAME JOBS=1
+	@scripts/setup test
+	@$(VENV_PYTHON) tests/mutants.py $(BUGS)
 
 fuzz: ## coverage-guided fuzzing of everything that parses network bytes, MINUTES=5
 	@scripts/setup test

@@ -9,11 +9,12 @@ from contextlib import ExitStack
 from faults.checker import Checker
 from faults.cluster import Cluster
 from faults.faults import FAULTS, SEPARATING, Fault, LostState
+from faults.relay_secrecy import check_relays
 from faults.site_outage import cut_off_site
 from lab import Lab
 
 DAEMONS = 7
-SITE_OUTAGE_EVERY = 4
+SITE_OUTAGE_EVERY, RELAY_CHECK_EVERY = 4, 8
 """Rounds."""
 MAX_AT_ONCE = 3
 ROUND = (3.0, 9.0)
@@ -54,6 +55,9 @@ def campaign(seed: int, minutes: float, password: str, mesh: str) -> int:
                 rounds += 1
                 if rounds % SITE_OUTAGE_EVERY == 1:
                     cut_off_site(cluster, checker, rng)
+                    continue
+                if password and rounds % RELAY_CHECK_EVERY == 2:
+                    check_relays(cluster, checker, rng)
                     continue
                 began = time.monotonic()
                 played = play(cluster, rng)

@@ -44,6 +44,9 @@ class Host(Protocol):
     def writable(self, connection: int) -> None:
         """A stream that was full accepts data again."""
 
+    def unacknowledged(self, connection: int) -> None:
+        """The other machine's kernel has stopped replying."""
+
     def closed(self, connection: int, reason: str) -> None:
         """The other end closed the connection, or the underlay broke it."""
 
@@ -65,7 +68,7 @@ class End:
     ``inbox`` has data that waits until the path works again. ``arrival`` is the time at which the last data
     sent to this end arrives, and ``unread`` the number of bytes in flight. ``unreachable_since``: since when
     nothing can arrive from the other machine, not even from its kernel. ``ended``: the notice that the other
-    end is closed is in flight.
+    end is closed is in flight. ``severed``: a router has forgotten the connection, and drops its segments.
     """
 
     connection: int
@@ -79,3 +82,4 @@ class End:
     cut_at: float = 0.0
     unreachable_since: float | None = None
     ended: bool = False
+    severed: bool = False

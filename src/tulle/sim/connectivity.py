@@ -30,11 +30,24 @@ class Connectivity:
         """The hosts with a path over links that count."""
         self.changed_at = -math.inf
         """When the last failure began or ended."""
+        self.component: dict[int, frozenset[int]] = {}
+        """For each running host, the hosts that it has a path to, and itself."""
+        self.underlay: dict[Pair, object] = {}
+        """Changes with every failure of the direct path."""
+        self._pair_states: dict[Pair, object] = {}
+        self.pair_changed_at: dict[Pair, float] = {}
+        """When two hosts that can exchange packets, or the path between them, last failed or recovered."""
+        self.host_changed_at: dict[int, float] = {}
+        """The latest of these times for each host."""
 
     @property
     def is_healthy(self) -> bool:
         """Whether all hosts run, and no path is blocked."""
         return len(self.running) == len(self._world.machines) and self._world.network.paths.are_intact
+
+    def can_link(self, pair: Pair) -> bool:
+        """Whether a link between these hosts counts."""
+        return self._counts_from.get(pair, math.inf) <= self._world.clock.mono
 
     def update(self) -> None:
         world, now = self._world, self._world.clock.mono
@@ -47,10 +60,35 @@ class Connectivity:
             started = {number for number, daemon in running.items() if daemon is not self.running.get(number)}
             self.running, self._changes, self.changed_at = running, world.changes, now
             self._find_links(started, now)
+            self._note_changes(now)
         elif now < self._next_link:
             return
         self._next_link = min((at for at in self._counts_from.values() if at > now), default=math.inf)
         self.connected_since = {pair: self.connected_since.get(pair, now) for pair in self._connected(now)}
+
+    def _note_changes(self, now: float) -> None:
+        paths = self._world.network.paths
+        for pair, addresses in self._paths.items():
+            self.underlay[pair] = underlay = self._underlay_between(pair)
+            machines = [self._world.machines[number] for number in pair]
+            daemons = [(machine.daemon, machine.number in self.running) for machine in machines]
+            passes = [paths.passes(*ends) or paths.passes(*ends[::-1]) for ends in addresses]
+            is_cut = passes and not any(passes)
+            state = "cut" if is_cut else (underlay, daemons)
+            if state != self._pair_states.get(pair):
+                self._pair_states[pair], self.pair_changed_at[pair] = state, now
+                self.host_changed_at |= dict.fromkeys(pair, now)
+
+    def _underlay_between(self, pair: Pair) -> object:
+        paths, internet = self._world.network.paths, self._world.network.internet
+        state: list[object] = [self._world.machines[number].powered for number in pair]
+        for ends in self._paths[pair]:
+            routers = [] if internet.direct(*ends) else filter(None, map(internet.router_of, ends))
+            state += [router.restarts for router in routers]
+            state += paths.passes(*ends), paths.passes(*ends[::-1]), paths.allows_streams(*ends)
+            state += paths.tunnels_pass(*ends), paths.datagrams_pass(*ends), paths.mtu(*ends)
+            state += map(paths.is_degraded, ends)
+        return state
 
     def _find_links(self, started: set[int], now: float) -> None:
         before, self._counts_from = self._counts_from, {}
@@ -67,13 +105,13 @@ class Connectivity:
         return {
             dialler
             for path in self._paths[pair]
-            if paths.both_ways(*path) and paths.datagrams_pass(*path)
+            if paths.allows_streams(*path) and paths.datagrams_pass(*path)
             for dialler, (source, target) in zip(pair, (path, path[::-1]), strict=True)
             if internet.may_dial(source, target)
         }
 
     def _connected(self, now: float) -> list[Pair]:
-        component = {number: {number} for number in self.running}
+        self.component = component = {number: frozenset({number}) for number in self.running}
         for (first, second), counts_from in self._counts_from.items():
             if counts_from <= now and second not in component[first]:
                 merged = component[first] | component[second]

@@ -116,8 +116,14 @@ def _wrong_names(component: Sequence[Machine]) -> str:
         for _, hostname, address in machine.named:
             wanted.setdefault(hostname, set()).add(int(address))
     first_daemon = _daemon(component[0])
+    # Direct paths between sites outlast their last relay, and so do the names behind them.
+    beyond = first_daemon.node.reachable - {machine.name for machine in component}
     for hostname, addresses in wanted.items():
-        answered = set(map(int, first_daemon.names.lookup(hostname)))
+        answered = {
+            address
+            for address in map(int, first_daemon.names.lookup(hostname))
+            if any(key.origin not in beyond for key in first_daemon.names.directory.at(address))
+        }
         if answered != addresses:
             return f"{hostname} has {len(addresses)} addresses, and {len(answered)} are answered"
     live = {entry.key.hostname.partition(".")[0] for entry in first_daemon.names.entries() if entry.live}

@@ -5,7 +5,7 @@ restart creates a new ``Daemon``; what must survive belongs to the ``Machine``.
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
 from typing import Any, Protocol, cast
@@ -17,7 +17,7 @@ from tulle.datapath.sleeve.commands import ReceivedMessage, UdpAddress
 from tulle.datapath.tables import ShortId, Tables
 from tulle.datapath.vxlan import VxlanTransport
 from tulle.datapath.wireguard import inside_address
-from tulle.events import Log
+from tulle.events import Log, Save
 from tulle.host_keys.channel import MembersChannel, ThisHost
 from tulle.host_keys.host_key import HostKey
 from tulle.host_keys.invitation import Invitation
@@ -39,9 +39,10 @@ from tulle.networks.channel import NetworkChannel
 from tulle.node.node import Node
 from tulle.node.node_events import Fence, Frame, RunSleeveCommand, UseTables, UseWireguard
 from tulle.node.reach import outside
+from tulle.node.versions import PeerVersions
 from tulle.node.wireguard_keys import private_key
 from tulle.node.wiring import NodeConfig, create_parts
-from tulle.node.write_ahead import synchronous
+from tulle.node.write_ahead import Written, synchronous
 from tulle.sim.clock import Clock
 from tulle.sim.connection_ends import own_address, without_site
 from tulle.sim.counting_allocator import CountingAllocator
@@ -202,6 +203,10 @@ class Daemon:
     def writable(self, connection: int) -> None:
         self.do(lambda: self._write(LinkId(connection)))
 
+    def unacknowledged(self, connection: int) -> None:
+        if self._alive and not self.hangs:
+            self.do(lambda: self.node.mesh.unacknowledged(LinkId(connection), self.now))
+
     def closed(self, connection: int, reason: str) -> None:
         self.do(lambda: self.node.mesh.closed(LinkId(connection), reason, self.now))
 
@@ -316,10 +321,20 @@ class Daemon:
         if parts.wireguard_keys is not None:
             self._machine.kernel.wireguard.take_over(inside_address(parts.wireguard_keys.public))
         if is_weave_net:
-            parts = msgspec.structs.replace(parts, keys=None, versions=None, ports=None, addresses=None)
+            no_version = PeerVersions(self.name, uid, "")
+            parts = msgspec.structs.replace(parts, keys=None, versions=no_version, addresses=None)
         if self.reach is not None:
             parts = msgspec.structs.replace(parts, vxlan=cast(VxlanTransport, self.reach))
-        return Node(parts, synchronous(self._machine.disk.commit), self.now, adopted)
+        return Node(parts, self._save, self.now, adopted)
+
+    def _save(self, records: Sequence[Save], written: Written) -> None:
+        """See ``write_ahead.Write``. A crash loses a slow write."""
+        disk = self._machine.disk
+        write = partial(synchronous(disk.commit), records, written)
+        if disk.delay:
+            self._clock.call_after(disk.delay, self.do, write)
+        else:
+            write()
 
     def _make_members(
         self, number: int, settings: Settings, rng: Random, records: list[tuple[str, str, bytes]]

@@ -17,7 +17,10 @@ class Disk:
         self.full = False
         """Whether every commit fails."""
         self.was_full = False
-        """Whether a commit failed or a backup was restored: the disk may have records that were withdrawn."""
+        """Whether a commit failed or was slow, or a backup was restored: the disk may have records that were
+        withdrawn."""
+        self.delay = 0.0
+        """Seconds for each commit."""
         self._snapshot: Records | None = None
         self._host_key = b""
 
@@ -25,6 +28,10 @@ class Disk:
         """Make every commit fail, or stop doing so."""
         self.full = full
         self.was_full |= full
+
+    def slow_down(self, delay: float) -> None:
+        self.delay = delay
+        self.was_full |= delay > 0
 
     def commit(self, changes: Sequence[Save]) -> None:
         """Write these records, or raise StorageError and write nothing."""

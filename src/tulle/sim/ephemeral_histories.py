@@ -7,7 +7,8 @@ from random import Random
 
 from tulle.names.catalog import Kind, encode_name
 from tulle.sim.ephemeral import LEASE, Fleet
-from tulle.sim.histories import FORMED_AT, History, random_history
+from tulle.sim.faults import OUTAGES
+from tulle.sim.histories import FORMED_AT, History, random_schedule, random_settings
 from tulle.sim.operations import CpuDelay, Crash, Heal, Partition, Stall, Start
 from tulle.sim.plan import Step
 from tulle.sim.promises import Promise
@@ -72,7 +73,8 @@ def _end_heirs(fleet: Fleet) -> None:
 
 def ephemeral_history(seed: int) -> History:
     """The usual history with this seed, and additional failures of only ephemeral hosts."""
-    usual, rng = random_history(seed), Random(f"history/{seed}/ephemeral")
+    rng = Random(f"history/{seed}/ephemeral")
+    usual = random_schedule(seed, random_settings(Random(f"history/{seed}/plan")), OUTAGES)
     size = usual.settings.hosts
     permanent = tuple(range(1, rng.randint(1, min(4, size - 1)) + 1))
     ephemeral = range(len(permanent) + 1, size + 1)

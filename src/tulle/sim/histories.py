@@ -1,22 +1,26 @@
-"""Random histories: clusters of 3 to 50 hosts in sites, with overlapping failures, under a ``Monitor``."""
+"""Random histories: clusters of 3 to 50 hosts in sites, with overlapping failures, under a ``Monitor``.
+
+Consecutive seeds share their cluster, so a runner can form it once and fork a process for each schedule.
+"""
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from ipaddress import IPv4Network
 from random import Random
 
 from tulle.mesh.config import FULL_MESH_LIMIT
+from tulle.sim.faults import ALL_FAULTS, SERVICE, Faults, partition, some_site
 from tulle.sim.monitor import Monitor
 from tulle.sim.nat import Kind
 from tulle.sim.operations import (
     CpuDelay,
     Crash,
-    CutLinks,
-    Filter,
+    DiskFull,
     Heal,
-    Partition,
-    RestartRouter,
+    Launch,
+    Rmpeer,
+    SlowDisk,
     Stall,
     Start,
     Traffic,
@@ -27,29 +31,52 @@ from tulle.sim.world import World
 
 FORMED_AT = 40.0
 """The second at which a history begins. By then, the links that only the start needed are closed."""
+SEEDS_PER_CLUSTER = 10
 _SIZES = {range(3, 9): 12, range(9, 17): 12, range(17, 25): 5, range(25, 51): 1}
 """With their weights. Small clusters find more bugs per CPU second."""
 _PAUSES = (0.5, 2.0, 7.0, 7.0, 7.0, 12.0, 12.0, 30.0, 65.0)
-_DOWNTIMES = (1.0, 3.0, 12.0, 30.0, 90.0)
 _HOUR = 3600.0
+_ADDRESSES_PER_HOST = 16
 
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """At ``end``, all failures end, but the hosts that are ``gone`` are not started again."""
+    """At ``end``, all failures end, but the hosts that are ``gone`` are not started again.
+
+    ``newcomers`` are off until a step starts them. ``kinds`` names the faults in the steps.
+    """
 
     seed: int
     settings: Settings
     steps: Sequence[Step]
     end: float
     gone: frozenset[int] = frozenset()
+    newcomers: frozenset[int] = frozenset()
+    kinds: frozenset[str] = frozenset()
+
+    @property
+    def cluster_seed(self) -> int:
+        return self.seed // SEEDS_PER_CLUSTER
+
+    @property
+    def checks_idle_cost(self) -> bool:
+        """Only a sample does, because it takes longer than most histories."""
+        return self.seed % SEEDS_PER_CLUSTER == 0
+
+    @property
+    def cost(self) -> float:
+        """Host-seconds, without the recovery."""
+        return self.settings.hosts * self.end
 
     def new_world(self, logged: bool = False) -> World:
-        return World(self.settings, f"history/{self.seed}", logged)
+        return World(self.settings, f"cluster/{self.cluster_seed}", logged)
 
     def play(self, world: World, until: float = math.inf) -> None:
         """Run the history in a new world, at least ``until`` this second. Raises Violation."""
-        monitor = form_cluster(world)
+        self.play_steps(world, form_cluster(world, self.newcomers), until)
+
+    def play_steps(self, world: World, monitor: Monitor, until: float = math.inf) -> None:
+        """The same after ``form_cluster``."""
         for step in self.steps:
             monitor.run(step.at - world.clock.mono)
             world.log.add(None, str(step.do))
@@ -62,20 +89,25 @@ class History:
         world.log.add(None, "all failures end")
         Heal().apply(world)
         for host in sorted(world.machines.keys() - self.gone):
-            for operation in (CpuDelay(host, 0), Stall(host, 0), Start(host)):
+            repairs = CpuDelay(host, 0), Stall(host, 0), DiskFull(host, False), SlowDisk(host, 0), Start(host)
+            for operation in repairs:
                 operation.apply(world)
         monitor.await_agreement()
-        world.traffic.clear()
-        monitor.await_idle_cost()
+        if self.checks_idle_cost:
+            world.traffic.clear()
+            monitor.await_idle_cost()
 
 
-def form_cluster(world: World) -> Monitor:
-    """Start all hosts, each with a container, and advance the time to ``FORMED_AT``."""
+def form_cluster(world: World, newcomers: frozenset[int] = frozenset()) -> Monitor:
+    """Start all other hosts, each with a container, and advance the time to ``FORMED_AT``."""
     for number in world.machines:
-        world.start(number)
+        if number in newcomers:
+            world.crash(number, power=True)
+        else:
+            world.start(number)
         world.clock.run_until(world.clock.mono + 0.1)
     for number, machine in world.machines.items():
-        machine.launch(f"web{number}", f"web{number}")
+        machine.launch(f"{SERVICE}{number}", SERVICE)
     world.clock.run_until(FORMED_AT - 2)
     monitor = Monitor(world)
     monitor.run(2)
@@ -83,36 +115,81 @@ def form_cluster(world: World) -> Monitor:
 
 
 def random_history(seed: int) -> History:
+    """With all kinds of faults. The range is small, and some clusters have IPv6 or get a new host."""
+    rng = Random(f"cluster/{seed // SEEDS_PER_CLUSTER}/settings")
+    settings = random_settings(rng)
+    prefix_length = 32 - (_ADDRESSES_PER_HOST * settings.hosts).bit_length()
+    settings = replace(settings, universe=IPv4Network(("10.32.0.0", prefix_length)))
+    if rng.random() < 0.25:
+        public = [site.hosts for site in settings.sites if site.kind is None]
+        settings = replace(settings, both=public[0], ipv6=public[1] if len(public) > 1 else ())
+    newcomers = frozenset({settings.hosts} if rng.random() < 0.25 else ())
+    settings = replace(settings, seeds=tuple(host for host in settings.seeds if host not in newcomers))
+    return random_schedule(seed, settings, ALL_FAULTS, newcomers)
+
+
+def random_schedule(
+    seed: int, settings: Settings, faults: Faults, newcomers: frozenset[int] = frozenset()
+) -> History:
     plan = Plan(Random(f"history/{seed}/plan"))
-    rng = plan.rng
-    plan.settings, plan.now = _random_settings(rng), FORMED_AT
-    for hosts in (plan.hosts, plan.hosts, _some_site(plan)):
+    rng, kinds = plan.rng, set[str]()
+    plan.settings, plan.now = settings, FORMED_AT
+    for host in sorted(newcomers):
+        kinds.add("join")
+        plan.do(Start(host), Launch(host, f"{SERVICE}{host}", SERVICE))
+    for hosts in (plan.hosts, plan.hosts, plan.hosts, some_site(plan)):
         if len(hosts) > 1 and rng.random() < 0.7:
             plan.do(Traffic(*rng.sample(hosts, 2)))
     plan.wait(8)
+    if rng.random() < 0.4:  # the shortest limit applies only in a healthy cluster
+        kinds.add("single power loss")
+        host = plan.some_host()
+        plan.do(Crash(host, power=True))
+        plan.wait(3)
+        plan.do(Start(host), Launch(host, f"{SERVICE}{host}", SERVICE))
+        plan.wait(rng.choice((0.5, 6.0)))
     gone: dict[int, float] = {}
     for _ in range(rng.randint(2, 7)):
-        if rng.random() < 0.1 and len(gone) < max(1, len(plan.hosts) // 10):
-            host = rng.choice((1, plan.some_host()))
-            gone.setdefault(host, plan.now)
-            plan.do(Crash(host, power=True))
+        steps_before = len(plan.steps)
+        if rng.random() < 0.07 and len(gone) < max(1, len(plan.hosts) // 10):
+            kind = _lose_host(plan, gone, may_remove=faults is ALL_FAULTS)
         else:
-            rng.choices(list(_FAILURES), list(_FAILURES.values()))[0](plan)
+            fault = rng.choices(list(faults), list(faults.values()))[0]
+            fault(plan)
+            kind = fault.__name__.strip("_").replace("_", " ")
+        if len(plan.steps) > steps_before:
+            kinds.add(kind)
         plan.launch(plan.some_host())
         plan.wait(rng.choice(_PAUSES))
-    if rng.random() < 1 / len(plan.hosts) ** 1.5:  # an hour costs seconds of CPU time for each host
-        _partition(plan)
-        plan.wait(rng.choice((1.25, 1.25, 2.5)) * _HOUR)
+    if rng.random() < 0.25 / len(plan.hosts) ** 0.75:  # an hour costs seconds of CPU time for each host
+        kinds.add("hour of partition")
+        if not gone:  # all hosts dial the first host, which would make the search for the others needless
+            gone[1] = plan.now
+            plan.do(Crash(1, power=True))
+        partition(plan)
+        plan.wait(1.1 * _HOUR)
     end = plan.now + 10
     steps = [
         step
         for step in plan.steps
         if step.at < (gone.get(step.do.host, end) if isinstance(step.do, Start) else end)
     ]
-    return History(seed, plan.settings, steps, end, frozenset(gone))
+    return History(seed, settings, steps, end, frozenset(gone), newcomers, frozenset(kinds))
 
 
-def _random_settings(rng: Random) -> Settings:
+def _lose_host(plan: Plan, gone: dict[int, float], may_remove: bool) -> str:
+    """A host is gone for good. Returns the kind of fault."""
+    host = plan.rng.choice((1, plan.some_host()))
+    gone.setdefault(host, plan.now)
+    plan.do(Crash(host, power=True))
+    if not may_remove or plan.rng.random() < 0.5:
+        return "lose host"
+    plan.wait(15)
+    plan.do(Rmpeer(plan.rng.choice([other for other in plan.hosts if other != host]), host, force=True))
+    return "remove host"
+
+
+def random_settings(rng: Random) -> Settings:
     size = rng.choice(rng.choices(list(_SIZES), list(_SIZES.values()))[0])
     others = rng.sample(range(2, size + 1), size - 1)
     nat_share = rng.choice((0.0, 0.5, 1.0))
@@ -138,87 +215,3 @@ def _random_settings(rng: Random) -> Settings:
         full_mesh_limit=rng.choice((FULL_MESH_LIMIT, 5, 5)),
         wireguard=transport == "wireguard",
     )
-
-
-def _some_site(plan: Plan) -> tuple[int, ...]:
-    return plan.rng.choice(plan.settings.sites).hosts
-
-
-def _after_downtime(plan: Plan) -> float:
-    return plan.now + plan.rng.choice(_DOWNTIMES)
-
-
-def _cut_off_site(plan: Plan) -> None:
-    plan.do(Partition((_some_site(plan),)))
-
-
-def _partition(plan: Plan) -> None:
-    """Failures need not follow subnets."""
-    few = tuple(sorted(plan.rng.sample(plan.hosts, min(3, len(plan.hosts) - 1))))
-    plan.do(Partition(plan.rng.choice(((few,), plan.split(2), plan.split(3)))))
-
-
-def _cut_links(plan: Plan) -> None:
-    host, *others = plan.rng.sample(plan.hosts, plan.rng.randint(2, len(plan.hosts) // 2 + 1))
-    plan.do(CutLinks((host,), tuple(sorted(others))))
-
-
-def _cut_between_sites(plan: Plan) -> None:
-    plan.do(CutLinks(*(site.hosts for site in plan.rng.sample(plan.settings.sites, 2))))
-
-
-def _filter_udp(plan: Plan) -> None:
-    one, other = plan.rng.sample(plan.hosts, 2)
-    plan.do(Filter(one, other, datagrams=plan.rng.random() < 0.5))
-
-
-def _heal(plan: Plan) -> None:
-    plan.do(Heal())
-
-
-def _restart_host(plan: Plan) -> None:
-    host = plan.some_host()
-    plan.do(Crash(host, power=plan.rng.random() < 0.4))
-    plan.at(_after_downtime(plan), Start(host))
-
-
-def _boot_site_without_uplink(plan: Plan) -> None:
-    site = _some_site(plan)
-    plan.do(Partition((site,)), *(Crash(host, power=True) for host in site))
-    plan.now = _after_downtime(plan)
-    for host in site:
-        plan.do(Start(host))
-        plan.launch(host)
-        plan.wait(plan.rng.choice((0.0, 0.5, 2.0)))
-
-
-def _hang(plan: Plan) -> None:
-    plan.do(Stall(plan.some_host(), plan.rng.choice(_DOWNTIMES)))
-
-
-def _overload(plan: Plan) -> None:
-    delay, until = plan.rng.choice((0.02, 0.1, 0.3)), plan.now + plan.rng.choice((15, 60))
-    for host in plan.rng.choice(((plan.some_host(),), _some_site(plan))):
-        plan.do(CpuDelay(host, delay))
-        plan.at(until, CpuDelay(host, 0))
-
-
-def _restart_router(plan: Plan) -> None:
-    if with_nat := [number for number, site in enumerate(plan.settings.sites, 1) if site.kind]:
-        plan.do(RestartRouter(plan.rng.choice(with_nat)))
-
-
-_FAILURES = {
-    _cut_off_site: 4,
-    _partition: 2,
-    _cut_links: 2,
-    _cut_between_sites: 1,
-    _filter_udp: 1,
-    _heal: 3,
-    _restart_host: 4,
-    _boot_site_without_uplink: 2,
-    _hang: 2,
-    _overload: 1,
-    _restart_router: 1,
-}
-"""With their weights."""

@@ -14,12 +14,10 @@ from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.sim.clock import Clock
 from tulle.sim.connection_ends import without_site
 from tulle.sim.nat import Nat
-from tulle.sim.packets import Overhead, Packet
+from tulle.sim.packets import ETHERNET_HEADER, UDP_HEADERS, Overhead, Packet
 from tulle.sim.paths import Paths
 
 _ARRIVAL = Struct(">dQI")
-WIDTH = 1472
-"""Bytes of UDP payload that pass on every path."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +57,11 @@ class Internet:
     def put_behind(self, ip: str, router: Nat) -> None:
         """Put a host behind a router."""
         self._router_by_host[ip] = self._routers[router.outside] = router
+
+    def readdress(self, router: Nat, outside: str) -> None:
+        """Give a router another outside address."""
+        self._routers[outside] = self._routers.pop(router.outside)
+        router.outside = outside
 
     def listen(self, ip: str, socket: DatagramReceiver | None) -> None:
         """Set the socket of a host; None removes it."""
@@ -100,7 +103,7 @@ class Internet:
     def send(self, source: UdpAddress, target: UdpAddress, datagram: Datagram) -> None:
         """Send a datagram; it may be lost, duplicated or delayed."""
         target = UdpAddress(self.locate(source.ip, target.ip), target.port)
-        if datagram.size > WIDTH or not self._leaves(source.ip, target.ip):
+        if not self._leaves(source.ip, target.ip):
             return
         nat = self._router_by_host.get(source.ip)
         known = UdpAddress(without_site(source.ip), source.port)
@@ -140,6 +143,8 @@ class Internet:
         owner = target if router is None else router.inward(known, target.port, self._clock.mono)
         sockets = self.wireguard_devices if datagram.wireguard else self._sockets
         socket = None if owner is None else sockets.get(owner.ip)
-        if owner is not None and socket is not None and self._paths.datagrams_pass(origin, owner.ip):
+        if owner is None or socket is None or not self._paths.datagrams_pass(origin, owner.ip):
+            return
+        if datagram.size + UDP_HEADERS - ETHERNET_HEADER <= self._paths.mtu(origin, owner.ip):
             self._trace.update(_ARRIVAL.pack(self._clock.mono, datagram.index, crc32(datagram.message)))
             socket.take(datagram, known)

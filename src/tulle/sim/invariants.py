@@ -65,6 +65,7 @@ class Invariants:
         self.votes: list[str] = []
         self.after_event: Callable[[Machine], None] = lambda machine: None
         """A further check of a daemon that has handled an event."""
+        self.after_refusal: Callable[[Machine, UserRequest, Failed], None] = lambda *_: None
 
     # -- addresses
 
@@ -108,6 +109,7 @@ class Invariants:
         if isinstance(answer, Failed):
             self.refusals[f"{asked.what}: {answer.error}"] += 1
             self._log.add(machine.number, f"{asked.what} {asked.ident} refused: {answer.error}")
+            self.after_refusal(machine, asked, answer)
             return
         if asked.what == "rmpeer":
             peer = PeerName(int(asked.ident))
@@ -214,7 +216,9 @@ class Invariants:
         known = {who: held.get(who, set()) for who in promised} if machine.disk.was_full else held
         if known != promised:
             before, after = _plain(promised), _plain(held)
-            raise Violation(f"h{machine.number} acknowledged {before} and has {after} after its restart")
+            raise Promise.UNIQUE_ADDRESSES.broken(
+                f"h{machine.number} acknowledged {before} and has {after} after its restart"
+            )
         for ident, hostname, address in sorted(machine.named):
             if address not in daemon.names.lookup(hostname):
                 raise Violation(f"h{machine.number} acknowledged the name {hostname} of {ident} and lost it")

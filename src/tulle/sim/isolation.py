@@ -3,12 +3,11 @@
 from collections.abc import Sequence
 from ipaddress import IPv4Address
 
-import dns.message
-
 from tulle.names.visible import View, Zone
 from tulle.networks.mac_address import isolated_mac, network_of
 from tulle.networks.network import Network
 from tulle.networks.zones import zone_of
+from tulle.sim.dns_client import resolve
 from tulle.sim.machine import Machine
 
 CHECKED_NAMES = 4
@@ -93,7 +92,4 @@ def _resolve(machine: Machine, network: Network, client: IPv4Address, hostname: 
     foreign_hosts = frozenset(machine.daemon.networks.foreign_hosts(network))
     view = View(frozenset({Zone(zone_of(network.name), network.range, foreign_hosts)}), False)
     machine.daemon.answers.set_views(machine.daemon.networks.subnets, {client: view})
-    query = dns.message.make_query(f"{hostname}.{machine.daemon.names.domain}", "A", id=1).to_wire()
-    answer = machine.daemon.answers.answer_tcp(query, client.packed)
-    assert isinstance(answer, bytes)
-    return {IPv4Address(str(rdata)) for rrset in dns.message.from_wire(answer).answer for rdata in rrset}
+    return set(map(IPv4Address, resolve(machine.daemon.answers, hostname, client.packed)))

@@ -57,6 +57,8 @@ class Kernel:
         """The addresses from which the firewall accepts tunnelled frames, and until when."""
         self._partners: set[ShortId] = set()
         self._pings: Counter[ShortId] = Counter()
+        self.ping_replies: Counter[ShortId] = Counter()
+        """By the host that replied."""
         network.add_kernel(self)
 
     def clear(self) -> None:
@@ -134,6 +136,8 @@ class Kernel:
             self._pings[frame.src] += 1
             if frame.payload == _PING:
                 self.ping(frame.src, _PONG)
+            else:
+                self.ping_replies[frame.src] += 1
         elif frame.ethertype == ECHO_ETHERTYPE and _is_request(frame.payload):
             self._answer(frame, source, relayed=packet.hops < HOPS or source == BY_SLEEVE)
         elif self.tap is not None:

@@ -340,7 +340,9 @@ class Machine:
         """The name is on disk now; otherwise the container is not started."""
         if self.daemon is not daemon or ident not in self.containers:
             return
-        if daemon.node.storage_error is None:
+        if daemon.node.current_write is not None:
+            self._network.clock.call_after(0.05, self._confirm, daemon, ident, hostname, address)
+        elif daemon.node.storage_error is None:
             self.named.add((ident, hostname, address))
         else:
             self.end(ident)

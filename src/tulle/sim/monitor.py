@@ -3,18 +3,20 @@
 import math
 from collections import deque
 from dataclasses import dataclass
-from itertools import permutations
+from itertools import combinations, permutations
 
 from tulle.datapath.probe_schedule import IDLE_INTERVAL
-from tulle.datapath.tables import TransportKind
+from tulle.datapath.tables import ShortId, TransportKind
+from tulle.ipam.allocator_events import Failed
 from tulle.sim import promises
 from tulle.sim.connectivity import Connectivity, Pair
 from tulle.sim.convergence import disagreement
+from tulle.sim.deadlines import Deadlines
 from tulle.sim.forwarding_walk import Walk, uses_sleeve
 from tulle.sim.machine import Machine
-from tulle.sim.network import KEEP_ALIVE
-from tulle.sim.packets import TCP_HEADERS
+from tulle.sim.name_checks import NameChecks
 from tulle.sim.promises import Promise
+from tulle.sim.users import UserRequest
 from tulle.sim.world import World
 
 STEP = 0.5
@@ -29,6 +31,8 @@ MAX_IDLE_OUTAGE = 30.0
 MINUTE = 60.0
 MAX_COOLING = 13 * MINUTE
 """Seconds until the idle cost must be reached. Links outlast their traffic by ten minutes."""
+IDLE_WINDOW = 2 * MINUTE
+"""Seconds for which it must then hold."""
 
 
 @dataclass(slots=True)
@@ -39,6 +43,7 @@ class _DirectTraffic:
     underlay: object
     daemons: object
     by_sleeve: bool
+    ping_replies: int
 
 
 class Monitor:
@@ -50,16 +55,18 @@ class Monitor:
         self._machines = world.machines
         self._connectivity = Connectivity(world)
         self._now = self._checked_at = world.clock.mono
-        self._overloaded_at = -math.inf
+        self._deadlines = Deadlines(world, self._connectivity)
+        self._names = NameChecks(world, self._connectivity, self._deadlines)
         self._broken_since: dict[Pair, float] = {}
         self._trying_since: dict[Pair, float] = {}
-        self._unresolved_since: dict[tuple[int, int], float] = {}
         self._direct: dict[Pair, _DirectTraffic] = {}
-        self._only_failure_at = -math.inf
-        """When a single host of a healthy cluster lost power."""
-        self._was_healthy = False
-        self._packets: deque[tuple[float, int]] = deque(maxlen=round(MINUTE / STEP) + 1)
-        """For the last minute: the packets sent until each step, and the hosts with power."""
+        self._packets: deque[dict[int, float]] = deque(maxlen=round(MINUTE / QUIET_STEP) + 1)
+        """For the last minute: the packets that each host has sent until then."""
+        self._max_links = dict.fromkeys(world.machines, 0)
+        self._has_address_since: dict[tuple[int, str], float] = {}
+        """By host and container: since when a request waits although the host has a free address."""
+        self._counted_at = self._now - QUIET_STEP
+        world.invariants.after_refusal = self._check_refusal
         self._secrecy_checked: dict[int, tuple[object, int]] = {}
         if world.settings.password is not None:
             world.invariants.after_event = self._check_secrecy
@@ -72,7 +79,6 @@ class Monitor:
             for source, target in sorted({*self._world.traffic, *self._trying_since}):
                 if (short_id := self._machines[target].kernel.tables.self_id) is not None:
                     self._machines[source].kernel.ping(short_id)
-            network.internet.overhead.add(network.open_ends * STEP / KEEP_ALIVE, TCP_HEADERS)
             network.clock.run_until(network.clock.mono + STEP)
 
     def await_agreement(self) -> None:
@@ -83,17 +89,25 @@ class Monitor:
                 raise Promise.AGREEMENT.broken(difference)
             self.run(2)
 
-    def await_idle_cost(self) -> float:
-        """Call this when all traffic has ended. Returns the bytes/s per host."""
+    def await_idle_cost(self) -> None:
+        """Call this when all traffic has ended."""
+        for _ in range(round(MAX_COOLING / IDLE_INTERVAL)):
+            if self._excess_traffic(IDLE_INTERVAL) <= 0:
+                break
+        if (excess := self._excess_traffic(IDLE_WINDOW)) > 0:
+            raise Promise.IDLE_COST.broken(f"each host sends {excess:.0f} bytes/s too much")
+        for number, daemon in self._connectivity.running.items():
+            if daemon.node.mesh.stalled_neighbours():
+                raise Promise.AGREEMENT.broken(f"h{number} reports that gossip has stalled")
+
+    def _excess_traffic(self, seconds: float) -> float:
+        """Advance the time. Returns the bytes/s per host beyond the idle budget."""
         overhead, settings = self._world.network.internet.overhead, self._world.settings
         budget = promises.IDLE_BYTES_WITH_WIREGUARD if settings.wireguard else promises.IDLE_BYTES
-        for _ in range(round(MAX_COOLING / IDLE_INTERVAL)):
-            before = overhead.size
-            self.run(IDLE_INTERVAL)
-            rate = (overhead.size - before) / IDLE_INTERVAL / len(self._connectivity.running)
-            if rate <= budget + promises.IDLE_BYTES_PER_NAT_PATH * self._nat_paths_per_host():
-                return rate
-        raise Promise.IDLE_COST.broken(f"{rate:.0f} bytes/s per host after {MAX_COOLING:g} s")
+        before = overhead.size
+        self.run(seconds)
+        rate = (overhead.size - before) / seconds / len(self._connectivity.running)
+        return rate - budget - promises.IDLE_BYTES_PER_NAT_PATH * self._nat_paths_per_host()
 
     def _nat_paths_per_host(self) -> float:
         running, internet = self._world.running(), self._world.network.internet
@@ -108,26 +122,16 @@ class Monitor:
         self._now = now = self._world.clock.mono
         connectivity = self._connectivity
         connectivity.update()
-        if any(machine.cpu_delay for machine in self._machines.values()):
-            self._overloaded_at = now
-        walk = Walk([machine for machine in self._machines.values() if machine.powered])
-        self._check_direct_traffic(walk)
-        self._check_failover()
-        self._check_false_failover()
+        self._deadlines.update()
+        is_busy = self._names.update() or now < connectivity.changed_at + QUIET_AFTER
         self._check_requests()
         self._check_packet_rate()
-        is_busy = self._broken_since or self._unresolved_since or now < connectivity.changed_at + QUIET_AFTER
-        if is_busy or now >= self._checked_at + QUIET_STEP:
+        if is_busy or self._broken_since or self._names.wrong_since or now >= self._checked_at + QUIET_STEP:
+            walk = Walk([machine for machine in self._machines.values() if machine.powered])
             self._checked_at = now
+            self._check_direct_traffic(walk)
             self._check_frames(walk)
-            self._check_names()
-
-    def _is_overdue(self, since: float, limit: float = promises.REPAIR) -> bool:
-        """Each further failure may undo a repair, so it restarts the time."""
-        since = max(since, self._connectivity.changed_at)
-        if since < self._overloaded_at + promises.OVERLOADED:
-            limit = max(limit, promises.OVERLOADED)
-        return self._now >= since + limit
+            self._names.check()
 
     def _check_frames(self, walk: Walk) -> None:
         machines, now = self._machines, self._now
@@ -143,9 +147,10 @@ class Monitor:
         # The hash of numbers is the same in every run, and spreads the pairs over all hosts.
         waiting = sorted(broken.keys() - trying.keys(), key=lambda pair: (broken[pair], hash(pair)))
         self._trying_since = trying | dict.fromkeys(waiting[: MAX_TRYING - len(trying)], now)
+        is_overdue = self._deadlines.is_overdue
         for pair, since in broken.items():
             tries_since = self._world.traffic.get(pair, self._trying_since.get(pair, math.inf))
-            if self._is_overdue(max(since, tries_since)) or self._is_overdue(since, MAX_IDLE_OUTAGE):
+            if is_overdue(*pair, max(since, tries_since)) or is_overdue(*pair, since, MAX_IDLE_OUTAGE):
                 raise Promise.REACHABILITY.broken(f"for {now - since:g} s, {self._describe(pair, walk)}")
 
     def _describe(self, pair: Pair, walk: Walk) -> str:
@@ -157,84 +162,68 @@ class Monitor:
         hosts = " ".join(f"h{machine.number}" for machine in path)
         return f"frames from h{source.number} to h{target.number} {fate} after {hosts}"
 
-    def _check_names(self) -> None:
-        running, before = self._connectivity.running, self._unresolved_since
-        named = {number: [int(entry[2]) for entry in self._machines[number].named] for number in running}
-        known = {number: set(daemon.names.directory.named_addresses()) for number, daemon in running.items()}
-        self._unresolved_since = {}
-        for pair in self._connectivity.connected_since:
-            for here, there in (pair, pair[::-1]):
-                for address in named[there]:
-                    if address in known[here]:
-                        continue
-                    since = self._unresolved_since[here, address] = before.get((here, address), self._now)
-                    if self._is_overdue(since):
-                        raise Promise.NAMES.broken(
-                            f"for {self._now - since:g} s, h{here} lacks a name of h{there}"
-                        )
-
-    def _check_false_failover(self) -> None:
-        running, connected_since = self._connectivity.running, self._connectivity.connected_since
-        numbers = {daemon.name: number for number, daemon in running.items()}
-        for here, daemon in running.items():
-            for there in sorted(numbers[name] for name in daemon.node.failed if name in numbers):
-                if self._is_overdue(connected_since.get((min(here, there), max(here, there)), math.inf)):
-                    raise Promise.NO_FALSE_FAILOVER.broken(f"h{here} has failed h{there} over")
-
-    def _check_failover(self) -> None:
-        connectivity = self._connectivity
-        off = [machine for machine in self._machines.values() if not machine.powered]
-        others_run = len(connectivity.running) == len(self._machines) - 1
-        if self._was_healthy and off and others_run and self._world.network.paths.are_intact:
-            self._only_failure_at = self._now
-        self._was_healthy = connectivity.is_healthy and self._is_overdue(-math.inf, promises.REPAIR)
-        is_only_failure = self._only_failure_at == connectivity.changed_at
-        limit = promises.FAILOVER if is_only_failure else promises.MASS_FAILOVER
-        for machine in off if self._is_overdue(-math.inf, limit) else ():
-            for here, daemon in connectivity.running.items():
-                if machine.name in daemon.node.reachable:
-                    raise Promise.FAILOVER.broken(f"h{here} still uses h{machine.number} (limit {limit:g} s)")
-
     def _check_direct_traffic(self, walk: Walk) -> None:
+        """A partial mesh closes the direct paths without traffic."""
         before, self._direct = self._direct, {}
-        for pair in self._world.traffic:
+        for pair in combinations(self._machines, 2) if self._deadlines.is_full_mesh else self._world.traffic:
             first, second = (self._machines[number] for number in pair)
-            underlay = self._underlay_between(first, second)
+            underlay = self._connectivity.underlay[pair]
             daemons = [self._connectivity.running.get(number) for number in pair]
             last, since = before.get(pair), self._now
             if last and last.underlay == underlay and (last.daemons == daemons or not last.by_sleeve):
                 since = last.since
+            is_promised = self._now >= since + promises.REPAIR and self._is_reliable(pair)
+            replies = first.kernel.ping_replies[second.kernel.tables.self_id or ShortId(0)]
             if walk.is_direct(first, second):
                 by_sleeve = uses_sleeve(first, second) or uses_sleeve(second, first)
-                self._direct[pair] = _DirectTraffic(since, underlay, daemons, by_sleeve)
-            elif self._now >= since + promises.REPAIR and not (
-                walk.arrives(first, second) and walk.arrives(second, first)
-            ):
+                self._direct[pair] = _DirectTraffic(since, underlay, daemons, by_sleeve, replies)
+            elif is_promised and not (walk.arrives(first, second) and walk.arrives(second, first)):
                 raise Promise.UNINTERRUPTED_TRAFFIC.broken(self._describe(pair, walk))
+            has_pinged = self._world.traffic.get(pair, math.inf) < self._now
+            if is_promised and has_pinged and last and last.ping_replies == replies:
+                raise Promise.UNINTERRUPTED_TRAFFIC.broken(f"h{pair[0]} pings h{pair[1]} in vain")
 
-    def _underlay_between(self, first: Machine, second: Machine) -> object:
-        """Changes with every failure of the direct path."""
-        paths, internet = self._world.network.paths, self._world.network.internet
-        ends = first.addresses[0], second.addresses[0]
-        routers = (
-            [] if internet.direct(*ends) else [router for ip in ends if (router := internet.router_of(ip))]
-        )
-        passes = paths.both_ways(*ends), paths.tunnels_pass(*ends), paths.datagrams_pass(*ends)
-        return first.powered, second.powered, passes, [router.restarts for router in routers]
+    def _is_reliable(self, pair: Pair) -> bool:
+        """Whether the manual counts this path as direct, and its two hosts are not slow."""
+        paths = self._world.network.paths
+        allows_tcp = all(paths.allows_streams(*path) for path in self._world.settings.paths(*pair))
+        return allows_tcp and not any(map(self._deadlines.is_slow, pair))
 
     def _check_requests(self) -> None:
         for number in self._connectivity.running:
             machine = self._machines[number]
             for request in machine.waiting.values():
-                if request.what == "allocate" and self._is_overdue(request.at) and machine.last_free():
+                key = number, request.ident
+                if request.what != "allocate" or not machine.last_free():
+                    self._has_address_since.pop(key, None)
+                    continue
+                limit = promises.OVERLOADED if self._deadlines.is_slow(number) else promises.REPAIR
+                if self._now >= self._has_address_since.setdefault(key, self._now) + limit:
                     raise Promise.CONTAINERS_START.broken(f"{request.ident} on h{number} gets no address")
 
+    def _check_refusal(self, machine: Machine, request: UserRequest, answer: Failed) -> None:
+        if request.what == "allocate" and machine.last_free() and not machine.disk.full:
+            raise Promise.CONTAINERS_START.broken(f"h{machine.number} refuses one: {answer.error}")
+
     def _check_packet_rate(self) -> None:
-        powered = sum(machine.powered for machine in self._machines.values())
-        self._packets.append((self._world.network.internet.overhead.packets, powered))
-        hosts = max(hosts for _, hosts in self._packets)
-        if self._packets[-1][0] - self._packets[0][0] > promises.OUTAGE_PACKETS * MINUTE * hosts:
-            raise Promise.OUTAGE_COST.broken(f"{hosts} hosts have exceeded the budget of a minute")
+        if self._now < self._counted_at + QUIET_STEP:
+            return
+        self._counted_at, network = self._now, self._world.network
+        network.count_keep_alives(QUIET_STEP)
+        totals = {
+            number: sum(network.internet.overhead.packets[ip] for ip in machine.addresses)
+            for number, machine in self._machines.items()
+        }
+        self._packets.append(totals)
+        rates = {number: (total - self._packets[0][number]) / MINUTE for number, total in totals.items()}
+        if (mean := sum(rates.values()) / len(rates)) > promises.OUTAGE_PACKETS:
+            raise Promise.OUTAGE_COST.broken(f"the hosts have sent {mean:.0f} packets/s each")
+        for number, daemon in self._connectivity.running.items():
+            links = self._max_links[number] = max(self._max_links[number], len(daemon.node.mesh.neighbours))
+            if rates[number] > promises.OUTAGE_PACKETS + promises.OUTAGE_PACKETS_PER_LINK * links:
+                raise Promise.OUTAGE_COST.broken(
+                    f"h{number} sent {rates[number]:.0f} packets/s on {links} links"
+                )
 
     def _check_secrecy(self, machine: Machine) -> None:
         """This follows every change of routes or keys, because a leak may last only milliseconds."""

@@ -49,10 +49,12 @@ class Nat:
         self._ports: dict[tuple[UdpAddress, UdpAddress | None], int] = {}
         self._oldest_use = 0.0
         self._next = FIRST_PORT
+        self._former_ports: dict[tuple[UdpAddress, UdpAddress | None], int] = {}
         self.restarts = 0
 
-    def forget_all(self) -> None:
-        """Remove all mappings, like a restart; new mappings get different ports."""
+    def forget_all(self, keeps_ports: bool = False) -> None:
+        """Remove all mappings, like a restart. New mappings get other ports, unless it ``keeps_ports``."""
+        self._former_ports = dict(self._ports) if keeps_ports else {}
         self._mappings.clear()
         self._ports.clear()
         self.restarts += 1
@@ -63,7 +65,8 @@ class Nat:
         only_for = target if self.kind is Kind.SYMMETRIC else None
         port = self._port_of(source, target)
         if port is None:
-            port = self._next = self._next + 1
+            self._next += 1
+            port = self._former_ports.pop((source, only_for), self._next)
             self._mappings[port] = _Mapping((source, only_for))
             self._ports[source, only_for] = port
         mapping = self._mappings[port]

@@ -5,17 +5,18 @@ it. The contents of streams and frames do not matter here.
 """
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Set
 from hashlib import blake2b
 from random import Random
 from struct import Struct
 from zlib import crc32
 
+from tulle.mesh.tcp_options import DEAD_AFTER, KEEP_ALIVE, MSS, UNACKNOWLEDGED_AFTER
 from tulle.mesh.views import DialFailure
 from tulle.sim.clock import Clock
 from tulle.sim.connection_ends import Address, End, FrameReceiver, Host, own_address, without_site
 from tulle.sim.internet import Internet
-from tulle.sim.packets import TCP_HEADERS, VXLAN_HEADERS, Packet
+from tulle.sim.packets import ETHERNET_HEADER, TCP_HEADERS, VXLAN_HEADERS, Packet
 from tulle.sim.paths import Paths, Quality
 
 DIAL_SECONDS = 5.0
@@ -23,10 +24,8 @@ DIAL_SECONDS = 5.0
 SYN_TIMES = (0.0, 1.0, 3.0)
 """When the kernel sends the first packet of a connection, in seconds after the attempt began."""
 
-KEEP_ALIVE = 5.0
-DEAD_AFTER = 20.0
-"""Seconds between keep-alive packets, and seconds without a reply after which a kernel closes a connection;
-as in ``core.node.connections``."""
+_SEGMENT_PAYLOAD = MSS - 12
+"""Without the timestamp option."""
 
 WINDOW = 256 * 1024
 """Limit for the bytes of one stream that are in flight; then its sender has to wait."""
@@ -63,10 +62,10 @@ class Network:
         """Bytes that all hosts have written to streams."""
         return self.bytes_sent.total()
 
-    @property
-    def open_ends(self) -> int:
+    def count_keep_alives(self, seconds: float) -> None:
         """Each open end of a connection sends a packet every ``KEEP_ALIVE`` seconds."""
-        return len(self._ends)
+        for end in self._ends.values():
+            self.internet.overhead.add(end.ip, seconds / KEEP_ALIVE, TCP_HEADERS)
 
     # -- hosts
 
@@ -97,6 +96,12 @@ class Network:
                 self._drop(end)
                 end.host.closed(end.connection, "connection reset")
 
+    def sever_translated(self, inside: Set[str]) -> None:
+        """The router of these hosts forgets their connections, and tells neither end."""
+        for end in self._ends.values():
+            if end.peer is not None and (end.ip in inside) != (end.peer.ip in inside):
+                end.severed = end.peer.severed = True
+
     def heal(self) -> None:
         """Restore all paths, and deliver what waited."""
         self.paths.heal()
@@ -120,8 +125,9 @@ class Network:
                 end.unreachable_since = None
             elif end.unreachable_since is None:
                 end.unreachable_since = self.clock.mono
-                timeout = DEAD_AFTER + KEEP_ALIVE * self._rng.random()
-                self.clock.call_after(timeout, self._time_out, end, end.unreachable_since)
+                idle_for = KEEP_ALIVE * self._rng.random()
+                self.clock.call_after(DEAD_AFTER - idle_for, self._time_out, end, end.unreachable_since)
+                self.clock.call_after(UNACKNOWLEDGED_AFTER - idle_for, self._warn, end, end.unreachable_since)
             self._reset_stale(end)
 
     def _is_reachable(self, end: End) -> bool:
@@ -130,7 +136,12 @@ class Network:
             return True
         kernel = self._kernels.get(peer.ip)
         up = kernel.alive if kernel is not None else self.listens(peer.ip)
-        return up and self.paths.both_ways(end.ip, peer.ip)
+        return up and self._reachable(end)
+
+    def _warn(self, end: End, since: float) -> None:
+        if end.open and end.unreachable_since == since:
+            self.clock.call_after(1, self._warn, end, since)
+            end.host.unacknowledged(end.connection)
 
     def _time_out(self, end: End, since: float) -> None:
         if end.open and end.unreachable_since == since:
@@ -163,9 +174,9 @@ class Network:
     def _send_syn(self, host: Host, ip: str, target: Address, attempt: int) -> None:
         if self._hosts.get(ip) is not host:
             return
-        self.internet.overhead.add(1, TCP_HEADERS)
+        self.internet.overhead.add(ip, 1, TCP_HEADERS)
         destination, elapsed = self.internet.locate(ip, target[0]), SYN_TIMES[attempt]
-        passes = self.internet.may_dial(ip, destination) and self.paths.both_ways(ip, destination)
+        passes = self.internet.may_dial(ip, destination) and self.paths.streams_pass(ip, destination)
         if passes and self._responds(destination):
             self.clock.call_after(self.paths.delay(ip, destination), self._arrive, host, ip, target)
         elif attempt + 1 < len(SYN_TIMES):
@@ -194,7 +205,9 @@ class Network:
         self.pieces += 1
         self.bytes_sent[end.host.addresses[0]] += len(data)
         self.writes += 1
-        self.internet.overhead.add(2, TCP_HEADERS, len(data))  # with its acknowledgement
+        segments = -(-len(data) // _SEGMENT_PAYLOAD)
+        self.internet.overhead.add(end.ip, segments, TCP_HEADERS, len(data))
+        self.internet.overhead.add(end.peer.ip, -(-segments // 2), TCP_HEADERS)  # acknowledgements
         end.peer.unread += len(data)
         self._transmit(end, data)
 
@@ -227,7 +240,9 @@ class Network:
     def send_frame(self, source: str, target: str, packet: Packet) -> None:
         """Send a frame from one kernel to another; it may be lost, duplicated or delayed."""
         target = self.internet.locate(source, target)
-        self.internet.overhead.add_tunnelled(packet, VXLAN_HEADERS)
+        self.internet.overhead.add_tunnelled(source, packet, VXLAN_HEADERS)
+        if len(packet.frame.payload) + VXLAN_HEADERS - ETHERNET_HEADER > self.paths.mtu(source, target):
+            return
         for delay in self.paths.frame_delays(source, target):
             self.clock.call_after(delay, self._frame_arrives, source, target, packet)
 
@@ -246,7 +261,8 @@ class Network:
         destination = self.internet.locate(ip, target[0])
         back = self.paths.delay(destination, ip)
         callee = self._hosts.get(destination)
-        self.internet.overhead.add(2 if callee else 1, TCP_HEADERS)
+        self.internet.overhead.add(destination, 1, TCP_HEADERS)
+        self.internet.overhead.add(ip, callee is not None, TCP_HEADERS)
         if callee is None or callee.port != target[1]:
             failure = "connection refused", DialFailure.CLOSED
             self.clock.call_after(back, self._tell_failed, host, target, *failure)
@@ -291,7 +307,7 @@ class Network:
 
     def _reachable(self, end: End) -> bool:
         assert end.peer is not None
-        return self.paths.both_ways(end.peer.ip, end.ip)
+        return not end.severed and self.paths.streams_pass(end.peer.ip, end.ip)
 
     def _deliver(self, end: End, data: bytes | None) -> None:
         """Deliver data (None: the end of the stream), or queue it while the path is interrupted."""
@@ -307,7 +323,7 @@ class Network:
 
     def _passes(self, end: End) -> bool:
         assert end.peer is not None
-        return self.paths.passes(end.peer.ip, end.ip)
+        return not end.severed and self.paths.segments_pass(end.peer.ip, end.ip)
 
     def _flush(self, end: End) -> None:
         if not end.open or not end.inbox or not self._passes(end):
@@ -336,6 +352,6 @@ class Network:
         peer = end.peer
         if data is None or peer is None or not peer.open or not self.listens(end.ip):
             return
-        if self.paths.both_ways(end.ip, peer.ip):
+        if self._reachable(end):
             self._drop(peer)
             peer.host.closed(peer.connection, "connection reset by the peer")

@@ -95,6 +95,17 @@ class DiskFull(Operation):
 
 
 @dataclass(frozen=True, slots=True)
+class SlowDisk(Operation):
+    """From now on, each write of a host takes so long."""
+
+    host: int
+    seconds: float
+
+    def apply(self, world: World) -> None:
+        world.machines[self.host].disk.slow_down(self.seconds)
+
+
+@dataclass(frozen=True, slots=True)
 class Clock(Operation):
     """A host's wall clock is wrong by this many seconds from now on."""
 
@@ -200,13 +211,55 @@ class Filter(Operation):
 
 
 @dataclass(frozen=True, slots=True)
-class RestartRouter(Operation):
-    """The router of a site (counted from 1) restarts, and loses all mappings."""
+class BlockTcp(Operation):
+    """A firewall between two hosts drops TCP, until ``Heal``. UDP passes."""
 
-    site: int
+    one: int
+    other: int
 
     def apply(self, world: World) -> None:
-        world.restart_router(self.site)
+        for path in world.settings.paths(self.one, self.other):
+            world.network.paths.filter_streams(*path)
+        world.paths_changed()
+
+
+@dataclass(frozen=True, slots=True)
+class Degrade(Operation):
+    """All paths of a host have this latency and loss, until ``Heal``."""
+
+    host: int
+    quality: Quality
+
+    def apply(self, world: World) -> None:
+        for ip in world.settings.addresses(self.host):
+            world.network.paths.degrade(ip, self.quality)
+        world.paths_changed()
+
+
+@dataclass(frozen=True, slots=True)
+class LimitMtu(Operation):
+    """All paths of a host drop larger packets without an ICMP error, until ``Heal``."""
+
+    host: int
+    mtu: int
+
+    def apply(self, world: World) -> None:
+        for ip in world.settings.addresses(self.host):
+            world.network.paths.limit_mtu(ip, self.mtu)
+        world.paths_changed()
+
+
+@dataclass(frozen=True, slots=True)
+class RestartRouter(Operation):
+    """The router of a site (counted from 1) restarts, and loses all mappings. It silently drops the
+    segments of earlier TCP connections. If it ``keeps_ports``, as Linux does, UDP shows no change."""
+
+    site: int
+    new_address: bool = False
+    keeps_ports: bool = False
+
+    def apply(self, world: World) -> None:
+        world.restart_router(self.site, self.new_address, self.keeps_ports)
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,6 +289,18 @@ class Launch(Operation):
         if machine.daemon is not None and self.ident not in machine.containers:
             world.invariants.asked += 1
             machine.launch(self.ident, self.hostname, self.address)
+
+
+@dataclass(frozen=True, slots=True)
+class LaunchMany(Operation):
+    """So many containers without names start."""
+
+    host: int
+    count: int
+
+    def apply(self, world: World) -> None:
+        for number in range(self.count):
+            Launch(self.host, f"many{number}").apply(world)
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,6 +1,7 @@
 """What simulated hosts send to each other, and how much of it."""
 
-from dataclasses import dataclass
+from collections import defaultdict
+from dataclasses import dataclass, field
 
 from tulle.datapath.tap_frame import ControlFrame
 
@@ -8,6 +9,7 @@ HOPS = 16
 """Relays that a frame may pass."""
 CONTAINER_ETHERTYPE = 0x0800
 
+ETHERNET_HEADER = 14
 TCP_HEADERS, UDP_HEADERS = 66, 42
 """Bytes on an Ethernet link, with IPv4."""
 VXLAN_HEADERS = UDP_HEADERS + 8 + 14
@@ -32,14 +34,15 @@ class Packet:
 class Overhead:
     """All that hosts have sent, except the frames of containers."""
 
-    packets: float = 0
+    packets: defaultdict[str, float] = field(default_factory=lambda: defaultdict(float))
+    """By the address of their sender."""
     size: float = 0
     """Bytes, with Ethernet headers."""
 
-    def add(self, packets: float, headers: int, payload: int = 0) -> None:
-        self.packets += packets
+    def add(self, sender: str, packets: float, headers: int, payload: int = 0) -> None:
+        self.packets[sender] += packets
         self.size += packets * headers + payload
 
-    def add_tunnelled(self, packet: Packet, headers: int) -> None:
+    def add_tunnelled(self, sender: str, packet: Packet, headers: int) -> None:
         if not packet.is_from_container:
-            self.add(1, headers, len(packet.frame.payload))
+            self.add(sender, 1, headers, len(packet.frame.payload))

@@ -4,6 +4,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from random import Random
 
+from tulle.mesh.tcp_options import MSS
+
 
 @dataclass(frozen=True, slots=True)
 class Quality:
@@ -22,6 +24,9 @@ class Quality:
 
 RETRANSMISSION = 0.2
 """Seconds until lost data of a stream is sent again for the first time."""
+ETHERNET_MTU = 1500
+_MAX_SEGMENT = MSS + 60
+"""Bytes of a stream's largest packet, with IPv6."""
 
 
 class Paths:
@@ -39,6 +44,9 @@ class Paths:
         self._groups: dict[str, int] = {}
         self._no_tunnels: set[frozenset[str]] = set()
         self._no_datagrams: set[frozenset[str]] = set()
+        self._no_streams: set[frozenset[str]] = set()
+        self._uplink_qualities: dict[str, Quality] = {}
+        self._uplink_mtus: dict[str, int] = {}
 
     # -- what is wrong with them
 
@@ -63,15 +71,31 @@ class Paths:
         if datagrams:
             self._no_datagrams.add(frozenset((first, other)))
 
+    def filter_streams(self, first: str, other: str) -> None:
+        """Block TCP between two hosts; UDP passes."""
+        self._no_streams.add(frozenset((first, other)))
+
+    def degrade(self, ip: str, quality: Quality) -> None:
+        """All paths of this host have this quality."""
+        self._uplink_qualities[ip] = quality
+
+    def limit_mtu(self, ip: str, mtu: int) -> None:
+        """All paths of this host drop larger packets, without an ICMP error."""
+        self._uplink_mtus[ip] = mtu
+
     def heal(self) -> None:
         """Remove all interruptions."""
-        self._groups = {}
-        for broken in (self._blocked, self._no_tunnels, self._no_datagrams):
+        self._groups, self._uplink_qualities, self._uplink_mtus = {}, {}, {}
+        for broken in (self._blocked, self._no_tunnels, self._no_datagrams, self._no_streams):
             broken.clear()
 
     @property
     def are_intact(self) -> bool:
-        return not (self._groups or self._blocked or self._no_tunnels)
+        is_blocked = self._groups or self._blocked or self._no_tunnels or self._no_streams
+        return not (is_blocked or self._uplink_qualities or self._uplink_mtus)
+
+    def is_degraded(self, ip: str) -> bool:
+        return ip in self._uplink_qualities
 
     # -- what becomes of a packet
 
@@ -86,6 +110,23 @@ class Paths:
         """Whether packets pass in both directions."""
         return self.passes(first, other) and self.passes(other, first)
 
+    def mtu(self, first: str, other: str) -> int:
+        mtus = self._uplink_mtus
+        return min(mtus.get(first, ETHERNET_MTU), mtus.get(other, ETHERNET_MTU)) if mtus else ETHERNET_MTU
+
+    def allows_streams(self, first: str, other: str) -> bool:
+        """Whether a TCP connection can work, if its segments are small enough."""
+        return self.both_ways(first, other) and frozenset((first, other)) not in self._no_streams
+
+    def segments_pass(self, source: str, target: str) -> bool:
+        """Whether the mesh's TCP segments pass in this direction now."""
+        if self._no_streams and frozenset((source, target)) in self._no_streams:
+            return False
+        return self.passes(source, target) and self.mtu(source, target) >= _MAX_SEGMENT
+
+    def streams_pass(self, first: str, other: str) -> bool:
+        return self.segments_pass(first, other) and self.segments_pass(other, first)
+
     def tunnels_pass(self, source: str, target: str) -> bool:
         """Whether frames of the kernel's tunnels pass in this direction now."""
         return frozenset((source, target)) not in self._no_tunnels and self.passes(source, target)
@@ -96,7 +137,7 @@ class Paths:
 
     def delay(self, source: str, target: str) -> float:
         """The delay of the next data of a stream, in seconds."""
-        quality = self._quality
+        quality = self._quality_of(source, target)
         delay = quality.latency
         if quality.spread:
             delay += quality.spread * self._rng.random()
@@ -109,7 +150,7 @@ class Paths:
     def frame_delays(self, source: str, target: str) -> tuple[float, ...]:
         """The delay of each copy of a frame, in seconds; none if it is lost."""
         self.datagrams += 1
-        quality = self._quality
+        quality = self._quality_of(source, target)
         if not (quality.spread or quality.loss or quality.duplicate or quality.reorder):
             return (quality.latency,)
         rng = self._rng
@@ -117,6 +158,10 @@ class Paths:
             return ()
         copies = 2 if rng.random() < quality.duplicate else 1
         return tuple(self._frame_delay(quality) for _ in range(copies))
+
+    def _quality_of(self, source: str, target: str) -> Quality:
+        uplinks = self._uplink_qualities
+        return (uplinks.get(source) or uplinks.get(target, self._quality)) if uplinks else self._quality
 
     def _frame_delay(self, quality: Quality) -> float:
         delay = quality.latency + quality.spread * self._rng.random()

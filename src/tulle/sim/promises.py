@@ -11,12 +11,15 @@ REDISCOVERY = 60.0
 FAILOVER = 2.5
 MASS_FAILOVER = 10.0
 OVERLOADED = 30.0
-"""Replaces shorter limits while a daemon keeps waiting for a CPU, and for as long afterwards."""
+"""Replaces shorter limits while a host is slow, and for as long afterwards."""
+HARMLESS_DELAY = 0.05
+"""A daemon that waits no longer for a CPU does not delay other hosts."""
 IDLE_BYTES = 1500
 IDLE_BYTES_WITH_WIREGUARD = 2000
 IDLE_BYTES_PER_NAT_PATH = 100
 """Probes must keep the mapping of each path open."""
 OUTAGE_PACKETS = 60
+OUTAGE_PACKETS_PER_LINK = 2
 
 
 class Violation(Exception):
@@ -30,7 +33,10 @@ class Promise(Enum):
         f"Two running hosts with a path between them, direct or over other running hosts, exchange frames "
         f"within {REPAIR:g} s. A path that has returned is found within {REDISCOVERY:g} s."
     )
-    NAMES = "Such hosts resolve the names of each other's containers within the same time."
+    NAMES = (
+        "Such hosts resolve the names of each other's containers, and drop those of stopped containers, "
+        "within the same time."
+    )
     NO_FALSE_FAILOVER = "After that time, such hosts do not fail each other over."
     UNINTERRUPTED_TRAFFIC = (
         "Traffic on a direct path is not interrupted by failures elsewhere. On a kernel transport, it also "
@@ -61,7 +67,8 @@ class Promise(Enum):
         f"Each direct path through NAT adds {IDLE_BYTES_PER_NAT_PATH}."
     )
     OUTAGE_COST = (
-        f"During failures, hosts send at most {OUTAGE_PACKETS} packets/s each, as a mean over a minute."
+        f"During failures, the mean of all hosts over a minute is at most {OUTAGE_PACKETS} packets/s. A "
+        f"single host, such as a relay, can send {OUTAGE_PACKETS_PER_LINK} more for each of its connections."
     )
 
     @property

@@ -125,7 +125,7 @@ class SimulatedSleeve:
             path = self._paths[target.path]
             path.sent += 1
             path.small += not packet.is_from_container  # pings stand for traffic of any size
-            self._internet.overhead.add_tunnelled(packet, SLEEVE_HEADERS)
+            self._internet.overhead.add_tunnelled(source.ip, packet, SLEEVE_HEADERS)
             datagram = Datagram(path.format.send_index, path.sent, b"", MIN_DATAGRAM_SIZE, packet)
             self._internet.send(source, target.endpoint, datagram)
 
@@ -179,7 +179,8 @@ class SimulatedSleeve:
         )
         source = self._source(order.endpoint)
         if source is not None:
-            self._internet.overhead.add(1, max(SLEEVE_HEADERS + len(order.message), UDP_HEADERS + order.size))
+            size = max(SLEEVE_HEADERS + len(order.message), UDP_HEADERS + order.size)
+            self._internet.overhead.add(source.ip, 1, size)
             self._internet.send(source, order.endpoint, datagram)
 
     def _source(self, target: UdpAddress) -> UdpAddress | None:

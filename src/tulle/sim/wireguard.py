@@ -6,7 +6,7 @@ from tulle.datapath.sleeve.commands import UdpAddress
 from tulle.datapath.wireguard import WireguardPeer
 from tulle.sim.connection_ends import own_address
 from tulle.sim.internet import Datagram, Internet
-from tulle.sim.packets import WIREGUARD_HEADERS, Packet
+from tulle.sim.packets import UDP_HEADERS, WIREGUARD_HEADERS, Packet
 from tulle.sim.settings import PORT
 
 
@@ -41,8 +41,9 @@ class SimulatedWireguard:
 
     def send(self, peer: str, packet: Packet) -> None:
         if (ends := self._ends(peer)) is not None:
-            self._internet.overhead.add_tunnelled(packet, WIREGUARD_HEADERS)
-            self._internet.send(*ends, Datagram(0, 0, b"", 0, packet, wireguard=(self.address, peer)))
+            self._internet.overhead.add_tunnelled(ends[0].ip, packet, WIREGUARD_HEADERS)
+            size = len(packet.frame.payload) + WIREGUARD_HEADERS - UDP_HEADERS
+            self._internet.send(*ends, Datagram(0, 0, b"", size, packet, wireguard=(self.address, peer)))
 
     def destination_of(self, peer: str) -> str | None:
         """The underlay address at which a packet for this peer would arrive now."""

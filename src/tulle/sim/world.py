@@ -113,14 +113,15 @@ class World:
                 self.revoked.add(victim)
             self._cut_off |= set(self.settings.keyless)
 
-    def restart_router(self, site: int) -> None:
+    def restart_router(self, site: int, new_address: bool, keeps_ports: bool) -> None:
         """See ``operations.RestartRouter``."""
-        inside = self._inside(site)
-        self.routers[site].forget_all()
-        self.changes += 1
-        self.network.reset_between(
-            (source, other) for source in inside for other in self._by_ip.keys() - inside
-        )
+        router = self.routers[site]
+        router.forget_all(keeps_ports)
+        if new_address:
+            unused = site + router.restarts * len(self.settings.sites)
+            self.network.internet.readdress(router, outside_of(unused))
+        self.network.sever_translated(self._inside(site))
+        self.paths_changed()
 
     def _inside(self, site: int) -> set[str]:
         return {
@@ -150,7 +151,7 @@ class World:
         """Whether two hosts can connect to each other."""
         network = self.network
         return any(
-            network.internet.may_link(*path) and network.paths.both_ways(*path)
+            network.internet.may_link(*path) and network.paths.allows_streams(*path)
             for path in self.settings.paths(first, other)
         )
 

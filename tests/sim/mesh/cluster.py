@@ -105,6 +105,9 @@ class MeshHost:
         while self.network.room(connection) and (data := self.mesh.pull(link, now)):
             self.network.send(connection, data)
 
+    def unacknowledged(self, connection: int) -> None:
+        self.run(lambda: self.mesh.unacknowledged(LinkId(connection), self.network.clock.now))
+
     def closed(self, connection: int, reason: str) -> None:
         self.run(lambda: self.mesh.closed(LinkId(connection), reason, self.network.clock.now))
 

@@ -3,7 +3,7 @@
 import pytest
 
 from tulle.datapath.sleeve.commands import UdpAddress
-from tulle.sim.internet import WIDTH, Datagram
+from tulle.sim.internet import Datagram
 from tulle.sim.nat import Kind, Nat
 from tulle.sim.network import Network
 
@@ -85,7 +85,7 @@ def test_trace_predicts_the_path_without_changing_mappings() -> None:
 
 def test_filters_and_width() -> None:
     place = Place()
-    place.send(HOME, FAR, WIDTH + 1)
+    place.send(HOME, FAR, 1473)
     place.network.paths.filter(HOME.ip, FAR.ip, datagrams=True)
     place.send(HOME, FAR)
     assert place.sources(FAR) == []

@@ -9,12 +9,13 @@ from typing import Any
 
 import pytest
 
+import ci_histories
 from tulle.datapath.tables import Tables
 from tulle.mesh.gossip.router import GossipRouter
 from tulle.node.node import Node
 from tulle.sim import promises
 from tulle.sim.forwarding_walk import Walk, route_problem
-from tulle.sim.histories import form_cluster
+from tulle.sim.histories import SEEDS_PER_CLUSTER, form_cluster
 from tulle.sim.monitor import Monitor
 from tulle.sim.nat import Kind
 from tulle.sim.operations import (
@@ -25,6 +26,7 @@ from tulle.sim.operations import (
     Launch,
     Operation,
     Partition,
+    RestartRouter,
     Stall,
     Start,
     Traffic,
@@ -71,10 +73,15 @@ def behind_symmetric_nat(*hosts: int) -> tuple[Site, ...]:
     return tuple(Site((host,), Kind.SYMMETRIC, subnet="192.168.0.0/24") for host in hosts)
 
 
-@pytest.mark.parametrize("seed", [1, 2, 8, 11, 12, 15, 2065, 3079])
-def test_random_history(seed: int) -> None:
+def test_the_random_histories_cover_all_faults_and_sizes() -> None:
+    assert not ci_histories.missing(ci_histories.SEEDS), "run tests/ci_histories.py, and use its seeds"
+
+
+@pytest.mark.parametrize("cluster", sorted({seed // SEEDS_PER_CLUSTER for seed in ci_histories.SEEDS}))
+def test_random_histories(cluster: int) -> None:
     """A fixed hash seed makes the result depend on the code alone."""
-    command = [sys.executable, RUNNER, "--seed", str(seed), "--shrink", "0"]
+    seeds = [str(seed) for seed in ci_histories.SEEDS if seed // SEEDS_PER_CLUSTER == cluster]
+    command = [sys.executable, RUNNER, "--seed", *seeds, "--shrink", "0", "--jobs", "1"]
     done = subprocess.run(
         command, env=os.environ | {"PYTHONHASHSEED": "0"}, capture_output=True, text=True, check=False
     )
@@ -106,6 +113,34 @@ def test_a_partition_of_a_day_heals_without_the_first_host() -> None:
     cluster = Cluster(3)
     cluster.play(Crash(1, power=True), Partition(((2,),)), 24 * 3600, Heal())
     cluster.monitor.await_agreement()
+
+
+@pytest.mark.parametrize(("new_address", "keeps_ports"), [(True, True), (False, False), (False, True)])
+@pytest.mark.parametrize("transport", [{}, WIREGUARD], ids=["sleeve", "wireguard"])
+def test_a_router_restart_interrupts_a_site_only_once(
+    new_address: bool, keeps_ports: bool, transport: Any
+) -> None:
+    cluster = Cluster(3, sites=(Site((3,), Kind.PORT_RESTRICTED, subnet="192.168.0.0/24"),), **transport)
+    cluster.play(Traffic(1, 3), 6, RestartRouter(1, new_address, keeps_ports), Launch(1, "db", "db"), 30)
+    assert cluster.node(3).names.lookup("db")
+
+
+@pytest.mark.parametrize("downtime", [3, 12, 100])
+def test_a_site_is_back_within_seconds_after_its_router(downtime: int) -> None:
+    cluster = Cluster(3, sites=(Site((3,), Kind.PORT_RESTRICTED, subnet="192.168.0.0/24"),), **WIREGUARD)
+    cluster.play(
+        Partition(((3,),)), Launch(1, "db", "db"), downtime, RestartRouter(1, keeps_ports=True), Heal(), 5
+    )
+    assert cluster.node(3).names.lookup("db")
+    assert cluster.path(1, 3) == [1, 3]
+
+
+def test_a_relay_for_many_sites_keeps_its_packet_budget() -> None:
+    sites = tuple(
+        Site((first, first + 1, first + 2), Kind.PORT_RESTRICTED, subnet=f"192.168.{first}.0/24")
+        for first in range(2, 17, 3)
+    )
+    Cluster(16, sites=sites, full_mesh_limit=5).play(Partition(((1,),)), 10, Heal(), 50)
 
 
 def test_all_sites_notice_the_failure_of_their_only_relay() -> None:
