@@ -459,7 +459,8 @@ class Code(Enum):
     KUBE_POLICY_UNENFORCED = (
         Severity.ERROR,
         "Network policies cannot be enforced correctly on this node.",
-        "Use a kernel with nftables for the families inet and bridge, and kube-proxy without IPVS.",
+        "Use kube-proxy without IPVS, and a kernel with nftables. Without its family bridge, load"
+        " `br_netfilter`.",
     )
     KUBE_POD_UNKNOWN = (
         Severity.WARNING,
