@@ -17,6 +17,7 @@ LISTS = {
     "trusted_subnets": ("10.1.0.0/16", "2001:db8::/32"),
     "published_ports": ("80", "1000 - 2000"),
     "published_addresses": ("192.0.2.7", "10.0.0.0/24"),
+    "non_masquerade_subnets": ("192.0.2.7", "10.0.0.0/8"),
     "proxy_listen": ("unix:///run/proxy.sock", "tcp://127.0.0.1:2375"),
     "peers": ("192.0.2.1", "h2:7000"),
 }
@@ -32,7 +33,8 @@ def test_all_list_options_are_tested() -> None:
 @pytest.mark.parametrize("field", LISTS)
 def test_a_list_is_the_same_in_every_form(field: str, separator: str) -> None:
     items = LISTS[field]
-    assert len(getattr(parse_options({field: items}), field)) == 2
+    flags = {field: items, "kubernetes": field == "non_masquerade_subnets"}
+    assert len(getattr(parse_options(flags), field)) == 2
     assert is_same(field, items, (separator.join(reversed(items)),))
     assert not is_same(field, items, items[:1])
 
