@@ -8,7 +8,7 @@ MINUTES ?= 5
 INSTALL ?= tests/install
 KERNELS ?=
 
-.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-long test-docker test-compose test-nomad test-install test-lowest test-kernels test-faults test-histories test-mutants unit lint format docs openapi screenshot bench \
+.PHONY: help demo demo-docker demo-engines test test-fresh test-slow test-long test-docker test-compose test-nomad test-install test-lowest test-kernels test-faults test-histories test-dns-soak test-mutants unit lint format docs openapi screenshot bench \
   kubernetes demo-kubernetes test-kubernetes test-kubernetes-wireguard deb wheel image plugin release test-release test-machines fuzz lock clean
 
 help: ## this text
@@ -129,6 +129,10 @@ test-histories: ## the manual's promises in random histories of 3 to 50 simulate
 test-mutants: ## plant bugs one at a time, and fail unless CI's histories catch each; BUGS=NAME JOBS=1
 	@scripts/setup test
 	@$(VENV_PYTHON) tests/mutants.py $(BUGS)
+
+test-dns-soak: ## DNS lookups in Docker and Podman containers while daemons restart, LOOKUPS=1000000 DURATION=seconds (as root)
+	@scripts/setup test
+	@LOOKUPS='$(LOOKUPS)' DURATION='$(DURATION)' $(VENV_PYTHON) -m pytest -q -s tests/soak
 
 fuzz: ## coverage-guided fuzzing of everything that parses network bytes, MINUTES=5
 	@scripts/setup test
