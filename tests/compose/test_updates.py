@@ -82,6 +82,7 @@ def test_only_the_same_service_inherits_an_address(program: str, joined: list[En
         for other in ("safe-guest-1", "one-off", "copy", "web"):
             assert second.inspect(other)["NetworkSettings"]["Networks"][shop.network]["IPAddress"] != former
         assert second.inside("safe-guest-1", *fetch, check=False) == ""
+        second.docker("rm", "--force", "copy")  # Compose would take it for a replica
         shop.compose(second, "up", "--detach", "web")
         assert shop.address(second, "web") == former
         wait_until(lambda: second.inside("safe-web-1", *fetch) == "data", what="the new web is allowed")
