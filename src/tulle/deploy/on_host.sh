@@ -51,7 +51,9 @@ install_package() { # FILE
 }
 
 # rpm 6 demands a signature whose key the host has. dnf does not for a local file, unless it is configured to.
+# rpm 4 demands one only if the administrator says so, and then dnf does too.
 signature_option() {
+	case $(rpm --version) in *" 4."*) return ;; esac
 	grep -Eqsi '^localpkg_gpgcheck *= *(1|yes|true|on)' /etc/dnf/dnf.conf || echo --nosignature
 }
 
