@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from ipaddress import IPv4Interface, IPv6Interface
+from ipaddress import IPv4Interface, IPv6Interface, ip_interface
 
 import pytest
 
@@ -10,6 +10,7 @@ from lab.namespace import Namespace
 from netns.support import Run
 from tulle.host.netlink.host_addresses import OwnAddresses, own_addresses
 from tulle.host.tasks import Tasks
+from tulle.node.nat_traversal.candidates import LocalAddresses
 from tulle.node.reach import Interface, Reach
 
 LOOPBACK = IPv4Interface("127.0.0.1/8")
@@ -160,3 +161,43 @@ def test_the_only_address_is_not_floating(host: Namespace, run: Run) -> None:
     )
     found = reach_of_addresses(run)
     assert (found[own], found[added]) == (Reach.NETWORK, Reach.FLOATING)
+
+
+LEASE = "valid_lft 600 preferred_lft 600"
+
+
+@pytest.mark.parametrize(
+    ("earlier", "own", "gateway"),
+    [
+        ("203.0.113.2/32", "203.0.113.9/32", "172.31.1.1"),
+        ("192.168.1.2/24", "192.168.1.5/24", "192.168.1.1"),
+        ("2001:db8:1::2/64", "2001:db8:1::5/128", "fe80::1"),
+    ],
+)
+def test_a_leased_address_is_not_floating(
+    host: Namespace, run: Run, earlier: str, own: str, gateway: str
+) -> None:
+    """After a link flap, DHCP may add the host's address behind a floating one. DHCPv6 always adds a /128."""
+    nodad = "nodad" if ":" in own else ""
+    host.ip(
+        "link add outer up type veth peer name outer-end",
+        "link set outer-end up",
+        f"address add {earlier} dev outer {nodad}",
+        f"address add {own} dev outer {LEASE} {nodad}",
+        f"route add default via {gateway} dev outer onlink",
+    )
+    assert reach_of_addresses(run)[ip_interface(own)] is Reach.NETWORK
+
+
+@pytest.mark.parametrize("link", ["inner", "outer"])
+def test_a_copy_of_the_own_address_is_not_floating(cables: Namespace, run: Run, link: str) -> None:
+    """Unnumbered links, as to the guests of a routed hypervisor, borrow the host's address."""
+    cables.ip(f"address add {HOME.ip}/32 dev {link}")
+    addresses = LocalAddresses(6783, None)
+    addresses.set_local(reach_of_addresses(run))
+    assert str(HOME.ip) in {candidate.endpoint.ip for candidate in addresses.candidates()}
+
+
+def test_an_address_on_several_interfaces_has_the_best_reach(cables: Namespace, run: Run) -> None:
+    cables.ip("link add vmbr0 type bridge", *(f"address add {HOME} dev {link}" for link in ("vmbr0", "lo")))
+    assert reach_of_addresses(run)[HOME] is Reach.NETWORK

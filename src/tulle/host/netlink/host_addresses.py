@@ -24,6 +24,8 @@ _INTERNET = ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1"))
 """A public address of each family."""
 _NEVER_A_SOURCE = {socket.AF_INET: 0x01, socket.AF_INET6: 0x20}
 """IFA_F_SECONDARY and IFA_F_DEPRECATED."""
+_NOT_LEASED = 0x80 | 0x20
+"""IFA_F_PERMANENT and IFA_F_DEPRECATED."""
 
 Listener = Callable[[Mapping[Interface, Reach]], None]
 
@@ -61,12 +63,13 @@ class OwnAddresses:
 
 
 class _Found(NamedTuple):
-    """The addresses with the indexes of their interfaces, the source addresses for the internet, and the
-    secondary or deprecated addresses."""
+    """The addresses with the indexes of their interfaces, the source addresses for the internet, the
+    secondary or deprecated addresses, and the addresses with a current lease."""
 
-    addresses: dict[Interface, int]
+    addresses: set[tuple[Interface, int]]
     sources: list[str]
     secondary: set[Interface]
+    leased: set[Interface]
 
 
 def own_addresses(without: str) -> list[Interface]:
@@ -81,24 +84,21 @@ def own_addresses(without: str) -> list[Interface]:
 
 def all_addresses() -> set[IPv4Address | IPv6Address]:
     """The addresses of all interfaces, except the link-local ones of IPv6. Blocking."""
-    return {address.ip for address in _read_addresses().addresses}
+    return {address.ip for address, _ in _read_addresses().addresses}
 
 
 def _read_addresses() -> _Found:
     with Rtnl() as rtnl:
         responses = rtnl.dump(Request(netlink.GETADDR, 0, {"family": socket.AF_UNSPEC, "index": 0}, ()))
-    found = {_address_of(response): response["index"] for response in responses}
-    usable = {
-        address: index
-        for address, index in found.items()
-        if address.version == 4 or not address.ip.is_link_local
-    }
+    found = [(_address_of(response), response["index"]) for response in responses]
+    usable = {(address, at) for address, at in found if address.version == 4 or not address.ip.is_link_local}
     secondary = {
         _address_of(response)
         for response in responses
         if response["flags"] & _NEVER_A_SOURCE.get(response["family"], 0)
     }
-    return _Found(usable, [_source_address(family, there) for family, there in _INTERNET], secondary)
+    leased = {_address_of(response) for response in responses if not response["flags"] & _NOT_LEASED}
+    return _Found(usable, [_source_address(family, there) for family, there in _INTERNET], secondary, leased)
 
 
 def _in_order(found: _Found, without: str) -> Mapping[Interface, Reach]:
@@ -107,9 +107,12 @@ def _in_order(found: _Found, without: str) -> Mapping[Interface, Reach]:
         links = {link.index: link for link in list_links(rtnl)}
     own = [link.index for link in links.values() if link.name in (without, device_name(without))]
     reach = reach_of_links(links, own)
-    behind = {address: reach[at] for address, at in found.addresses.items() if at in links and at not in own}
-    underlay = {address: found.addresses[address] for address in behind if behind[address] is Reach.NETWORK}
-    floating = floating_addresses(underlay, found.secondary, found.sources)
+    assigned = [(address, at) for address, at in found.addresses if at in links and at not in own]
+    # If several interfaces have an address, the most useful one applies.
+    indexes = dict(sorted(assigned, key=lambda pair: (reach[pair[1]], pair[1]), reverse=True))
+    behind = {address: reach[at] for address, at in indexes.items()}
+    underlay = {address: at for address, at in indexes.items() if reach[at] is Reach.NETWORK}
+    floating = floating_addresses(underlay, found.secondary, found.leased, found.sources)
     behind |= dict.fromkeys(floating, Reach.FLOATING)
     first = {address for address in behind.keys() - floating if str(address.ip) in found.sources}
     in_order = sorted(
