@@ -22,6 +22,10 @@ MIN_FREE = 2
 """With fewer free subnets, a host reserves none for other hosts' routes. One of them bridges the time until
 a new route is noticed."""
 
+MAX_HELD = len(DOCKER) - MIN_FREE - 3
+"""If tulle networks hold more, new networks may fail: ``docker0``, ``docker_gwbridge`` and a LAN take one
+subnet each. Networks of version 0.9 or earlier, or with subnets that users chose, can hold that many."""
+
 
 def count_free(taken: Iterable[IPv4Network]) -> int:
     """How many of Docker's subnets overlap none of these."""

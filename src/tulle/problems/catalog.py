@@ -309,6 +309,11 @@ class Code(Enum):
         "Docker containers on this host cannot join one of the cluster's networks.",
         "Remove or change the local Docker network that conflicts with it.",
     )
+    DOCKER_SUBNETS_EXHAUSTED = (
+        Severity.WARNING,
+        "tulle networks hold nearly all of Docker's default subnets, so Docker soon cannot create networks.",
+        "Remove networks in 192.168.0.0/16 on all hosts, and create them again.",
+    )
     NETWORK_RENAMED = (
         Severity.WARNING,
         "An engine has a local network with the name of a tulle network, which is called `NAME.tulle` there.",

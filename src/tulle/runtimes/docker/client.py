@@ -250,6 +250,7 @@ class Info(msgspec.Struct, frozen=True, rename="pascal"):
     security_options: list[str] | None = None
     server_version: str = ""
     docker_root_dir: str = ""
+    default_address_pools: list[object] | None = None
 
 
 class Actor(msgspec.Struct, frozen=True):

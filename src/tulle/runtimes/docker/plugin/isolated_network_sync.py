@@ -33,11 +33,11 @@ from tulle.core.networks.isolated import RESTART_TIME, IsolatedNetworks
 from tulle.errors import UserError
 from tulle.host.netlink.interfaces import uses_ipv6
 from tulle.host.waiting import wait_until
-from tulle.networks.docker_subnets import is_left_to_hosts
+from tulle.networks.docker_subnets import DOCKER, MAX_HELD, count_free, is_left_to_hosts
 from tulle.networks.network import IPV6_LABEL, SHARED, SWARM_ENGINE, Network
 from tulle.networks.subnets import check_apart
 from tulle.problems import Code, Problem
-from tulle.runtimes.docker.client import DockerClient, EngineRefused
+from tulle.runtimes.docker.client import DockerClient, EngineRefused, Info
 from tulle.runtimes.docker.plugin import network_plan
 from tulle.runtimes.docker.plugin.engine_networks import ListedNetwork, inspect_network, list_networks
 from tulle.runtimes.docker.plugin.ipam_driver import Ipam
@@ -91,6 +91,7 @@ class IsolatedNetworkSync:
         """Earlier definitions of changed networks that no host uses, by id."""
         self._legacy: set[str] = set()
         """The ids of the networks whose interfaces are named as in version 0.7."""
+        self._subnet_shortage: list[Problem] = []
         self._synchronizing = asyncio.Lock()
 
     async def of(self, record: NetworkRecord) -> Network:
@@ -172,7 +173,8 @@ class IsolatedNetworkSync:
         return {name: here for name, here in names.items() if here != name}
 
     def problems(self) -> list[Problem]:
-        """Which cluster-wide networks containers here cannot join, or not by their name."""
+        """Which cluster-wide networks containers here cannot join, or not by their name, and whether they
+        leave Docker too few subnets."""
         names = self._local_names.union(network.name for network in self.networks.all())
         renamed = [
             Problem(
@@ -190,7 +192,19 @@ class IsolatedNetworkSync:
             for name, reason in self._refused.items()
             if name in names
         ]
-        return renamed + refused
+        return renamed + refused + self._subnet_shortage
+
+    async def _check_subnets(self) -> list[Problem]:
+        """The problem, if the cluster's networks leave this engine too few subnets for new networks."""
+        held = len(DOCKER) - count_free(self.networks.channel.subnets)
+        if held <= MAX_HELD or (await self._engine.get("/info", Info)).default_address_pools:
+            return []
+        facts = f"tulle networks hold {held} of Docker's {len(DOCKER)} subnets, so new networks may fail."
+        remedy = (
+            f"Remove {held - MAX_HELD} of those in 192.168.0.0/16 (`tulle network ls`) on all hosts and"
+            " create them again, or set default-address-pools in Docker's daemon.json"
+        )
+        return [Problem(Code.DOCKER_SUBNETS_EXHAUSTED, facts, remedy)]
 
     def _leave_first(self, name: str, here: str) -> str:
         """What a container on the engine's own network of this name has to do first."""
@@ -250,7 +264,7 @@ class IsolatedNetworkSync:
         if wanted.closed and not existing.closed:
             conflict = "is not default-deny on other hosts, and cannot change"
         raise UserError(
-            f"the network {existing.name} {conflict}; remove it with its containers on all hosts and create"
+            f"the network {existing.name} {conflict}; remove it with its containers on all hosts and"
             " it again, or choose another name",
             409,
         )
@@ -342,6 +356,7 @@ class IsolatedNetworkSync:
             for action in await self._plan(records):
                 should_retry |= await self._apply(action, records)
             self._remove_replaced()
+            self._subnet_shortage = await self._check_subnets()
             return self._remove_superseded() or should_retry
 
     async def _read_engine(self) -> dict[str, NetworkRecord]:

@@ -14,6 +14,7 @@ from tulle.errors import UserError
 from tulle.instant import Instant
 from tulle.mesh.peername import PeerName
 from tulle.networks.channel import NetworkChannel
+from tulle.networks.docker_subnets import DOCKER
 from tulle.networks.host_advertisements import has_legacy_names
 from tulle.networks.network import HOST_ADDRESS, Network
 from tulle.problems import Code
@@ -75,6 +76,7 @@ class FakeEngine(DockerClient):
         self.busy = 0
         self.pruning = False
         self.stopped: list[str] = []
+        self.address_pools: list[dict[str, object]] | None = None
         self.known: NetworkRecords
         self.ours: IsolatedNetworkSync
 
@@ -99,6 +101,8 @@ class FakeEngine(DockerClient):
         ident = path.rpartition("/")[2]
         if ident == "prune":
             raise EngineRefused("", 409 if self.pruning else 400)
+        if path == "/info":
+            return json.dumps({"DefaultAddressPools": self.address_pools}).encode()
         if path == "/containers/json":
             places = [{"NetworkSettings": {"Networks": {"": {"NetworkID": one}}}} for one in self.stopped]
             return json.dumps([{"Id": "", "State": "exited", **place} for place in places]).encode()
@@ -513,3 +517,17 @@ async def test_a_scarce_subnet_of_docker_is_given_back(engine: FakeEngine, is_ch
     await engine.ours.synchronize()
     (listed,) = (one for one in engine.there.values() if one["Name"] == "shop")
     assert listed["IPAM"]["Config"][0]["Subnet"] == network.subnet
+
+
+@pytest.mark.parametrize("remedy", ["remove a network", "configure pools"])
+async def test_old_networks_that_use_up_dockers_subnets_are_reported(engine: FakeEngine, remedy: str) -> None:
+    here = engine.ours.networks
+    old = [here.create(Network(name=f"old{index}", subnet=str(DOCKER[index]))) for index in range(1, 28)]
+    await engine.ours.synchronize()
+    assert "27 of Docker's 31" in provoked_alone(Code.DOCKER_SUBNETS_EXHAUSTED, engine.ours.problems())
+    if remedy == "remove a network":
+        here.remove(old[-1])
+    else:
+        engine.address_pools = [{"Base": "10.200.0.0/16", "Size": 24}]
+    await engine.ours.synchronize()
+    assert engine.ours.problems() == []
