@@ -22,6 +22,7 @@ from lab.container import Container as Space
 from lab.namespace import NETNS_CONFIGURATION, Namespace
 from netns.support import Run, setting
 from problem_codes import provoked_alone
+from tulle.host import failures
 from tulle.host.client_limit import raise_file_limit
 from tulle.host.containers.bridge import DEFAULT_RESOLVER, RESOLVER_6
 from tulle.host.containers.existing_veths import list_endpoints
@@ -136,10 +137,10 @@ async def daemon(wiring: VethConfig, resolv_conf: Path) -> AsyncIterator[tuple[V
 
 
 @asynccontextmanager
-async def probing(queries: RedirectedQueries) -> AsyncIterator[ContainerProbes]:
+async def probing(queries: RedirectedQueries, interval: float = 0.1) -> AsyncIterator[ContainerProbes]:
     """Probe the containers of this ``daemon``, more often than usual."""
     probes = ContainerProbes(queries.redirects, [queries.udp], lambda endpoint: endpoint.container.shown)
-    with patch.multiple(container_probes, INTERVAL=0.1, SHORT_INTERVAL=0.05):
+    with patch.multiple(container_probes, INTERVAL=interval, SHORT_INTERVAL=0.05):
         task = asyncio.create_task(probes.run())
         try:
             yield probes
@@ -527,6 +528,42 @@ def test_a_container_that_does_not_reach_our_server_asks_its_own_and_is_reported
         serve(allow)
 
 
+def test_the_redirection_resumes_soon_after_a_short_outage(serve: Serve, container: Space) -> None:
+    """It does not wait for the next round of all containers: names of other hosts are denied meanwhile."""
+
+    async def work(veths: Veths, queries: RedirectedQueries) -> None:
+        await veths.connect(await find_container(container.reference), [IPv4Interface("10.32.0.5/12")])
+        container.nft("table inet f { chain c { type filter hook output priority 0; policy drop; }; }")
+        async with probing(queries, interval=3600) as probes:
+            await eventually(probes.problems, "the report")
+            container.nft("delete table inet f")
+            await eventually(probes.served, "the redirection resumes")
+
+    serve(work)
+
+
+def test_a_kill_switch_that_follows_the_manual_leaks_no_query(
+    serve: Serve, host: Namespace, container: Space, asks: Callable[[str], None]
+) -> None:
+    """The VPN is down, and so is the container's own resolver."""
+    manual = (Path(__file__).parents[2] / "docs/reference/dns.md").read_text()
+    remedy = manual.partition("## VPN containers")[2].split("```")[1].removeprefix("sh")
+    kill_switch = (
+        "iptables -P OUTPUT DROP; iptables -A OUTPUT -o lo -j ACCEPT;"
+        " iptables -P INPUT DROP; iptables -A INPUT -i lo -j ACCEPT"
+    )
+
+    async def work(veths: Veths, _queries: RedirectedQueries) -> None:
+        await veths.connect(await find_container(container.reference), [IPv4Interface("10.32.0.5/12")])
+        container.run("sh", "-ec", f"{kill_switch}; {remedy}")
+        assert await asyncio.to_thread(container.resolve, "web") == [WEB]
+        assert await asyncio.to_thread(container.resolve, "www.example") == []
+
+    asks("127.0.0.1")
+    with other_server(host, "127.0.0.1", HOSTS):
+        serve(work)
+
+
 def test_probes_that_a_busy_daemon_has_not_read_suspend_nothing(serve: Serve, container: Space) -> None:
     async def work(veths: Veths, queries: RedirectedQueries) -> None:
         await veths.connect(await find_container(container.reference), [IPv4Interface("10.32.0.5/12")])
@@ -553,7 +590,9 @@ def test_a_kernel_without_conntrack_zones(
         await veths.connect(await find_container(container.reference), [IPv4Interface("10.32.0.5/12")])
         assert await asyncio.to_thread(container.resolve, "web") == [WEB]
         assert "zone" not in container.run("nft", "list", "ruleset").stdout
+        assert "CONFIG_NF_CONNTRACK_ZONES" in provoked_alone(Code.DNS_KERNEL_LIMITED, failures.problems())
 
+    monkeypatch.setattr(failures, "_failures", {})
     asks(ENGINES)
     serve(work)
 

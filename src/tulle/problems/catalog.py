@@ -281,6 +281,11 @@ class Code(Enum):
         "Another host uses another DNS domain, so its names do not resolve here.",
         "Give all hosts the same `--dns-domain`.",
     )
+    DNS_KERNEL_LIMITED = (
+        Severity.WARNING,
+        "The kernel lacks conntrack zones, so a few lookups of other hosts' containers fail.",
+        "Use a kernel with `CONFIG_NF_CONNTRACK_ZONES`.",
+    )
     DNS_BYPASSED = (
         Severity.WARNING,
         "A container cannot reach tulle's DNS server, so it resolves no names of other hosts.",

@@ -40,6 +40,8 @@ NEW_FOR = 30.0
 """Seconds for which a container of an engine is new. VPN clients set up their firewall when they start."""
 TRIES = 3
 """Probes in a row that must fail."""
+URGENT_TRIES = 30
+"""Failures in a row until ``INTERVAL`` applies again. So a suspension ends with the outage that caused it."""
 
 _WAITS = (0.02, 0.5)
 """Seconds until each look for the replies. The last probes still fail if none has come."""
@@ -65,7 +67,7 @@ class _Record(msgspec.Struct):
 
     @property
     def is_urgent(self) -> bool:
-        return self.state is not State.REFUSED and (self.is_new or 0 < self.failures < TRIES)
+        return self.state is not State.REFUSED and (self.is_new or 0 < self.failures < URGENT_TRIES)
 
 
 class ContainerProbes:

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import msgspec
 
+from tulle.host import failures
 from tulle.host.containers.bridge import RESOLVER_6
 from tulle.host.dns import redirect_rules
 from tulle.host.dns.redirect_rules import MARK, TABLE, Scope
@@ -26,6 +27,7 @@ from tulle.host.netlink import requests as netlink
 from tulle.host.netlink import sysctl
 from tulle.host.netlink.requests import Request, Rtnl
 from tulle.networks.ipv6 import link_local_address
+from tulle.problems import Code
 
 log = logging.getLogger(__name__)
 
@@ -102,7 +104,7 @@ def install(resolver: IPv4Address, interface: Interface | None, scope: Scope | N
         if error.errno != errno.EOPNOTSUPP:
             raise
         nft.send([*table, *redirect_rules.rules(resolver, link_local, zones=False), *changes])
-        _warn_of_missing_zones()
+        _report_missing_zones()
     if TABLE not in tables and sysctl.read(_ROUTE_LOCALNET) == "1":
         nft.apply_here([nft.table("create", _LOCALNET_BEFORE, "ip")])
     sysctl.assign(_ROUTE_LOCALNET, "1")
@@ -110,9 +112,12 @@ def install(resolver: IPv4Address, interface: Interface | None, scope: Scope | N
         _add_last_routes(interface.name, [socket.AF_INET, *([socket.AF_INET6] if link_local else [])])
 
 
-@cache
-def _warn_of_missing_zones() -> None:
-    log.warning("this kernel lacks CONFIG_NF_CONNTRACK_ZONES, so a few lookups of container names may fail")
+def _report_missing_zones() -> None:
+    effect = "a few lookups of other hosts' containers may fail"
+    cause = "this kernel lacks CONFIG_NF_CONNTRACK_ZONES"
+    failures.report(
+        "conntrack zones", Code.DNS_KERNEL_LIMITED, effect, cause, "use a kernel with that option"
+    )
 
 
 def set_scope(scope: Scope) -> None:
