@@ -10,6 +10,7 @@ import pytest
 from lab import Lab, wait_until
 from problem_codes import provoked
 from tulle.features.kubernetes.policies import Policies
+from tulle.host.firewall import nfnetlink, pods_denied
 from tulle.host.firewall.pods_denied import read_flows
 from tulle.host.firewall.pods_iptables import kube_proxy_ranges
 from tulle.host.firewall.pods_policy import KernelSupport, PolicyTables, probe_kernel
@@ -153,3 +154,18 @@ def test_denied_flows_outlast_the_last_isolated_pod_and_the_daemon(lab: Lab) -> 
     assert node.inside(read_flows)[0].age > 0.5
     send(2)
     wait_until(lambda: flows() == [(9000, 5)])
+
+
+def test_policies_hold_if_the_kernel_refuses_the_copied_flows(
+    lab: Lab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = lab.container("node")
+    inet, missing_set = nfnetlink.FAMILIES["inet"], nfnetlink.named_set("tulle-pods", "missing")
+    members = [nfnetlink.element(bytes(4))]
+    refused = list(nfnetlink.change_elements(nfnetlink.NEWSETELEM, inet, missing_set, members))
+    monkeypatch.setattr(pods_denied, "copy_flows", lambda _kernel: refused)
+    with closing(node.inside(lambda: PolicyTables("tulle", probe_kernel()))) as tables:
+        tables.write(Ruleset(isolated={"Egress": frozenset([1]), "Ingress": frozenset()}))
+        assert "hook forward" in node.run("nft", "list", "ruleset").stdout
+        tables.write(Ruleset())
+        assert "hook" not in node.run("nft", "list", "ruleset").stdout

@@ -241,7 +241,18 @@ class PolicyTables:
         return ""
 
     def _flows(self) -> list[Message]:
-        return pods_denied.copy_flows(self._kernel) if self._support.recording else []
+        try:
+            return pods_denied.copy_flows(self._kernel) if self._support.recording else []
+        except OSError as error:
+            log.warning("the denied connections cannot be read: %s", error)
+            return []
+
+    def _restore_flows(self, flows: list[Message]) -> None:
+        """In a transaction of their own, so that policies never depend on them."""
+        try:
+            self._kernel.change(flows)
+        except OSError as error:
+            log.warning("the earlier denied connections are lost: %s", error)
 
     def _has_outlived_its_flows(self) -> bool:
         return self._keeps_flows and not self._flows()
@@ -251,7 +262,8 @@ class PolicyTables:
         if flows:
             tables = [command for family in self._families for command in nft.removal(POLICY_TABLE, family)]
             tables.append(nft.table("add", POLICY_TABLE))
-            self._kernel.change([*nft.encode(tables), *pods_denied.recording(), *flows])
+            self._kernel.change([*nft.encode(tables), *pods_denied.recording()])
+            self._restore_flows(flows)
         else:
             remove_policy_tables()
         self._keeps_flows = bool(flows)
@@ -265,8 +277,9 @@ class PolicyTables:
         ]
         buckets = [f"{direction}-{digit}" for direction in DIRECTIONS for digit in _BUCKETS]
         chains = nft.contents(POLICY_TABLE, map(nft.Chain, [*DIRECTIONS, *buckets]), ())
-        content = [*self._changes(None, wanted), *self._skeleton, *self._flows()]
-        self._kernel.change([*nft.encode([*tables, *chains]), *content])
+        flows = self._flows()
+        self._kernel.change([*nft.encode([*tables, *chains]), *self._changes(None, wanted), *self._skeleton])
+        self._restore_flows(flows)
 
     def _changes(self, before: Ruleset | None, wanted: Ruleset) -> list[Message]:
         """Objects are added before the rules that use them, and removed after these."""
