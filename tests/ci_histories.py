@@ -9,13 +9,14 @@ from tulle.mesh.config import FULL_MESH_LIMIT
 from tulle.sim.histories import FORMED_AT, History, random_history
 
 SEEDS = (
-    24, 30, 462, 463, 466, 467, 469, 490, 491, 492, 504, 541, 546, 661, 666, 721, 724, 831, 834, 880, 883,
-    888, 912, 914, 918, 1423, 1424, 1425, 1428, 1429, 1499, 1542, 1561, 1699, 1841, 1851, 1853, 1854, 1856,
-    1971, 1975, 1976,
+    19, 24, 30, 462, 463, 466, 467, 469, 490, 491, 492, 504, 541, 546, 661, 666, 721, 724, 831, 834, 835,
+    880, 883, 888, 911, 914, 918, 1423, 1424, 1425, 1428, 1429, 1494, 1542, 1561, 1568, 1699, 1723, 1841,
+    1851, 1853, 1854, 1856, 1971, 1975, 1976,
 )  # fmt: skip
 
 _CANDIDATES = range(2000)
 _SIZES = (8, 16, 24, 50)
+_KEEP_FACTOR = 10
 _HOUR = "hour of partition"
 
 
@@ -51,13 +52,15 @@ def cpu_time(history: History, is_formed: bool = False) -> float:
 
 
 def choose() -> list[int]:
+    """Prefers the current ``SEEDS``, so that a new kind of fault replaces few histories."""
     histories = {seed: random_history(seed) for seed in _CANDIDATES}
     coverages = {seed: coverage(history) for seed, history in histories.items()}
     wanted, chosen, formed = missing(()), list[int](), set[int]()
 
     def worth(seed: int) -> float:
         history = histories[seed]
-        return len(coverages[seed] & wanted) / cpu_time(history, history.cluster_seed in formed)
+        gain = len(coverages[seed] & wanted) * (_KEEP_FACTOR if seed in SEEDS else 1)
+        return gain / cpu_time(history, history.cluster_seed in formed)
 
     while wanted:
         chosen.append(best := max(histories, key=worth))

@@ -34,7 +34,7 @@ BUGS = {
         "node/wiring.py",
         "address_book=restored_address_book(records),",
         "address_book={},",
-        "boot site without uplink",
+        "boot scattered hosts",
     ),
     "segments-are-full-size": Bug(
         (*_CUT_OFF, Promise.UNINTERRUPTED_TRAFFIC),
@@ -136,7 +136,7 @@ BUGS = {
         "node/write_ahead.py",
         "self._answers.append(event)",
         "self._events.append(event)",
-        "slow disk",
+        "crash while writing",
     ),
     "shared-names-are-visible-to-all": Bug(
         (Promise.ISOLATED_NAMES,),

@@ -28,7 +28,7 @@ from tulle.sim.paths import Quality
 from tulle.sim.plan import Plan
 from tulle.sim.settings import WIRES
 
-Faults = Mapping[Callable[[Plan], None], int]
+Faults = Mapping[Callable[[Plan], None], float]
 """With their weights."""
 
 SERVICE = "web"
@@ -107,10 +107,21 @@ def _restart_daemon(plan: Plan) -> None:
 
 
 def _boot_site_without_uplink(plan: Plan) -> None:
-    site = some_site(plan)
-    plan.do(Partition((site,)), *(Crash(host, power=True) for host in site))
+    _boot_in_partition(plan, some_site(plan))
+
+
+def _boot_scattered_hosts(plan: Plan) -> None:
+    """Two hosts without NAT. In a partial mesh they may have had no link; neither is a configured peer."""
+    public = [host for site in plan.settings.sites if site.kind is None for host in site.hosts if host != 1]
+    if len(public) > 1:
+        _boot_in_partition(plan, tuple(sorted(plan.rng.sample(public, 2))))
+        plan.wait(6)
+
+
+def _boot_in_partition(plan: Plan, hosts: tuple[int, ...]) -> None:
+    plan.do(Partition((hosts,)), *(Crash(host, power=True) for host in hosts))
     plan.now = _after_downtime(plan)
-    for host in site:
+    for host in hosts:
         plan.do(Start(host))
         plan.launch(host)
         plan.wait(plan.rng.choice((0.0, 0.5, 2.0)))
@@ -145,14 +156,18 @@ def _fill_disk(plan: Plan) -> None:
 
 
 def _slow_disk(plan: Plan) -> None:
-    """Sometimes the daemon is killed while it writes an address."""
     host = plan.some_host()
     plan.do(SlowDisk(host, plan.rng.choice((0.2, 2.0))))
     plan.launch(host)
     plan.at(_after_downtime(plan), SlowDisk(host, 0))
-    if plan.rng.random() < 0.5:
-        plan.wait(0.5)
-        plan.do(Crash(host), Start(host))
+
+
+def _crash_while_writing(plan: Plan) -> None:
+    host = plan.some_host()
+    plan.do(SlowDisk(host, 2))
+    plan.launch(host)
+    plan.wait(0.5)
+    plan.do(Crash(host), SlowDisk(host, 0), Start(host))
 
 
 def _stop_containers(plan: Plan) -> None:
@@ -178,7 +193,8 @@ OUTAGES: Faults = {
     _heal: 3,
     _restart_host: 2,
     _restart_daemon: 3,
-    _boot_site_without_uplink: 2,
+    _boot_site_without_uplink: 1,
+    _boot_scattered_hosts: 1,
     _hang: 2,
     _overload: 1,
     _restart_router: 2,
@@ -192,7 +208,8 @@ ALL_FAULTS: Faults = {
     _limit_mtu: 1,
     _jump_clock: 1,
     _fill_disk: 1,
-    _slow_disk: 1,
+    _slow_disk: 0.5,
+    _crash_while_writing: 0.5,
     _stop_containers: 3,
     _use_up_addresses: 1,
 }
