@@ -564,6 +564,30 @@ def test_a_kill_switch_that_follows_the_manual_leaks_no_query(
         serve(work)
 
 
+def test_replies_to_containers_that_are_gone_do_not_block_others(
+    serve: Serve, container: Space, make_container: Callable[[], Space]
+) -> None:
+    """Replies that wait for ARP take up the server's send buffer, and a lost reply fails a probe, too."""
+    gone = [make_container(), make_container()]
+    query = dns.message.make_query("web", "A").to_wire()
+
+    async def work(veths: Veths, queries: RedirectedQueries) -> None:
+        for number, box in enumerate((container, *gone), start=5):
+            await veths.connect(await find_container(box.reference), [IPv4Interface(f"10.32.0.{number}/12")])
+        queries.udp.pause()
+        for box in gone:
+            with box.socket() as client:
+                for _ in range(400):
+                    client.sendto(query, (ENGINES, 53))
+            box.ip("address flush dev tulle0")
+        with container.socket() as client:
+            client.sendto(query, (ENGINES, 53))
+            queries.udp.start()
+            assert dns.message.from_wire(await asyncio.to_thread(client.recv, 512)).answer
+
+    serve(work)
+
+
 def test_probes_that_a_busy_daemon_has_not_read_suspend_nothing(serve: Serve, container: Space) -> None:
     async def work(veths: Veths, queries: RedirectedQueries) -> None:
         await veths.connect(await find_container(container.reference), [IPv4Interface("10.32.0.5/12")])

@@ -41,8 +41,11 @@ def _parse_address(text: str) -> IPv4Address | IPv6Address:
 _BATCHES = 4
 _RECEIVE_BUFFER = 1 << 20
 """Bytes for queries that arrive while the event loop is busy, or while the daemon restarts."""
+_SEND_BUFFER = 8 << 20
+"""Bytes for replies. Those to a container that is gone wait for ARP: up to 208 KiB each, for 3 seconds.
+While the buffer is full, no client gets a reply."""
 
-_SO_RCVBUFFORCE, _SO_MEMINFO = 33, 55
+_SO_SNDBUFFORCE, _SO_RCVBUFFORCE, _SO_MEMINFO = 32, 33, 55
 _MEMINFO = struct.Struct("=I28xI")
 
 
@@ -63,6 +66,7 @@ class UdpPort:
         self, bound: socket.socket, resolver: Answers, forward: Forward, deferred_from: int = NO_PORT
     ) -> None:
         enlarge_buffer(bound)
+        _set_buffer(bound, _SO_SNDBUFFORCE, socket.SO_SNDBUF, _SEND_BUFFER)
         self._socket = bound
         self._datagrams = Datagrams(bound)
         self._datagrams.deferred_from = deferred_from
@@ -106,7 +110,11 @@ class UdpPort:
 
 
 def enlarge_buffer(bound: socket.socket) -> None:
+    _set_buffer(bound, _SO_RCVBUFFORCE, socket.SO_RCVBUF, _RECEIVE_BUFFER)
+
+
+def _set_buffer(bound: socket.socket, privileged_option: int, limited_option: int, size: int) -> None:
     try:
-        bound.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _RECEIVE_BUFFER)
+        bound.setsockopt(socket.SOL_SOCKET, privileged_option, size)
     except PermissionError:
-        bound.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER)
+        bound.setsockopt(socket.SOL_SOCKET, limited_option, size)
