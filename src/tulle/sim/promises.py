@@ -19,7 +19,7 @@ IDLE_BYTES_WITH_WIREGUARD = 2000
 IDLE_BYTES_PER_NAT_PATH = 100
 """Probes must keep the mapping of each path open."""
 OUTAGE_PACKETS = 60
-OUTAGE_PACKETS_PER_LINK = 2
+OUTAGE_PACKETS_PER_LINK = 3
 
 
 class Violation(Exception):
