@@ -110,7 +110,7 @@ class Code(Enum):
 
     HOST_UNREACHABLE = (
         Severity.ERROR,
-        "A host that owns addresses is unreachable.",
+        "A permanent host is unreachable.",
         "Start it, or repair the underlay. If it is gone for good, run `tulle host rm --force HOST` on one"
         " host.",
     )

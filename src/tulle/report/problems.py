@@ -46,7 +46,7 @@ def find_problems(report: Report) -> list[Problem]:
     problems += _about_domains(report)
     if report.ipam is not None:
         problems += _about_addresses(report, report.ipam)
-    return problems
+    return problems + _about_missing_members(report, problems)
 
 
 def waiting_for(report: Report) -> str:
@@ -128,6 +128,25 @@ def _about_members(report: Report) -> list[Problem]:
             "hosts that are off receive them when they"
             f" return{'' if any(member.name in report.router.awaited for member in late) else gone}",
             hosts=tuple(member.name for member in late),
+        )
+    ]
+
+
+def _about_missing_members(report: Report, found: list[Problem]) -> list[Problem]:
+    """Permanent hosts that own no addresses, and that this host does not dial: nothing else reports them."""
+    if report.kubernetes:  # the API server decides which nodes exist
+        return []
+    excused = {*report.router.awaited, *(peer for problem in found for peer in problem.hosts)}
+    permanent = (host for host in report.hosts if host.role == "permanent")
+    missing = [host for host in permanent if not host.connected and host.name not in excused]
+    if not missing:
+        return []
+    return [
+        Problem(
+            Code.HOST_UNREACHABLE,
+            f"{some_of(label(host.name, host.nick_name) for host in missing)} cannot be reached",
+            "start the daemon there, or run `tulle host rm --force HOST` if the host is gone for good",
+            hosts=tuple(host.name for host in missing),
         )
     ]
 

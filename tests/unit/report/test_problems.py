@@ -20,6 +20,7 @@ from tulle.report.schema import (
     DirectPathReport,
     DnsEntry,
     DockerReport,
+    HostReport,
     IpamEntry,
     MemberReport,
     PaxosReport,
@@ -106,6 +107,24 @@ def test_a_peer_that_is_gone_names_the_remedy() -> None:
     line = provoked_alone(Code.HOST_UNREACHABLE, find_problems(recorded("peer-dead")))
     assert "02:00:00:00:00:03(h3) cannot be reached and owns 25.0%" in line
     assert "`tulle host rm --force h3`" in line
+
+
+def test_a_missing_member_without_addresses_is_a_problem() -> None:
+    report = with_hosts(recorded("three-peers"))
+    gone = HostReport(
+        name="02:00:00:00:00:04", nick_name="h4", role="permanent", state="failed", connected=False
+    )
+    report = msgspec.structs.replace(report, hosts=[*report.hosts, gone])
+    line = provoked_alone(Code.HOST_UNREACHABLE, problems.find_problems(report))
+    assert "02:00:00:00:00:04(h4)" in line
+    assert "`tulle host rm --force" in line
+
+    restarting = msgspec.structs.replace(report.router, awaited=[gone.name])
+    assert problems.find_problems(msgspec.structs.replace(report, router=restarting)) == []
+    dialled = msgspec.structs.replace(report.router, connections=[lost(gone.name, "", "timed out")])
+    provoked_alone(
+        Code.CONNECTION_DOWN, problems.find_problems(msgspec.structs.replace(report, router=dialled))
+    )
 
 
 def test_many_lost_peers_share_a_line() -> None:
@@ -347,11 +366,11 @@ def test_a_host_that_was_installed_again_is_not_confused_with_its_former_self() 
         MemberReport(name=name, nick_name=called, key="", state=state) for name, called, state in states
     ]
     report = msgspec.structs.replace(recorded("three-peers"), members=members)
-    line = provoked_alone(Code.MEMBER_OUTDATED, find_problems(report))
+    line = provoked(Code.MEMBER_OUTDATED, find_problems(report))
     assert "have not reached 02::1, db yet" in line
     assert "host rm" in line
     router = msgspec.structs.replace(report.router, awaited=["02::3"])
-    line = provoked_alone(Code.MEMBER_OUTDATED, find_problems(msgspec.structs.replace(report, router=router)))
+    line = provoked(Code.MEMBER_OUTDATED, find_problems(msgspec.structs.replace(report, router=router)))
     assert "host rm" not in line, "it may be restarting"
 
 
