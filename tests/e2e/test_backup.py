@@ -1,10 +1,17 @@
 """``tulle backup``, and what a new machine does with a good or an unusable backup."""
 
 import gzip
+import os
 import shlex
+import subprocess
+from contextlib import closing
 from pathlib import Path
 
 from lab import Host, Lab, run, wait_until
+from lab.host import tulle_program
+from tulle.host.store import Record, Store
+
+NOBODY = 65534
 
 
 def restore(host: Host, content: bytes) -> Path:
@@ -62,3 +69,26 @@ def test_a_failed_backup_keeps_the_previous_one(lab: Lab, tmp_path: Path) -> Non
     ephemeral.tulle(*shlex.split(permanent.tulle("host", "invite", "--ephemeral"))[1:])
     assert "on a permanent host" in ephemeral.refuses("backup", backup).stderr
     assert not backup.exists()
+
+
+def test_a_backup_follows_only_the_users_own_link(tmp_path: Path) -> None:
+    with closing(Store(tmp_path / "state" / "tulle.db")) as store:
+        store.commit([Record("daemon", "name", b"02:00:00:00:00:01")])
+    link, linked = tmp_path / "backup.db", tmp_path / "linked"
+    linked.write_text("another file")
+    link.symlink_to(linked)
+    command = [*tulle_program(), "backup", str(link)]
+    environment = os.environ | {
+        "TULLE_STATE_DIR": str(tmp_path / "state"),
+        "TULLE_SOCKET": str(tmp_path / "tulle.sock"),
+    }
+
+    os.lchown(link, NOBODY, NOBODY)
+    refused = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    assert "is another user's symbolic link" in refused.stderr
+    assert linked.read_text() == "another file"
+
+    os.lchown(link, os.geteuid(), os.getegid())
+    subprocess.run(command, env=environment, capture_output=True, check=True)
+    assert link.is_symlink()
+    assert linked.read_bytes().startswith(b"SQLite")

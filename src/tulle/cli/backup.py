@@ -1,6 +1,7 @@
 """The command ``backup``, which copies this host's state to a file."""
 
 import os
+import stat
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -46,13 +47,26 @@ def _state_file(state_dir: Path) -> Path:
 
 def _target(file: str, state_dir: Path) -> Path:
     """The file to replace. A symbolic link stays, and a device or the state itself is never replaced."""
-    target = Path(os.path.realpath(file))
+    target = _follow_own_link(Path(file).absolute())
     is_other_than_file = os.path.exists(file) and not os.path.isfile(file)
     if file in ("", "-") or file.endswith("/") or is_other_than_file:
         raise click.UsageError(f"{file!r} is not a regular file; specify one, such as tulle-backup.db")
-    if target.parent == state_dir.resolve():
+    if os.path.realpath(target.parent) == os.path.realpath(state_dir):
         raise click.UsageError(f"{state_dir} is the state directory; specify a file in another directory")
     return target
+
+
+def _follow_own_link(path: Path) -> Path:
+    """In a directory like /tmp, another user could make root replace any file with a link to it."""
+    try:
+        status = path.lstat()
+    except OSError:  # a new file, or an error that writing reports
+        return path
+    if not stat.S_ISLNK(status.st_mode):
+        return path
+    if status.st_uid != os.geteuid():
+        raise click.UsageError(f"{path} is another user's symbolic link; specify the file itself")
+    return Path(os.path.realpath(path))
 
 
 def _require_permanent_host(records: Sequence[Record]) -> None:
