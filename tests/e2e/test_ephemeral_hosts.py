@@ -190,6 +190,14 @@ def test_a_clone_joins_as_a_new_host_and_no_token_changes_its_role(lab: Lab) -> 
     assert "this host is permanent" in str(refusal)
     clone.tulle("join", "--if-needed", "--invitation", token, permanent.address)
 
+    permanent.tulle("token", "rm", token)
+    original.stop()
+    with closing(Store(original.state / STATE_FILE)) as store:
+        store.commit([machine_record(b"its former machine ID")])
+    original.launch(permanent)
+    provoked(Code.HOST_FENCED, original.report())
+    assert "--ipalloc-init" not in original.view("status"), "an ephemeral host never bootstraps IPAM"
+
 
 def test_an_older_version_is_named(lab: Lab) -> None:
     current, old = lab.host(), released_host(lab, VERSION_0_7)

@@ -64,9 +64,9 @@ class SharedRange:
         return CHECK_INTERVAL if self._marked is None else REPAIR_INTERVAL
 
     def problems(self) -> list[Problem]:
-        """What to do while no other host has sent the IPAM ring."""
+        """What to do while no other host has sent the IPAM ring. An ephemeral host only needs its lease."""
         ipam = self._runner.node.ipam
-        if not self.lost or ipam is None or ipam.ring.owners:
+        if not self.lost or ipam is None or ipam.ring.owners or ipam.config.is_ephemeral:
             return []
         return [
             Problem(
