@@ -51,24 +51,39 @@ class NetworkAddresses:
         """A free address of a network; ``ident`` holds it until it releases all that it has."""
         await self._addresses.prime()
         allocator, found = self._addresses.allocator, None
-        if not allocator.has_free(self._window(network).ring):
-            obtain_share = self._borrow_share if allocator.config.is_ephemeral else self._obtain_share
-            found = (
-                await self._allocate_share(network, ident)
-                or await self._allocate_within_reach(network, ident)
-                or await obtain_share(network, ident)
-            )
-        return found or await self._allocate_in_window(network, ident)
+        obtain_share = self._borrow_share if allocator.config.is_ephemeral else self._obtain_share
+        while found is None:
+            if not allocator.has_free(self._window(network).ring):
+                found = (
+                    await self._allocate_share(network, ident)
+                    or await self._allocate_within_reach(network, ident)
+                    or await obtain_share(network, ident)
+                )
+            found = found or await self._wait_for_window(network, ident)
+        return found
 
     async def _allocate_within_reach(self, network: Network, ident: str) -> IPv4Interface | None:
         """Allocate in the window; None as soon as its owners are unreachable, which can take a while to
         notice."""
-        ring = self._window(network).ring
-        if self._addresses.allocator.is_out_of_reach(ring):
+        allocator, ring = self._addresses.allocator, self._window(network).ring
+        if allocator.is_out_of_reach(ring):
             return None
+        return await self._allocate_until(network, ident, lambda: allocator.is_out_of_reach(ring))
+
+    async def _wait_for_window(self, network: Network, ident: str) -> IPv4Interface | None:
+        """Allocate in the window; None if it is out of reach, and other hosts may now have a share."""
+        allocator, ring = self._addresses.allocator, self._window(network).ring
+        if not allocator.is_out_of_reach(ring):
+            return await self._allocate_in_window(network, ident)
+        lenders = allocator.ranges_of_lenders()
+        return await self._allocate_until(network, ident, lambda: allocator.ranges_of_lenders() != lenders)
+
+    async def _allocate_until(
+        self, network: Network, ident: str, should_stop: Callable[[], bool]
+    ) -> IPv4Interface | None:
         allocation = asyncio.ensure_future(self._allocate_in_window(network, ident))
         try:
-            while not allocation.done() and not self._addresses.allocator.is_out_of_reach(ring):
+            while not allocation.done() and not should_stop():
                 await asyncio.wait({allocation}, timeout=SHARE_PAUSE)
         finally:
             allocation.cancel()
