@@ -9,6 +9,7 @@ from pathlib import Path
 
 from lab import Host, Lab, run, wait_until
 from lab.host import tulle_program
+from tulle.daemon.state.identity import machine_record
 from tulle.host.store import Record, Store
 
 NOBODY = 65534
@@ -44,6 +45,23 @@ def test_only_a_complete_backup_starts_a_new_machine(lab: Lab, tmp_path: Path) -
     assert new.report()["Router"]["Encryption"]
     assert "shop" in new.tulle("network", "ls")
     wait_until(lambda: (new.state / "password").read_text() == password, what="it has the cluster's password")
+
+
+def test_a_backup_keeps_its_key_on_a_machine_that_ran_init(lab: Lab, tmp_path: Path) -> None:
+    lost, new = lab.make_hosts(2)
+    for host in (lost, new):
+        host.tulle("init")
+    lost.tulle("backup", tmp_path / "backup.db")
+    new.tulle("daemon", "stop")
+    with closing(Store(restore(new, (tmp_path / "backup.db").read_bytes()))) as store:
+        store.commit([machine_record(b"the lost machine")])  # the hosts of a lab are one machine
+    assert "remove the files host-key and password" in new.refuses("daemon", "run").stderr
+
+    secrets = [new.state / "host-key", new.state / "password"]
+    for file in secrets:
+        file.unlink()
+    new.launch()
+    wait_until(lambda: all(file.read_text() == (lost.state / file.name).read_text() for file in secrets))
 
 
 def test_a_failed_backup_keeps_the_previous_one(lab: Lab, tmp_path: Path) -> None:

@@ -45,6 +45,16 @@ def own_key(
     return key, [] if seed == saved else [Record(*_RECORD, seed)], notes
 
 
+def has_other_key(directory: Path, records: Iterable[tuple[str, str, bytes]]) -> bool:
+    """Whether the file has a key, and the records have another."""
+    saved = next((value for *name, value in records if tuple(name) == _RECORD), b"")
+    try:
+        seed = _parsed(_read(directory / FILE))
+    except OSError:  # ``own_key`` reports it
+        return False
+    return len(saved) == SEED_SIZE and seed not in (None, saved)
+
+
 def remove_key(directory: Path) -> Save:
     """Delete the file, and return the change that deletes the copy. Raises StorageError."""
     path = directory / FILE
