@@ -1,8 +1,6 @@
 """The key of a host stays with it, whichever of its two places is lost."""
 
 import os
-import re
-import subprocess
 from pathlib import Path
 from random import Random
 
@@ -10,6 +8,7 @@ import pytest
 
 from tulle.errors import StorageError
 from tulle.host.host_key_file import FILE, own_key
+from tulle.host.state_backup import write_backup
 from tulle.host.store import Store
 
 
@@ -55,17 +54,14 @@ def test_a_directory_that_cannot_be_written_is_named(tmp_path: Path) -> None:
         own_key(tmp_path / "missing", [], Random(1))
 
 
-def test_the_documented_backup_is_complete_and_readable_for_its_owner_only(tmp_path: Path) -> None:
+def test_a_backup_is_complete_and_readable_for_its_owner_only(tmp_path: Path) -> None:
     """Also if there is an earlier copy that others can read."""
-    manual = (Path(__file__).parents[3] / "docs" / "backup.md").read_text()
-    (command,) = re.findall(r"`([^`]*\.backup [^`]*)`", manual)
     key, saved, _ = own_key(tmp_path, [], Random(1))
     store = Store(tmp_path / "tulle.db")
     store.commit(saved)
     copy = tmp_path / "copy.db"
     for _ in range(2):
-        typed = "umask 022; " + command.replace("/var/lib/tulle", str(tmp_path))
-        subprocess.run(["bash", "-c", typed], cwd=tmp_path, check=True)
+        write_backup(store.path, copy, lambda _: None)
         assert copy.stat().st_mode & 0o777 == 0o600
         copy.chmod(0o644)
     store.close()

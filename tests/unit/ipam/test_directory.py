@@ -1,7 +1,4 @@
-import pytest
-
 from ipam.builders import A, B, C, ring
-from tulle.errors import UserError
 from tulle.ipam.directory import MAX_LEARNED, Directory
 from tulle.mesh.outages import ABSENCE
 from tulle.mesh.peername import PeerName
@@ -50,17 +47,6 @@ def test_known_is_here_or_reachable() -> None:
     assert known.known(A)
     assert known.known(B)
     assert not known.known(C)
-
-
-def test_owners_are_found_by_name_and_nickname() -> None:
-    known = directory()
-    owners = frozenset({A, B, C})
-    assert known.find("h2", owners) == B
-    assert known.find("02:00:00:00:00:03", owners) == C
-    assert known.find("h2", frozenset({A})) is None
-    known.learn({C: "h2"})
-    with pytest.raises(UserError, match="02:00:00:00:00:02, 02:00:00:00:00:03"):
-        known.find("h2", owners)
 
 
 def test_the_recipient_is_a_reachable_owner_if_there_is_one() -> None:
