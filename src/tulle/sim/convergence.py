@@ -7,7 +7,7 @@ from typing import Any
 
 from tulle.sim.daemon import Daemon
 from tulle.sim.forwarding_walk import flood_problem
-from tulle.sim.isolation import isolation_problem
+from tulle.sim.isolation import isolation_problem, within_component
 from tulle.sim.machine import Machine
 from tulle.sim.world import World
 
@@ -116,14 +116,10 @@ def _wrong_names(component: Sequence[Machine]) -> str:
         for _, hostname, address in machine.named:
             wanted.setdefault(hostname, set()).add(int(address))
     first_daemon = _daemon(component[0])
-    # Direct paths between sites outlast their last relay, and so do the names behind them.
-    beyond = first_daemon.node.reachable - {machine.name for machine in component}
     for hostname, addresses in wanted.items():
-        answered = {
-            address
-            for address in map(int, first_daemon.names.lookup(hostname))
-            if any(key.origin not in beyond for key in first_daemon.names.directory.at(address))
-        }
+        answered = set(
+            map(int, within_component(component[0], component, first_daemon.names.lookup(hostname)))
+        )
         if answered != addresses:
             return f"{hostname} has {len(addresses)} addresses, and {len(answered)} are answered"
     live = {entry.key.hostname.partition(".")[0] for entry in first_daemon.names.entries() if entry.live}

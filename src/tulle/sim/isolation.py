@@ -1,6 +1,6 @@
 """Checks that no frame and no DNS answer crosses networks."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Address
 
 from tulle.names.visible import View, Zone
@@ -17,6 +17,18 @@ CHECKED_NAMES = 4
 def isolation_problem(component: Sequence[Machine]) -> str:
     """The first violation between hosts that can reach each other; "" if there is none."""
     return _shared_numbers(component) or _wrong_answers(component) or _wrong_addresses(component)
+
+
+def within_component(
+    machine: Machine, component: Sequence[Machine], answer: Iterable[IPv4Address]
+) -> set[IPv4Address]:
+    """Direct paths between sites outlast their last relay, and so do the names behind them."""
+    assert machine.daemon is not None
+    beyond = machine.daemon.node.reachable - {other.name for other in component}
+    records_at = machine.daemon.names.directory.at
+    return {
+        address for address in answer if any(key.origin not in beyond for key in records_at(int(address)))
+    }
 
 
 def _shared_numbers(component: Sequence[Machine]) -> str:
@@ -80,7 +92,7 @@ def _wrong_answers(component: Sequence[Machine]) -> str:
                 for hostname in sorted(names)[:CHECKED_NAMES]:
                     wanted = members.get(network.id, {}).get(hostname, set())
                     resolved = _resolve(machine, network, client, hostname)
-                    if resolved != wanted:
+                    if within_component(machine, component, resolved) != wanted:
                         return (
                             f"h{machine.number} answers {hostname} on {network.name} with {sorted(resolved)}"
                         )
