@@ -128,6 +128,53 @@ def test_services_and_policies_apply_to_routed_connections(routed: Sites) -> Non
     assert not is_open(client, second.address, PORT)
 
 
+def claim(node: SmallNode, *further: str) -> None:
+    """Set the node's InternalIPs, as its kubelet does."""
+    addresses = [{"type": "InternalIP", "address": address} for address in (str(node.address), *further)]
+    node.api.put(("nodes", "", node.short), status={"addresses": addresses})
+
+
+def routes_of(node: SmallNode) -> list[str]:
+    return [line.split()[0] for line in node.run("ip", "route", "show", "table", "6787").stdout.splitlines()]
+
+
+def test_a_node_gets_no_traffic_for_foreign_addresses_that_it_claims(routed: Sites) -> None:
+    public, second = routed.public, routed.second
+    unused, behind_router, not_private = "192.168.1.31", "172.20.0.5", "203.0.113.7"
+    in_pod_range = str(IPv4Address(pod_network_address(second)) + 200)
+    public.api.host.ip(f"address add {behind_router}/32 dev lo")
+    claim(second, unused, behind_router, not_private, in_pod_range)
+    try:
+        wait_until(lambda: unused in routes_of(public), 60)
+        assert set(routes_of(public)) == {str(routed.first.address), str(second.address), unused}
+        problems = str(public.report()["Problems"])
+        for address in (behind_router, not_private, in_pod_range):
+            assert f"{address} of n3 is not routed" in problems
+    finally:
+        claim(second)
+        wait_until(lambda: unused not in routes_of(public), 60)
+
+
+def test_a_udp_flow_that_is_older_than_its_route_takes_it(routed: Sites) -> None:
+    """As after a reboot, when a pod with hostNetwork starts before tulle."""
+    public, first, address = routed.public, routed.first, "192.168.1.21"
+    first.ip(f"address add {address}/32 dev lo")
+    with contextlib.ExitStack() as cleanup, public.socket() as client:
+        serve(cleanup, first, PORT, address)
+        client.settimeout(0.2)
+
+        def is_answered() -> bool:
+            client.sendto(b"x", (address, PORT))
+            with contextlib.suppress(TimeoutError):
+                return bool(client.recv(100))
+            return False
+
+        assert not is_answered()
+        claim(first, address)
+        cleanup.callback(claim, first)
+        wait_until(is_answered, 30)
+
+
 def test_an_address_of_the_own_lan_is_not_taken_away(routed: Sites) -> None:
     first, second = routed.first, routed.second
     printer = first.lab.host("printer", plugged=False)

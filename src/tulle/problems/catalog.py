@@ -408,7 +408,7 @@ class Code(Enum):
     )
     KUBE_NODE_UNROUTED = (
         Severity.ERROR,
-        "The `InternalIP` of a node is not routed, because another Node or a machine on this LAN has it too.",
+        "The `InternalIP` of a node is not routed: another machine has it too, or it is not private.",
         "Give the node or the other machine another address.",
     )
     KUBE_NETWORK_UNAVAILABLE = (

@@ -1,16 +1,17 @@
 """With ``--nodes-behind-nat``: decides which InternalIPs this node reaches through the pod network.
 
 An address needs no route if the mesh has a link to its node there, or if its mesh port accepts a connection
-over the underlay. Otherwise it is routed, unless this host or a machine on its LAN has it too. A route stays
-while its node is down. Until the Nodes are known, the kernel stays as the previous daemon left it.
+over the underlay. Otherwise it is routed, unless this host or another machine in reach has it too. A route
+stays while its node is down. Until the Nodes are known, the kernel stays as the previous daemon left it.
+
+A kubelet can claim any InternalIP, so only private addresses outside of the pod range are routed.
 """
 
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Set
-from contextlib import suppress
 from functools import partial
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Network
 from typing import NamedTuple
 
 from tulle.core.core import Core
@@ -35,6 +36,8 @@ _MAX_REPEATED_PROBES = 16
 """In each round, so that the cost does not grow with the cluster."""
 _ENDPOINT_SLICES = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
 _USUAL_API_PORT = 6443
+_PRIVATE = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10")))
+"""``is_private`` would include loopback and link-local addresses, and lacks carrier-grade NAT."""
 _RENUMBER = "give one of them another address, for example by a DHCP reservation, and restart its kubelet"
 
 
@@ -64,13 +67,13 @@ class NodeRouting:
         self._probed: dict[IPv4Address, _Underlay] = {}
         """The oldest result comes first."""
         self._repeat_at = 0.0
-        self._clashes: list[Problem] = []
+        self._refusals: list[Problem] = []
         self.check = Check("the routes to other nodes", self._reconcile, _INTERVAL, pace=1.0)
         self.watch = Watch(client, _ENDPOINT_SLICES, EndpointSlice, self.check.request, "kubernetes")
         nodes.listeners.append(self.check.request)
 
     def problems(self) -> list[Problem]:
-        problems = [*self._duplicates(), *self._clashes]
+        problems = [*self._duplicates(), *self._refusals]
         if self.check.error:
             reason = f"the routes to nodes behind NAT cannot be set: {self.check.error}"
             problems.append(Problem(Code.KUBE_NODE_UNROUTED, reason, "see the log of this pod"))
@@ -120,24 +123,33 @@ class NodeRouting:
             if not sharing and name in others and (others[name].peer in reachable or address in routed)
         }
         underlay = await self._look_at_underlay(targets)
-        next_hops = {
-            address: target.next_hop
-            for address, target in targets.items()
-            if not underlay[address].is_direct and not underlay[address].holder
-        }
-        self._clashes = [
-            Problem(
-                Code.KUBE_NODE_UNROUTED,
-                f"the InternalIP {address} of {target.name} is not routed, because {holder} has that address",
-                f"{_RENUMBER}. If both are one machine, open port {self._core.options.port} on it",
-            )
-            for address, target in targets.items()
-            if (holder := underlay[address].holder)
-        ]
+        next_hops, self._refusals = {}, []
+        for address, target in targets.items():
+            if underlay[address].is_direct:
+                continue
+            if refusal := self._refusal(address, target.name, underlay[address].holder):
+                self._refusals.append(refusal)
+            else:
+                next_hops[address] = target.next_hop
         routes = NodeRoutes(self._core.options.bridge, next_hops)
         selection = Selection(routes, {node.next_hop for node in others.values()}, self._underlay_ports())
         if selection != self._selection or self.check.error:
             await self._write(selection)
+
+    def _refusal(self, address: IPv4Address, node: str, holder: str) -> Problem | None:
+        """Why the node must not get the traffic for this address."""
+        open_port = f"open port {self._core.options.port} on it"
+        if address in self._core.addresses.allocator.config.allocation_range:
+            reason, remedy = "it is in the pod range", "give its kubelet another --node-ip"
+        elif not any(address in subnet for subnet in _PRIVATE):
+            reason, remedy = "it is not a private address", f"{open_port}, or give it a private --node-ip"
+        elif holder:
+            reason = f"{holder} has that address"
+            remedy = f"{_RENUMBER}. If both are one machine, {open_port}"
+        else:
+            return None
+        text = f"the InternalIP {address} of {node} is not routed, because {reason}"
+        return Problem(Code.KUBE_NODE_UNROUTED, text, remedy)
 
     def _underlay_ports(self) -> Set[int]:
         mesh_port, api_server = self._core.options.port, self.watch.only or EndpointSlice()
@@ -171,13 +183,16 @@ class NodeRouting:
         """The attempt to connect also has the kernel ask the LAN for the address."""
         if address in own:
             return _Underlay(holder="this node")
-        with suppress(OSError):  # including the timeout
+        try:
             async with asyncio.timeout(_PROBE_TIMEOUT):
                 _, writer = await asyncio.open_connection(str(address), self._core.options.port)
-            writer.close()
-            return _Underlay(is_direct=True)
-        link = await asyncio.to_thread(node_routes.link_of_neighbour, address)
-        return _Underlay(holder=f"a machine on {link}" if link else "")
+        except ConnectionRefusedError:
+            return _Underlay(holder=f"a machine that refuses port {self._core.options.port}")
+        except OSError:  # including the timeout
+            link = await asyncio.to_thread(node_routes.link_of_neighbour, address)
+            return _Underlay(holder=f"a machine on {link}" if link else "")
+        writer.close()
+        return _Underlay(is_direct=True)
 
     async def _write(self, selection: Selection | None) -> None:
         """None: the last selection again. Routes come first, because marked packets need them."""
@@ -186,3 +201,4 @@ class NodeRouting:
             if self._selection is not None:
                 await asyncio.to_thread(restore, self._selection.kernel_objects())
                 await asyncio.to_thread(self._table.write, self._selection.table())
+                await asyncio.to_thread(self._selection.forget_misrouted_flows)

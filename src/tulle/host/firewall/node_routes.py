@@ -2,8 +2,8 @@
 
 The table ``ip tulle-nodes`` marks each new connection to such an address, after kube-proxy's DNAT. A routing
 rule sends marked packets to that node's address on the pod network, and they are masqueraded, so the replies
-take the same path. Connections that arrive or already exist keep the underlay. All of this works while no
-daemon runs. Functions block, and raise OSError.
+take the same path. Inbound connections and existing TCP connections keep the underlay. All of this works
+while no daemon runs. Functions block, and raise OSError.
 """
 
 import socket
@@ -29,7 +29,7 @@ from tulle.host.firewall.expressions import (
     meta,
 )
 from tulle.host.firewall.owned_table import OwnedTable
-from tulle.host.netlink import interfaces, sysctl
+from tulle.host.netlink import conntrack, interfaces, sysctl
 from tulle.host.netlink import requests as netlink
 from tulle.host.netlink.requests import Request, Rtnl
 from tulle.host.reconcile.objects import KernelObject, Sysctl
@@ -92,6 +92,17 @@ class Selection(NamedTuple):
             for name, addresses in (("routed", self.routes.next_hops), ("nodes", self.nodes))
         ]
         return nft.whole_table(TABLE, _CHAINS, self._rules(), sets, family="ip")
+
+    def forget_misrouted_flows(self) -> None:
+        """A UDP flow keeps the path of its first packet for as long as its client sends."""
+
+        def is_misrouted(entry: conntrack.ConntrackEntry) -> bool:
+            if {entry.source.port, entry.translated.port} & self.underlay_ports:
+                return False
+            is_marked = entry.mark & marks.MASK == marks.OF_HOST
+            return is_marked != (entry.translated.address in self.routes.next_hops)
+
+        conntrack.forget_udp(is_misrouted)
 
     def _rules(self) -> Iterator[nft.Rule]:
         is_routed, bridge = marks.has(marks.CONNECTION, marks.OF_HOST), self.routes.bridge
