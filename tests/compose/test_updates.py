@@ -139,3 +139,19 @@ def test_replicas_keep_their_addresses_when_they_start_together(program: str, jo
     second.host.relaunch()
     blog.compose(second, "up", "--detach", "web")
     assert {blog.address(second, "web", replica) for replica in (1, 2)} == before
+
+
+def test_ordered_services_keep_their_addresses(program: str, joined: list[Engine]) -> None:
+    """``docker compose restart`` follows only the dependencies that have ``restart: true``."""
+    first, second, _ = joined
+    after_db = {"db": {"condition": "service_started", "restart": True}}
+    wiki = Project(
+        program, "wiki", {"cache": server(1), "db": server(1), "api": server(1, depends_on=after_db)}
+    )
+    wiki.compose(first, "up", "--detach", "cache")
+    second.wait_network(wiki.network)
+    wiki.compose(second, "up", "--detach", "db", "api")
+    before = [wiki.address(second, service) for service in ("db", "api")]
+    for command in (["restart"], ["up", "--detach", "--force-recreate"]):
+        wiki.compose(second, *command, "db", "api")
+        assert [wiki.address(second, service) for service in ("db", "api")] == before
