@@ -16,7 +16,7 @@ SMOKE_TESTS = {
         "e2e/test_clients.py::test_a_laptop_reaches_containers_by_name",
     ),
     "host_access": ("e2e/test_host_access.py::test_each_host_reaches_a_container",),
-    "ingress": ("e2e/test_published_ports.py::test_a_client_reaches_containers_through_each_host",),
+    "published_ports": ("e2e/test_published_ports.py::test_a_client_reaches_containers_through_each_host",),
     "labels": ("docker/test_publish_label.py::test_what_is_not_in_effect_is_reported",),
     "limits": ("e2e/test_problem_codes.py::test_a_limit_that_is_reached_is_reported",),
     "map": ("e2e/test_map.py::test_only_the_link_opens_the_page",),

@@ -9,9 +9,9 @@ from browser.conftest import Serve
 from browser.example_networks import Box, Example, large, name_of, small
 from tulle.features.gateways.egress import GatewayReport
 from tulle.features.gateways.vpn import ClientReport
-from tulle.features.ingress.controller import PortReport
 from tulle.features.map.host_list import host_rows
 from tulle.features.map.host_view import host_view
+from tulle.features.published_ports.controller import PortReport
 from tulle.problems import Code, Problem
 from tulle.report.schema import MemberReport
 

@@ -24,11 +24,11 @@ from tulle.host.containers.naming import find_container
 from tulle.host.containers.veth import VethConfig, attach
 from tulle.host.firewall import nft
 from tulle.host.firewall.default_gateway import Gateway, Routed
-from tulle.host.firewall.ingress import IngressTable
+from tulle.host.firewall.published_ports import PublishedPortsTable
 from tulle.host.firewall.ruleset import FirewallConfig
 from tulle.host.firewall.table import Firewall
 from tulle.host.reconcile.reconciler import Reconciler
-from tulle.resources.ingress import Backend, Port
+from tulle.resources.published_ports import Backend, Port
 
 pytestmark = pytest.mark.slow
 
@@ -273,7 +273,7 @@ def test_a_published_port_can_lead_to_another_host(
 def publish(run: Run, address: str, routed: Routed = ROUTED) -> None:
     """Lead the UDP port 8080 of all hosts to port 80 at an address, and leave that in place."""
     ports = {Port("udp", 8080): frozenset({Backend(IPv4Address(address), 80)})}
-    serve(run, routed, lambda firewall: IngressTable(firewall, "tulle").publish(ports, {}))
+    serve(run, routed, lambda firewall: PublishedPortsTable(firewall, "tulle").publish(ports, {}))
 
 
 def arrives(client: Namespace, to: str, listening: socket.socket, expected: bool = True) -> bool:
@@ -314,11 +314,11 @@ def test_a_client_of_udp_that_never_pauses_follows_the_port(
         with host.socket() as program:
             program.bind(("", 8080))
             assert reaches(program)
-        published = IngressTable(firewall, "tulle")
+        published = PublishedPortsTable(firewall, "tulle")
         await published.publish({port: targets}, {})
         assert reaches(inside)
         if restart:
-            published = IngressTable(firewall, "tulle")
+            published = PublishedPortsTable(firewall, "tulle")
             await published.start()
         await published.publish({}, {})
 

@@ -17,11 +17,11 @@ from tulle.host.containers.bridge import DEFAULT_RESOLVER
 from tulle.host.firewall import missing_routes, nft
 from tulle.host.firewall import ruleset as rules
 from tulle.host.firewall.default_gateway import ROUTED, UNROUTED, Gateway, Routed
-from tulle.host.firewall.ingress import ANY, Forward, cluster_table, rules_of
 from tulle.host.firewall.nfnetlink import NftSocket
 from tulle.host.firewall.owned_table import OwnedTable
+from tulle.host.firewall.published_ports import ANY, Forward, cluster_table, rules_of
 from tulle.host.firewall.ruleset import Exposed, FirewallConfig, OtherHosts, Wanted, whole_table
-from tulle.resources.ingress import MAX_BACKENDS, Backend, Port
+from tulle.resources.published_ports import MAX_BACKENDS, Backend, Port
 
 IP_PKTINFO = 8
 PLAIN = FirewallConfig("tulle", closed_ports=(8080,), resolver=DEFAULT_RESOLVER)

@@ -14,14 +14,13 @@ from tulle.core.requests import Published
 from tulle.host.containers.bridge import DEFAULT_RESOLVER, Bridge
 from tulle.host.containers.veth import VethConfig
 from tulle.host.containers.veths import Veths
-from tulle.host.firewall import encoder
-from tulle.host.firewall import ingress as published_ports
+from tulle.host.firewall import encoder, published_ports
 from tulle.host.firewall.nfnetlink import NftSocket
 from tulle.host.firewall.table import Firewall, FirewallConfig
 from tulle.host.netlink.conntrack import ConntrackEntry, forget_udp
 from tulle.networks.endpoints import PODMAN, Container, Endpoint
 from tulle.networks.network import SHARED
-from tulle.resources.ingress import Backend, Port
+from tulle.resources.published_ports import Backend, Port
 
 WEB = Endpoint(
     Container("netns:web", "", "netns:web"),
@@ -165,7 +164,7 @@ def test_a_kernel_that_cannot_look_for_sockets(
 ) -> None:
     monkeypatch.setitem(encoder._WITHOUT_DATA, "unknown", "unknown")
     monkeypatch.setattr(published_ports, "HAS_SOCKET", {"unknown": None})
-    published = published_ports.IngressTable(Firewall(FirewallConfig(bridge.name)), bridge.name)
+    published = published_ports.PublishedPortsTable(Firewall(FirewallConfig(bridge.name)), bridge.name)
     run(published.publish({Port("tcp", 80): frozenset({Backend(IPv4Address("10.32.0.1"), 80)})}, {}))
     assert "10.32.0.1:80" in host.run("nft", "list", "ruleset").stdout
 
@@ -174,7 +173,7 @@ def test_ports_of_all_hosts_that_end_during_a_repair_do_not_return(
     host: Namespace, run: Run, bridge: Bridge
 ) -> None:
     async def work() -> None:
-        published = published_ports.IngressTable(Firewall(FirewallConfig(bridge.name)), bridge.name)
+        published = published_ports.PublishedPortsTable(Firewall(FirewallConfig(bridge.name)), bridge.name)
         await published.publish({Port("tcp", 80): frozenset({Backend(IPv4Address("10.32.0.1"), 80)})}, {})
         await published_ports.remove()
         (difference,) = await published.differences(True)
@@ -202,7 +201,8 @@ def test_a_change_replaces_only_the_rules_of_its_ports(
     """Unless another program has changed the table: that must not become the state to keep."""
     stays, grows, ends, begins = (Port("tcp", number) for number in (8, 80, 81, 82))
     published, fresh = (
-        published_ports.IngressTable(Firewall(FirewallConfig(bridge.name)), bridge.name) for _ in range(2)
+        published_ports.PublishedPortsTable(Firewall(FirewallConfig(bridge.name)), bridge.name)
+        for _ in range(2)
     )
     run(published.publish(dict.fromkeys((stays, grows, ends), replicas(2)), {}))
     before = rules_of_ports(host)
@@ -219,7 +219,7 @@ def test_a_change_replaces_only_the_rules_of_its_ports(
 
 
 def test_many_ports_of_the_same_backends_need_few_rules(host: Namespace, run: Run, bridge: Bridge) -> None:
-    published = published_ports.IngressTable(Firewall(FirewallConfig(bridge.name)), bridge.name)
+    published = published_ports.PublishedPortsTable(Firewall(FirewallConfig(bridge.name)), bridge.name)
     for count in (2, 3):
         run(published.publish({Port("tcp", number): replicas(count) for number in range(2000, 3024)}, {}))
         assert len(rules_of_ports(host)) == 3
@@ -228,7 +228,8 @@ def test_many_ports_of_the_same_backends_need_few_rules(host: Namespace, run: Ru
 
 def test_a_new_daemon_knows_which_ports_it_has_adopted(run: Run, bridge: Bridge) -> None:
     old, new = (
-        published_ports.IngressTable(Firewall(FirewallConfig(bridge.name)), bridge.name) for _ in range(2)
+        published_ports.PublishedPortsTable(Firewall(FirewallConfig(bridge.name)), bridge.name)
+        for _ in range(2)
     )
     run(old.publish({Port("tcp", 80): replicas(1)}, {}))
     run(new.start())
@@ -238,7 +239,8 @@ def test_a_new_daemon_knows_which_ports_it_has_adopted(run: Run, bridge: Bridge)
 def test_a_new_daemon_keeps_the_rules_that_are_right(host: Namespace, run: Run, bridge: Bridge) -> None:
     stays, grows, ends, damaged = (Port("tcp", number) for number in (8, 80, 81, 82))
     old, new, fresh = (
-        published_ports.IngressTable(Firewall(FirewallConfig(bridge.name)), bridge.name) for _ in range(3)
+        published_ports.PublishedPortsTable(Firewall(FirewallConfig(bridge.name)), bridge.name)
+        for _ in range(3)
     )
     run(old.publish(dict.fromkeys((stays, grows, ends, damaged), replicas(2)), {}))
     before = rules_of_ports(host)
@@ -264,7 +266,8 @@ def test_a_change_does_not_read_the_table(
 ) -> None:
     """Also while ports become a group, and leave it. The later comparison finds what was expected."""
     published, fresh = (
-        published_ports.IngressTable(Firewall(FirewallConfig(bridge.name)), bridge.name) for _ in range(2)
+        published_ports.PublishedPortsTable(Firewall(FirewallConfig(bridge.name)), bridge.name)
+        for _ in range(2)
     )
     wanted = {Port("tcp", number): replicas(2) for number in range(published_ports.MIN_GROUP - 1)}
     run(published.publish(wanted, {}))
@@ -281,7 +284,7 @@ def test_a_change_does_not_read_the_table(
 
 
 def test_the_neighbours_return_after_the_bridge_was_down(host: Namespace, run: Run, bridge: Bridge) -> None:
-    published = published_ports.IngressTable(Firewall(FirewallConfig(bridge.name)), bridge.name)
+    published = published_ports.PublishedPortsTable(Firewall(FirewallConfig(bridge.name)), bridge.name)
     run(published.publish({Port("tcp", 80): replicas(1)}, {IPv4Address("10.32.0.1"): MAC}))
     assert run(published.differences(True)) == []
     host.ip(f"link set {bridge.name} down", f"link set {bridge.name} up")

@@ -10,13 +10,13 @@ import yaml
 from tulle.cli.flags import FLAGS
 from tulle.host.firewall import marks
 from tulle.networks import options
-from tulle.resources import ingress, labels, policy
+from tulle.resources import labels, policy, published_ports
 from tulle.sim import promises
 from tulle.sim.promises import Promise
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
-LABELS = {ingress.LABEL, policy.LABEL, labels.REPLICATED, labels.SINGLE_ADDRESS}
+LABELS = {published_ports.LABEL, policy.LABEL, labels.REPLICATED, labels.SINGLE_ADDRESS}
 MAX_GUIDE_WORDS = 1200
 MAX_RELEASE_WORDS = 400
 

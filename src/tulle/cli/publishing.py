@@ -18,8 +18,8 @@ from tulle.cli.session import (
     say_result,
     say_table,
 )
-from tulle.resources.ingress import Port, parse_ports
 from tulle.resources.policy import LABEL, OUTSIDE, format_rules, parse_rules
+from tulle.resources.published_ports import Port, parse_ports
 
 
 @click.command()

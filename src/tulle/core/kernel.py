@@ -28,10 +28,9 @@ from tulle.host.containers.expose import Exposure
 from tulle.host.containers.reannounce import Reannouncer
 from tulle.host.containers.veth import MAX_GSO_SIZE, SLEEVE_GSO_SIZE, VethConfig
 from tulle.host.containers.veths import Veths
-from tulle.host.firewall import ingress as published_ports
-from tulle.host.firewall import nft
+from tulle.host.firewall import nft, published_ports
 from tulle.host.firewall.forwarding import Forwarding, NoRouter
-from tulle.host.firewall.ingress import IngressTable
+from tulle.host.firewall.published_ports import PublishedPortsTable
 from tulle.host.firewall.ruleset import FirewallConfig, OtherHosts
 from tulle.host.firewall.table import Firewall
 from tulle.host.full_tables import FullTables
@@ -115,7 +114,7 @@ class Kernel:
         self.reannouncer = Reannouncer(bridge.name)
         self._plan = plan
         self._firewall = firewall
-        self.published = IngressTable(firewall, bridge.name)
+        self.published = PublishedPortsTable(firewall, bridge.name)
         self.client_tunnels = ClientTunnels(firewall, bridge.name)
         self._on_frame: Callable[[bytes], None] | None = None
         self.reconciler = Reconciler(

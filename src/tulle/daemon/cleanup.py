@@ -21,7 +21,14 @@ from tulle.host.containers.existing_veths import list_endpoints
 from tulle.host.containers.veth import VethConfig
 from tulle.host.containers.veths import Veths
 from tulle.host.dns import redirects
-from tulle.host.firewall import firewalld_api, forwarding, host_access, ingress, node_routes, source_routing
+from tulle.host.firewall import (
+    firewalld_api,
+    forwarding,
+    host_access,
+    node_routes,
+    published_ports,
+    source_routing,
+)
 from tulle.host.firewall.pods import remove_node_tables
 from tulle.host.firewall.resolver_port import ResolverPort
 from tulle.host.firewall.ruleset import FirewallConfig
@@ -96,7 +103,7 @@ async def remove_from_kernel(options: LaunchOptions) -> None:
     await remove_bridge(bridge)
     await Firewall(FirewallConfig(bridge)).remove()
     await port_mappings.remove_tables()
-    await ingress.remove()
+    await published_ports.remove()
     await asyncio.to_thread(source_routing.remove)
     await asyncio.to_thread(host_access.remove)
     await ResolverPort().remove()

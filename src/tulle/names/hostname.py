@@ -71,7 +71,7 @@ def is_hostname(full: str) -> bool:
 
 
 def is_of_port(name: str) -> bool:
-    """Whether a container publishes a port with this name: see ``resources.ingress``."""
+    """Whether a container publishes a port with this name: see ``resources.published_ports``."""
     return _OF_PORT.search(name) is not None
 
 

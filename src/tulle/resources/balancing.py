@@ -9,7 +9,7 @@ import struct
 from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache
 
-from tulle.resources.ingress import Backend
+from tulle.resources.published_ports import Backend
 
 SHARES = 256
 MIN_SHARES_EACH = 8

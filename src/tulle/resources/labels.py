@@ -11,8 +11,8 @@ from functools import lru_cache
 
 import msgspec
 
-from tulle.resources.ingress import LABEL as PUBLISH
 from tulle.resources.policy import LABEL as ALLOW
+from tulle.resources.published_ports import LABEL as PUBLISH
 from tulle.resources.traefik import PREFIX as TRAEFIK
 
 REPLICATED = "tulle.replicated"

@@ -11,7 +11,7 @@ import pytest
 from tulle.mesh.peername import PeerName
 from tulle.node.node import Node
 from tulle.resources.channel import PublishedPort
-from tulle.resources.ingress import services
+from tulle.resources.published_ports import services
 from tulle.sim.operations import Crash, Filter, Heal, Partition, Stall, Start, Weather
 from tulle.sim.paths import Quality
 from tulle.sim.settings import DOMAIN, Settings, name_of

@@ -11,11 +11,11 @@ from tulle.core.containers.inventory import ContainerInfo, Inventory, RunState, 
 from tulle.errors import UserError
 from tulle.events import Save
 from tulle.features.discovery.replicas import unintended_replicas
-from tulle.features.ingress.controller import OpenPorts
-from tulle.features.ingress.labels import desired_backend
 from tulle.features.labels.feature import check_labels
 from tulle.features.policy.effective_rules import OPEN, UNDECIDED, Access, Decision, decide
 from tulle.features.policy.store import NOTHING, StoredPolicy
+from tulle.features.published_ports.controller import OpenPorts
+from tulle.features.published_ports.labels import desired_backend
 from tulle.features.traefik.sites import desired_site
 from tulle.host.store import Record
 from tulle.networks import options

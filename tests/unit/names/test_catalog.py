@@ -17,7 +17,7 @@ from tulle.names.entry import Entry, Key
 from tulle.names.hostname import wire_form
 from tulle.names.visible import View, VisibleNames
 from tulle.resources.channel import PublishedPort
-from tulle.resources.ingress import names_for, services
+from tulle.resources.published_ports import names_for, services
 from tulle.resources.traefik import Labelled
 
 DOMAIN = "tulle.internal."

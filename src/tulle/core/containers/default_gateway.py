@@ -14,7 +14,7 @@ from tulle.errors import UserError
 from tulle.host.checks import Check
 from tulle.host.containers.veths import Veths
 from tulle.host.firewall.default_gateway import NOBODY, Routed
-from tulle.host.firewall.ingress import loopback_access
+from tulle.host.firewall.published_ports import loopback_access
 from tulle.host.reconcile.objects import KernelObject, restore
 from tulle.networks.endpoints import Change, Endpoint
 

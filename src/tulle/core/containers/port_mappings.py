@@ -16,14 +16,14 @@ from tulle.errors import UserError
 from tulle.events import Save
 from tulle.host.containers.veths import Veths
 from tulle.host.firewall import nft
-from tulle.host.firewall.ingress import ANY, FAMILIES, Forward, move_udp_clients, table
 from tulle.host.firewall.owned_table import OwnedTable
+from tulle.host.firewall.published_ports import ANY, FAMILIES, Forward, move_udp_clients, table
 from tulle.host.netlink import sysctl
 from tulle.host.reconcile.reconciler import Difference
 from tulle.host.store import Record
 from tulle.host.tasks import uncancelled
 from tulle.networks.endpoints import Endpoint
-from tulle.resources.ingress import Backend, Port
+from tulle.resources.published_ports import Backend, Port
 
 Addresses = dict[int, IPv4Address]
 """The IP versions over which a container is reached, each with its IPv4 address."""
@@ -33,7 +33,7 @@ FORMER = "published-ports"
 TABLE = "tulle-ports-"
 """The prefix of the table name. The name of the host-side veth follows."""
 OF_DOCKER = "docker"
-"""Stands for the veth in the name of the table of ``features.ingress.docker_ports``."""
+"""Stands for the veth in the name of the table of ``features.published_ports.docker_ports``."""
 _PRIORITY = -101
 """Before the port mappings of other processes."""
 _PROTOCOLS = ("tcp", "udp")

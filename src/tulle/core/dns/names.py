@@ -20,7 +20,7 @@ from tulle.node.node import Node
 from tulle.node.records import saved_values
 from tulle.problems import Code
 from tulle.resources.channel import PublishedPort
-from tulle.resources.ingress import claim_of_name, name_of, queued
+from tulle.resources.published_ports import claim_of_name, name_of, queued
 
 _NAME, _GIVE_NAME = "default name", "rename it, or give it a name with `tulle dns add`"
 _KIND, _KEY = "daemon", "names-off"
@@ -121,7 +121,7 @@ class Names:
 
     def queued(self, name: str, project: str = "") -> str:
         """A complete name that publishes a port, queued behind other holders of the name: see
-        ``resources.ingress``.
+        ``resources.published_ports``.
         """
         ports = self._runner.node.settings.of_kind(PublishedPort)
         return queued(name, self.nameserver.directory, self.domain, ports, project)

@@ -12,7 +12,7 @@ import msgspec
 from tulle.core.kernel import Kernel
 from tulle.core.node.rpc import Rpc
 from tulle.errors import UserError
-from tulle.features.ingress.controller import IngressController
+from tulle.features.published_ports.controller import PublishedPortsController
 from tulle.features.trace.probes import Probe, Probes
 from tulle.host.containers.bridge import DEFAULT_RESOLVER, RESOLVER_6
 from tulle.host.maps.egress import Destination
@@ -24,7 +24,7 @@ from tulle.mesh.peer_addresses import parse_ip_address
 from tulle.mesh.peername import format_name
 from tulle.networks.mac_address import network_of
 from tulle.node.node import Node
-from tulle.resources.ingress import Port
+from tulle.resources.published_ports import Port
 from tulle.trace.facts import EgressChoice, IngressState, Replies
 
 _SECONDS = 1.0
@@ -34,9 +34,9 @@ class ExternalProbes:
     """Implements the RPC subjects ``trace-entrance``, ``trace-reach`` and ``trace-exit``."""
 
     def __init__(
-        self, rpc: Rpc, node: Node, kernel: Kernel, ingress: IngressController, probes: Probes
+        self, rpc: Rpc, node: Node, kernel: Kernel, ports: PublishedPortsController, probes: Probes
     ) -> None:
-        self._node, self._kernel, self._ingress, self._probes = node, kernel, ingress, probes
+        self._node, self._kernel, self._ports, self._probes = node, kernel, ports, probes
         rpc.serve("trace-entrance", self.ingress)
         rpc.serve("trace-reach", probes.limited(self.reach))
         rpc.serve("trace-exit", probes.limited(self.exit))
@@ -46,7 +46,7 @@ class ExternalProbes:
         client, protocol, number = msgspec.convert(body, tuple[str, str, int])
         source = await asyncio.to_thread(_source_for, client)
         asked = Port(protocol, number)
-        covering = [status for status in self._ingress.status if status.port.overlaps(asked)]
+        covering = [status for status in self._ports.status if status.port.overlaps(asked)]
         if not covering:
             return IngressState(problem="this host does not know it")
         opened = [status for status in covering if any(part.overlaps(asked) for part in status.parts)]
@@ -63,7 +63,7 @@ class ExternalProbes:
             (status, address)
             for address in usable
             for status in opened
-            if self._ingress.opens(status.port, address)
+            if self._ports.opens(status.port, address)
         ]
         if not listening:
             return IngressState(problem=f"it listens on no address that {client} can reach")
@@ -74,7 +74,7 @@ class ExternalProbes:
             containers=len(found.service.targets),
             has_route=True,
             answer=await asyncio.to_thread(packets.connect, address, number, protocol == "udp", _SECONDS),
-            conflict=self._ingress.conflict(found.service, ip_address(client)),
+            conflict=self._ports.conflict(found.service, ip_address(client)),
         )
 
     async def reach(self, probe: Probe) -> Replies:

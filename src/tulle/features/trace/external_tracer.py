@@ -9,13 +9,13 @@ from dataclasses import replace
 import msgspec
 
 from tulle.core.containers.lookup import begins_name
-from tulle.features.ingress.controller import PortStatus
+from tulle.features.published_ports.controller import PortStatus
 from tulle.features.trace.probes import Probe
 from tulle.features.trace.rpc import TraceRpc
 from tulle.features.trace.search import Search
 from tulle.host.containers.bridge import DEFAULT_RESOLVER
 from tulle.report.schema import Report, nicknames
-from tulle.resources.ingress import Backend, Port
+from tulle.resources.published_ports import Backend, Port
 from tulle.trace.external import through_port, unpublished
 from tulle.trace.facts import EgressChoice, IngressState, Interface, Location, Replies, Trace
 from tulle.trace.path import End, TracedPath

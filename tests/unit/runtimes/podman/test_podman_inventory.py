@@ -11,8 +11,8 @@ import pytest
 
 from problem_codes import provoked
 from tulle.problems import Code
-from tulle.resources.ingress import LABEL
 from tulle.resources.labels import Labels
+from tulle.resources.published_ports import LABEL
 from tulle.runtimes.podman import storage
 from tulle.runtimes.podman.database import Database
 from tulle.runtimes.podman.inventory import PodmanInventory, read_labels

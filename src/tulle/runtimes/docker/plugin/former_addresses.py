@@ -17,8 +17,8 @@ from tulle.events import Save
 from tulle.host.store import Record
 from tulle.networks.endpoints import Change, Endpoints
 from tulle.networks.network import Network
-from tulle.resources.ingress import LABEL as PUBLISH
 from tulle.resources.labels import PROJECT, SERVICE
+from tulle.resources.published_ports import LABEL as PUBLISH
 from tulle.runtimes.docker.client import Summary
 
 KIND = "docker-former-address"

@@ -7,7 +7,7 @@ import pytest
 
 from tulle.errors import UserError
 from tulle.host.firewall import nft
-from tulle.host.firewall.ingress import ANY, Forward, cluster_table, rules_of
+from tulle.host.firewall.published_ports import ANY, Forward, cluster_table, rules_of
 from tulle.mesh.peername import PeerName
 from tulle.names.catalog import Kind, encode_name
 from tulle.names.directory import Directory
@@ -16,7 +16,7 @@ from tulle.names.hostname import wire_form
 from tulle.names.visible import View, VisibleNames
 from tulle.resources.balancing import SHARES, hash_buckets, share_count
 from tulle.resources.channel import PublishedPort
-from tulle.resources.ingress import (
+from tulle.resources.published_ports import (
     MAX_BACKENDS,
     Backend,
     Port,

@@ -8,10 +8,10 @@ from aiohttp import web
 from tulle.api.responses import as_json, done, read_body
 from tulle.api.validation import parse_port
 from tulle.core.networks.isolated import IsolatedNetworks
-from tulle.features.ingress.controller import IngressController
+from tulle.features.published_ports.controller import PublishedPortsController
 from tulle.networks.network import SHARED
-from tulle.resources.ingress import Port, setting_for
 from tulle.resources.port_forms import check_range, parse_listen_address
+from tulle.resources.published_ports import Port, setting_for
 from tulle.resources.unapplied import Unapplied
 
 
@@ -33,7 +33,7 @@ class PublishedPortRoutes:
 
     def __init__(
         self,
-        controller: IngressController,
+        controller: PublishedPortsController,
         networks: IsolatedNetworks,
         unapplied: Callable[[], Sequence[Unapplied]] = tuple,
     ) -> None:

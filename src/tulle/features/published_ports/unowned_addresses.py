@@ -13,7 +13,7 @@ from tulle.host.checks import Check
 from tulle.host.netlink.host_addresses import all_addresses
 from tulle.mesh.peername import PeerName
 from tulle.node.hosts import Hosts
-from tulle.resources.ingress import Port
+from tulle.resources.published_ports import Port
 from tulle.resources.unapplied import Unapplied
 
 SUBJECT = "ingress-has-address"

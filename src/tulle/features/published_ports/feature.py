@@ -4,26 +4,26 @@ from tulle.core.containers.inventory import ContainerInfo
 from tulle.core.core import Core
 from tulle.core.feature import Feature, Routes
 from tulle.core.kernel_plan import closed_ports
-from tulle.features.ingress.controller import IngressController, OpenPorts
-from tulle.features.ingress.labels import PublishLabels, without_containers
-from tulle.features.ingress.older_hosts import OlderHosts
-from tulle.features.ingress.projects import ProjectRecords
-from tulle.features.ingress.routes import PublishedPortRoutes
-from tulle.features.ingress.unowned_addresses import UnownedAddresses
+from tulle.features.published_ports.controller import OpenPorts, PublishedPortsController
+from tulle.features.published_ports.labels import PublishLabels, without_containers
+from tulle.features.published_ports.older_hosts import OlderHosts
+from tulle.features.published_ports.projects import ProjectRecords
+from tulle.features.published_ports.routes import PublishedPortRoutes
+from tulle.features.published_ports.unowned_addresses import UnownedAddresses
 from tulle.networks.endpoints import Change
 from tulle.problems import Problem
 from tulle.resources.channel import PublishedPort
-from tulle.resources.ingress import Port
+from tulle.resources.published_ports import Port
 from tulle.resources.unapplied import Unapplied
 
 
-class Ingress(Feature):
+class PublishedPorts(Feature):
     def __init__(self, core: Core) -> None:
         self._core, options, kernel = core, core.options, core.kernel
         own = [*range(options.port, options.port + 3), *closed_ports(options)]
         ports = OpenPorts(options.published_ports, own, options.published_addresses)
         kernel.published.addresses = options.published_addresses
-        self.controller = IngressController(
+        self.controller = PublishedPortsController(
             core.runner, kernel.published, ports, core.networks, kernel.veths, lambda: kernel.path.in_kernel
         )
         self._labels = PublishLabels(core.containers, ports)

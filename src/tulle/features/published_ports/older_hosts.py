@@ -13,7 +13,7 @@ from tulle.mesh.peername import PeerName
 from tulle.names.short_names import some_of
 from tulle.node.node import Node
 from tulle.problems import Code, Problem
-from tulle.resources.ingress import Port
+from tulle.resources.published_ports import Port
 
 SUBJECT = "ingress-extended-ports"
 INTERVAL = 5.0

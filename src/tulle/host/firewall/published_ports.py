@@ -54,7 +54,7 @@ from tulle.host.reconcile.objects import KernelObject, Route, Sysctl, restore
 from tulle.host.reconcile.reconciler import Difference
 from tulle.networks.ipv6 import with_prefix
 from tulle.resources.balancing import hash_buckets, share_count
-from tulle.resources.ingress import Backend, Port, reachable_over
+from tulle.resources.published_ports import Backend, Port, reachable_over
 
 log = logging.getLogger(__name__)
 
@@ -96,7 +96,7 @@ class Forward(NamedTuple):
     group: tuple[tuple[int, int], ...] = ()
 
 
-class IngressTable:
+class PublishedPortsTable:
     """The table with these ports. It works while no daemon runs, and the next one leaves it as it is until it
     knows the containers of all hosts. A ``reconciler.Part``."""
 
@@ -434,7 +434,7 @@ def _hook_rules(
     family: str, addresses: Sequence[IPv4Network | IPv6Network] = (), spares_listeners: bool = False
 ) -> list[nft.Rule]:
     """The rules that choose the connections for the ports. ``spares_listeners``: a local process that listens
-    gets external clients immediately, even while no daemon runs. ``addresses``: see ``IngressTable``.
+    gets external clients immediately, even while no daemon runs. ``addresses``: see ``PublishedPortsTable``.
     """
     # Loopback addresses are only for local processes. The kernel would refuse others only after the DNAT.
     spared = [[match(field("ip", "daddr"), prefix(LOOPBACK))]] if family != "ip6" else []

@@ -8,15 +8,15 @@ from typing import Any
 import pytest
 
 from problem_codes import provoked
-from tulle.features.ingress import controller as publishing
-from tulle.features.ingress.controller import MAX_PORTS, IngressController, OpenPorts
-from tulle.host.firewall.ingress import BackendsByPort
+from tulle.features.published_ports import controller as publishing
+from tulle.features.published_ports.controller import MAX_PORTS, OpenPorts, PublishedPortsController
+from tulle.host.firewall.published_ports import BackendsByPort
 from tulle.mesh.peername import PeerName
 from tulle.names.directory import Directory
 from tulle.names.entry import Entry, Key
 from tulle.problems import Code
 from tulle.resources.channel import SettingsChannel
-from tulle.resources.ingress import MAX_BACKENDS, Backend, Port
+from tulle.resources.published_ports import MAX_BACKENDS, Backend, Port
 
 HERE, ADDRESS, DOMAIN = PeerName(1), IPv4Address("10.5.0.1"), "tulle.internal."
 
@@ -46,7 +46,9 @@ class Host:
         self.neighbours: Mapping[IPv4Address, str] = {}
         self.adopted, self.prepared, self.address = False, 0, "first"
         me: Any = self
-        self.publishing = IngressController(me, me, OpenPorts([range(2000, 9000)], ()), me, me, lambda: True)
+        self.publishing = PublishedPortsController(
+            me, me, OpenPorts([range(2000, 9000)], ()), me, me, lambda: True
+        )
 
     def rejection(self, port: Port) -> str:
         return ""

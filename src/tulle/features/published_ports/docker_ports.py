@@ -14,12 +14,12 @@ from tulle.core.core import Core
 from tulle.core.feature import Feature
 from tulle.core.requests import Published
 from tulle.host.checks import Check
-from tulle.host.firewall.ingress import move_udp_clients, table
 from tulle.host.firewall.owned_table import OwnedTable
+from tulle.host.firewall.published_ports import move_udp_clients, table
 from tulle.host.reconcile.reconciler import Difference
 from tulle.networks.endpoints import Change, Endpoint
-from tulle.resources.ingress import Backend, Port
 from tulle.resources.policy import ALLOW_ALL, OUTSIDE, NoPolicy, Rules
+from tulle.resources.published_ports import Backend, Port
 from tulle.resources.unapplied import Unapplied
 
 _TABLE = port_mappings.TABLE + port_mappings.OF_DOCKER

@@ -3,6 +3,6 @@
 Backends announce themselves with gossiped DNS names (``labels``), and ``tulle port add`` adds a cluster
 setting. ``controller`` computes the backends of each port from both, writes them as DNAT rules into this
 host's nftables table, and deletes stale conntrack entries. The kernel then picks the backend of each
-connection, by a hash of the client's address and port (``host/firewall/ingress.py``). A port that a local
-process already uses is not taken over.
+connection, by a hash of the client's address and port (``host/firewall/published_ports.py``). A port
+that a local process already uses is not taken over.
 """

@@ -12,7 +12,7 @@ from tulle.host import failures
 from tulle.names.catalog import Kind
 from tulle.problems import Code
 from tulle.resources.channel import PublishedPort, SettingsChannel
-from tulle.resources.ingress import LABEL
+from tulle.resources.published_ports import LABEL
 
 _MAX_LABEL = 63
 

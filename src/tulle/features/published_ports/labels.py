@@ -1,7 +1,7 @@
 """The label ``tulle.publish``: turns it into the DNS names that make a container a backend on all hosts.
 
-It writes only this host's names (see ``resources.ingress``). They follow the container's readiness like all
-its names, and are removed with its address.
+It writes only this host's names (see ``resources.published_ports``). They follow the container's
+readiness like all its names, and are removed with its address.
 
 The names include the network, so replicas share a port only if they publish it on the same network. A
 container on several networks therefore uses the network on which it, or a replica, has the port already.
@@ -14,8 +14,8 @@ from typing import NamedTuple
 from tulle.core.containers import Containers
 from tulle.core.containers.inventory import ContainerInfo
 from tulle.errors import UserError
-from tulle.features.ingress.controller import OpenPorts
-from tulle.features.ingress.projects import project_of
+from tulle.features.published_ports.controller import OpenPorts
+from tulle.features.published_ports.projects import project_of
 from tulle.host import failures
 from tulle.names.catalog import Catalog
 from tulle.names.hostname import is_hostname, wire_form
@@ -23,7 +23,7 @@ from tulle.names.short_names import some_of
 from tulle.networks.endpoints import Endpoint
 from tulle.problems import Code
 from tulle.resources.channel import PublishedPort
-from tulle.resources.ingress import (
+from tulle.resources.published_ports import (
     LABEL,
     claim_of_name,
     name_of,

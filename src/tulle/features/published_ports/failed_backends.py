@@ -13,7 +13,7 @@ from tulle.host.firewall import marks
 from tulle.host.netlink.conntrack import ConntrackEntry, forget_udp, forget_unanswered
 from tulle.names.directory import Directory
 from tulle.networks.ipv6 import with_prefix
-from tulle.resources.ingress import Backend, Port
+from tulle.resources.published_ports import Backend, Port
 
 
 def in_both_families(containers: Iterable[int]) -> set[IPv4Address | IPv6Address]:

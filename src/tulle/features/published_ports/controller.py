@@ -17,11 +17,11 @@ import msgspec
 from tulle.core.networks.isolated import IsolatedNetworks
 from tulle.core.node.runner import NodeRunner
 from tulle.errors import UserError
-from tulle.features.ingress.failed_backends import FailedBackends, in_both_families
+from tulle.features.published_ports.failed_backends import FailedBackends, in_both_families
 from tulle.host.checks import Check
 from tulle.host.containers.veths import Veths
 from tulle.host.firewall import marks
-from tulle.host.firewall.ingress import IngressTable
+from tulle.host.firewall.published_ports import PublishedPortsTable
 from tulle.host.netlink.conntrack import forget_connections
 from tulle.host.netlink.requests import replies_of_server
 from tulle.host.probes.listeners import taken_ports
@@ -35,7 +35,8 @@ from tulle.node.versions import Capability
 from tulle.problems import Code, Problem, limited
 from tulle.resources.backend_index import BackendIndex
 from tulle.resources.channel import ID_SIZE, PublishedPort, check
-from tulle.resources.ingress import (
+from tulle.resources.port_forms import MAX_PORT
+from tulle.resources.published_ports import (
     LABEL,
     MAX_BACKENDS,
     Backend,
@@ -47,7 +48,6 @@ from tulle.resources.ingress import (
     port_of,
     reachable_over,
 )
-from tulle.resources.port_forms import MAX_PORT
 
 PAUSE = 0.05
 """Seconds in which further changes are awaited."""
@@ -105,7 +105,7 @@ class PortStatus:
 
 @dataclass(frozen=True, slots=True)
 class _Plan:
-    """What a port needs on this host: the arguments of ``IngressTable.publish``. ``status`` is None if
+    """What a port needs on this host: the arguments of ``PublishedPortsTable.publish``. ``status`` is None if
     only draining backends claim it."""
 
     status: PortStatus | None
@@ -127,13 +127,13 @@ class PortReport(msgspec.Struct, frozen=True):
     families: list[str] = []
 
 
-class IngressController:
+class PublishedPortsController:
     """Reconciles this host's table of published ports with the names and settings of the cluster."""
 
     def __init__(
         self,
         runner: NodeRunner,
-        published: IngressTable,
+        published: PublishedPortsTable,
         open_ports: OpenPorts,
         networks: IsolatedNetworks,
         veths: Veths,
