@@ -122,15 +122,19 @@ class Ipam:
             return await self.ipv6.request_address(request)
         pool = parse_pool(request.pool_id)
         wanted = plugin_messages.address(request.address) if request.address else None
-        if (request.options or {}).get(plugin_messages.ADDRESS_KIND) == plugin_messages.GATEWAY:
+        options = request.options or {}
+        if options.get(plugin_messages.ADDRESS_KIND) == plugin_messages.GATEWAY:
             return _address(await self._gateway(wanted, pool), pool)
-        address = await self._allocate(pool, wanted)
+        address = await self._allocate(pool, wanted, options.get(plugin_messages.ENDPOINT_NAME, ""))
         self.ipv6.starts(pool, address)
         return _address(address, pool)
 
-    async def _allocate(self, pool: Pool, wanted: IPv4Address | None) -> IPv4Address:
+    async def _allocate(self, pool: Pool, wanted: IPv4Address | None, container_name: str) -> IPv4Address:
         network = self._networks.get(pool.isolated) if pool.isolated else SHARED
-        if wanted is None and (former := await self._allocate_former(network, pool)) is not None:
+        if (
+            wanted is None
+            and (former := await self._allocate_former(network, pool, container_name)) is not None
+        ):
             return former
         address = await self._allocate_new(network, pool, wanted)
         if self._former is not None:
@@ -148,13 +152,13 @@ class Ipam:
             await self.claim(wanted, pool.subnet)
         return wanted
 
-    async def _allocate_former(self, network: Network, pool: Pool) -> IPv4Address | None:
+    async def _allocate_former(self, network: Network, pool: Pool, container_name: str) -> IPv4Address | None:
         """The address of the container that the requester succeeds; None if there is none, or it is taken."""
         if self._former is None or self._requester is None:
             return None
         holders = self._former.holders(network, pool.part)
         released = [holder for holder in holders if not self._addresses.holder(IPv4Address(holder.address))]
-        if (predecessor := await self._requester.predecessor(network, released)) is None:
+        if (predecessor := await self._requester.predecessor(network, released, container_name)) is None:
             return None
         wanted = IPv4Interface((predecessor.address, pool.part.prefixlen))
         is_allocated = await in_time(self._networks.addresses.allocate_again(network, _new_ident(), wanted))

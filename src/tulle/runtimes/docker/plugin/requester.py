@@ -1,9 +1,9 @@
 """Finds out whether Docker requests an address for the successor of a former container.
 
-Docker does not tell an IPAM driver for which container an address is. But it holds that container's lock
-until the driver has responded, and ``inspect`` needs the lock. So the requester is among the containers whose
-inspection does not finish. Containers that start concurrently on one network cannot be told apart. They get
-new addresses, unless they are replicas of one service.
+Before version 29, Docker does not tell an IPAM driver for which container an address is. But it holds that
+container's lock until the driver has responded, and ``inspect`` needs the lock. So the requester is among the
+containers whose inspection does not finish. Containers that start concurrently on one network cannot be told
+apart then. They get new addresses, unless they are replicas of one service.
 """
 
 import asyncio
@@ -50,17 +50,21 @@ class Requester:
         self._engine, self._inventory, self._endpoints = engine, inventory, endpoints
         self._is_connected = is_connected
 
-    async def predecessor(self, network: Network, holders: Sequence[Holder]) -> Holder | None:
+    async def predecessor(self, network: Network, holders: Sequence[Holder], name: str = "") -> Holder | None:
         """The holder whose address the requester gets; None if it succeeds none, or that is not certain.
 
-        ``holders`` have the latest first.
+        ``holders`` have the latest first. ``name``: the requester's name, if Docker has told it.
         """
         if not holders:
             return None
         inspections = _Inspections(self._engine)
         try:
             async with asyncio.timeout(TIMEOUT if self._is_connected() else BOOT_TIMEOUT):
-                candidates = _candidates(holders, await self._engine.startable_containers())
+                startable = await self._engine.startable_containers()
+                if name:
+                    named = [summary for summary in startable if summary.name == name]
+                    return _common_predecessor(holders, named)
+                candidates = _candidates(holders, startable)
             async with asyncio.timeout(TIMEOUT):
                 if not await inspections.locked(candidates, LOCKED_AFTER, at_most=0):
                     return None

@@ -72,3 +72,12 @@ async def test_the_containers_of_a_starting_engine_are_not_held_up(monkeypatch: 
     monkeypatch.setattr(engine, "startable_containers", asyncio.Event().wait)
     finder = Requester(cast(Any, engine), Inventory(endpoints), endpoints, lambda: False)
     assert await asyncio.wait_for(finder.predecessor(SHOP, [WEB]), 30) is None
+
+
+@pytest.mark.parametrize(("name", "expected"), [("web", WEB), ("db", DB), ("guest", None), ("runs", None)])
+async def test_an_engine_that_tells_the_name_needs_no_guess(name: str, expected: Holder | None) -> None:
+    """As in ``docker compose restart``, all containers start concurrently."""
+    engine = Engine([*map(container, ("web", "db", "guest")), container("runs", state="running")])
+    endpoints = Endpoints()
+    finder = Requester(cast(Any, engine), Inventory(endpoints), endpoints, lambda: True)
+    assert await finder.predecessor(SHOP, [WEB, DB], name) == expected
