@@ -71,12 +71,15 @@ class Observed:
         self.daemon = SimpleNamespace(
             turns=0,
             hangs=False,
-            node=SimpleNamespace(mesh=self.mesh, members=None),
+            node=SimpleNamespace(mesh=self.mesh, members=None, reachable=set(self.mesh.peers())),
             sleeve=SimpleNamespace(destination_of=self._destination_of, sender=lambda known_as: known_as),
             ipam=SimpleNamespace(ring=self.ring, held=lambda: self.held),
             networks=SimpleNamespace(live=_networks(host), hosts=SimpleNamespace(blocks=dict)),
             names=SimpleNamespace(
-                entries=lambda: self.entries, lookup=self._lookup, containers=self._containers
+                entries=lambda: self.entries,
+                lookup=self._lookup,
+                containers=self._containers,
+                directory=SimpleNamespace(at=self._keys_at),
             ),
         )
 
@@ -92,6 +95,9 @@ class Observed:
     def _lookup(self, hostname: str) -> tuple[IPv4Address, ...]:
         live = (entry.key for entry in self.entries if entry.live)
         return tuple({key.ip for key in live if key.hostname.partition(".")[0] == hostname})
+
+    def _keys_at(self, address: int) -> list[Any]:
+        return [entry.key for entry in self.entries if entry.live and int(entry.key.ip) == address]
 
     def _containers(self) -> list[str]:
         ours = (entry.key for entry in self.entries if entry.live and entry.key.origin == self.name)

@@ -95,7 +95,9 @@ def test_pods_on_flannel_and_on_tulle_reach_each_other_until_flannel_is_removed(
         assert not is_open(outsider, new[0][1], PORT)
 
         first.ip("link delete flannel.1")  # flanneld creates it again, with strict reverse-path filtering
-        assert wait_until(partial(ask, new[0][0], old[1][1], PORT), 60)[1] == new[0][1]
+        wait_until(lambda: "flannel.1" in first.run("ip", "route").stdout, what="flanneld has noticed")
+        assert wait_until(partial(ask, new[1][0], old[0][1], PORT), 60)[1] == new[1][1]
+        assert wait_until(partial(ask, new[0][0], old[1][1], PORT))[1] == new[0][1]
         assert wait_until(partial(ask, old[1][0], new[0][1], PORT))[1] == old[1][1]
         api.put(("networkpolicies", "default", "insiders"), spec=insiders | {"policyTypes": []})
         for node, (pod, address) in zip(nodes * 2, old + new, strict=True):
