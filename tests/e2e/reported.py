@@ -71,6 +71,7 @@ class Observed:
         self.daemon = SimpleNamespace(
             turns=0,
             hangs=False,
+            reach=None,
             node=SimpleNamespace(mesh=self.mesh, members=None, reachable=set(self.mesh.peers())),
             sleeve=SimpleNamespace(destination_of=self._destination_of, sender=lambda known_as: known_as),
             ipam=SimpleNamespace(ring=self.ring, held=lambda: self.held),

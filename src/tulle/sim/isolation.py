@@ -24,6 +24,8 @@ def within_component(
 ) -> set[IPv4Address]:
     """Direct paths between sites outlast their last relay, and so do the names behind them."""
     assert machine.daemon is not None
+    if machine.daemon.reach is not None:  # without frames, there are no direct paths
+        return set(answer)
     beyond = machine.daemon.node.reachable - {other.name for other in component}
     records_at = machine.daemon.names.directory.at
     return {
