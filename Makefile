@@ -132,7 +132,8 @@ test-mutants: ## plant bugs one at a time, and fail unless CI's histories catch 
 
 test-dns-soak: ## DNS lookups in Docker and Podman containers while daemons restart, LOOKUPS=1000000 DURATION=seconds (as root)
 	@scripts/setup test
-	@LOOKUPS='$(LOOKUPS)' DURATION='$(DURATION)' $(VENV_PYTHON) -m pytest -q -s tests/soak
+	@engine=$$(scripts/docker-engine sid); \
+	  PATH="$$engine:$$PATH" LOOKUPS='$(LOOKUPS)' DURATION='$(DURATION)' $(VENV_PYTHON) -m pytest -q -s tests/soak
 
 fuzz: ## coverage-guided fuzzing of everything that parses network bytes, MINUTES=5
 	@scripts/setup test

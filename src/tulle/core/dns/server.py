@@ -131,6 +131,7 @@ async def redirect_dns(
     ]
     kernel.veths.prepare_with(redirects.prepare)
     kernel.veths.listeners.append(redirects.changed)
+    kernel.veths.before_start.append(redirects.wait_installed)
     for port in ports:
         await port.start()
         _hold_until_views_start(filter(None, [port.udp]), views)

@@ -54,6 +54,8 @@ class Veths:
         self.listeners: list[Callable[[Change], None]] = []
         """Called with each change of ``endpoints``. One whose interface disappears stays in the list, without
         an ``index``, until ``forget``."""
+        self.before_start: list[Callable[[Container], Awaitable[None]]] = []
+        """What Docker's driver waits for after ``moved``, before it lets the container's process start."""
         self.move_listeners: list[Callable[[Endpoint], None]] = []
         """Called when an engine has moved an interface into its container, and may still be setting it up."""
         self.up_to_date = False

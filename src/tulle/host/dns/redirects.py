@@ -164,6 +164,13 @@ class Redirects:
         elif before is not None:
             self._removed(before.veth)
 
+    async def wait_installed(self, container: Container) -> None:
+        """Wait for the rules that ``changed`` installs. Without them, Docker denies other hosts' names."""
+        if container.namespace:
+            await asyncio.sleep(0)  # lets the new task request the lock first
+            async with self._installing.of(namespace_of(container)):
+                pass
+
     def _put(self, endpoint: Endpoint) -> None:
         before = self._forget(endpoint.veth)
         if before is not None and namespace_of(before.container) != namespace_of(endpoint.container):
