@@ -72,7 +72,7 @@ class GatewayHosts:
         return now().mono >= self._synced_at
 
     def find(self, text: str) -> PeerName:
-        """The host that a user has specified as a gateway. Raises UserError, also if it will not last."""
+        """The host specified as a gateway. Raises UserError if it is unknown, ephemeral or has left."""
         host = self._node.hosts.find(text)
         if host.role is Role.EPHEMERAL:
             raise UserError(

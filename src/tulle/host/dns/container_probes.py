@@ -159,7 +159,7 @@ class ContainerProbes:
     async def _outcomes(
         self, targets: Sequence[tuple[Endpoint, IPv4Address | IPv6Address, bool]]
     ) -> list[bool | None]:
-        """Whether each probe was answered. None: unknown, also if this daemon may have missed the probe."""
+        """Whether each probe was answered. None: unknown, for example if this daemon may have missed it."""
         drops = [port.backlog().drops for port in self._ports]
         with ExitStack() as sockets:  # an open socket keeps an exited container's namespace alive
             probes = await run_in_new_thread(lambda: [_send(*target, sockets) for target in targets])
